@@ -225,14 +225,17 @@ fn check_guard(delta: &DeltaEntry<'_>, entry: &Bytes) -> Result<(), DeltaError> 
 
 /// Fuzz target. The input is a length byte, a base of eight times that length, and an entry.
 pub fn fuzz(input: &[u8]) {
-    let Some((base, data)) = (input.split_first()).and_then(|(length, rest)| rest.split_at_checked(8 * *length as usize))
+    let Some((base, data)) =
+        (input.split_first()).and_then(|(length, rest)| rest.split_at_checked(8 * *length as usize))
     else {
         return;
     };
     let mut decoder = DeltaDecoder::default();
     if let Some(delta) = DeltaEntry::parse(data) {
         for base in [None, Some(base)] {
-            let Ok(entry) = decoder.expand(&delta, base) else { continue };
+            let Ok(entry) = decoder.expand(&delta, base) else {
+                continue;
+            };
             assert!(entry.len() <= crate::proto::delta::expanded_length(data));
             let is_unused = base.is_none() && delta.base_revision != 0;
             assert!(is_unused || crc32c(&entry[delta.value()]) == delta.checksum);
@@ -250,4 +253,4 @@ pub fn fuzz(input: &[u8]) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,8 +1,8 @@
 //! WAL segments: their names, their head records, and validating their contents.
 
 use super::frame::{
-    BatchMarkerSecret, ChecksumRecordKind, DELTAS_VERSION, FrameReadResult, FrameWriter, claimed_length, find_mark, is_mark, is_torn,
-    read_frame,
+    BatchMarkerSecret, ChecksumRecordKind, DELTAS_VERSION, FrameReadResult, FrameWriter, claimed_length, find_mark,
+    is_mark, is_torn, read_frame,
 };
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::io::buffer::{ALIGNMENT, is_zero};

@@ -563,7 +563,11 @@ impl Writer {
 
     fn log_completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
         match std::mem::replace(&mut self.current, WalWriterIoState::Failed) {
-            WalWriterIoState::Batch { end, persisted, raises_version } => {
+            WalWriterIoState::Batch {
+                end,
+                persisted,
+                raises_version,
+            } => {
                 if let DiskOpOutcome::Written { buffer } = result?
                     && buffer.capacity() <= WAL_SPARE_BUFFER_BYTES_MAX
                 {

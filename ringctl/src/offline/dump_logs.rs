@@ -59,7 +59,11 @@ fn describe(entry: &Entry) -> String {
 fn describe_delta(data: &[u8]) -> Option<String> {
     let delta = DeltaEntry::parse(data)?;
     let mut request: InternalRaftRequest = depth::decode(DeltaDecoder::default().expand(&delta, None).ok()?).ok()?;
-    let mut note = format!("delta: a value of {} bytes in {}", delta.value_length, delta.blocks.len());
+    let mut note = format!(
+        "delta: a value of {} bytes in {}",
+        delta.value_length,
+        delta.blocks.len()
+    );
     if delta.base_revision != 0 {
         note += &format!(", against revision {}, not shown", delta.base_revision);
         if let Some(Request::RequestPut(put)) = &mut request.txn.as_mut()?.success.first_mut()?.request {

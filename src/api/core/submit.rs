@@ -100,7 +100,8 @@ impl ApiCore {
         let entry = self.log.encode_entry(&header, proposal)?;
         let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
         let start = length - proposal.message.len();
-        let delta = (proposal.guarded_put.as_ref()).and_then(|put| self.encode_delta(caller, &entry, &put.shifted(start)));
+        let delta =
+            (proposal.guarded_put.as_ref()).and_then(|put| self.encode_delta(caller, &entry, &put.shifted(start)));
         let payload = payload(&entry, start..length);
         let deadline = self.deadline_for_log_core(net, caller);
         let request = |token| {

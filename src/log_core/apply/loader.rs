@@ -10,7 +10,9 @@ use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS
 use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, StoredKeyVersion, TreeScanProgress};
+use crate::pages::{
+    CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, StoredKeyVersion, TreeScanProgress,
+};
 use crate::state::placeholder::PlaceholderKeyValues;
 use bytes::{Bytes, BytesMut};
 use std::collections::HashMap;
@@ -137,7 +139,14 @@ impl ApplyPageLoader {
                 }
                 Ok(None) => return Err(PageFileLoadError::Missing(revision)),
                 Err(ReadFailure::Missing(address)) => {
-                    let ahead: Vec<Revision> = self.wanted.iter().rev().skip(1).take(LOADER_AHEAD_RECORDS).copied().collect();
+                    let ahead: Vec<Revision> = self
+                        .wanted
+                        .iter()
+                        .rev()
+                        .skip(1)
+                        .take(LOADER_AHEAD_RECORDS)
+                        .copied()
+                        .collect();
                     self.read_batch(disk, &root, address, ahead.into_iter());
                     return Ok(KeyValueFetchProgress::Reading);
                 }

@@ -170,6 +170,7 @@ mod tests {
             cluster_id: 0xabc,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
             version: "3.7.5",
+            features: FeatureSet::ALL,
             security: None,
         };
         let names: Vec<_> = local.fields().iter().map(|(name, _)| *name).collect();

@@ -7,6 +7,7 @@ mod purge;
 mod rules;
 mod space;
 mod tracker;
+mod version;
 
 use super::{
     AppendDurabilityTicket, Entry, Error, HardState, Metadata, Options, PersistedBatch, RecoveredWal, Writer, create,

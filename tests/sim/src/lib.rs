@@ -17,6 +17,7 @@
 
 mod client;
 pub mod cluster;
+mod deltas;
 pub mod driver;
 mod leases;
 pub mod load;
@@ -34,4 +35,4 @@ pub mod swarm;
 mod watchers;
 
 pub use report::{InjectedBug, SimulationFailure, SimulationRunStats};
-pub use run::{run, run_swarm};
+pub use run::{run, run_swarm, run_with_deltas};

@@ -1,5 +1,6 @@
 //! The workload: random requests and their encoding as log entries.
 
+use super::deltas;
 use super::model::{Op, Put, ReferenceKvStore, TxnCompareCondition};
 use prost::Message;
 use ringd::io::medium::SeededRng;
@@ -26,6 +27,8 @@ pub struct WorkloadProfile {
     pub value_bytes_max: u64,
     /// The percentage of requests that are compactions.
     pub compactions: u64,
+    /// The percentage of requests that are guarded puts, which can become delta entries.
+    pub guarded_puts: u64,
     /// The parameters of large requests, which only swarm runs (with a configuration selected by the seed) send.
     pub bulk: Option<LargeRequestMix>,
 }
@@ -71,7 +74,18 @@ impl WorkloadProfile {
             keys,
             value_bytes_max,
             compactions,
+            guarded_puts: 0,
             bulk: None,
+        }
+    }
+
+    /// This workload with guarded puts, and with enough compactions that their bases vanish.
+    pub fn with_guarded_puts(self) -> WorkloadProfile {
+        WorkloadProfile {
+            value_bytes_max: self.value_bytes_max.max(deltas::VALUE_BYTES_MAX),
+            compactions: 3 * self.compactions,
+            guarded_puts: deltas::GUARDED_PUTS,
+            ..self
         }
     }
 
@@ -125,6 +139,9 @@ impl WorkloadProfile {
     fn draw_simple_op(&self, random: &mut SeededRng, model: &ReferenceKvStore) -> Op {
         if model.is_full() && random.below(4) > 0 {
             return self.quota_recovery_op(random, model);
+        }
+        if self.guarded_puts > 0 && random.below(100) < self.guarded_puts {
+            return deltas::guarded_put(self.key(random), random, model);
         }
         match random.below(100) {
             at if at < self.compactions => {
@@ -370,6 +387,9 @@ fn comparison(key: &str, condition: &TxnCompareCondition) -> Compare {
     let (target, target_union) = match condition {
         TxnCompareCondition::Version(version) => {
             (compare::CompareTarget::Version, compare::TargetUnion::Version(*version))
+        }
+        TxnCompareCondition::ModRevision(main) => {
+            (compare::CompareTarget::Mod, compare::TargetUnion::ModRevision(*main))
         }
         TxnCompareCondition::Value(value) => (
             compare::CompareTarget::Value,

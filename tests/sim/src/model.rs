@@ -86,6 +86,8 @@ impl fmt::Debug for Put {
 pub enum TxnCompareCondition {
     /// The key has this version; 0 if it does not exist.
     Version(i64),
+    /// The key has this mod revision; 0 if it does not exist.
+    ModRevision(i64),
     /// The key exists and has this value.
     Value(Vec<u8>),
 }
@@ -396,6 +398,7 @@ impl ReferenceKvStore {
         let record = self.live.get(key);
         match condition {
             TxnCompareCondition::Version(version) => record.map_or(0, |record| record.version) == *version,
+            TxnCompareCondition::ModRevision(main) => record.map_or(0, |record| record.revision.main) == *main,
             TxnCompareCondition::Value(value) => record.is_some_and(|record| record.value == *value),
         }
     }

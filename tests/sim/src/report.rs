@@ -39,6 +39,8 @@ pub enum InjectedBug {
     CheckpointHangs,
     /// Injected bug: the member uses the largest memory budget instead of the one that the seed selected.
     BudgetIgnored,
+    /// Injected bug: a delta entry is made against another value than the key had.
+    OtherDeltaBase,
 }
 
 /// A failed simulation run.
@@ -83,6 +85,9 @@ pub struct SimulationRunStats {
     pub full_disk_recoveries: u64,
     /// Loop iterations after which the uncheckpointed changes exceeded their memory limit.
     pub saturated_turns: u64,
+    /// Guarded puts that were proposed as delta entries, and those that were not because the flag was off.
+    pub delta_entries: u64,
+    pub unused_deltas: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

@@ -5,6 +5,7 @@ mod liveness;
 pub(super) mod serve;
 pub(super) mod settle;
 
+use super::deltas;
 use super::leases::ExpectedLeaseExpiries;
 use super::load::{SHORT_LEASES, WorkloadProfile};
 use super::member::{draw, page_file, page_options};
@@ -80,13 +81,20 @@ pub(super) struct SimulationRun {
 
 /// Runs a seed with small values and files.
 pub fn run(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
-    run_with(seed, canary, None)
+    run_with(seed, canary, None, false)
+}
+
+/// Runs a seed with guarded puts, in which each startup turns delta entries on or off. Every fourth seed also selects
+/// the configuration.
+pub fn run_with_deltas(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
+    let swarm = (seed % 4 == 3).then(|| SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX / 8));
+    run_with(seed, canary, swarm, true)
 }
 
 /// Runs a seed that also selects the configuration.
 pub fn run_swarm(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
     let swarm = SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX);
-    run_with(seed, canary, Some(swarm)).map_err(|failure| SimulationFailure {
+    run_with(seed, canary, Some(swarm), false).map_err(|failure| SimulationFailure {
         reason: format!("{}\n{swarm:?}", failure.reason),
         ..failure
     })
@@ -96,9 +104,15 @@ fn run_with(
     seed: u64,
     canary: InjectedBug,
     swarm: Option<SeedDerivedConfig>,
+    has_deltas: bool,
 ) -> Result<SimulationRunStats, SimulationFailure> {
     let mut random = SeededRng::new(seed);
     let profile = swarm.map_or_else(|| WorkloadProfile::draw(&mut random), |swarm| swarm.profile);
+    let profile = if has_deltas {
+        profile.with_guarded_puts()
+    } else {
+        profile
+    };
     let mut boot = draw(&mut random, profile.value_bytes_max);
     if let Some(swarm) = &swarm {
         swarm.configure(&mut boot);
@@ -189,6 +203,9 @@ impl SimulationRun {
     fn start(&mut self) -> Result<LogCore, String> {
         self.heal_disk();
         self.storage.configure(&mut self.boot);
+        if self.profile.guarded_puts > 0 {
+            deltas::draw_flag(&mut self.boot.options, &mut self.random);
+        }
         while self.canary == InjectedBug::None && self.one_in(4) {
             // No read faults: in the checkpoint after startup, one would raise a permanent CORRUPT alarm.
             let operations = ["write", "sync", "sync directory", "rename", "open"];

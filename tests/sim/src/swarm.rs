@@ -77,6 +77,7 @@ impl SeedDerivedConfig {
             keys,
             value_bytes_max,
             compactions: pick(random, &[0, 1, 5]),
+            guarded_puts: 0,
             bulk: Some(LargeRequestMix {
                 value_bytes_min,
                 key_bytes,

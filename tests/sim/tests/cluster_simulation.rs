@@ -8,7 +8,7 @@ use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_native_snapshots, run_with_quotas, run_with_small_index,
+    run_with_deltas, run_with_native_snapshots, run_with_quotas, run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -85,6 +85,16 @@ const QUOTAS: SimulationSuite = SimulationSuite {
         seeds_max: 100,
         // In these seeds, a member that cannot enforce quotas catches up after their deletion.
         first: &[11, 23],
+    },
+};
+const DELTAS: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_delta_entries",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(6),
+        seeds_min: 12,
+        seeds_max: 100,
+        first: &[],
     },
 };
 /// Every injected bug must be detected within this many seeds.
@@ -216,6 +226,43 @@ fn cluster_invariants_hold_with_native_snapshots() {
             }),
             ("snapshots installed", |report| report.installed),
         ]);
+}
+
+#[test]
+fn cluster_invariants_hold_with_delta_entries() {
+    DELTAS
+        .run(|seed| run_with_deltas(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("delta entries with a base", |report| report.delta_entries),
+            ("delta entries whose compare failed", |report| report.failed_deltas),
+            ("delta entries expanded by a leader", |report| report.expanded_deltas),
+            ("messages dropped for delta entries", |report| report.dropped_deltas),
+            ("crashes", |report| report.crashes),
+            ("members joined", |report| report.joined),
+            ("snapshots installed", |report| report.installed),
+        ]);
+}
+
+/// As `assert_detected_as`, in simulations with delta entries.
+fn assert_detected_with_deltas(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
+    let run = |seed| run_with_deltas(seed, canary);
+    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, expected, run);
+}
+
+#[test]
+fn delta_against_another_base_is_detected() {
+    assert_detected_with_deltas(InjectedClusterBug::OtherDeltaBase, 1, &["differs from that of"]);
+}
+
+#[test]
+fn sending_a_delta_entry_to_an_older_member_is_detected() {
+    assert_detected_with_deltas(InjectedClusterBug::DeltasToAnyMember, 1, &["cannot read"]);
+}
+
+#[test]
+fn older_member_that_gets_no_substitute_for_a_delta_entry_is_detected() {
+    assert_detected_with_deltas(InjectedClusterBug::NoDeltaSubstitutes, 1, &["timed out"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use ringd::flow::WaitReason;
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use ringd_sim::overload::{self, OverloadBug};
-use ringd_sim::{InjectedBug, SimulationFailure, SimulationRunStats, run, run_swarm};
+use ringd_sim::{InjectedBug, SimulationFailure, SimulationRunStats, run, run_swarm, run_with_deltas};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -33,6 +33,16 @@ const SWARM: SimulationSuite = SimulationSuite {
         // Regressions: watches evicted the pages that they were waiting for, by read-ahead and from each other.
         // The last two exhaust the quota, which few seeds do.
         first: &[27, 1_049_932_425, 1_049_932_865, 1_049_932_869, 25, 31],
+    },
+};
+const DELTAS: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_SIM",
+    test: "--test simulation lost_with_delta_entries",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(6),
+        seeds_min: 8,
+        seeds_max: 200,
+        first: &[],
     },
 };
 const OVERLOAD: SimulationSuite = SimulationSuite {
@@ -86,6 +96,22 @@ fn nothing_acknowledged_is_lost_in_any_configuration() {
         ("recoveries from a full disk", |report| report.full_disk_recoveries),
         ("watch messages", |report| report.messages),
     ]);
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_with_delta_entries() {
+    DELTAS.run(|seed| run_with_deltas(seed, InjectedBug::None)).summarize(&[
+        ("startups", |report| report.starts),
+        ("requests acknowledged", |report| report.acknowledged),
+        ("delta entries", |report| report.delta_entries),
+        ("guarded puts while the flag is off", |report| report.unused_deltas),
+    ]);
+}
+
+#[test]
+fn delta_against_another_base_is_detected() {
+    let run = |seed| run_with_deltas(seed, InjectedBug::OtherDeltaBase);
+    driver::assert_detected("OtherDeltaBase", 1..1 + CANARY_SEEDS, &["differs from that of"], run);
 }
 
 /// The disk is smaller than the page file's reserve, so a deletion cannot make writes resume.

@@ -85,8 +85,14 @@ async fn post(
         ("Content-Length", body.len().to_string()),
     ];
     // Unlike a stream, a request does not show which program receives it (safety rule 51).
-    let path = if has_delta_entry(message) { DELTAS_PIPELINE_PATH } else { "/raft" };
-    exchange.send_head(&format!("POST {path}"), &peer.inner.local, &fields).await?;
+    let path = if has_delta_entry(message) {
+        DELTAS_PIPELINE_PATH
+    } else {
+        "/raft"
+    };
+    exchange
+        .send_head(&format!("POST {path}"), &peer.inner.local, &fields)
+        .await?;
     exchange.send(&body).await?;
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     if head.status != 204 {

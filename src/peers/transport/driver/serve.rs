@@ -9,7 +9,9 @@ use super::{TransportState, write};
 use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::peers::transport::codec::{MessageDecoder, PeerStreamMessage};
-use crate::peers::transport::identity::{DELTAS_PIPELINE_PATH, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated};
+use crate::peers::transport::identity::{
+    DELTAS_PIPELINE_PATH, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated,
+};
 use crate::peers::transport::native::PROBE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};

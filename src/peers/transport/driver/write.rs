@@ -42,7 +42,12 @@ pub(super) struct StreamExtensions {
 }
 
 /// Writes the peer's messages to a stream whose response has started, until it breaks or is replaced.
-pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind, accepts: StreamExtensions, mut served: IncomingConnection) {
+pub(super) async fn run(
+    peer: Rc<Peer>,
+    channel: PeerChannelKind,
+    accepts: StreamExtensions,
+    mut served: IncomingConnection,
+) {
     let Some(_registration) = peer.connections.register(&served.stream) else {
         return;
     };

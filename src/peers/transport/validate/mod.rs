@@ -184,7 +184,9 @@ fn check_proposal(message: &Message) -> Result<(), InvalidMessage> {
     }
     let is_malformed = |entry: &Entry| is_delta_entry(entry) && DeltaEntry::parse(&entry.data).is_none();
     if message.entries.iter().any(is_malformed) {
-        return Err(InvalidMessage::Entries("malformed or oversized delta entry".to_string()));
+        return Err(InvalidMessage::Entries(
+            "malformed or oversized delta entry".to_string(),
+        ));
     }
     let mut entries = message.entries.iter();
     entries.try_for_each(|entry| check_entry_content(entry.entry_type, &entry.data))

@@ -354,6 +354,7 @@ fn local(setup: &MemberConfig) -> LocalMemberIdentity {
         cluster_id: setup.cluster_id,
         peer_urls: own.map(|(_, url)| url.clone()).into_iter().collect(),
         version: "3.7.5",
+        features: ringd::state::features::FeatureSet::ALL,
         ..LocalMemberIdentity::default()
     }
 }

@@ -4,11 +4,13 @@
 //! the same entry at that index. The recorded requests run through the model, which yields their expected responses.
 
 use super::alarms::index_growth_max;
-use crate::model::{ExpectedResponse, Op, ReferenceKvStore};
+use crate::deltas::request_in;
+use crate::model::{ExpectedResponse, Op, ReferenceKvStore, TxnCompareCondition};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, Entry};
 use ringd::consensus::convert::kind;
+use ringd::proto::delta::DeltaEntry;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd::proto::etcdserverpb::{AlarmRequest, InternalQuotaRequest, InternalRaftRequest};
 use ringd::state::members::Members;
@@ -55,6 +57,11 @@ pub struct AppliedLog {
     removed: BTreeSet<u64>,
     /// The index of the first entry that left the cluster without quotas.
     ended_quotas_at: Option<u64>,
+    /// Delta entries with a base, and those of them whose compare failed.
+    pub delta_entries: u64,
+    pub failed_deltas: u64,
+    /// How often two members have applied an entry in different forms.
+    pub expanded_deltas: u64,
 }
 
 /// The id in a request's header.
@@ -100,7 +107,7 @@ impl AppliedLog {
 
     /// Whether a log entry, applied or not, is a client's write that counts against the storage quota.
     pub fn uses_quota(&self, entry: &Entry) -> bool {
-        let request = (entry.entry_type == 0).then(|| InternalRaftRequest::decode(entry.data.clone()).ok());
+        let request = (entry.entry_type == 0).then(|| request_in(&entry.data));
         let op = request.flatten().and_then(|request| self.op(request_id(&request)));
         op.is_some_and(Op::uses_quota)
     }
@@ -146,7 +153,10 @@ impl AppliedLog {
     pub fn record_applied(&mut self, entry: &Entry) -> Result<Option<LeaseEvent>, String> {
         let index = entry.index;
         if let Some(recorded) = self.entries.get(index as usize - 1) {
-            let same = recorded.term == entry.term && recorded.kind == entry.entry_type && recorded.data == entry.data;
+            let is_expanded = recorded.data != entry.data && self.is_same_guarded_put(&recorded.data, &entry.data);
+            self.expanded_deltas += u64::from(is_expanded);
+            let is_same_data = recorded.data == entry.data || is_expanded;
+            let same = recorded.term == entry.term && recorded.kind == entry.entry_type && is_same_data;
             return if same {
                 Ok(None)
             } else {
@@ -177,10 +187,27 @@ impl AppliedLog {
         if entry.entry_type != 0 || entry.data.is_empty() {
             return Ok(None);
         }
-        let request = InternalRaftRequest::decode(entry.data.clone())
-            .map_err(|error| format!("entry {index} cannot be decoded: {error}"))?;
+        let request = request_in(&entry.data).ok_or_else(|| format!("entry {index} cannot be decoded"))?;
+        if let Some(delta) = DeltaEntry::parse(&entry.data).filter(|delta| delta.base_revision != 0) {
+            let live = self.model.alive_at(&String::from_utf8_lossy(delta.key()), i64::MAX);
+            self.delta_entries += 1;
+            self.failed_deltas += u64::from(live.is_none_or(|live| live.revision.main != delta.base_revision));
+        }
         self.entries[index as usize - 1].index_growth_max = self.op(request_id(&request)).map_or(0, index_growth_max);
         self.apply_to_model(&request)
+    }
+
+    /// Whether two entries are forms of one client's guarded put. Its value is checked where it is stored.
+    fn is_same_guarded_put(&self, one: &Bytes, other: &Bytes) -> bool {
+        let [one, other] = [one, other].map(|data| request_in(data).map(|request| request_id(&request)));
+        let op = one.filter(|_| one == other).and_then(|id| self.op(id));
+        matches!(
+            op,
+            Some(Op::Txn {
+                condition: TxnCompareCondition::ModRevision(_),
+                ..
+            })
+        )
     }
 
     fn apply_to_model(&mut self, request: &InternalRaftRequest) -> Result<Option<LeaseEvent>, String> {

@@ -260,6 +260,7 @@ impl<'a> LinearizationSearch<'a> {
                 let record = self.model.alive_at(key, self.revision);
                 let holds = match condition {
                     TxnCompareCondition::Version(version) => record.map_or(0, |record| record.version) == *version,
+                    TxnCompareCondition::ModRevision(main) => record.map_or(0, |record| record.revision.main) == *main,
                     TxnCompareCondition::Value(value) => record.is_some_and(|record| record.value == *value),
                 };
                 // A branch writes each key at most once, so its operations are independent.

@@ -126,6 +126,8 @@ pub struct ClusterConfig {
     pub pre_vote: bool,
     /// The member that supports no cluster feature, like etcd; 0 for none.
     pub older_member: u64,
+    /// Whether each startup draws the member's `--value-deltas`.
+    pub switches_deltas: bool,
     /// Whether members that support native snapshots use them.
     pub has_native_snapshots: bool,
     /// The bug that is injected to test the watch checks.
@@ -220,6 +222,11 @@ impl Member {
     /// The cluster features that the member supports.
     pub fn features(&self) -> FeatureSet {
         self.boot.options.features
+    }
+
+    /// Draws `--value-deltas` for the next startup.
+    pub fn draw_delta_flag(&mut self, random: &mut SeededRng) {
+        crate::deltas::draw_flag(&mut self.boot.options, random);
     }
 
     pub fn compression(&self) -> CompressionOptions {

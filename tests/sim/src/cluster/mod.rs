@@ -30,7 +30,8 @@ use ringd::consensus::node::FailoverBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
 pub use world::{
-    run, run_failovers, run_swarm, run_with_autopilot, run_with_native_snapshots, run_with_quotas, run_with_small_index,
+    run, run_failovers, run_swarm, run_with_autopilot, run_with_deltas, run_with_native_snapshots, run_with_quotas,
+    run_with_small_index,
 };
 
 /// A deliberately injected bug that the checks must detect.
@@ -78,6 +79,12 @@ pub enum InjectedClusterBug {
     EarlyDisarm,
     /// Injected bug: a member that cannot enforce quotas is sent entries and snapshots like any other.
     OpenQuotaGate,
+    /// Injected bug: a delta entry is made against another value than the key had.
+    OtherDeltaBase,
+    /// Injected bug: the transport delivers delta entries to a member that cannot read them.
+    DeltasToAnyMember,
+    /// Injected bug: the leader never learns that a member cannot read delta entries, and so substitutes nothing.
+    NoDeltaSubstitutes,
 }
 
 /// Statistics of a successful cluster simulation run.
@@ -184,6 +191,13 @@ pub struct ClusterRunStats {
     pub quota_refusals: u64,
     /// Checks of a member that cannot enforce quotas, after it has caught up past their deletion.
     pub checks_after_quotas: u64,
+    /// Delta entries with a base that were committed, and those of them whose compare failed.
+    pub delta_entries: u64,
+    pub failed_deltas: u64,
+    /// Delta entries that a member applied as the leader had expanded them.
+    pub expanded_deltas: u64,
+    /// Messages that the transport dropped for their delta entries.
+    pub dropped_deltas: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

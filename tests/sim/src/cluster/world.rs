@@ -3,6 +3,7 @@
 pub(super) mod admin;
 pub(super) mod autopilot;
 pub(super) mod clients;
+mod deltas;
 mod failover;
 pub(super) mod finish;
 mod native;
@@ -92,6 +93,8 @@ enum Scenario {
     Autopilot,
     /// Random faults, with logs so short that members often need a native snapshot.
     NativeSnapshots,
+    /// Random faults, with guarded puts that become delta entries.
+    Deltas,
     /// One fault at a time.
     Failovers,
 }
@@ -146,6 +149,16 @@ pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Resul
     )
 }
 
+/// Runs a seed with delta entries. The feature stays on, is switched by restarts, or goes off when an older member joins.
+pub fn run_with_deltas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Deltas);
+    world.plan.switches_deltas = seed % 3 == 1 || world.members.len() == 1;
+    if seed % 3 == 2 && world.members.len() < 4 {
+        (world.plan.older_member, world.nemesis.membership) = (4, true);
+    }
+    run_world(seed, world)
+}
+
 /// Runs a seed with each of the faults that clients must hardly notice.
 pub fn run_failovers(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Failovers);
@@ -172,6 +185,8 @@ fn summarize(
     let mut report = world.report;
     report.entries = world.ledger.applied();
     report.quota_refusals = world.ledger.model().quotas().refusals;
+    (report.delta_entries, report.failed_deltas) = (world.ledger.delta_entries, world.ledger.failed_deltas);
+    report.expanded_deltas = world.ledger.expanded_deltas;
     report.leaders = world.leaders.len() as u64;
     report.expired = world.leases.expired;
     report.renewed = world.leases.renewed;
@@ -205,6 +220,7 @@ impl SimulatedCluster {
             pre_vote: random.below(5) > 0,
             // Member 4 is a founder of five, or the first to join three.
             older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
+            switches_deltas: false,
             has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
             watch_canary,
             swarm,
@@ -217,6 +233,7 @@ impl SimulatedCluster {
         match scenario {
             Scenario::Failovers => plan.use_server_defaults(),
             Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
+            Scenario::Deltas => (plan.profile, plan.older_member) = (profile.with_guarded_puts(), 0),
             Scenario::RandomFaults | Scenario::Autopilot => {}
         }
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
@@ -309,6 +326,7 @@ impl SimulatedCluster {
 
     /// Starts a member, sometimes after interrupted startups.
     pub(super) fn start(&mut self, id: u64) -> Result<(), String> {
+        self.switch_deltas(id);
         while self.canary == InjectedClusterBug::None && self.one_in(5) {
             let interruption = self.draw_interruption();
             self.report.interrupted_starts += 1;
@@ -409,6 +427,9 @@ impl SimulatedCluster {
 
     fn deliver(&mut self, message: raft::eraftpb::Message) {
         let (from, to, now_us) = (message.from, message.to, self.now_us);
+        if self.members.contains_key(&to) && self.drops_delta_entries(&message) {
+            return;
+        }
         let Some(member) = self.members.get_mut(&to).filter(|member| member.core.is_some()) else {
             return;
         };
@@ -595,6 +616,7 @@ impl SimulatedCluster {
                 break;
             };
             let Some(entry) = entry else { continue };
+            self.check_delta_support(id, &entry)?;
             digest.push(entry.index ^ entry.term << 32);
             let core = self.members[&id].core.as_ref().expect("the member is up");
             self.ledger.follow_members(&entry, core.state().members());

@@ -1,5 +1,6 @@
 //! The simulated client-facing thread: submits requests to the raft loop, and checks the responses against the model.
 
+use crate::deltas;
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
 use crate::member::MEMBER_ID;
 use crate::model::{ExpectedResponse, Op};
@@ -83,12 +84,16 @@ impl SimulationRun {
         let now = self.now();
         let answer = (self.canary == InjectedBug::AnswerBeforePersist).then(|| self.model.apply(&op));
         let is_above_quota = op.uses_quota() && quota.is_some_and(|quota| core.pages().size() >= quota);
+        let delta = deltas::encode(core, &self.disk, &payload, self.canary == InjectedBug::OtherDeltaBase);
+        let is_used = core.raft_status().uses_deltas();
+        self.report.delta_entries += u64::from(delta.is_some() && is_used);
+        self.report.unused_deltas += u64::from(delta.is_some() && !is_used);
         let (id, pending) = (token, core.pending());
         let request = Request::Propose {
             token,
             id,
             payload,
-            delta: None,
+            delta,
             quota_bytes,
             deadline: None,
             flow: None,

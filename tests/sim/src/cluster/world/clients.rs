@@ -3,6 +3,7 @@
 use crate::cluster::leases::Clocks;
 use crate::cluster::linearizability::{OperationInput, OperationOutput, RecordedOperation};
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
+use crate::deltas;
 use crate::load::{LONG_TTL_S, SHORT_LEASES, request};
 use crate::model::Op;
 use crate::observe::published;
@@ -206,11 +207,13 @@ impl SimulatedCluster {
             id: token,
             ..Default::default()
         });
+        let (payload, target) = (request.encode_to_vec().into(), &self.members[&member]);
+        let has_other_base = self.canary == InjectedClusterBug::OtherDeltaBase;
         let request = Request::Propose {
             token,
             id: token,
-            payload: request.encode_to_vec().into(),
-            delta: None,
+            delta: (target.core.as_ref()).and_then(|core| deltas::encode(core, &target.disk, &payload, has_other_base)),
+            payload,
             quota_bytes: quota::entry_bytes(&request),
             deadline: None,
             flow: None,

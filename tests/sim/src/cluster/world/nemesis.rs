@@ -87,6 +87,11 @@ impl FaultSchedule {
         (self.next_us, self.membership) = (u64::MAX, false);
     }
 
+    /// Makes the next report of connectivity include member `id`, which has restarted.
+    pub fn forget_connections_to(&mut self, id: u64) {
+        self.connected.retain(|(_, peer), _| *peer != id);
+    }
+
     /// The time at which the next fault is injected or healed.
     pub fn next_us(&self) -> u64 {
         let over = self.down.values().chain(self.full.values()).min();
@@ -368,7 +373,8 @@ impl SimulatedCluster {
                 }
                 if self.nemesis.connected.insert((*own, *id), is_connected) != Some(is_connected) {
                     member.inbox.push(TransportEvent::Connected { id: *id, is_connected });
-                    if is_connected {
+                    let is_hidden = self.canary == InjectedClusterBug::NoDeltaSubstitutes && features.is_empty();
+                    if is_connected && !is_hidden {
                         member.inbox.push(TransportEvent::Supports { id: *id, features });
                     }
                     member.wake(now_us);
