@@ -7,7 +7,8 @@ use ringd::log_core::core::FatalError;
 use ringd::reactor::allocator::MiMalloc;
 use ringd::server::{ServerError, logging};
 use std::io::{self, Write};
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
@@ -37,6 +38,11 @@ fn main() -> ExitCode {
             tracing::info!("stopped");
             ExitCode::SUCCESS
         }
+        Err(ServerError::Restart) => {
+            tracing::warn!("{}", ServerError::Restart);
+            tracing::error!("failed to restart: {}; start the member again", restart());
+            ExitCode::FAILURE
+        }
         Err(error) => {
             tracing::error!("{error}");
             // Avoid printing the error twice.
@@ -50,6 +56,16 @@ fn main() -> ExitCode {
                 _ => ExitCode::FAILURE,
             }
         }
+    }
+}
+
+/// Replaces this process by a new one with the same ID and arguments. Returns only if that fails.
+fn restart() -> io::Error {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
     }
 }
 

@@ -197,6 +197,8 @@ pub struct Config {
     pub wal_writer: WalWriteMode,
     /// `--wal-pad-batches`.
     pub wal_pad_batches: bool,
+    /// `--self-repair-limit`.
+    pub self_repair_limit: usize,
     /// `--import-etcd-data`.
     pub import_etcd_data: bool,
     /// `--watch-eager-progress`.
@@ -287,6 +289,7 @@ impl Config {
             value_compression: boolean(&raw, "value-compression")?,
             import_etcd_data: boolean(&raw, "import-etcd-data")?,
             wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
+            self_repair_limit: unsigned(&raw, "self-repair-limit")? as usize,
             force_new_cluster: boolean(&raw, "force-new-cluster")?,
             corrupt_check_time: duration(&raw, "corrupt-check-time")?,
             compact_hash_check_time: duration(&raw, "compact-hash-check-time")?,

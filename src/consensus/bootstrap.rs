@@ -157,8 +157,9 @@ pub fn create_from_backup<D: Disk>(
     write_snapshot_record(disk, writer, &hard_state, applied)
 }
 
-/// Restarts the WAL in `directory` from another member's snapshot. Earlier entries are superseded; the term and vote
-/// are kept unless the snapshot's term is higher. Durable on return.
+/// Makes the WAL in `directory` continue another member's snapshot. A log that has the snapshot's last entry is kept,
+/// since this member may have acknowledged later ones (safety rule 39). Any other is superseded. The term and vote are
+/// kept unless the snapshot's term is higher. Durable on return.
 pub fn restart_from_snapshot<D: Disk>(
     disk: &mut D,
     directory: &Path,
@@ -166,13 +167,18 @@ pub fn restart_from_snapshot<D: Disk>(
     applied: &AppliedState,
 ) -> Result<(), ReplicaError> {
     let EntryIndexAndTerm { index, term } = applied.position;
-    let recovered = wal::recover(disk, directory, options.wal.clone(), index, 0)?;
-    let before = &recovered.hard_state;
+    let mut recovered = wal::recover(disk, directory, options.wal.clone(), index, 0)?;
+    let before = recovered.hard_state;
+    let is_continued = recovered.entries_after == index && !recovered.entries.is_empty();
     let hard_state = HardState {
         term: before.term.max(term),
         vote: if before.term >= term { before.vote } else { 0 },
-        commit: index,
+        commit: before.commit.max(index),
     };
+    if is_continued && recovered.term_after == Some(term) {
+        // A snapshot record at or below the commit index is an ordinary checkpoint.
+        recovered.writer.append([], Some(&wal_state(&hard_state)));
+    }
     write_snapshot_record(disk, recovered.writer, &hard_state, applied)
 }
 
@@ -183,18 +189,9 @@ fn write_snapshot_record<D: Disk>(
     hard_state: &HardState,
     applied: &AppliedState,
 ) -> Result<(), ReplicaError> {
-    let recorded = wal::ConfState {
-        voters: applied.conf_state.voters.clone(),
-        learners: applied.conf_state.learners.clone(),
-        ..Default::default()
-    };
     // Write the snapshot record and the hard state in one batch: the commit index is what makes the snapshot the start
     // of the log.
-    writer.save_snapshot(&wal::Snapshot {
-        index: applied.position.index,
-        term: applied.position.term,
-        conf_state: Some(recorded),
-    });
+    writer.save_snapshot(&applied.snapshot_record());
     let ticket = writer.append([], Some(&wal_state(hard_state)));
     make_durable(disk, &mut writer, ticket)?;
     // Leave no disk operation in flight.

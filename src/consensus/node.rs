@@ -11,6 +11,7 @@
 mod catch_up;
 mod conf_changes;
 mod elections;
+mod lost_log;
 mod stalled_disk;
 pub mod status;
 #[cfg(test)]
@@ -27,6 +28,11 @@ use std::collections::VecDeque;
 /// The quorum size for `voters` voters.
 pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
+}
+
+/// Whether `voters` can elect a leader without member `id`.
+pub fn has_quorum_without(voters: &[u64], id: u64) -> bool {
+    voters.iter().filter(|voter| **voter != id).count() >= quorum(voters.len())
 }
 
 /// The state that must be persisted before raft can advance.
@@ -125,6 +131,8 @@ pub struct Node {
     election_ticks: usize,
     /// The members that are passed over when a leader chooses its successor.
     unfit: Vec<u64>,
+    /// The last term of which this member may have lost entries.
+    lost_term: Option<u64>,
     /// The seed for election timeouts in a simulation.
     timeout_seed: Option<u64>,
     /// An injected bug for canary tests: send messages before their state is persisted.
@@ -170,6 +178,7 @@ impl Node {
             refused_transfer: None,
             election_ticks: options.election_ticks,
             unfit: Vec::new(),
+            lost_term: None,
             timeout_seed: None,
             sends_early: false,
             bug: None,
@@ -189,7 +198,7 @@ impl Node {
         let raft = &self.raw.raft;
         let would_campaign =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        if would_campaign && self.has_unpersisted_entries() {
+        if would_campaign && !self.is_log_complete() {
             return;
         }
         let successor = self.successor();
@@ -252,6 +261,10 @@ impl Node {
             self.raw.raft.become_follower(term, leader);
             self.reset_election_timeout();
         }
+    }
+
+    fn is_log_complete(&self) -> bool {
+        !self.has_unpersisted_entries() && self.lost_term().is_none()
     }
 
     fn has_unpersisted_entries(&self) -> bool {
@@ -590,9 +603,9 @@ impl Node {
         self.raw.raft.prs().get(self.raw.raft.id).is_some()
     }
 
-    /// Whether this member may campaign: it is a voter and has no unpersisted entries.
+    /// Whether this member may campaign: it is a voter, and has no unpersisted or lost entries.
     pub fn may_campaign(&self) -> bool {
-        self.raw.raft.promotable() && !self.has_unpersisted_entries()
+        self.raw.raft.promotable() && self.is_log_complete()
     }
 
     /// The leader's ID; 0 if unknown.

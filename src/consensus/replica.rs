@@ -67,7 +67,7 @@ impl RaftNodeWithWal {
                     cluster_id,
                     member_id: node_id,
                 };
-                let storage = if recovered.writer.last_index() == 0 && applied.position.index == 0 {
+                let storage = if recovered.writer.last_index() == 0 && after == 0 && recovered.hard_state.term == 0 {
                     // An earlier startup only created the empty WAL, so bootstrap now.
                     bootstrap(disk, &mut recovered.writer, initial_members)?
                 } else {

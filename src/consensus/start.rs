@@ -38,6 +38,19 @@ pub struct AppliedState {
 }
 
 impl AppliedState {
+    /// The WAL record of a checkpoint with this state.
+    pub fn snapshot_record(&self) -> wal::Snapshot {
+        wal::Snapshot {
+            index: self.position.index,
+            term: self.position.term,
+            conf_state: Some(wal::ConfState {
+                voters: self.conf_state.voters.clone(),
+                learners: self.conf_state.learners.clone(),
+                ..Default::default()
+            }),
+        }
+    }
+
     /// Fails if the WAL can't have produced this applied state.
     pub fn check_wal(&self, log: &wal::RecoveredWal) -> Result<(), ReplicaError> {
         let wal::Metadata { node_id, cluster_id } = log.metadata;

@@ -7,7 +7,7 @@ use crate::io::buffer::ALIGNMENT;
 use crate::io::file_system::FileSystem;
 use crate::limits::WAL_SEGMENT_BYTES;
 use crate::limits::conversion::SPACE_MARGIN_BYTES;
-use crate::log_core::boot::directory::{GUARD_FILE, GUARD_MARK, PAGE_FILE};
+use crate::log_core::boot::directory::{GUARD_BYTES, GUARD_FILE, PAGE_FILE, is_guard_content};
 use crate::reactor::disk::OsFileSystem;
 use crate::wal::SegmentName;
 use crate::wal::offline::is_created_by_ringd;
@@ -49,8 +49,8 @@ impl SnapAndWalDirs {
 
     /// Whether the directory is etcd's: `member/snap/db` exists and is not ringd's guard. No other file decides that.
     pub fn belongs_to_etcd(&self) -> Result<bool, ConversionError> {
-        let start = self.files.read(&self.database(), GUARD_MARK.len() as u64)?;
-        Ok(start.is_some_and(|start| start != GUARD_MARK.as_bytes()))
+        let start = self.files.read(&self.database(), GUARD_BYTES as u64 + 1)?;
+        Ok(start.is_some_and(|start| !is_guard_content(&start, start.len() as u64)))
     }
 
     /// Whether there is something to import: etcd's database, or etcd's WAL, from which it would rebuild a lost one.

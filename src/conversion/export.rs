@@ -13,6 +13,7 @@ use crate::io::disk::{Disk, DiskOpOutcome, Operation};
 use crate::limits::conversion::{EXPORT_CACHE_BYTES, EXPORT_STEP_RECORDS};
 use crate::limits::pages::{OPERATIONS, READ_AHEAD};
 use crate::log_core::boot::directory::{PAGE_FILE, make_guard, open_tracker};
+use crate::log_core::boot::lost_term;
 use crate::log_core::boot::{BootError, applied};
 use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, TreeId};
 use crate::peers::snapshot_receiver::INSTALLING_FILE;
@@ -46,6 +47,12 @@ pub fn export<D: Disk>(
         ),
         false => ConversionError::from(error),
     })?;
+    let last_term = log.entries.last().map_or(log.start.term, |entry| entry.term);
+    if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some_and(|lost| last_term <= lost) {
+        let problem = "this member has lost WAL entries, and etcd would vote without them; start ringd on this \
+                       directory, and wait until it is ready before the export";
+        return Err(invalid(&directories.wal, problem));
+    }
     let mut exporter = EtcdDatabaseExporter {
         export: EtcdDbExporter::new(store.root().clone()),
         cache: PageCache::new(EXPORT_CACHE_BYTES),
@@ -142,15 +149,7 @@ fn read_log<D: Disk>(
         return Err(ReplicaError::WalTooShort { last, applied }.into());
     }
     state.check_wal(&recovered)?;
-    let start = wal::Snapshot {
-        index: applied,
-        term: state.position.term,
-        conf_state: Some(wal::ConfState {
-            voters: state.conf_state.voters,
-            learners: state.conf_state.learners,
-            ..Default::default()
-        }),
-    };
+    let start = state.snapshot_record();
     Ok(RaftLog::new(
         recovered.metadata,
         start,

@@ -4,7 +4,7 @@ use crate::consensus::start::ReplicaError;
 use crate::mvcc::revision::Revision;
 use crate::pages::{FatalStoreError, ReadFailure};
 
-/// Why the raft loop can't continue. Except for `Installed`, the process exits. No acknowledged write is lost.
+/// Why the raft loop can't continue. Except for `Installed` and `Restart`, the process exits. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// The WAL or raft failed.
@@ -20,6 +20,9 @@ pub enum FatalError {
     /// [`PostSnapshotState`](super::core::PostSnapshotState).
     #[error("installed a raft snapshot; reloading the raft state and the store from it")]
     Installed,
+    /// A repair continues in a new process, once the caller has passed this to `boot::repair::prepare_restart`.
+    #[error("restarting to repair this member")]
+    Restart(RepairRestart),
     /// A snapshot installation failed midway: it is unknown whether the old or the new state is on disk, so neither can
     /// be used.
     #[error("failed to complete snapshot installation: {0}; restart the member")]
@@ -41,6 +44,15 @@ pub enum FatalError {
         /// A description of the problem.
         reason: String,
     },
+}
+
+/// Why a running member restarts. `term` is the last one in which it has acknowledged anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairRestart {
+    /// The end of its log is lost.
+    LostEntries { term: u64 },
+    /// It catches up like a new member. No client's stream may outlive the state, which has the users and roles.
+    DiscardsEverything { term: u64 },
 }
 
 /// Why key-values can't be loaded from the page file.
@@ -84,6 +96,7 @@ impl From<ReadFailure> for PageFileLoadError {
 )]
 pub struct RaftLogLossError {
     pub(super) leader: u64,
+    pub(super) term: u64,
     pub(super) index: u64,
     pub(super) last: u64,
 }

@@ -22,3 +22,4 @@ mod storage;
 pub use apply::loader::stored_bytes;
 pub use membership::autopilot::{AutoMembershipAction, MembershipSafetyRule};
 pub use replication::bound_proposals::BoundProposalBug;
+pub use storage::repair::RepairAllowance;

@@ -1,5 +1,6 @@
 //! Errors of the store as a whole.
 
+use super::meta::OTHER_FORMAT;
 use super::page::{Corrupt, TreeId};
 use crate::io::corruption::REMEDY;
 use crate::io::disk::DiskError;
@@ -56,6 +57,17 @@ pub enum FatalStoreError {
     /// The store was used after a failure.
     #[error("the database file is unusable after an earlier fatal error")]
     Dead,
+}
+
+impl FatalStoreError {
+    /// Whether the file differs from what was written, as opposed to a failed operation or a later format.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            FatalStoreError::Meta { reason, .. } => !reason.contains(OTHER_FORMAT),
+            FatalStoreError::Corrupt { .. } | FatalStoreError::Truncated { .. } => true,
+            FatalStoreError::Disk { .. } | FatalStoreError::Dead => false,
+        }
+    }
 }
 
 /// Why a checkpoint was aborted. The store is unchanged.

@@ -24,6 +24,8 @@ pub(super) const FORMAT_QUOTAS: u32 = 3;
 /// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
 /// the file. That outlasts the quotas: the WAL keeps the refused writes, and a new member would be sent them.
 pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
+/// The start of the reason for refusing an intact meta page of a later release.
+pub(super) const OTHER_FORMAT: &str = "it has format";
 /// The highest accepted commit number: far above any real one, and low enough that incrementing never overflows.
 const GENERATION_MAX: u64 = u64::MAX / 2;
 
@@ -104,7 +106,7 @@ impl MetaPageContents {
         let format = take_u32(bytes).ok_or_else(short)?;
         if !(FORMAT_PLAIN..=FORMAT_QUOTAS).contains(&format) {
             return Err(format!(
-                "it has format {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}"
+                "{OTHER_FORMAT} {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}"
             ));
         }
         let page_bytes = take_u32(bytes).ok_or_else(short)?;

@@ -1,6 +1,7 @@
 //! Runs the peer transport on a client-facing thread, and connects it to the raft thread through mailboxes.
 
 mod native;
+mod repair;
 
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
@@ -9,9 +10,7 @@ use crate::limits::{
 };
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::{CompressionOptions, Root};
-use crate::peers::messages::{
-    ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent,
-};
+use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{LocalFuture, NativeSnapshotHandler, PeerMessageSink, SnapshotBody, Transport};
@@ -118,13 +117,13 @@ impl LogCoreLink {
         let index = message.get_snapshot().get_metadata().index;
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
         let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
-        self.install(received).await.map(|()| bytes)
+        self.install(TransportEvent::Snapshot(received)).await.map(|()| bytes)
     }
 
     /// Has the log core decide on a received snapshot, and stages or discards it.
-    async fn install(&self, received: ReceivedSnapshot) -> Result<(), String> {
+    async fn install(&self, received: TransportEvent) -> Result<(), String> {
         self.decision_state.set(SnapshotInstallWaitState::Pending);
-        self.send(TransportEvent::Snapshot(received));
+        self.send(received);
         let started = Instant::now();
         while started.elapsed() < SNAPSHOT_ACCEPT_TIMEOUT {
             serve::sleep(SNAPSHOT_ACCEPT_POLL_INTERVAL).await;
@@ -286,6 +285,9 @@ impl RaftTransportBridge {
                     root,
                     followers,
                 } => self.send_snapshot(*message, root, followers),
+                TransportCommand::Repair(request) => {
+                    serve::spawn(repair::run(self.native.clone(), self.transport.clone(), request));
+                }
                 TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),
                 TransportCommand::Members { members, removed } => {

@@ -27,9 +27,32 @@ pub struct StoredCheckpoint {
 /// The log core's reply to [`TransportEvent::CheckpointWanted`].
 #[derive(Clone, Debug)]
 pub struct CheckpointReport {
+    /// Whether the page file is known to be corrupt.
+    pub is_corrupt: bool,
     pub applied_index: u64,
     /// `None` if this member must not be the source of a snapshot.
     pub checkpoint: Option<StoredCheckpoint>,
+}
+
+/// A corrupt member's request for a snapshot from any peer.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairRequest {
+    pub member_id: u64,
+    /// The leader, which is the last source to try; 0 if unknown.
+    pub leader: u64,
+    /// The entry that the snapshot must contain.
+    pub index_min: u64,
+}
+
+/// Why a [`RepairRequest`] has brought no snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RepairFailure {
+    /// The leader sends only bbolt, or this member takes only that.
+    NeedsBbolt(String),
+    /// Every peer that responds is corrupt too.
+    NoHealthyPeer(String),
+    /// Another attempt may succeed.
+    Other(String),
 }
 
 /// The raft thread's decision on whether to install a received snapshot.
@@ -59,15 +82,26 @@ pub enum TransportEvent {
     /// A raft message from a peer.
     Message(Box<Message>),
     /// Progress hints from a peer, or its subscription to them.
-    ProgressHints { from: u64, message: ProgressHintMessage },
+    ProgressHints {
+        from: u64,
+        message: ProgressHintMessage,
+    },
     /// A message to the peer with this ID was dropped.
     Unreachable(u64),
     /// A peer reports that this member was removed from the cluster.
-    Removed { by: u64 },
+    Removed {
+        by: u64,
+    },
     /// A peer became active or inactive.
-    Connected { id: u64, is_connected: bool },
+    Connected {
+        id: u64,
+        is_connected: bool,
+    },
     /// A peer has opened its message stream, and advertised the cluster features that it supports.
-    Supports { id: u64, features: FeatureSet },
+    Supports {
+        id: u64,
+        features: FeatureSet,
+    },
     /// A peer has closed all its streams, and its port refuses connections.
     Gone(u64),
     /// A snapshot has started to arrive and will need disk space.
@@ -76,8 +110,15 @@ pub enum TransportEvent {
     Snapshot(ReceivedSnapshot),
     /// The result of renaming a received snapshot's database file after the raft thread decided to install it.
     SnapshotStaged(SnapshotStagingResult),
+    /// A [`RepairRequest`] has brought a snapshot with the entries up to `index`. It needs a decision like any other.
+    RepairFetched {
+        index: u64,
+    },
+    RepairFailed(RepairFailure),
     /// Requests a [`CheckpointReport`], and a checkpoint if the entry `index` is applied but not stored.
-    CheckpointWanted { index: u64 },
+    CheckpointWanted {
+        index: u64,
+    },
     /// An outgoing snapshot transfer has finished.
     SnapshotSent {
         id: u64,
@@ -100,6 +141,8 @@ pub enum TransportCommand {
         root: Root,
         followers: Vec<u64>,
     },
+    /// Fetches a snapshot that repairs this member.
+    Repair(RepairRequest),
     /// The reply to [`TransportEvent::CheckpointWanted`].
     Checkpoint(CheckpointReport),
     /// The raft thread's decision on whether to install the most recently received snapshot.

@@ -5,17 +5,20 @@
 //! Clients and peers only see a pause.
 
 use super::compression::CompressionThread;
+use super::repairs::{self, RepairHistory};
 use super::{MainThreadEvent, ServerError};
 use crate::api::core::store::MvccStoreHandle;
 use crate::consensus::replica::Identity;
 use crate::flow::BackgroundBudget;
 use crate::io::disk::{Disk, DiskError};
+use crate::limits::repair::STARTUP_REPAIRS_MAX;
 use crate::limits::{
     BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE,
     SHUTDOWN_LOG, SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
+use crate::log_core::boot::repair::RepairPlan;
 use crate::log_core::boot::{self, BootError, BootOptions};
-use crate::log_core::core::{FatalError, LogCore};
+use crate::log_core::core::{FatalError, LogCore, RepairRestart};
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::peers::messages::{TransportCommand, TransportEvent};
@@ -26,6 +29,7 @@ use crate::reactor::log::{DiskBackend, LogReactor};
 use crate::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
 use crate::reactor::{Doorbell, huge_page, roles, stall, time_slice};
 use crate::state::members;
+use crate::wal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -84,6 +88,8 @@ pub struct LogThread {
     pub boot_cpus: roles::CpuSet,
     /// The parameters for recovering the storage and starting raft.
     pub boot: BootOptions,
+    /// The repairs that limit further ones.
+    pub repairs: RepairHistory,
     /// Lets other threads wake the raft thread.
     pub doorbell: Doorbell,
     /// Shutdown signals.
@@ -156,7 +162,7 @@ impl LogThread {
         ports: &mpsc::Receiver<LogCoreMailboxes>,
     ) -> Result<(), ServerError> {
         let (began, activity) = (Instant::now(), ThreadActivity::of_this_thread());
-        let (mut reactor, mut core, mut store) = match self.start(began) {
+        let (mut reactor, mut core, mut store) = match self.start_or_repair(began) {
             Ok(started) => started,
             Err(error) => {
                 let _ = started.send(Err(error));
@@ -178,26 +184,51 @@ impl LogThread {
         loop {
             // Start a new compression thread after each snapshot installation, so that no stale result arrives.
             ports.compression = self.start_compression(&mut core);
+            let (shutdown, mut has_been_ready) = (&self.shutdown, false);
+            let mut on_ready = || {
+                if !std::mem::replace(&mut has_been_ready, true) {
+                    self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
+                    repairs::tidy_in_background([&self.repairs.directory, &self.boot.wal_directory]);
+                }
+            };
             match serve(
                 &mut core,
                 &mut reactor,
                 &mut ports,
-                &self.shutdown,
-                &mut self.ready,
+                shutdown,
+                &mut on_ready,
                 began,
                 &activity,
             ) {
                 Err(FatalError::Installed) => {}
+                Err(FatalError::Restart(restart)) => {
+                    let identity = core.identity();
+                    drop((core, reactor));
+                    self.prepare_process_restart(identity, restart)?;
+                    return Err(ServerError::Restart);
+                }
                 end => return Ok(end?),
             }
+            let was_repairing = core.is_repairing();
             send_replies(&mut core, &mut ports.cores);
             send_to_peers(&mut core, &mut ports.peers);
             let handoff = core.into_handoff();
             // Close the files and finish all writes before the restarted raft loop opens them.
             drop(reactor);
-            self.boot.prepare_restart();
+            self.boot.prepare_restart(was_repairing);
+            if was_repairing {
+                tracing::info!("repaired the database file from a peer");
+                self.repairs.record(repairs::unix_time());
+            }
             let next;
-            (reactor, core, next) = self.start(began)?;
+            (reactor, core, next) = match self.start(began) {
+                // A repair may empty the state, which clients have seen. So it needs a new process.
+                Err(error) if self.plan_repair(&error)?.is_some() => {
+                    tracing::error!("{}", boot::repair::cause(&error));
+                    return Err(ServerError::Restart);
+                }
+                started => started?,
+            };
             core.inherit(handoff);
             std::mem::replace(&mut store, next.clone()).replace(next);
         }
@@ -213,14 +244,10 @@ impl LogThread {
     }
 
     /// Starts the raft loop with a new I/O reactor and disk.
-    fn start(&self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
+    fn start(&mut self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
         self.boot_cpus.pin_this_thread();
-        let mut reactor =
-            LogReactor::with_fallback(self.writer, self.disk, &self.doorbell).map_err(|source| DiskError {
-                operation: "set up the disk for",
-                path: self.boot.data_directory.clone(),
-                source,
-            })?;
+        self.boot.repair.allowance = self.repairs.allowance(repairs::unix_time(), began.elapsed());
+        let mut reactor = self.reactor()?;
         let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
@@ -231,6 +258,56 @@ impl LogThread {
         }
         Ok((reactor, core, store))
     }
+
+    fn reactor(&self) -> Result<LogReactor, DiskError> {
+        LogReactor::with_fallback(self.writer, self.disk, &self.doorbell).map_err(|source| DiskError {
+            operation: "set up the disk for",
+            path: self.boot.data_directory.clone(),
+            source,
+        })
+    }
+
+    /// Starts the log core for the first time, and again after each corruption that can be repaired.
+    fn start_or_repair(&mut self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
+        for _ in 0..STARTUP_REPAIRS_MAX {
+            let error = match self.start(began) {
+                Err(error) => error,
+                started => return started,
+            };
+            let Some((plan, mut reactor)) = self.plan_repair(&error)? else {
+                return Err(error);
+            };
+            let cause = boot::repair::cause(&error);
+            let is_allowed = (self.boot.repair.allowance).is_some_and(|allowance| allowance.next_at <= began.elapsed());
+            if !is_allowed && !matches!(plan, RepairPlan::SkipRetainedEntries) {
+                return Err(BootError::DiskFailing(cause));
+            }
+            tracing::error!("{cause}; {plan}");
+            let counts = plan.counts();
+            boot::repair::prepare(reactor.disk(), &mut self.boot, plan)?;
+            if counts {
+                self.repairs.record(repairs::unix_time());
+            }
+        }
+        self.start(began)
+    }
+
+    fn plan_repair(&self, error: &BootError) -> Result<Option<(RepairPlan, LogReactor)>, BootError> {
+        if self.boot.repair.allowance.is_none() {
+            return Ok(None);
+        }
+        let mut reactor = self.reactor()?;
+        Ok(boot::repair::plan(reactor.disk(), &self.boot, error)?.map(|plan| (plan, reactor)))
+    }
+
+    fn prepare_process_restart(&mut self, identity: Identity, restart: RepairRestart) -> Result<(), BootError> {
+        let metadata = wal::Metadata {
+            node_id: identity.member_id,
+            cluster_id: identity.cluster_id,
+        };
+        self.repairs.record(repairs::unix_time());
+        boot::repair::prepare_restart(self.reactor()?.disk(), &mut self.boot, metadata, restart)
+    }
 }
 
 fn serve(
@@ -238,7 +315,7 @@ fn serve(
     reactor: &mut LogReactor,
     ports: &mut LogCoreMailboxes,
     shutdown: &Shutdown,
-    ready: &mut Option<mpsc::Sender<MainThreadEvent>>,
+    on_ready: &mut dyn FnMut(),
     began: Instant,
     activity: &ThreadActivity,
 ) -> Result<(), FatalError> {
@@ -262,10 +339,8 @@ fn serve(
         send_replies(core, &mut ports.cores);
         send_to_peers(core, &mut ports.peers);
         reactor.end_turn();
-        if core.is_ready()
-            && let Some(events) = ready.take()
-        {
-            let _ = events.send(MainThreadEvent::Ready);
+        if core.is_ready() {
+            on_ready();
         }
         if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
             shutdown.transfer_done.store(true, Ordering::Release);

@@ -16,6 +16,7 @@ mod log_file;
 mod log_outputs;
 mod log_thread;
 pub mod logging;
+mod repairs;
 mod resources;
 mod security;
 mod spans;
@@ -29,6 +30,7 @@ use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver
 use crate::consensus::replica::ReplicaOptions;
 use crate::conversion::ConversionError;
 use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
+use crate::log_core::boot::directory::snap_directory;
 use crate::log_core::boot::{BootError, BootOptions};
 use crate::log_core::core::{FatalError, Options};
 use crate::mvcc::readers::ActiveReadRevisions;
@@ -50,6 +52,7 @@ use bootstrap::MemberBootstrapPlan;
 use budget::MemoryBudget;
 use cores::ServeCores;
 use log_thread::{LogThread, Shutdown};
+use repairs::RepairHistory;
 use resources::{listen, lock};
 use security::TlsContexts;
 use startup_peers::EarlyConnectionCloser;
@@ -146,6 +149,9 @@ pub enum ServerError {
     /// The raft thread hit a fatal error, or the member was removed.
     #[error(transparent)]
     Fatal(#[from] FatalError),
+    /// The member has stopped for a repair, and its process must start again.
+    #[error("restarting to repair this member")]
+    Restart,
     /// A thread or a signal handler could not be set up.
     #[error("failed to {what}: {source}")]
     System {
@@ -281,6 +287,15 @@ impl Server<'_> {
                 no_fsync: self.config.unsafe_no_fsync,
                 ..DiskOptions::default()
             },
+            repairs: RepairHistory {
+                directory: snap_directory(&self.config.data_directory),
+                // A repair may restart the process with its flags, which would remove the other members again.
+                limit: if self.config.force_new_cluster {
+                    0
+                } else {
+                    self.config.self_repair_limit
+                },
+            },
             boot_cpus: self.roles.cpus(),
             boot,
             doorbell: doorbell.clone(),
@@ -337,7 +352,10 @@ impl Server<'_> {
             event = self.event_receiver.recv();
         }
         tracing::info!("stopping");
-        systemd::notify(systemd::STOPPING);
+        let restarts = matches!(event, Ok(MainThreadEvent::Log(Err(ServerError::Restart))));
+        if !restarts {
+            systemd::notify(systemd::STOPPING);
+        }
         if matches!(event, Ok(MainThreadEvent::Signal)) {
             log_shutdown.transfer_leadership(&log_doorbell);
         }
@@ -353,8 +371,10 @@ impl Server<'_> {
                     .iter()
                     .find(|event| !matches!(event, MainThreadEvent::Ready));
                 let _ = log.join();
+                let last = last.filter(|last| !matches!(last, MainThreadEvent::Log(Err(ServerError::Restart))));
                 exit_result(last.ok_or(mpsc::RecvError))
             }
+            _ if restarts && self.event_receiver.try_recv().is_ok() => Ok(()),
             other => exit_result(other),
         }
     }
@@ -487,6 +507,7 @@ fn boot(
         },
         cluster_version: CLUSTER_VERSION.to_string(),
         readers: readers.clone(),
+        repair: Default::default(),
     }
 }
 

@@ -10,6 +10,7 @@
 mod error;
 mod frame;
 mod housekeeping;
+mod name_file;
 pub mod offline;
 mod payload;
 mod preallocate;
@@ -17,6 +18,7 @@ mod readback;
 mod record;
 mod recovery;
 mod segment;
+mod term_file;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -26,8 +28,10 @@ pub use error::Error;
 pub use readback::AsyncWalEntryReader;
 pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
 pub use recovery::repair::TailRepair;
+pub use recovery::replace::{CORRUPT_SUFFIX, WalSurvey, replace, survey};
 pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, recover_all};
 pub use segment::SegmentName;
+pub use term_file::StoredTerm;
 pub use tracker::{IncompleteWalError, NewestSegmentFile};
 pub use writer::{AppendDurabilityTicket, PersistedBatch, Writer};
 

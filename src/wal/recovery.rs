@@ -7,6 +7,7 @@
 
 mod reader;
 pub(super) mod repair;
+pub(super) mod replace;
 
 use super::frame::BatchMarkerSecret;
 use super::preallocate;
@@ -469,7 +470,7 @@ impl ReplayState {
 
     /// Discards the entries and continues after a snapshot.
     fn reset_to_snapshot(&mut self, index: u64, term: u64) {
-        if index > self.after {
+        if index >= self.after {
             (self.after, self.term_after) = (index, Some(term));
         }
         self.entries.clear();
@@ -490,6 +491,14 @@ impl ReplayState {
                 )),
                 _ => Ok(()),
             },
+            // No checksum covers a record's kind, and one bit tells an entry from a hard state.
+            WalRecordPayload::Entry(entry) if self.is_hard_state(&entry) => {
+                Err("a hard state is marked as an entry".into())
+            }
+            WalRecordPayload::State(state) if state.term < self.hard_state.term => Err(format!(
+                "the term falls from {} to {}",
+                self.hard_state.term, state.term
+            )),
             WalRecordPayload::Entry(entry) => {
                 self.positions.note(entry.index, segment, place);
                 self.add_entry(entry)
@@ -509,13 +518,21 @@ impl ReplayState {
                 }
                 self.last_index = self.last_index.max(snapshot.index);
                 if snapshot.index == self.after {
-                    self.term_after = Some(snapshot.term);
+                    // A snapshot that is never committed must not vouch for another entry at its index.
+                    self.term_after.get_or_insert(snapshot.term);
                 }
                 self.snapshots.push(snapshot);
                 Ok(())
             }
             WalRecordPayload::Checksum => Ok(()),
         }
+    }
+
+    /// Whether `entry` is a hard state, whose term, vote and commit index read as a type, a term and an index.
+    fn is_hard_state(&self, entry: &Entry) -> bool {
+        let HardState { term, vote, .. } = self.hard_state;
+        let is_repeat = entry.kind == term && entry.term == vote && (term > 0 || vote > 0);
+        entry.data.is_empty() && entry.index <= self.last_index && (is_repeat || entry.kind > 1)
     }
 
     /// Adds an entry. It truncates the log at its index: the entries that it replaces were never committed.

@@ -10,10 +10,12 @@
 
 use super::Error;
 use super::frame::BatchMarkerSecret;
+use super::name_file::NameFile;
 use super::record::{Metadata, RecordKind};
 use super::segment::{ActiveSegment, SegmentName, scan};
+use super::term_file::StoredTerm;
 use crate::io::buffer::ALIGNMENT;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
@@ -82,6 +84,14 @@ impl NewestSegmentMarkerName {
         (tracked.file_name() == name).then_some(tracked)
     }
 
+    /// A directory that was copied from a running member may have two such files.
+    fn among(names: &[String]) -> Option<NewestSegmentMarkerName> {
+        names
+            .iter()
+            .filter_map(|name| NewestSegmentMarkerName::parse(name))
+            .max()
+    }
+
     /// Checks that the WAL in `directory` reaches this segment.
     fn verify<D: Disk + ?Sized>(self, disk: &mut D, directory: &Path) -> Result<(), IncompleteWalError> {
         let names = list(disk, directory)?;
@@ -141,24 +151,15 @@ fn list<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<Vec<String>,
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-enum SegmentMarkerUpdateStep {
-    Create,
-    Close(FileId),
-    Rename(NewestSegmentMarkerName),
-    SyncDirectory,
-}
-
-/// The file that records the newest WAL segment in its name. [`super::Writer::track`] keeps it up to date.
+/// The file that records the newest WAL segment in its name, and the [term file](StoredTerm) beside it.
+/// [`super::Writer::track`] keeps both up to date.
 #[derive(Debug)]
 pub struct NewestSegmentFile {
-    directory: PathBuf,
-    /// The name of the file that tracks the newest WAL segment on disk, if there is one.
-    current: Option<NewestSegmentMarkerName>,
-    /// The name that the file that tracks the newest WAL segment will have once the latest update completes.
-    wanted: Option<NewestSegmentMarkerName>,
-    /// The next or in-flight step of the tracker update; `None` when the update is finished.
-    step: Option<SegmentMarkerUpdateStep>,
+    file: NameFile,
+    /// The segment that the file names once the latest update completes.
+    tracked: Option<NewestSegmentMarkerName>,
+    term_file: NameFile,
+    term: Option<StoredTerm>,
 }
 
 impl NewestSegmentFile {
@@ -170,76 +171,50 @@ impl NewestSegmentFile {
         wal: &Path,
     ) -> Result<NewestSegmentFile, IncompleteWalError> {
         let names = list(disk, directory)?;
-        // A directory copied from a running member may have two files that name the newest segment. Use the newer.
-        let current = names
-            .iter()
-            .filter_map(|name| NewestSegmentMarkerName::parse(name))
-            .max();
-        if let Some(tracked) = current {
+        let (tracked, term) = (NewestSegmentMarkerName::among(&names), StoredTerm::among(&names));
+        if let Some(tracked) = tracked {
             tracked.verify(disk, wal)?;
         }
         Ok(NewestSegmentFile {
-            directory: directory.to_path_buf(),
-            current,
-            wanted: current,
-            step: None,
+            file: NameFile::new(directory, tracked.map(NewestSegmentMarkerName::file_name), false),
+            tracked,
+            term_file: NameFile::new(directory, term.map(StoredTerm::file_name), true),
+            term,
         })
     }
 
-    /// The next disk operation that records `active` as the newest WAL segment. It has to complete before a batch may
-    /// be written to `active`, whose own name is already durable.
-    pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
-        let wanted = NewestSegmentMarkerName::new(active.name, active.key?);
-        if self.wanted.replace(wanted) != Some(wanted) {
-            self.step = Some(
-                self.current
-                    .map_or(SegmentMarkerUpdateStep::Create, SegmentMarkerUpdateStep::Rename),
-            );
+    /// The number of the segment that a file among `names` tracks; 0 if none does.
+    pub fn tracked_sequence(names: &[String]) -> u64 {
+        NewestSegmentMarkerName::among(names).map_or(0, |tracked| tracked.segment.sequence)
+    }
+
+    /// The next disk operation that records `active` as the newest WAL segment, or the highest queued `term`. It has to
+    /// complete before a batch may be written to `active`, whose own name is already durable.
+    pub(super) fn next_operation(&mut self, active: &ActiveSegment, term: StoredTerm) -> Option<Operation> {
+        if !self.file.is_updating() && !self.term_file.is_updating() {
+            let newest = active.key.map(|key| NewestSegmentMarkerName::new(active.name, key));
+            if let Some(newest) = newest.filter(|_| newest != self.tracked) {
+                self.tracked = Some(newest);
+                self.file.set(newest.file_name());
+            } else if self.term.replace(term) != Some(term) {
+                self.term_file.set(term.file_name());
+            }
         }
-        let path = |tracked: NewestSegmentMarkerName| self.directory.join(tracked.file_name());
-        Some(match self.step? {
-            SegmentMarkerUpdateStep::Create => Operation::Open {
-                path: path(wanted),
-                mode: OpenMode::CreateNew,
-            },
-            SegmentMarkerUpdateStep::Close(file) => Operation::Close { file },
-            SegmentMarkerUpdateStep::Rename(from) => Operation::Rename {
-                from: path(from),
-                to: path(wanted),
-            },
-            SegmentMarkerUpdateStep::SyncDirectory => Operation::SyncDirectory {
-                path: self.directory.clone(),
-            },
-        })
+        self.file.next_operation().or_else(|| self.term_file.next_operation())
     }
 
     /// Handles the completion of the operation from `next_operation`.
     pub(super) fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
-        self.step = match (self.step, result) {
-            (Some(SegmentMarkerUpdateStep::Create), Ok(DiskOpOutcome::Opened { file, .. })) => {
-                Some(SegmentMarkerUpdateStep::Close(file))
-            }
-            (Some(SegmentMarkerUpdateStep::Close(_) | SegmentMarkerUpdateStep::Rename(_)), Ok(_)) => {
-                self.current = self.wanted;
-                Some(SegmentMarkerUpdateStep::SyncDirectory)
-            }
-            (_, Ok(_)) => None,
-            (Some(SegmentMarkerUpdateStep::Rename(_)), Err(error)) if error.is_not_found() => {
-                self.current = None;
-                Some(SegmentMarkerUpdateStep::Create)
-            }
-            // The WAL must keep accepting writes on a full disk: deletions and compactions are what frees the space.
-            (Some(SegmentMarkerUpdateStep::Create | SegmentMarkerUpdateStep::Rename(_)), Err(error))
-                if error.is_no_space() =>
-            {
+        if self.file.is_updating() {
+            if let Some(error) = self.file.completed(result)? {
                 tracing::warn!(
                     %error,
                     "failed to save which WAL segment is the newest; startup would not detect the loss of that segment"
                 );
-                None
             }
-            (_, Err(error)) => return Err(error.into()),
-        };
+        } else if let Some(error) = self.term_file.completed(result)? {
+            tracing::warn!(%error, "failed to save a copy of the term; a corrupt WAL could not be repaired");
+        }
         Ok(())
     }
 }

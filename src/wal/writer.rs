@@ -19,7 +19,7 @@ use super::preallocate::Preallocator;
 use super::readback::{AsyncWalEntryReader, EntryOffsetIndex};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
-use super::{Error, NewestSegmentFile, Options, TOKENS};
+use super::{Error, NewestSegmentFile, Options, StoredTerm, TOKENS};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
@@ -66,7 +66,7 @@ enum WalWriterIoState {
         temporary: PathBuf,
         next: Box<ActiveSegment>,
     },
-    /// An update of the file that records the newest WAL segment.
+    /// An update of the file that records the newest WAL segment, or of the term file.
     Tracking,
     Failed,
 }
@@ -97,6 +97,8 @@ pub struct Writer {
     /// The raft index of the last entry that was put into a WAL batch.
     written_index: u64,
     written_state: HardState,
+    /// The highest term appended, which may still be queued.
+    term: u64,
     written_bytes: u64,
     /// Entries below index `released` are not needed for recovery; followers do not need those below `wanted` either.
     released: u64,
@@ -140,6 +142,7 @@ impl Writer {
             last_index,
             written_index: last_index,
             written_state: hard_state,
+            term: hard_state.term,
             written_bytes: 0,
             released: 0,
             wanted: 0,
@@ -178,6 +181,7 @@ impl Writer {
             self.push(WalRecordPayload::Entry(entry));
         }
         if let Some(state) = hard_state.filter(|state| !state.is_empty()) {
+            self.term = self.term.max(state.term);
             self.push(WalRecordPayload::State(*state));
         }
         self.close_append()
@@ -379,8 +383,9 @@ impl Writer {
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
+        let (metadata, term) = (self.metadata, self.term);
         if let (WalWriterIoState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
-            && let Some(operation) = tracker.next_operation(&self.active)
+            && let Some(operation) = tracker.next_operation(&self.active, StoredTerm { metadata, term })
         {
             self.current = WalWriterIoState::Tracking;
             return disk.submit(self.options.tokens.start, operation);

@@ -20,6 +20,7 @@ pub(super) struct CallAdmission {
     raft_status: Arc<SharedRaftStatus>,
     /// Whether this serve core has seen that the member is ready, and has dispatched the calls that waited for it.
     is_ready: bool,
+    has_been_ready: bool,
     election_timeout: Duration,
     leaderless_since: Option<Duration>,
     /// Whether the member has had no leader for so long that the streams that require one were closed.
@@ -37,6 +38,7 @@ impl CallAdmission {
         CallAdmission {
             raft_status,
             is_ready: false,
+            has_been_ready: false,
             election_timeout,
             leaderless_since: None,
             has_expired: false,
@@ -51,6 +53,7 @@ impl CallAdmission {
     /// Reads the member's readiness. The caller must then dispatch the delayed calls before any other.
     pub fn update_readiness(&mut self) {
         self.is_ready = self.raft_status.is_ready();
+        self.has_been_ready |= self.is_ready;
     }
 
     /// Whether the member's state is recent enough for `method`. `now` is the time since this serve core started.
@@ -133,7 +136,8 @@ impl CallAdmission {
     /// Returns true once per leader outage, when streams that require a leader are to be closed. Like etcd, it waits
     /// for a grace period first, because streams are expensive to re-establish.
     pub fn poll_leaderless(&mut self, now: Duration) -> bool {
-        if self.raft_status.leader() != 0 || !self.is_ready {
+        // The streams of a member that is out of service for a repair stall as if it had no leader.
+        if self.raft_status.leader() != 0 && self.is_ready || !self.has_been_ready {
             (self.leaderless_since, self.has_expired) = (None, false);
             return false;
         }

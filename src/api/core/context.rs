@@ -277,7 +277,7 @@ where
     Ok(())
 }
 
-/// Forwards the corruption that this serve core's readers find to the log core, which raises the CORRUPT alarm.
+/// Forwards the corruption that this serve core's readers find to the log core.
 pub async fn forward_corruption(connections: Connections<ApiCore>) {
     loop {
         let description = serve::next_corruption().await;

@@ -121,6 +121,7 @@ impl HealthCheck {
             HealthCheck::DataCorruption if status.has_alarm(AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_string())
             }
+            HealthCheck::DataCorruption => status.repair.clone().map_or(Ok(()), Err),
             HealthCheck::LinearizableRead if status.leader == 0 => Err("etcdserver: no leader".to_string()),
             HealthCheck::LinearizableRead if !status.is_ready => Err(NOT_READY.to_string()),
             HealthCheck::NonLearner => {
@@ -153,6 +154,7 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
         }
     }
     match serializable {
+        false if status.repair.is_some() => status.repair.clone(),
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
         false if !status.is_ready => Some(NOT_READY.to_string()),
         _ => None,

@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 
 /// The page file's name in `member/snap`.
 pub const PAGE_FILE: &str = "db.ringd";
+/// The empty page file of a member that has started without its corrupt one.
+pub(super) const EMPTY_PAGE_FILE: &str = "db.ringd.empty";
 /// The name of etcd's database in `member/snap`, which ringd uses for the guard file.
 pub const GUARD_FILE: &str = "db";
 /// The guard file's name while it is being written.
@@ -31,11 +33,28 @@ ringd: start ringd on this directory, not etcd. This file is here so that an etc
 instead of beginning with an empty store. Do not remove it. `ringctl export` converts the directory for etcd.
 ";
 /// The guard file's length: two bbolt pages, so that bbolt rejects the file for its contents and not for its size.
-const GUARD_BYTES: usize = 8192;
+pub const GUARD_BYTES: usize = 8192;
+
+/// The directory of the page file.
+pub fn snap_directory(data: &Path) -> PathBuf {
+    data.join("member").join("snap")
+}
+
+/// Whether a file that has `length` bytes and begins with `start` is the guard file. Every bbolt database is longer, so
+/// the length identifies a guard file whose text is corrupt.
+pub fn is_guard_content(start: &[u8], length: u64) -> bool {
+    start.starts_with(GUARD_MARK.as_bytes()) || length == GUARD_BYTES as u64
+}
+
+/// Creates the page store of a member that starts without its corrupt page file, which stays as it is.
+pub(super) fn open_empty_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<PageStore, BootError> {
+    let path = snap_directory(&boot.data_directory).join(EMPTY_PAGE_FILE);
+    Ok(PageStore::create(disk, &path, boot.pages.clone())?)
+}
 
 /// Opens the file that names the newest WAL segment, and checks that the WAL still reaches it. Changes nothing.
 pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wal::NewestSegmentFile, BootError> {
-    let snap = data.join("member").join("snap");
+    let snap = snap_directory(data);
     wal::NewestSegmentFile::open(disk, &snap, wal).map_err(|error| match error {
         wal::IncompleteWalError::Disk(error) => error.into(),
         lost => BootError::WalLost {
@@ -121,11 +140,11 @@ impl DataDirContents {
 
 /// Whether the file is ringd's guard file, which keeps etcd from starting, rather than etcd's database.
 pub fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
-    let (file, _) = disk.open(path, OpenMode::ReadOnly)?;
+    let (file, file_length) = disk.open(path, OpenMode::ReadOnly)?;
     let read = disk.read(file, 0, crate::io::buffer::ALIGNMENT);
     disk.call(Operation::Close { file })?;
     let (buffer, length) = read?;
-    Ok(buffer[..length].starts_with(GUARD_MARK.as_bytes()))
+    Ok(is_guard_content(&buffer[..length], file_length))
 }
 
 /// Creates the guard file; its contents and name are durable on return.

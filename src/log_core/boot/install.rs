@@ -3,7 +3,8 @@
 //! `replication::snapshot_install` lists the steps. Startup performs the last two: it restarts the WAL from the
 //! snapshot, and renames the snapshot's page file over the old one.
 
-use super::directory::PAGE_FILE;
+use super::directory::{EMPTY_PAGE_FILE, PAGE_FILE, snap_directory};
+use super::repair::set_page_file_aside;
 use super::{BootError, BootOptions, applied};
 use crate::consensus::bootstrap::restart_from_snapshot;
 use crate::io::disk::{Disk, DiskError, Operation};
@@ -13,12 +14,12 @@ use std::path::Path;
 
 /// Finishes a snapshot installation begun before this startup, and removes snapshots that were only received.
 pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
-    let snap = boot.data_directory.join("member").join("snap");
+    let snap = snap_directory(&boot.data_directory);
     let names = match disk.list(&snap) {
         Err(error) if error.is_not_found() => return Ok(()),
         other => other?,
     };
-    for name in [RECEIVED_FILE, SNAPSHOT_FILE] {
+    for name in [RECEIVED_FILE, SNAPSHOT_FILE, EMPTY_PAGE_FILE] {
         if names.iter().any(|other| other == name) {
             let path = snap.join(name);
             disk.call(Operation::Remove { path })?;
@@ -37,6 +38,9 @@ pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> 
     drop(store);
     disk.call(Operation::Close { file })?;
     restart_from_snapshot(disk, &boot.wal_directory, &boot.replica, &applied)?;
+    if boot.repair.replaces_corrupt {
+        set_page_file_aside(disk, &snap)?;
+    }
     rename_durably(disk, &path, &snap.join(PAGE_FILE))?;
     tracing::info!(index = applied.position.index, "applied snapshot");
     Ok(())

@@ -7,78 +7,36 @@ pub mod backup;
 pub mod defragment;
 pub mod directory;
 pub(super) mod install;
+pub mod lost_term;
+mod options;
+pub mod repair;
 mod restore;
 
 use super::apply::loader::ApplyPageLoader;
 use super::core::LogCore;
 use super::fatal::FatalError;
 use super::membership::attributes::MemberAttributes;
-use super::options::Options;
 use super::storage::checkpoint::tombstone_bytes;
 use super::storage::conf_state;
+use super::storage::repair::DISK_FAILING;
 use super::storage::space;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::consensus::replica::{InitialMember, RaftNodeWithWal, ReplicaError, ReplicaOptions};
+use crate::consensus::replica::{InitialMember, RaftNodeWithWal, ReplicaError};
 use crate::io::corruption::REMEDY;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::pages::{self, FatalStoreError, PageStore, Root};
+use crate::pages::{FatalStoreError, PageStore, Root};
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::state::{RestoreError, State, version};
-use directory::{open_pages, open_tracker};
+use directory::{open_empty_pages, open_pages, open_tracker, snap_directory};
 use restore::restore;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 pub use super::storage::conf_state::encode as encode_membership;
 pub use crate::consensus::replica::AppliedState;
-
-/// Everything needed to recover a member's storage and start its raft loop.
-#[derive(Clone, Debug)]
-pub struct BootOptions {
-    /// The data directory.
-    pub data_directory: PathBuf,
-    /// The WAL directory.
-    pub wal_directory: PathBuf,
-    /// Options for raft and the WAL.
-    pub replica: ReplicaOptions,
-    /// Options for the page store.
-    pub pages: pages::Options,
-    /// Threads that decode the stored MVCC records at startup; with 0 the calling thread decodes between reads.
-    pub decoders: usize,
-    /// The I/O request IDs for the page reads of apply and compaction, one per read in flight.
-    pub loader_tokens: Range<u64>,
-    /// Options for the raft loop.
-    pub options: Options,
-    /// Options for leases.
-    pub lessor: LessorConfig,
-    /// This member, as published to the cluster.
-    pub member: Member,
-    /// The members of a new cluster, including this one; empty when joining a cluster. Ignored if the WAL has entries.
-    pub initial_members: Vec<Member>,
-    /// Ticks by which to fast-forward the first election timeout once two peers are connected
-    /// (`--initial-election-tick-advance`). The remaining ticks let an existing leader be heard first.
-    pub initial_tick_advance: usize,
-    /// The cluster version to set when there is none.
-    pub cluster_version: String,
-    /// The revisions that reads in progress are using.
-    pub readers: ActiveReadRevisions,
-}
-
-impl BootOptions {
-    /// Adjusts the options for restarting the raft loop in the same process after a snapshot was installed: the
-    /// identity comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since
-    /// clients are being served.
-    pub fn prepare_restart(&mut self) {
-        self.replica.identity = None;
-        self.replica.force_new_cluster = false;
-        self.initial_members.clear();
-        self.pages.boot_reads = crate::limits::pages::BOOT_READS_AFTER_SNAPSHOT;
-    }
-}
+pub use options::{BootOptions, LostState, RepairOptions};
 
 /// The clock used during startup, which blocks. Implemented for any function that returns the time.
 pub trait StartupClock {
@@ -149,6 +107,9 @@ pub enum BootError {
         /// Which page failed, and why.
         reason: String,
     },
+    /// A file is corrupt, and the member has had too many repairs.
+    #[error("{0}; {advice}", advice = DISK_FAILING)]
+    DiskFailing(String),
     /// The page store's contents are not a valid state.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -165,7 +126,11 @@ pub enum BootError {
 pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
     install::finish(disk, &boot)?;
-    let mut store = open_pages(disk, &boot)?;
+    let lost_state = boot.repair.lost_state.clone();
+    let mut store = match lost_state {
+        Some(_) => open_empty_pages(disk, &boot)?,
+        None => open_pages(disk, &boot)?,
+    };
     let began = Instant::now();
     let (state, migration) = restore(disk, &store, boot.lessor, boot.decoders)?;
     tracing::info!(
@@ -178,24 +143,15 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     if let Some(problem) = state.members().version().and_then(version::invalid_downgrade_error) {
         return Err(FatalError::TooOld(problem).into());
     }
-    let applied = applied(store.root(), store.path())?;
-    let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
-    let (mut replica, repair) = RaftNodeWithWal::start(
-        disk,
-        &boot.wal_directory,
-        boot.replica.clone(),
-        &applied,
-        &initial_members,
-    )?;
-    replica.wal().track(tracker);
-    if let Some(repair) = repair {
-        tracing::warn!(
-            file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,
-            "repaired the WAL: truncated a torn write that was never acknowledged"
-        );
+    let mut applied = applied(store.root(), store.path())?;
+    if let Some(lost) = &lost_state {
+        // The membership stays empty, so that the member votes and acknowledges entries, but does not campaign.
+        applied.position = lost.position;
     }
+    let mut replica = start_replica(disk, &boot, &applied)?;
+    replica.wal().track(tracker);
     // The check needs an idle disk, and `--force-new-cluster` has begun a WAL write.
-    if applied.position.index > 0 && replica.wal().in_flight() == 0 {
+    if store.root().fields().applied_index > 0 && replica.wal().in_flight() == 0 {
         store.set_extra_reserve(tombstone_bytes(&state));
         store.verify_reserve(disk)?;
     }
@@ -205,14 +161,18 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     let readers = boot.readers.clone();
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     core.begin_migration(migration);
+    core.allow_repair(boot.repair.allowance);
     let (began, restored) = (Instant::now(), core.state().applied_index());
-    run_until(&mut core, disk, &clock, |core| core.is_up_to_date())?;
+    match lost_state {
+        Some(lost) => core.repair_lost_state(lost.cause, lost.position.index, lost.voters),
+        None => run_until(&mut core, disk, &clock, |core| core.is_up_to_date())?,
+    }
     core.publish_attributes(MemberAttributes {
         name: boot.member.name.clone(),
         client_urls: boot.member.client_urls.clone(),
         cluster_version: boot.cluster_version.clone(),
     });
-    if core.node().is_sole_voter() {
+    if core.node().is_sole_voter() && core.node().lost_term().is_none() {
         become_sole_leader(&mut core, disk, &clock)?;
     } else {
         core.start_multi_voter(boot.initial_tick_advance);
@@ -228,6 +188,37 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     );
     space::log_write_blockers(core.state(), &boot.options.memory);
     Ok(core)
+}
+
+/// Recovers the WAL, and starts raft on it.
+fn start_replica<D: Disk>(
+    disk: &mut D,
+    boot: &BootOptions,
+    applied: &AppliedState,
+) -> Result<RaftNodeWithWal, BootError> {
+    let snap = snap_directory(&boot.data_directory);
+    if boot.replica.force_new_cluster {
+        lost_term::remove(disk, &snap)?;
+    }
+    let lost_term = lost_term::among(&disk.list(&snap)?);
+    let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
+    let (mut replica, repair) = RaftNodeWithWal::start(
+        disk,
+        &boot.wal_directory,
+        boot.replica.clone(),
+        applied,
+        &initial_members,
+    )?;
+    if let Some(repair) = repair {
+        tracing::warn!(
+            file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,
+            "repaired the WAL: truncated a torn write that was never acknowledged"
+        );
+    }
+    if let Some(term) = lost_term {
+        lost_term::apply(disk, &snap, term, replica.node())?;
+    }
+    Ok(replica)
 }
 
 /// Checks offline that startup could restore the state from a page file. Returns the position that the WAL must

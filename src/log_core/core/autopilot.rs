@@ -15,12 +15,13 @@ impl LogCore {
     /// Brings this member's profile up to date, and tells raft which members are unfit to lead.
     pub(super) fn update_fitness(&mut self) {
         let space = self.space.report(&self.state, &self.checkpoints);
+        let is_unwell = self.is_repairing() || self.replica.node_ref().lost_term().is_some();
         let node = self.replica.node();
         if node.conf_state().learners.contains(&node.id()) {
             self.space.log_as_learner(space.lacks);
         }
         // A leader of an older release reads only this flag.
-        let declines_leadership = self.shutdown.has_begun() || space.lacks == Some(SpaceShortage::Disk);
+        let declines_leadership = is_unwell || self.shutdown.has_begun() || space.lacks == Some(SpaceShortage::Disk);
         self.autopilot.set_condition(space, declines_leadership);
         node.set_unfit(self.autopilot.unfit_members(&self.state));
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 impl LogCore {
     /// Applies up to one batch of entries. Returns true if more can be applied without waiting.
     pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        if self.corruption.is_apply_halted() {
+        if self.corruption.is_apply_halted() || self.repair.halts_apply() {
             return Ok(false);
         }
         if !self.is_up_to_date() {
@@ -76,15 +76,21 @@ impl LogCore {
             .has_more(&mut self.replica, &self.checkpoints, &self.loader))
     }
 
-    /// Handles an entry that can't be applied. That is fatal, but a member with a corrupt page first reports it to the
-    /// other voters. It can't apply the alarm itself, whose entry follows the failed one.
+    /// Handles an entry that can't be applied. That is fatal unless a repair replaces a corrupt page. Without one, the
+    /// member first reports to the other voters. It can't apply the alarm itself, whose entry follows the failed one.
     fn apply_failed(&mut self, error: FatalError, now: Duration) -> Result<(), FatalError> {
         let FatalError::Load(problem @ (PageFileLoadError::Corrupt(_) | PageFileLoadError::Missing(_))) = &error else {
             return Err(error);
         };
+        if self.checkpoints.is_replaying {
+            return Err(error);
+        }
         let path = self.checkpoints.store().path().display();
         self.raise_corrupt(&format!("database file {path}: {problem}"), now);
-        if self.checkpoints.is_replaying || self.replica.node_ref().is_sole_voter() {
+        let Some(error) = self.repair.on_apply_failed(error) else {
+            return Ok(());
+        };
+        if self.replica.node_ref().is_sole_voter() {
             return Err(error);
         }
         self.corruption.halt_apply(error, now);

@@ -134,11 +134,6 @@ impl LogCore {
         self.proposals.add_internal(request, now);
     }
 
-    /// Handles corruption of the page file. The reports of all readers, on every core, end here.
-    pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
-        self.corruption.report(description, self.state.alarms(), now);
-    }
-
     /// Queues a client's membership change, unless it fails the checks that etcd makes before proposing.
     fn propose_change(
         &mut self,
@@ -280,6 +275,8 @@ impl LogCore {
             compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
             shortage: self.space.shortage().cloned(),
             stall: self.stall.cause().cloned(),
+            repair: self.repair_status(now),
+            repairs: self.repair.count(),
             is_over_quota: self.space.is_over_quota(&self.state, &self.checkpoints, now),
             is_ready: self.is_ready(),
             raft: node.status(),
@@ -320,7 +317,9 @@ impl LogCore {
             // replaced.
             return;
         }
-        if matches!(&event, TransportEvent::Message(message) if self.is_excluded_by_quotas(message.from)) {
+        if let TransportEvent::Message(message) = &event
+            && (self.is_excluded_by_quotas(message.from) || self.withholds(message, now))
+        {
             return;
         }
         let node = self.replica.node();
@@ -337,6 +336,7 @@ impl LogCore {
                 node.snapshot_sent(id, received);
             }
             TransportEvent::Supports { id, features } => self.features.advertised(id, features, self.state.members()),
+            TransportEvent::Gone(_) if self.repair.is_silent() => {}
             TransportEvent::Gone(id) => self.on_peer_gone(id, now),
             TransportEvent::Removed { by } => self.removal.reported_by(by, now),
             TransportEvent::Connected { id, is_connected: true } => self.connected.on_connect(id, node, now),
@@ -350,6 +350,8 @@ impl LogCore {
             TransportEvent::Snapshot(received) => self.handle_snapshot(received, now),
             TransportEvent::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
             TransportEvent::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
+            TransportEvent::RepairFetched { index } => self.on_repair_fetched(index),
+            TransportEvent::RepairFailed(failure) => self.on_repair_failed(&failure, now),
             TransportEvent::CheckpointWanted { index } => self.report_checkpoint(index),
         }
     }
@@ -359,13 +361,15 @@ impl LogCore {
         let (store, applied_index) = (self.checkpoints.store(), self.state.applied_index());
         let (root, format) = (store.root().clone(), store.format());
         // A corrupt leader is the last resort, and its damage may lie in no live page.
-        let is_unfit = self.corruption.is_corrupt(self.state.alarms()) && !self.replica.node_ref().is_leader();
+        let is_corrupt = self.is_corrupt();
+        let is_unfit = is_corrupt && !self.replica.node_ref().is_leader();
         let is_source = !is_unfit && !self.snapshot_install.is_in_progress();
         let is_missing = root.fields().applied_index < index && index <= applied_index;
         if is_source && is_missing && !self.checkpoints.is_active() {
             self.checkpoints.request_checkpoint(&self.state);
         }
         self.outgoing.report_checkpoint(CheckpointReport {
+            is_corrupt,
             applied_index,
             checkpoint: is_source.then_some(StoredCheckpoint { root, format }),
         });
@@ -376,12 +380,15 @@ impl LogCore {
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let EntryIndexAndTerm { index, term } = received.position;
         let is_excluded = self.is_excluded_by_quotas(received.message.from);
+        let (is_withheld, repairs) = (self.withholds(&received.message, now), self.is_repaired_by(index));
         let (node, members) = (self.replica.node(), self.state.members());
-        let is_known = index <= node.commit_index() || node.term_at(index) == Some(term);
+        let is_known = !repairs && (index <= node.commit_index() || node.term_at(index) == Some(term));
         let decision = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
         } else if is_excluded {
             Err("the sender is not known to enforce this cluster's quotas".to_string())
+        } else if is_withheld {
+            Err("this member waits for a leader of a later term".to_string())
         } else if is_known {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);

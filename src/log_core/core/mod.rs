@@ -7,13 +7,14 @@
 //!
 //! [`LogCore`] is a list of parts. Each part owns its state and borrows only what it needs. The code that connects the
 //! parts is here and in submodules: `inbox` (requests and peer events), `writes` (flow control), `batch` (committed
-//! entries), `autopilot` (automatic membership changes) and `shutdown`.
+//! entries), `autopilot` (automatic membership changes), `repair` and `shutdown`.
 
 mod autopilot;
 mod batch;
 mod features;
 mod inbox;
 mod quotas;
+mod repair;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -64,12 +65,14 @@ use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
 use crate::state::features::ClusterFeature;
 use quotas::QuotaGate;
+use repair::SelfRepair;
 use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use super::fatal::FatalError;
+pub use super::fatal::{FatalError, RepairRestart};
 pub use super::options::Options;
+pub use repair::RepairBug;
 pub use shutdown::PostSnapshotState;
 
 /// The single writer: it drives raft and the WAL, applies committed entries and writes checkpoints.
@@ -85,6 +88,7 @@ pub struct LogCore {
     compaction: Compaction,
     space: StorageSpaceTracker,
     corruption: CorruptionAlarm,
+    repair: SelfRepair,
     stall: ApplyStallDetector,
     /// The peak of the tracked memory usage during startup, in bytes.
     startup_bytes: usize,
@@ -140,6 +144,7 @@ impl LogCore {
         space.on_startup(&store);
         LogCore {
             ticker: RaftTickSchedule::new(options.tick),
+            repair: SelfRepair::new(&options, replica.node_ref().term()),
             replica,
             state,
             loader,
@@ -204,7 +209,7 @@ impl LogCore {
 
     /// Runs one loop iteration. Returns true if more work is ready.
     pub fn turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        self.incoming.check()?;
+        self.check_repair(now)?;
         self.removal.check(self.state.members(), self.member_id(), now)?;
         self.snapshot_install.check()?;
         if self.snapshot_install.is_in_progress() {
@@ -212,7 +217,7 @@ impl LogCore {
         }
         self.corruption.check(now)?;
         self.tick(now);
-        if !self.shutdown.is_stopping() {
+        if !self.shutdown.is_stopping() && !self.repair.has_stopped() {
             self.propose_maintenance(now);
         }
         self.drive_raft(disk, now);
@@ -220,8 +225,8 @@ impl LogCore {
         self.release_writes(now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
-        let checkpointing = self.checkpoint(disk, now)?;
-        let compacting = self.compact_some(disk, now);
+        let checkpointing = !self.repair.has_lost_state() && self.checkpoint(disk, now)?;
+        let compacting = !self.repair.has_stopped() && self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
         self.publish_raft_status(now);
         self.update_readiness();
@@ -233,7 +238,7 @@ impl LogCore {
     /// Lets the serve cores serve clients once the published view has caught up (safety rule 30).
     fn update_readiness(&mut self) {
         let published = self.views.index();
-        if self.is_ready() || published < self.state.applied_index() {
+        if self.is_ready() || self.repair.is_out_of_service() || published < self.state.applied_index() {
             return;
         }
         let own = self.state.members().get(self.member_id());
@@ -241,7 +246,7 @@ impl LogCore {
             self.raft_status().set_joined();
         }
         if self.reads.has_caught_up(published) && self.is_published() {
-            self.raft_status().set_ready();
+            self.raft_status().set_ready(true);
             self.views.wake_all(&mut self.replies);
         }
     }
@@ -259,18 +264,22 @@ impl LogCore {
             self.update_fitness();
             self.leadership.transfer_if_wal_stalled(&mut self.replica, now);
             let is_full = self.space.are_pages_full() && self.checkpoints.is_over_limit();
+            let is_corrupt = self.is_corrupt();
             let (node, alarms) = (self.replica.node(), self.state.alarms());
             self.leadership.transfer_if_out_of_space(is_full, node, alarms, now);
-            if self.corruption.is_corrupt(alarms) {
+            if is_corrupt {
                 self.leadership.transfer_for_corruption(node, alarms, now);
             }
+            self.poll_repair(now);
             self.poll_autopilot(now);
-            let is_applying = !self.is_up_to_date();
+            let is_applying = !self.is_up_to_date() && !self.repair.halts_apply();
             self.stall
                 .sample(is_applying, &self.state, &self.replica, &self.checkpoints, now);
         }
         while self.ticker.try_tick(now) {
-            self.replica.node().tick();
+            if !self.repair.is_silent() {
+                self.replica.node().tick();
+            }
             // Reclaim old store views and index nodes even while nothing is written.
             self.state.collect();
         }
@@ -444,10 +453,10 @@ impl LogCore {
             return self.ticker.next() + SNAPSHOT_ACCEPT_TIMEOUT;
         }
         // Expired leases can't be revoked while a ReadIndex round is in flight, or during shutdown.
-        let may_expire =
-            self.leadership.is_established_leader() && !self.shutdown.is_stopping() && !self.reads.is_in_flight();
+        let is_maintained = !self.shutdown.is_stopping() && !self.repair.has_stopped();
+        let may_expire = self.leadership.is_established_leader() && is_maintained && !self.reads.is_in_flight();
         let lease = self.state.lessor().next_expiry().filter(|_| may_expire);
-        let compaction = self.compaction.deadline();
+        let compaction = self.compaction.deadline().filter(|_| !self.repair.has_stopped());
         let log = self.replica.wal_deadline();
         [
             lease,

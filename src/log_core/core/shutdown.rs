@@ -108,6 +108,9 @@ impl LogCore {
     pub fn finish_shutdown(&mut self) -> bool {
         self.shutdown.is_stopping = true;
         self.fail_pending_requests();
+        if self.repair.halts_apply() {
+            return self.replica.wal().is_idle();
+        }
         if !self.is_drained() || self.checkpoints.is_active() {
             return false;
         }

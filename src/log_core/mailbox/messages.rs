@@ -448,6 +448,10 @@ pub struct Status {
     pub shortage: Option<String>,
     /// Why apply is stalled, if writes have waited for a minute without progress.
     pub stall: Option<String>,
+    /// Why this member is being repaired, or waits for a repair.
+    pub repair: Option<String>,
+    /// The repairs of this data directory so far.
+    pub repairs: u64,
     /// Whether a write was refused for the quota while NOSPACE is not raised: not yet, or not any more.
     pub is_over_quota: bool,
     /// Whether this member has published its name and client URLs, and caught up since startup.

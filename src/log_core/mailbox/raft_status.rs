@@ -61,14 +61,14 @@ impl SharedRaftStatus {
         self.has_joined.store(true, Ordering::Release);
     }
 
-    /// Whether this member has caught up since startup, and so serves clients (safety rule 30). It then stays ready.
+    /// Whether this member has caught up since startup, and serves clients (safety rule 30). Only a repair ends that.
     pub fn is_ready(&self) -> bool {
         self.is_ready.load(Ordering::Acquire)
     }
 
-    /// Records that the published view has caught up.
-    pub fn set_ready(&self) {
-        self.is_ready.store(true, Ordering::Release);
+    /// Records whether the published view has caught up.
+    pub fn set_ready(&self, is_ready: bool) {
+        self.is_ready.store(is_ready, Ordering::Release);
     }
 
     /// Whether any serve core or peer wants progress hints.

@@ -7,7 +7,7 @@ use super::bound_proposals::{self, BoundProposalFilter};
 use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
-use crate::log_core::fatal::FatalError;
+use crate::log_core::fatal::RaftLogLossError;
 use crate::peers::transport::validate::{self, InvalidMessage, RaftState};
 use crate::state::members::Members;
 use raft::StateRole;
@@ -118,7 +118,7 @@ impl RaftMessageValidator {
     }
 
     /// Fails if the messages have shown that this member lost acknowledged entries.
-    pub fn check(&self) -> Result<(), FatalError> {
-        Ok(self.log_loss.check()?)
+    pub fn check(&self) -> Result<(), RaftLogLossError> {
+        self.log_loss.check()
     }
 }

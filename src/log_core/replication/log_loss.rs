@@ -1,7 +1,7 @@
 //! Detects from the leader's heartbeats that this member has lost entries that it had acknowledged.
 //!
-//! Such a member has lost its votes too. If it kept voting or counting toward quorums, entries could be considered
-//! committed without being stored on a majority. So it exits, as etcd does (`tocommit(…) is out of range`).
+//! If it kept voting or counting toward quorums, entries could be considered committed without being stored on a
+//! majority. So it is repaired (`core::repair`), or exits as etcd does (`tocommit(…) is out of range`).
 //!
 //! **A correct cluster never triggers this.** A heartbeat's commit index is the minimum of the leader's commit index
 //! and what this member has acknowledged to that leader in its term: in both raft-rs and etcd's raft, a new leader
@@ -105,7 +105,13 @@ impl LogLossDetector {
         let may_lead = message.term > node.term() || known == 0 || known == leader;
         let is_evidence = may_lead && message.msg_type() == MessageType::MsgHeartbeat;
         if is_evidence && self.count(leader, message.term, now) {
-            self.lost = Some(RaftLogLossError { leader, index, last });
+            let term = message.term;
+            self.lost = Some(RaftLogLossError {
+                leader,
+                term,
+                index,
+                last,
+            });
         }
     }
 }

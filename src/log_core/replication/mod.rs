@@ -7,6 +7,7 @@ pub mod leader_change;
 pub mod leader_loss;
 pub mod leadership;
 mod log_loss;
+pub mod new_term;
 pub mod outgoing;
 pub mod progress_hints;
 pub mod proposals;

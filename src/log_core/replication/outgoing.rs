@@ -5,7 +5,7 @@ use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::storage::conf_state;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
-use crate::peers::messages::{CheckpointReport, SnapshotInstallDecision, TransportCommand};
+use crate::peers::messages::{CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand};
 use crate::state::members::Members;
 use crate::state::{State, legacy};
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
@@ -116,6 +116,15 @@ impl PeerTransportCommands {
             members: others.cloned().collect(),
             removed: members.removed().collect(),
         });
+    }
+
+    /// Has the transport fetch a snapshot that repairs this member.
+    pub fn fetch_for_repair(&mut self, member_id: u64, leader: u64, index_min: u64) {
+        (self.commands).push(TransportCommand::Repair(RepairRequest {
+            member_id,
+            leader,
+            index_min,
+        }));
     }
 
     /// Replies to the transport's query for a checkpoint.

@@ -5,6 +5,7 @@ pub mod compression;
 pub mod conf_state;
 pub mod corruption;
 pub(super) mod cut;
+pub mod repair;
 mod retention;
 mod shrink;
 pub mod space;

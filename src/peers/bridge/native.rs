@@ -22,6 +22,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
+/// The reason with which a corrupt member refuses to be a source.
+pub(super) const CORRUPT_SOURCE: &str = "this member is corrupt";
+
 /// A task that waits for the log core's [`CheckpointReport`].
 #[derive(Default)]
 struct ReportWaiter {
@@ -38,8 +41,8 @@ struct OfferedTransfer {
 
 /// This member's native snapshots, in both directions.
 pub(super) struct NativeSnapshots {
-    link: Rc<LogCoreLink>,
-    counters: Arc<TransportMetrics>,
+    pub link: Rc<LogCoreLink>,
+    pub counters: Arc<TransportMetrics>,
     page_file: PathBuf,
     pins: Rc<SnapshotPins>,
     waiters: RefCell<Vec<Weak<ReportWaiter>>>,
@@ -70,6 +73,11 @@ impl NativeSnapshots {
             }
         });
         native
+    }
+
+    /// Keeps the partial snapshot of a failed transfer for as long as another may resume it.
+    pub fn discard_partial_later(&self) {
+        self.discard_at.set(Some(Instant::now() + PARTIAL_FILE_TIME));
     }
 
     /// Releases the pins and the partial snapshot of transfers that have not resumed in time.
@@ -107,10 +115,13 @@ impl NativeSnapshots {
     async fn checkpoint(&self, index_min: u64) -> Result<ReadableCheckpoint, String> {
         let (deadline, installs) = (Instant::now() + CHECKPOINT_WAIT, self.link.installs.get());
         let stored = loop {
-            let stored = self.query(index_min).await?.checkpoint;
-            let stored = stored.ok_or("this member is corrupt or is installing a snapshot")?;
-            if stored.root.fields().applied_index >= index_min {
-                break stored;
+            let report = self.query(index_min).await?;
+            let is_source = report.checkpoint.is_some();
+            match (report.checkpoint).filter(|stored| stored.root.fields().applied_index >= index_min) {
+                Some(stored) => break stored,
+                None if report.is_corrupt => return Err(CORRUPT_SOURCE.to_string()),
+                None if !is_source => return Err("this member is installing a snapshot".to_string()),
+                None => {}
             }
             if Instant::now() >= deadline {
                 return Err(format!("this member has no checkpoint of entry {index_min}"));
@@ -155,7 +166,7 @@ impl NativeSnapshots {
                 counters.times.observe(started.elapsed(), 1);
             } else {
                 counters.failed.add(1);
-                native.discard_at.set(Some(Instant::now() + PARTIAL_FILE_TIME));
+                native.discard_partial_later();
             }
             running.state.replace(match received {
                 Ok(bytes) => OfferResponse::Received { bytes },
@@ -206,7 +217,10 @@ impl NativeSnapshots {
         let (position, bytes) = (fetched.position, fetched.bytes);
         tracing::info!(index = position.index, bytes, took = ?started.elapsed(), "fetched a native snapshot");
         let message = Box::new(message);
-        let installed = self.link.install(ReceivedSnapshot { message, position }).await;
+        let installed = (self
+            .link
+            .install(TransportEvent::Snapshot(ReceivedSnapshot { message, position })))
+        .await;
         installed.map(|()| bytes).map_err(FetchError::Unavailable)
     }
 }

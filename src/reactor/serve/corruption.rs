@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::fmt::Display;
 use std::rc::Rc;
 
-/// Holds only the newest report: any one of them raises the alarm.
+/// Holds only the newest report: any one of them begins a repair or raises the alarm.
 #[derive(Default)]
 struct PendingReport {
     description: Cell<Option<String>>,
@@ -23,6 +23,10 @@ thread_local! {
 /// Reports that `file` is corrupt. Returns the description, which names the file.
 pub fn report_corruption(file: &PageFileReader, problem: &dyn Display) -> String {
     let description = format!("database file {}: {problem}", file.path().display());
+    // A read may finish on the file that a repair has just replaced.
+    if file.is_replaced() {
+        return description;
+    }
     PENDING.with(|pending| {
         pending.description.set(Some(description.clone()));
         pending.added.notify();

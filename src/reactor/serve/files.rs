@@ -10,6 +10,7 @@ use crate::reactor::stall;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -73,6 +74,12 @@ impl PageFileReader {
     /// The file's path.
     pub fn path(&self) -> &Path {
         &self.file.path
+    }
+
+    /// Whether another file has taken this one's path. Blocks briefly.
+    pub(super) fn is_replaced(&self) -> bool {
+        let (own, named) = (self.file.file.metadata(), self.file.path.metadata());
+        matches!((own, named), (Ok(own), Ok(named)) if own.ino() != named.ino())
     }
 
     /// Reads `length` bytes at `offset`, both multiples of 4096. Also returns the number of bytes read, which is short

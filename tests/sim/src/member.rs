@@ -100,6 +100,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
         readers: ActiveReadRevisions::new(1),
+        repair: Default::default(),
     }
 }
 

@@ -5,10 +5,11 @@
 //! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
 use ringd::consensus::node::FailoverBug;
+use ringd::log_core::core::RepairBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_native_snapshots, run_with_quotas, run_with_small_index,
+    run_with_corruption, run_with_native_snapshots, run_with_quotas, run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -62,6 +63,16 @@ const NATIVE_SNAPSHOTS: SimulationSuite = SimulationSuite {
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(6),
         seeds_min: 14,
+        seeds_max: 100,
+        first: &[],
+    },
+};
+const CORRUPTION: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_corruption",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(8),
+        seeds_min: 24,
         seeds_max: 100,
         first: &[],
     },
@@ -222,6 +233,56 @@ fn cluster_invariants_hold_with_native_snapshots() {
 fn sending_quotas_to_an_older_member_is_detected() {
     let run = |seed| run_with_quotas(seed, InjectedClusterBug::OpenQuotaGate);
     driver::assert_detected("OpenQuotaGate", 5..5 + CANARY_SEEDS, &["cannot enforce"], run);
+}
+
+#[test]
+fn cluster_invariants_hold_with_corruption() {
+    CORRUPTION
+        .run(|seed| run_with_corruption(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("crashes", |report| report.crashes),
+            ("partitions", |report| report.partitions),
+            ("corruptions", |report| report.corruptions),
+            ("findings of the scrubber", |report| report.scrubber_findings),
+            ("page files repaired from a peer", |report| report.repairs_from_peers),
+            ("startups without a page file", |report| report.starts_without_state),
+            ("WALs replaced", |report| report.replaced_wals),
+            ("restarts for a repair", |report| report.repairs_by_restart),
+        ]);
+}
+
+fn assert_repair_bug_is_detected(bug: InjectedClusterBug, first_seed: u64, expected: &[&str]) {
+    let seeds = first_seed..first_seed + CANARY_SEEDS;
+    driver::assert_detected(&format!("{bug:?}"), seeds, expected, |seed| {
+        run_with_corruption(seed, bug)
+    });
+}
+
+#[test]
+fn vote_with_a_lost_log_is_detected() {
+    let expected = ["a different one", "both lead", "no member applied"];
+    assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::VotesWithLostLog), 0, &expected);
+}
+
+#[test]
+fn following_the_old_leader_with_a_lost_log_is_detected() {
+    let expected = ["has lost entries", "timed out"];
+    assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::FollowsOldLeader), 0, &expected);
+}
+
+#[test]
+fn forgotten_term_is_detected() {
+    assert_repair_bug_is_detected(InjectedClusterBug::ForgottenTerm, 0, &["has lost entries"]);
+}
+
+#[test]
+fn repair_from_an_older_snapshot_is_detected() {
+    assert_repair_bug_is_detected(
+        InjectedClusterBug::Repair(RepairBug::TakesOlderSnapshot),
+        0,
+        &["went back"],
+    );
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaRepo
         put_alarms(&mut text, status);
         membership::put(&mut text, status);
         put_failover(&mut text, status);
+        put_repairs(&mut text, status);
     }
     quotas::put(&mut text, quotas, core.settings.prefix_metrics.as_deref());
     put_versions(core, &mut text);
@@ -140,6 +141,13 @@ fn put_failover(text: &mut MetricsText, status: &Status) {
     {
         text.series(&[("cause", cause.name())], count as f64);
     }
+}
+
+fn put_repairs(text: &mut MetricsText, status: &Status) {
+    let help = "Whether this member is being repaired, or waits for a repair. 1 if it is, 0 otherwise.";
+    text.single("ringd_repair_in_progress", Gauge, help, flag(status.repair.is_some()));
+    let help = "The number of times that this member's data directory was repaired.";
+    text.single("ringd_repairs_total", Counter, help, status.repairs as f64);
 }
 
 fn put_gates(text: &mut MetricsText, gates: &FeatureGates) {

@@ -93,6 +93,7 @@ fn boot() -> BootOptions {
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
         readers: ActiveReadRevisions::new(1),
+        repair: Default::default(),
     }
 }
 

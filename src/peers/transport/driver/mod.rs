@@ -341,6 +341,29 @@ impl Transport {
         SourceMember { id: source.id, urls }
     }
 
+    /// The other members, and the senders that are not known as members yet.
+    pub fn peers(&self) -> Vec<SourceMember> {
+        let (members, remotes) = (self.inner.members.borrow(), self.inner.remotes.borrow());
+        let source = |peer: &Rc<Peer>| SourceMember {
+            id: peer.id,
+            urls: peer.urls.borrow().urls().to_vec(),
+        };
+        members.values().chain(remotes.values()).map(source).collect()
+    }
+
+    /// Whether a peer knows native snapshots, according to the first of its URLs that responds.
+    pub async fn accepts_native_snapshots(&self, source: &SourceMember) -> Result<bool, PageRequestError> {
+        let mut failure = PageRequestError::Refused("the peer is no longer known".to_string());
+        for url in &source.urls {
+            let Some(peer) = self.find(source.id) else { break };
+            match offer::is_accepted(&peer, url).await {
+                Ok(is_accepted) => return Ok(is_accepted),
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
+    }
+
     /// Requests a page stream from `source`. Each `attempt` takes the next of its URLs.
     pub async fn fetch_pages(
         &self,

@@ -15,18 +15,22 @@ use ringd::consensus::replica::Identity;
 use ringd::io::disk::Disk;
 use ringd::io::faulty::{DiskFaultRule, FaultyDisk};
 use ringd::io::medium::SeededRng;
-use ringd::log_core::boot::{BootError, BootOptions, start};
-use ringd::log_core::core::{FatalError, LogCore};
+use ringd::limits::repair::STARTUP_REPAIRS_MAX;
+use ringd::log_core::RepairAllowance;
+use ringd::log_core::boot::repair::{self, RepairPlan};
+use ringd::log_core::boot::{BootError, BootOptions, RepairOptions, start};
+use ringd::log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
 use ringd::pages::{CompressionOptions, Root};
-use ringd::peers::messages::{SnapshotInstallDecision, TransportCommand, TransportEvent};
+use ringd::peers::messages::{RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent};
 use ringd::state::features::FeatureSet;
 use ringd::state::lease::DelegatedRenewer;
 use ringd::state::members::Member as MemberRecord;
 use ringd::wal::offline::SegmentReader;
-use ringd::wal::{SegmentName, WalRecordPayload};
+use ringd::wal::{Metadata, SegmentName, WalRecordPayload};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 /// A simulated member, across all of its restarts.
@@ -74,6 +78,12 @@ pub struct Member {
     pub decision: Option<Result<SnapshotInstallDecision, String>>,
     /// Whether a fault was injected into this member's disk.
     pub is_disk_failing: bool,
+    /// Whether the member's files may be corrupt, or it is being repaired.
+    pub is_tainted: bool,
+    /// The WALs that startups have replaced.
+    pub replaced_wals: u64,
+    /// For the injected bug `ForgottenTerm`.
+    pub forgets_term: bool,
     /// The memory checker, present only if the seed also selects the configuration (a swarm run).
     pub memory: Option<MemoryBudgetChecker>,
 }
@@ -84,6 +94,7 @@ pub struct LoopIterationOutput {
     pub messages: Vec<Message>,
     /// Snapshots to send: the raft message, the checkpoint to export for it, and the followers that could send it.
     pub snapshots: Vec<(Message, Root, Vec<u64>)>,
+    pub repairs: Vec<RepairRequest>,
     /// The fatal condition that stopped the raft loop, if any.
     pub end: Option<FatalError>,
 }
@@ -128,6 +139,8 @@ pub struct ClusterConfig {
     pub older_member: u64,
     /// Whether members that support native snapshots use them.
     pub has_native_snapshots: bool,
+    /// Whether files are corrupted, and members repair them.
+    pub has_corruption: bool,
     /// The bug that is injected to test the watch checks.
     pub watch_canary: report::InjectedBug,
     /// The configuration that the seed selects in a swarm run. It overrides `catchup_entries` and the other sizes.
@@ -141,6 +154,12 @@ impl ClusterConfig {
     pub fn provoke_native_snapshots(&mut self) {
         (self.catchup_entries, self.checkpoint_at) = (5, 2 << 10);
         (self.has_small_segments, self.has_native_snapshots) = (false, true);
+    }
+
+    /// Makes checkpoints early. In one run of four, peers send only bbolt, like etcd.
+    pub fn provoke_repairs(&mut self, seed: u64) {
+        self.checkpoint_at = self.checkpoint_at.min(16 << 10);
+        self.has_native_snapshots = !seed.is_multiple_of(4);
     }
 
     /// Replaces the choices that provoke snapshots, blocked apply and needless elections.
@@ -182,6 +201,7 @@ impl Member {
             boot.options.features = FeatureSet::NONE;
         }
         boot.options.quota_bytes = None;
+        boot.repair.allowance = plan.has_corruption.then(RepairAllowance::default);
         let readers = boot.readers.clone();
         Member {
             id,
@@ -208,6 +228,9 @@ impl Member {
             needs_bbolt: false,
             decision: None,
             is_disk_failing: false,
+            is_tainted: false,
+            replaced_wals: 0,
+            forgets_term: false,
             memory: plan.swarm.as_ref().map(SeedDerivedConfig::memory_checker),
         }
     }
@@ -249,15 +272,21 @@ impl Member {
 
     /// Switches to an installed snapshot within the same process. Clients and watches see only a pause.
     pub fn resume_after_install(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
-        let handoff = self.core.take().expect("the member is up").into_handoff();
+        let core = self.core.take().expect("the member is up");
+        let (was_repairing, handoff) = (core.is_repairing(), core.into_handoff());
         self.disk.close_cleanly();
         // Startup deletes any other snapshot received meanwhile.
-        self.inbox.retain(|event| !matches!(event, TransportEvent::Snapshot(_)));
+        self.inbox.retain(|event| {
+            !matches!(
+                event,
+                TransportEvent::Snapshot(_) | TransportEvent::RepairFetched { .. }
+            )
+        });
         (self.is_receiving, self.decision) = (false, None);
         self.lifetimes += 1;
         self.disk.set_now(true_us);
         self.disk.set_delay_us(10..200);
-        self.boot.prepare_restart();
+        self.boot.prepare_restart(was_repairing);
         let now = self.now(true_us);
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))?;
         core.inherit(handoff);
@@ -276,7 +305,41 @@ impl Member {
         // Make the disk fast: startup waits for it at every step, and could otherwise outlast the simulation.
         self.disk.set_delay_us(10..200);
         self.boot.options.first_id = (self.id << 48) + (self.lifetimes << 32);
-        start(&mut self.disk, self.boot.clone(), SimulatedClock::at(Duration::ZERO))
+        self.boot.repair = RepairOptions {
+            allowance: self.boot.repair.allowance,
+            ..RepairOptions::default()
+        };
+        let mut boot = self.boot.clone();
+        let clock = || SimulatedClock::at(Duration::ZERO);
+        for _ in 0..STARTUP_REPAIRS_MAX {
+            let error = match start(&mut self.disk, boot.clone(), clock()) {
+                Err(error) if self.is_tainted => error,
+                started => return started,
+            };
+            self.disk.close_cleanly();
+            let mut plan = repair::plan(&mut self.disk, &boot, &error)?.ok_or(error)?;
+            if let RepairPlan::ReplaceWal { stored, .. } | RepairPlan::DiscardEverything(stored) = &mut plan {
+                self.replaced_wals += 1;
+                stored.term -= u64::from(self.forgets_term);
+            }
+            repair::prepare(&mut self.disk, &mut boot, plan)?;
+            self.disk.close_cleanly();
+        }
+        start(&mut self.disk, boot, clock())
+    }
+
+    pub fn wal_directory(&self) -> &Path {
+        &self.boot.wal_directory
+    }
+
+    /// Exits the process, and prepares the directory for the repair that its next startup continues.
+    pub fn exit_for_repair(&mut self, restart: RepairRestart) -> Result<(), BootError> {
+        self.exit_cleanly();
+        let metadata = Metadata {
+            node_id: self.id,
+            cluster_id: CLUSTER_ID,
+        };
+        repair::prepare_restart(&mut self.disk, &mut self.boot.clone(), metadata, restart)
     }
 
     /// Starts the member with a disk fault, and crashes it during or right after startup.
@@ -374,7 +437,7 @@ impl Member {
             Err(end) => (false, Some(end)),
         };
         let mut replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
-        let (mut messages, mut snapshots) = (Vec::new(), Vec::new());
+        let (mut messages, mut snapshots, mut repairs) = (Vec::new(), Vec::new(), Vec::new());
         for command in core.take_to_peers() {
             match command {
                 TransportCommand::Messages(some) => messages.extend(some),
@@ -384,6 +447,7 @@ impl Member {
                     followers,
                 } => snapshots.push((*message, root, followers)),
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
+                TransportCommand::Repair(request) => repairs.push(request),
                 TransportCommand::Checkpoint(_)
                 | TransportCommand::Members { .. }
                 | TransportCommand::ProgressHints { .. } => {}
@@ -403,6 +467,7 @@ impl Member {
             replies,
             messages,
             snapshots,
+            repairs,
             end,
         }
     }

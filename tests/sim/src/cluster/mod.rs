@@ -27,10 +27,12 @@ mod world;
 
 pub use super::report::SimulationFailure;
 use ringd::consensus::node::FailoverBug;
+use ringd::log_core::core::RepairBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
 pub use world::{
-    run, run_failovers, run_swarm, run_with_autopilot, run_with_native_snapshots, run_with_quotas, run_with_small_index,
+    run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_native_snapshots, run_with_quotas,
+    run_with_small_index,
 };
 
 /// A deliberately injected bug that the checks must detect.
@@ -78,6 +80,10 @@ pub enum InjectedClusterBug {
     EarlyDisarm,
     /// Injected bug: a member that cannot enforce quotas is sent entries and snapshots like any other.
     OpenQuotaGate,
+    /// Injected bug: a repair breaks one of its safety rules.
+    Repair(RepairBug),
+    /// Injected bug: a member with a corrupt WAL takes a term that is too low for the last one in which it took part.
+    ForgottenTerm,
 }
 
 /// Statistics of a successful cluster simulation run.
@@ -184,6 +190,16 @@ pub struct ClusterRunStats {
     pub quota_refusals: u64,
     /// Checks of a member that cannot enforce quotas, after it has caught up past their deletion.
     pub checks_after_quotas: u64,
+    /// Places in files that were corrupted.
+    pub corruptions: u64,
+    pub scrubber_findings: u64,
+    /// Page files that a peer's snapshot has replaced.
+    pub repairs_from_peers: u64,
+    /// Startups without a page file, and with a replaced WAL.
+    pub starts_without_state: u64,
+    pub replaced_wals: u64,
+    /// Restarts of a running member for a repair.
+    pub repairs_by_restart: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

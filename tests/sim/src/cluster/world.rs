@@ -3,6 +3,7 @@
 pub(super) mod admin;
 pub(super) mod autopilot;
 pub(super) mod clients;
+mod corruption;
 mod failover;
 pub(super) mod finish;
 mod native;
@@ -30,7 +31,7 @@ use nemesis::FaultSchedule;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 use ringd::io::medium::SeededRng;
-use ringd::log_core::core::FatalError;
+use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::MemberChange;
 use ringd::peers::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
@@ -92,6 +93,8 @@ enum Scenario {
     Autopilot,
     /// Random faults, with logs so short that members often need a native snapshot.
     NativeSnapshots,
+    /// Random faults, and corruption in the files of a minority.
+    Corruption,
     /// One fault at a time.
     Failovers,
 }
@@ -146,6 +149,14 @@ pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Resul
     )
 }
 
+/// Runs a seed in which files of a minority are corrupted.
+pub fn run_with_corruption(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Corruption);
+    world.nemesis.membership = false;
+    (world.members.values_mut()).for_each(|member| member.forgets_term = canary == InjectedClusterBug::ForgottenTerm);
+    run_world(seed, world)
+}
+
 /// Runs a seed with each of the faults that clients must hardly notice.
 pub fn run_failovers(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Failovers);
@@ -177,6 +188,7 @@ fn summarize(
     report.renewed = world.leases.renewed;
     report.messages = world.network.arrived;
     report.lost = world.network.lost;
+    report.replaced_wals = world.members.values().map(|member| member.replaced_wals).sum();
     report.watch_messages = world.members.values().map(|member| member.watchers.messages).sum();
     Ok(report)
 }
@@ -206,17 +218,19 @@ impl SimulatedCluster {
             // Member 4 is a founder of five, or the first to join three.
             older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
             has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
+            has_corruption: scenario == Scenario::Corruption,
             watch_canary,
             swarm,
             roles: None,
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Some runs start as a single-node cluster that others join.
-        let is_alone = seed % 8 == 5 && scenario != Scenario::Failovers;
+        let is_alone = seed % 8 == 5 && !matches!(scenario, Scenario::Failovers | Scenario::Corruption);
         let count = if is_alone { 1 } else { drawn };
         match scenario {
             Scenario::Failovers => plan.use_server_defaults(),
             Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
+            Scenario::Corruption => plan.provoke_repairs(seed),
             Scenario::RandomFaults | Scenario::Autopilot => {}
         }
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
@@ -339,6 +353,10 @@ impl SimulatedCluster {
         if let InjectedClusterBug::Failover(bug) = self.canary {
             core.node().inject_failover_bug(bug);
         }
+        if let InjectedClusterBug::Repair(bug) = self.canary {
+            core.inject_repair_bug(bug);
+        }
+        self.report.starts_without_state += u64::from(core.is_repairing());
         if let InjectedClusterBug::Without(safeguard) = self.canary {
             core.autopilot().disable_safeguard(safeguard);
         }
@@ -358,7 +376,10 @@ impl SimulatedCluster {
         let core = member.core.as_ref().expect("the member is up");
         let memory = member.memory.map_or(Ok(()), |memory| memory.check_startup(core));
         let checked = memory.and_then(|()| check_lagging_member(core, &member.disk, self.ledger.model()));
-        checked.map_err(|reason| format!("member {id} after startup: {reason}"))
+        self.report_corrupt_read(
+            id,
+            checked.map_err(|reason| format!("member {id} after startup: {reason}")),
+        )
     }
 
     fn draw_interruption(&mut self) -> StartupFault {
@@ -460,6 +481,9 @@ impl SimulatedCluster {
             };
             self.transfers.push(transfer);
         }
+        turn.repairs
+            .into_iter()
+            .for_each(|request| self.fetch_for_repair(request));
         for message in turn.messages {
             let to = message.to;
             self.audit.on_send(&message, self.now_us);
@@ -483,7 +507,8 @@ impl SimulatedCluster {
             }
             FatalError::Installed => {
                 self.report.installed += 1;
-                if self.canary == InjectedClusterBug::None && self.one_in(2) {
+                self.report.repairs_from_peers += u64::from(member.core.as_ref().is_some_and(LogCore::is_repairing));
+                if matches!(self.canary, InjectedClusterBug::None | InjectedClusterBug::Repair(_)) && self.one_in(2) {
                     return self.resume_after_install(id);
                 }
                 // Simulate a process that exits before it switches to the installed snapshot.
@@ -491,6 +516,7 @@ impl SimulatedCluster {
                 member.exit_cleanly();
                 self.start(id)
             }
+            FatalError::Restart(restart) => self.restart_for_repair(id, restart),
             _ if member.is_disk_failing => {
                 self.report.disk_errors += 1;
                 self.crash(id);
@@ -506,8 +532,8 @@ impl SimulatedCluster {
         let member = self.members.get_mut(&id).expect("the member exists");
         match member.resume_after_install(self.now_us, timeouts) {
             Ok(()) => {}
-            // An I/O error or ENOSPC: the member exits and is restarted later.
-            Err(error) if member.is_disk_failing || error.to_string().contains("os error 28") => {
+            // An I/O error, corruption or ENOSPC: the member exits and is restarted later.
+            Err(error) if member.is_disk_failing || member.is_tainted || error.to_string().contains("os error 28") => {
                 self.crash(id);
                 return Ok(());
             }
@@ -530,9 +556,8 @@ impl SimulatedCluster {
             return Err(format!("member {id} serves clients before it has caught up"));
         }
         let served = member.watchers.turn(core, &member.disk, self.ledger.model(), now);
-        served
-            .and_then(|()| member.reads.turn(core))
-            .map_err(|reason| format!("member {id}: {reason}"))
+        let served = served.and_then(|()| member.reads.turn(core));
+        self.report_corrupt_read(id, served.map_err(|reason| format!("member {id}: {reason}")))
     }
 
     /// The next entry that the member applied and the simulation has not checked yet, up to index `applied`.

@@ -94,7 +94,7 @@ impl Cluster {
         let RaftLoopHarness { core, disk, now, .. } = self.up.remove(&id).unwrap();
         let left = core.into_handoff();
         let mut boot = boot_of(id, &self.initial_members);
-        boot.prepare_restart();
+        boot.prepare_restart(false);
         let mut harness = RaftLoopHarness::start(disk, boot);
         harness.now = now;
         harness.core.inherit(left);
@@ -124,6 +124,7 @@ impl Cluster {
                         TransportCommand::Snapshot { message, root, .. } => self.snapshots.push((*message, root)),
                         TransportCommand::SnapshotDecided(_)
                         | TransportCommand::Checkpoint(_)
+                        | TransportCommand::Repair(_)
                         | TransportCommand::Members { .. }
                         | TransportCommand::ProgressHints { .. } => {}
                     }

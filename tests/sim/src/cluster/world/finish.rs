@@ -18,6 +18,9 @@ impl SimulatedCluster {
         self.wait("writes succeed again", |world| {
             world.now_us >= until && world.has_recovered()
         })?;
+        self.wait("all members are repaired", |world| {
+            world.members.values().all(|member| !member.is_tainted)
+        })?;
         self.is_load_running = false;
         self.await_autopilot()?;
         self.wait("all members have applied everything", SimulatedCluster::is_quiescent)?;
@@ -64,10 +67,11 @@ impl SimulatedCluster {
             let (leads, applied, pending) = (core.is_leader(), core.state().applied_index(), core.pending());
             let (leader, last) = (core.leader(), core.last_index());
             let (term, commit) = (core.node().term(), core.node().commit_index());
+            let (repairing, lost) = (core.is_repairing(), core.node().lost_term());
             let progress = core.node().describe_progress();
             lines.push(format!(
                 "{}: term {term}, leads {leads}, leader {leader}, log {applied}/{commit}/{last}, pending {pending}, \
-                 {progress}",
+                 repairing {repairing}, lost term {lost:?}, {progress}",
                 member.id
             ));
         }

@@ -33,6 +33,19 @@ pub struct NativeTransfer {
     offer_until_us: u64,
 }
 
+impl NativeTransfer {
+    pub fn new(sources: Vec<u64>, now_us: u64) -> NativeTransfer {
+        NativeTransfer {
+            sources,
+            pin: None,
+            exporter: None,
+            receiver: None,
+            source_until_us: 0,
+            offer_until_us: now_us + SEND_TIMEOUT_US,
+        }
+    }
+}
+
 /// The result of a step of a [`NativeTransfer`].
 pub(super) enum NativeStep {
     /// The transfer continues after this time.
@@ -105,14 +118,7 @@ impl SimulatedCluster {
             sources.clear();
         }
         sources.push(message.from);
-        Some(NativeTransfer {
-            sources,
-            pin: None,
-            exporter: None,
-            receiver: None,
-            source_until_us: 0,
-            offer_until_us: self.now_us + SEND_TIMEOUT_US,
-        })
+        Some(NativeTransfer::new(sources, self.now_us))
     }
 
     /// The startup count of a member that is up.
@@ -158,8 +164,15 @@ impl SimulatedCluster {
         }
         transfer.source_until_us = self.now_us + SOURCE_PATIENCE_US;
         let step = match transfer.exporter.is_some() {
-            true => self.send_pages(transfer, message)?,
-            false => self.connect(transfer, message)?,
+            true => self.send_pages(transfer, message),
+            false => self.connect(transfer, message),
+        };
+        let step = match step {
+            Ok(step) => step,
+            Err(reason) => {
+                self.report_corrupt_read(source, Err(reason))?;
+                return Ok(self.next_source(transfer, to));
+            }
         };
         match step {
             Ok(step) => Ok(step),
@@ -199,7 +212,7 @@ impl SimulatedCluster {
         }
         let member = self.members.get_mut(&message.to).expect("the member is up");
         let applied = member.core.as_ref().expect("the member is up").state().applied_index();
-        if applied >= message.get_snapshot().get_metadata().index {
+        if message.from != message.to && applied >= message.get_snapshot().get_metadata().index {
             return NativeStep::Ended(true);
         }
         let Ok(receiver) = NativeReceiver::open(&mut member.disk.helper(u64::MAX), &directory()) else {

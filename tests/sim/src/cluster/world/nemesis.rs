@@ -109,6 +109,10 @@ impl SimulatedCluster {
         if self.disturb_autopilot() {
             return Ok(());
         }
+        if self.plan.has_corruption && self.one_in(3) {
+            self.corrupt_a_file();
+            return Ok(());
+        }
         match self.random.below(23) {
             20 if self.nemesis.bad_disks => self.break_a_disk(),
             // Skip this fault with small WAL segments: a batch larger than one needs space beyond the preallocation.
@@ -157,6 +161,9 @@ impl SimulatedCluster {
             self.report_connectivity();
             self.start_added_members()?;
             self.serve_autopilots();
+            if self.plan.has_corruption {
+                self.scrub()?;
+            }
         }
         Ok(())
     }

@@ -10,7 +10,9 @@ use raft::eraftpb::Message;
 use ringd::io::faulty::FaultyDisk;
 use ringd::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
 use ringd::pages::{PageCache, ReadFailure, Root};
-use ringd::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult, TransportEvent};
+use ringd::peers::messages::{
+    ReceivedSnapshot, RepairFailure, RepairRequest, SnapshotInstallDecision, SnapshotStagingResult, TransportEvent,
+};
 use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
 use ringd::peers::transport::validate;
 use ringd::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
@@ -25,6 +27,8 @@ const CRASH_OPERATIONS_MAX: u64 = 60;
 
 /// One snapshot transfer.
 pub struct SnapshotTransfer {
+    /// Whether the receiver has requested the snapshot, and so takes the sender's place.
+    is_repair: bool,
     message: Message,
     body: SnapshotSourceBytes,
     stage: SnapshotSendState,
@@ -79,6 +83,7 @@ impl SnapshotTransfer {
     pub fn bbolt(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
         let body = (EtcdDbExporter::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
         SnapshotTransfer {
+            is_repair: false,
             message,
             body: SnapshotSourceBytes::Pages(Box::new(body)),
             stage: SnapshotSendState::Dialing,
@@ -93,6 +98,7 @@ impl SnapshotTransfer {
     /// Starts the transfer of a native snapshot.
     pub fn native(message: Message, native: NativeTransfer, sender: u64, now_us: u64) -> SnapshotTransfer {
         SnapshotTransfer {
+            is_repair: false,
             message,
             body: SnapshotSourceBytes::Native,
             stage: SnapshotSendState::Fetching(Box::new(native)),
@@ -101,6 +107,20 @@ impl SnapshotTransfer {
             receiver: None,
             next_us: now_us,
             until_us: u64::MAX,
+        }
+    }
+
+    /// Starts the transfer of a snapshot that a corrupt member has requested.
+    pub fn repair(request: RepairRequest, sources: Vec<u64>, lifetime: u64, now_us: u64) -> SnapshotTransfer {
+        let mut message = Message {
+            from: request.member_id,
+            to: request.member_id,
+            ..Message::default()
+        };
+        message.mut_snapshot().mut_metadata().index = request.index_min;
+        SnapshotTransfer {
+            is_repair: true,
+            ..SnapshotTransfer::native(message, NativeTransfer::new(sources, now_us), lifetime, now_us)
         }
     }
 
@@ -284,7 +304,8 @@ impl SimulatedCluster {
             }
             return false;
         }
-        !receiver.is_receiving && validate::stateless(message, to, Some(from)).is_ok()
+        // A repair is a request of the receiver itself.
+        !receiver.is_receiving && (from == to || validate::stateless(message, to, Some(from)).is_ok())
     }
 
     fn fetch(
@@ -299,7 +320,10 @@ impl SimulatedCluster {
                 let receiver = self.members.get_mut(&transfer.message.to).expect("the member is up");
                 let message = Box::new(transfer.message.clone());
                 (transfer.receiver, receiver.decision) = (Some(receiver.lifetimes), None);
-                (receiver.inbox).push(TransportEvent::Snapshot(ReceivedSnapshot { message, position }));
+                receiver.inbox.push(match transfer.is_repair {
+                    true => TransportEvent::RepairFetched { index: position.index },
+                    false => TransportEvent::Snapshot(ReceivedSnapshot { message, position }),
+                });
                 receiver.wake(self.now_us);
                 (POLL_INTERVAL_US, SnapshotSendState::AwaitingDecision)
             }
@@ -328,7 +352,16 @@ impl SimulatedCluster {
     ) -> Result<SnapshotStepResult, String> {
         let (from, to) = (transfer.message.from, transfer.message.to);
         let disk = self.members.get(&from).map(|member| &member.disk);
-        let part = transfer.part(disk)?;
+        let part = match transfer.part(disk) {
+            Ok(part) => part,
+            Err(reason) => {
+                self.report_corrupt_read(from, Err(reason))?;
+                let receiver = self.members.get_mut(&to).expect("the member is up");
+                incoming.abandon(&mut receiver.disk.helper(u64::MAX));
+                receiver.is_receiving = false;
+                return Ok(self.fails());
+            }
+        };
         // Random breaks are too rare for a short suite, so the second transfer of a run always has one.
         let is_forced = self.report.snapshots == 2 && self.report.broken_snapshots == 0;
         let breaks = part.is_some() && (self.network.breaks() || is_forced);
@@ -370,6 +403,7 @@ impl SimulatedCluster {
         let next_us = self.now_us + self.random.below(4_000_000);
         self.report.repeated_snapshots += 1;
         self.transfers.push(SnapshotTransfer {
+            is_repair: false,
             message: transfer.message.clone(),
             body: SnapshotSourceBytes::Copy(transfer.sent.clone()),
             stage: SnapshotSendState::Dialing,
@@ -459,8 +493,13 @@ impl SimulatedCluster {
         if transfer.sender.is_some()
             && let Some(sender) = self.members.get_mut(&from)
         {
-            let received = received && arrives;
-            sender.inbox.push(TransportEvent::SnapshotSent { id: to, received });
+            sender.inbox.push(match transfer.is_repair {
+                true => TransportEvent::RepairFailed(RepairFailure::Other("the transfer has ended".into())),
+                false => TransportEvent::SnapshotSent {
+                    id: to,
+                    received: received && arrives,
+                },
+            });
             sender.wake(self.now_us);
         }
         SnapshotStepResult::Done

@@ -1,0 +1,79 @@
+//! The parameters of a startup.
+
+use crate::consensus::position::EntryIndexAndTerm;
+use crate::consensus::replica::ReplicaOptions;
+use crate::log_core::options::Options;
+use crate::log_core::storage::repair::RepairAllowance;
+use crate::mvcc::readers::ActiveReadRevisions;
+use crate::pages;
+use crate::state::lease::LessorConfig;
+use crate::state::members::Member;
+use std::ops::Range;
+use std::path::PathBuf;
+
+/// Everything needed to recover a member's storage and start its raft loop.
+#[derive(Clone, Debug)]
+pub struct BootOptions {
+    /// The data directory.
+    pub data_directory: PathBuf,
+    /// The WAL directory.
+    pub wal_directory: PathBuf,
+    /// Options for raft and the WAL.
+    pub replica: ReplicaOptions,
+    /// Options for the page store.
+    pub pages: pages::Options,
+    /// Threads that decode the stored MVCC records at startup; with 0 the calling thread decodes between reads.
+    pub decoders: usize,
+    /// The I/O request IDs for the page reads of apply and compaction, one per read in flight.
+    pub loader_tokens: Range<u64>,
+    /// Options for the raft loop.
+    pub options: Options,
+    /// Options for leases.
+    pub lessor: LessorConfig,
+    /// This member, as published to the cluster.
+    pub member: Member,
+    /// The members of a new cluster, including this one; empty when joining a cluster. Ignored if the WAL has entries.
+    pub initial_members: Vec<Member>,
+    /// Ticks by which to fast-forward the first election timeout once two peers are connected
+    /// (`--initial-election-tick-advance`). The remaining ticks let an existing leader be heard first.
+    pub initial_tick_advance: usize,
+    /// The cluster version to set when there is none.
+    pub cluster_version: String,
+    /// The revisions that reads in progress are using.
+    pub readers: ActiveReadRevisions,
+    /// Whether the member may be repaired, and how far a repair has got.
+    pub repair: RepairOptions,
+}
+
+impl BootOptions {
+    /// Adjusts the options for restarting the raft loop in the same process after a snapshot was installed: the
+    /// identity comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since
+    /// clients are being served.
+    pub fn prepare_restart(&mut self, was_repairing: bool) {
+        (self.repair.lost_state, self.repair.replaces_corrupt) = (None, was_repairing);
+        self.replica.identity = None;
+        self.replica.force_new_cluster = false;
+        self.initial_members.clear();
+        self.pages.boot_reads = crate::limits::pages::BOOT_READS_AFTER_SNAPSHOT;
+    }
+}
+
+/// A startup's part in self-repair.
+#[derive(Clone, Debug, Default)]
+pub struct RepairOptions {
+    /// `None` if repair is turned off.
+    pub allowance: Option<RepairAllowance>,
+    /// Set if the member starts without its corrupt page file.
+    pub lost_state: Option<LostState>,
+    /// Whether the snapshot to install replaces a corrupt page file, which is then set aside.
+    pub replaces_corrupt: bool,
+}
+
+/// The last checkpoint of a corrupt page file, as the WAL records it.
+#[derive(Clone, Debug)]
+pub struct LostState {
+    pub position: EntryIndexAndTerm,
+    pub voters: Vec<u64>,
+    /// The corruption that startup has found.
+    pub cause: String,
+}

@@ -1,0 +1,310 @@
+//! Drives the repair of a corrupt page file, and the recovery of lost entries. See `docs/repair.md`.
+
+use super::{FatalError, LogCore};
+use crate::limits::repair::{HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS};
+use crate::log_core::fatal::RepairRestart;
+use crate::log_core::options::Options;
+use crate::log_core::replication::new_term::NewTermRequests;
+use crate::log_core::storage::repair::{DISK_FAILING, Repair, RepairAllowance, RepairPhase};
+use crate::peers::messages::{RepairFailure, SnapshotInstallDecision};
+use bytes::Bytes;
+use raft::eraftpb::{Message, MessageType};
+use std::time::Duration;
+
+/// A bug to inject, for canary tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairBug {
+    /// A member that has lost entries takes part in elections.
+    VotesWithLostLog,
+    /// A member that has lost entries responds to the leader of the term in which it had them.
+    FollowsOldLeader,
+    /// A repair takes a snapshot that is older than the state that the member has served.
+    TakesOlderSnapshot,
+}
+
+/// This member's means of repair.
+pub(super) struct SelfRepair {
+    /// `None` if repair is turned off.
+    allowance: Option<RepairAllowance>,
+    election_timeout: Duration,
+    /// The member's term at startup.
+    startup_term: u64,
+    running: Option<Repair>,
+    new_term: NewTermRequests,
+    restart: Option<RepairRestart>,
+    bug: Option<RepairBug>,
+}
+
+impl SelfRepair {
+    pub fn new(options: &Options, startup_term: u64) -> SelfRepair {
+        SelfRepair {
+            allowance: None,
+            election_timeout: options.election_timeout,
+            startup_term,
+            running: None,
+            new_term: NewTermRequests::new(options.election_timeout),
+            restart: None,
+            bug: None,
+        }
+    }
+
+    pub fn count(&self) -> u64 {
+        self.allowance.map_or(0, |allowance| allowance.count)
+    }
+
+    fn is_allowed(&self, now: Duration) -> bool {
+        self.allowance.is_some_and(|allowance| allowance.next_at <= now)
+    }
+
+    pub fn is_out_of_service(&self) -> bool {
+        self.running.as_ref().is_some_and(Repair::is_out_of_service)
+    }
+
+    /// Whether the state waits to be replaced, so that no maintenance is proposed for it.
+    pub fn has_stopped(&self) -> bool {
+        self.running.as_ref().is_some_and(Repair::has_stopped)
+    }
+
+    pub fn halts_apply(&self) -> bool {
+        (self.running.as_ref()).is_some_and(|repair| repair.has_stopped() || repair.apply_error.is_some())
+    }
+
+    /// Whether the member has started without its page file. The empty one in its place is never checkpointed.
+    pub fn has_lost_state(&self) -> bool {
+        self.running.as_ref().is_some_and(|repair| repair.lost_voters.is_some())
+    }
+
+    pub fn is_silent(&self) -> bool {
+        (self.running.as_ref()).is_some_and(|repair| matches!(repair.phase, RepairPhase::Silent { .. }))
+    }
+
+    /// Halts apply until the repair has ended. Returns the error if there is no repair.
+    pub fn on_apply_failed(&mut self, error: FatalError) -> Option<FatalError> {
+        let Some(repair) = &mut self.running else {
+            return Some(error);
+        };
+        repair.apply_error = Some(error);
+        None
+    }
+}
+
+impl LogCore {
+    /// Turns repair on.
+    pub(in crate::log_core) fn allow_repair(&mut self, allowance: Option<RepairAllowance>) {
+        self.repair.allowance = allowance;
+    }
+
+    /// Begins the repair of a member that has started without a state. Its WAL has the entries after `index`.
+    pub(in crate::log_core) fn repair_lost_state(&mut self, cause: String, index: u64, voters: Vec<u64>) {
+        let mut repair = Repair::new(cause, RepairPhase::Waiting { until: Duration::MAX });
+        (repair.index_min, repair.lost_voters) = (index, Some(voters));
+        self.repair.running = Some(repair);
+    }
+
+    /// Whether this member's page file is corrupt, and is to be replaced by a peer's.
+    pub fn is_repairing(&self) -> bool {
+        self.repair.running.is_some()
+    }
+
+    /// Injects a bug for canary tests.
+    pub fn inject_repair_bug(&mut self, bug: RepairBug) {
+        self.repair.bug = Some(bug);
+    }
+
+    /// Handles corruption of the page file. The reports of all readers, on every core, end here.
+    pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
+        if self.is_repairing() {
+            return;
+        }
+        let (node, alarms) = (self.replica.node_ref(), self.state.alarms());
+        // Other voters carry on while this one waits for its next repair; a sole voter would stop the cluster.
+        let may_repair = match node.is_sole_voter() {
+            true => !node.is_only_member() && self.repair.is_allowed(now),
+            false => self.repair.allowance.is_some(),
+        };
+        if !may_repair || self.corruption.is_corrupt(alarms) {
+            return self.corruption.report(description, alarms, now);
+        }
+        match self.repair.is_allowed(now) {
+            true => tracing::error!("{description}; repairing this member from a peer"),
+            false => tracing::error!("{description}; {DISK_FAILING}"),
+        }
+        let phase = RepairPhase::HandingOver { since: now };
+        self.repair.running = Some(Repair::new(description.to_string(), phase));
+    }
+
+    /// Whether this member's page file is known to be corrupt.
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_repairing() || self.corruption.is_corrupt(self.state.alarms())
+    }
+
+    /// The reason why a repair keeps this member from being ready.
+    pub(super) fn repair_status(&self, now: Duration) -> Option<String> {
+        match &self.repair.running {
+            Some(repair) if self.repair.is_allowed(now) => Some(format!("repairing from a peer: {}", repair.cause)),
+            Some(repair) => Some(format!("{DISK_FAILING}: {}", repair.cause)),
+            None => (self.replica.node_ref().lost_term()).map(|_| "recovering lost WAL entries from a leader".into()),
+        }
+    }
+
+    /// Fails if the process must restart for a repair, or has lost entries and cannot recover them.
+    pub(super) fn check_repair(&mut self, now: Duration) -> Result<(), FatalError> {
+        if let Some(restart) = self.repair.restart {
+            return Err(FatalError::Restart(restart));
+        }
+        let Err(loss) = self.incoming.check() else {
+            return Ok(());
+        };
+        // A member that has lost its term too cannot know in which terms it has voted.
+        let node = self.replica.node_ref();
+        if !self.repair.is_allowed(now) || loss.term > self.repair.startup_term || !self.can_be_spared() {
+            return Err(loss.into());
+        }
+        tracing::error!(
+            "last-index" = loss.last,
+            "acknowledged-index" = loss.index,
+            "this member's log has lost entries that it had acknowledged; recovering them from a new leader"
+        );
+        Err(FatalError::Restart(RepairRestart::LostEntries { term: node.term() }))
+    }
+
+    /// The voters, as far as this member knows.
+    fn known_voters(&self) -> &[u64] {
+        let lost = self
+            .repair
+            .running
+            .as_ref()
+            .and_then(|repair| repair.lost_voters.as_ref());
+        lost.unwrap_or(&self.replica.node_ref().conf_state().voters)
+    }
+
+    /// Whether the other members can elect a leader without this one.
+    fn can_be_spared(&self) -> bool {
+        crate::consensus::node::has_quorum_without(self.known_voters(), self.member_id())
+    }
+
+    /// Advances the repair. Called once per tick.
+    pub(super) fn poll_repair(&mut self, now: Duration) {
+        let (timeout, pending) = (self.repair.election_timeout, self.pending());
+        let allowed_at = self
+            .repair
+            .allowance
+            .map_or(Duration::MAX, |allowance| allowance.next_at);
+        let Some(repair) = self.repair.running.as_mut().filter(|_| !self.checkpoints.is_replaying) else {
+            return;
+        };
+        let node = self.replica.node();
+        match repair.phase {
+            RepairPhase::HandingOver { since } => {
+                let has_waited = now >= since + HANDOVER_ELECTIONS * timeout || node.is_sole_voter();
+                if node.leader() != 0 && (!node.is_leader() || has_waited) {
+                    repair.phase = RepairPhase::Draining { since: now };
+                    self.raft_status().set_ready(false);
+                    self.views.wake_all(&mut self.replies);
+                }
+            }
+            RepairPhase::Draining { since } if pending == 0 || now >= since + timeout => {
+                // Serve cores tell the views of two stores apart by their applied index (safety rule 39).
+                let is_any = self.repair.bug == Some(RepairBug::TakesOlderSnapshot);
+                repair.index_min = if is_any { 0 } else { self.state.applied_index() + 1 };
+                repair.phase = RepairPhase::Waiting { until: now };
+            }
+            // Without a state the member knows no peer until one has contacted it.
+            RepairPhase::Waiting { until: Duration::MAX } => {
+                let until = if node.leader() == 0 { now + timeout } else { now };
+                repair.phase = RepairPhase::Waiting { until };
+            }
+            RepairPhase::Waiting { until } if now >= until.max(allowed_at) => {
+                if node.last_index() < repair.index_min {
+                    node.propose([Bytes::new()]);
+                }
+                repair.phase = RepairPhase::Fetching;
+                self.outgoing
+                    .fetch_for_repair(node.id(), node.leader(), repair.index_min);
+            }
+            RepairPhase::Silent { leader_heard_at } if now >= leader_heard_at + LEADERLESS_ELECTIONS * timeout => {
+                self.retry_repair("the other members have no quorum without this one", true, now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles the transport's report that it has fetched no snapshot.
+    pub(super) fn on_repair_failed(&mut self, failure: &RepairFailure, now: Duration) {
+        let (is_sole_voter, can_be_spared) = (self.replica.node_ref().is_sole_voter(), self.can_be_spared());
+        let Some(repair) = (self.repair.running.as_mut()).filter(|repair| repair.phase == RepairPhase::Fetching) else {
+            return;
+        };
+        match failure {
+            RepairFailure::NeedsBbolt(reason) if can_be_spared => {
+                tracing::warn!(
+                    reason,
+                    "no peer has a native snapshot; preparing to catch up like a new member"
+                );
+                repair.phase = RepairPhase::Silent { leader_heard_at: now };
+            }
+            RepairFailure::NeedsBbolt(reason) | RepairFailure::NoHealthyPeer(reason) => {
+                self.retry_repair(reason, true, now)
+            }
+            RepairFailure::Other(reason) => self.retry_repair(reason, is_sole_voter, now),
+        }
+    }
+
+    fn retry_repair(&mut self, reason: &str, is_hopeless: bool, now: Duration) {
+        let timeout = self.repair.election_timeout;
+        tracing::warn!(error = reason, "failed to repair this member from a peer");
+        let abandoned = (self.repair.running).take_if(|repair| !repair.retry(is_hopeless, timeout, now));
+        if let Some(repair) = abandoned {
+            let description = format!("{}; no peer can repair it", repair.cause);
+            self.corruption.report(&description, self.state.alarms(), now);
+            if let Some(error) = repair.apply_error {
+                self.corruption.halt_apply(error, now);
+            }
+        }
+    }
+
+    /// Whether a snapshot that contains the entries up to `index` repairs this member.
+    pub(super) fn is_repaired_by(&self, index: u64) -> bool {
+        (self.repair.running.as_ref()).is_some_and(|repair| repair.has_stopped() && index >= repair.index_min)
+    }
+
+    /// Decides on the snapshot that the transport has fetched for the repair. Any member's checkpoint is committed.
+    pub(super) fn on_repair_fetched(&mut self, index: u64) {
+        if self.snapshot_install.is_in_progress() || !self.is_repaired_by(index) {
+            return (self.outgoing).reply_to_snapshot(Err("the repair does not need this snapshot".to_string()));
+        }
+        self.snapshot_install.begin(index);
+        self.outgoing.reply_to_snapshot(Ok(SnapshotInstallDecision::Install));
+    }
+
+    /// Whether raft must not see a message, because this member has lost entries or is about to give them up (safety
+    /// rule 41).
+    pub(super) fn withholds(&mut self, message: &Message, now: Duration) -> bool {
+        use MessageType::*;
+        let (node, is_silent) = (self.replica.node_ref(), self.repair.is_silent());
+        let own_term = is_silent.then(|| node.term());
+        let Some(term) = own_term.max(node.lost_term()) else {
+            return false;
+        };
+        if matches!(message.msg_type(), MsgRequestVote | MsgRequestPreVote) {
+            return self.repair.bug != Some(RepairBug::VotesWithLostLog);
+        }
+        let is_later = message.term > term || self.repair.bug == Some(RepairBug::FollowsOldLeader);
+        if is_later && !is_silent {
+            return false;
+        }
+        if message.msg_type() != MsgHeartbeat || self.state.members().is_removed(message.from) {
+            return true;
+        }
+        if let Some(repair) = self.repair.running.as_mut().filter(|_| is_silent) {
+            repair.phase = RepairPhase::Silent { leader_heard_at: now };
+        }
+        if is_later {
+            self.repair.restart = Some(RepairRestart::DiscardsEverything { term });
+        } else {
+            let (voters, node) = (self.known_voters().to_vec(), self.replica.node());
+            (self.repair.new_term).on_message(message, &voters, &self.connected, node, now);
+        }
+        true
+    }
+}

@@ -1,0 +1,89 @@
+//! The phases in which a member replaces its corrupt page file by a peer's. See `docs/repair.md`.
+
+use crate::limits::repair::{HOPELESS_ATTEMPTS, RETRY_ELECTIONS_MAX};
+use crate::log_core::fatal::FatalError;
+use std::time::Duration;
+
+/// Why a member that has reached `--self-repair-limit` is not repaired.
+pub const DISK_FAILING: &str = "this member has been repaired as often in a day as --self-repair-limit allows, so its \
+                                disk is probably failing; replace the disk or the member";
+
+/// The repairs that a member has had, and when it may have another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RepairAllowance {
+    /// The repairs of this data directory so far.
+    pub count: u64,
+    /// The earliest time for the next one, on the log core's clock.
+    pub next_at: Duration,
+}
+
+/// A step of a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairPhase {
+    /// The member still serves. It waits for a leader other than itself.
+    HandingOver {
+        since: Duration,
+    },
+    /// New calls wait, and those in flight finish.
+    Draining {
+        since: Duration,
+    },
+    /// Apply has stopped, here and in the phases below. The next fetch begins at this time.
+    Waiting {
+        until: Duration,
+    },
+    Fetching,
+    /// Only the leader's own snapshot will do. The member responds to nothing, and waits for a leader of a later term.
+    Silent {
+        leader_heard_at: Duration,
+    },
+}
+
+/// A repair in progress.
+pub struct Repair {
+    /// The first corruption that was found.
+    pub cause: String,
+    pub phase: RepairPhase,
+    /// The entry that the snapshot must contain.
+    pub index_min: u64,
+    /// The voters of the last checkpoint, if the member has started without a state.
+    pub lost_voters: Option<Vec<u64>>,
+    /// Why apply cannot resume if the repair is abandoned.
+    pub apply_error: Option<FatalError>,
+    failures: u32,
+    hopeless: u32,
+}
+
+impl Repair {
+    pub fn new(cause: String, phase: RepairPhase) -> Repair {
+        Repair {
+            cause,
+            phase,
+            index_min: 0,
+            lost_voters: None,
+            apply_error: None,
+            failures: 0,
+            hopeless: 0,
+        }
+    }
+
+    /// Whether the member has stopped serving clients.
+    pub fn is_out_of_service(&self) -> bool {
+        !matches!(self.phase, RepairPhase::HandingOver { .. })
+    }
+
+    /// Whether the state waits to be replaced.
+    pub fn has_stopped(&self) -> bool {
+        self.is_out_of_service() && !matches!(self.phase, RepairPhase::Draining { .. })
+    }
+
+    /// Schedules the next fetch. Returns false if the repair is to be abandoned, which needs a state to return to.
+    pub fn retry(&mut self, is_hopeless: bool, election_timeout: Duration, now: Duration) -> bool {
+        let elections = 2u32.saturating_pow(self.failures).min(RETRY_ELECTIONS_MAX);
+        self.failures += 1;
+        self.hopeless += u32::from(is_hopeless);
+        let until = now + elections * election_timeout;
+        self.phase = RepairPhase::Waiting { until };
+        self.hopeless < HOPELESS_ATTEMPTS || self.lost_voters.is_some()
+    }
+}

@@ -1,0 +1,92 @@
+//! Fetches the snapshot that repairs this member, from any peer that has a healthy one.
+
+use super::native::{CORRUPT_SOURCE, NativeSnapshots};
+use crate::limits::snapshots::PROGRESS_LOG_INTERVAL;
+use crate::peers::messages::{RepairFailure, RepairRequest, TransportEvent};
+use crate::peers::native::fetch::{FetchError, FetchedSnapshot, fetch};
+use crate::peers::native::file::SnapshotRequirements;
+use crate::peers::transport::Transport;
+use crate::peers::transport::native::{SourceMember, TransferProgress};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Instant;
+
+/// Fetches and installs a snapshot, or reports the failure to the log core.
+pub(super) async fn run(native: Rc<NativeSnapshots>, transport: Transport, request: RepairRequest) {
+    let link = &native.link;
+    if !link.begin_receiving() {
+        let failure = RepairFailure::Other("another snapshot is being received".to_string());
+        return link.send(TransportEvent::RepairFailed(failure));
+    }
+    let installed = match fetch_from_any(&native, &transport, request).await {
+        Ok(index) => (link.install(TransportEvent::RepairFetched { index }).await).map_err(RepairFailure::Other),
+        Err(failure) => Err(failure),
+    };
+    link.end_receiving();
+    if let Err(failure) = installed {
+        native.discard_partial_later();
+        link.send(TransportEvent::RepairFailed(failure));
+    }
+}
+
+/// Returns the index of the snapshot.
+async fn fetch_from_any(
+    native: &NativeSnapshots,
+    transport: &Transport,
+    request: RepairRequest,
+) -> Result<u64, RepairFailure> {
+    let mut sources = transport.peers();
+    sources.sort_by_key(|source| source.id == request.leader);
+    let (mut reasons, mut corrupt, mut unreachable, mut needs_bbolt) = (Vec::new(), 0, 0, false);
+    for source in &sources {
+        let error = match transport.accepts_native_snapshots(source).await {
+            Ok(true) => match fetch_from(native, transport, source, request).await {
+                Ok(fetched) => return Ok(fetched.position.index),
+                Err(error) => error,
+            },
+            Ok(false) => FetchError::Unsuitable("it has no native snapshots".to_string()),
+            Err(error) => FetchError::Unreachable(error.to_string()),
+        };
+        reasons.push(format!("member {:x}: {error}", source.id));
+        match error {
+            FetchError::Disk(reason) => return Err(RepairFailure::Other(reason)),
+            FetchError::Unsuitable(_) => needs_bbolt |= source.id == request.leader,
+            FetchError::Unreachable(_) => unreachable += 1,
+            FetchError::Unavailable(reason) => corrupt += usize::from(reason.contains(CORRUPT_SOURCE)),
+        }
+    }
+    Err(match reasons.join("; ") {
+        _ if sources.is_empty() => RepairFailure::Other("no peer has contacted this member yet".to_string()),
+        reasons if needs_bbolt => RepairFailure::NeedsBbolt(reasons),
+        reasons if corrupt > 0 && corrupt + unreachable == sources.len() => RepairFailure::NoHealthyPeer(reasons),
+        reasons => RepairFailure::Other(reasons),
+    })
+}
+
+async fn fetch_from(
+    native: &NativeSnapshots,
+    transport: &Transport,
+    source: &SourceMember,
+    request: RepairRequest,
+) -> Result<FetchedSnapshot, FetchError> {
+    let requirements = SnapshotRequirements {
+        member_id: request.member_id,
+        index_min: request.index_min,
+        compression: native.link.compression,
+    };
+    let (counters, logged_at) = (
+        &native.counters.of(source.id).snapshots_received,
+        Cell::new(Instant::now()),
+    );
+    let report = |progress: TransferProgress| {
+        counters.set_progress(progress);
+        if logged_at.get().elapsed() >= PROGRESS_LOG_INTERVAL {
+            logged_at.set(Instant::now());
+            progress.log(source.id);
+        }
+    };
+    let (directory, sources) = (&native.link.directory, std::slice::from_ref(source));
+    let fetched = fetch(transport, directory, sources, requirements, &report).await;
+    counters.set_progress(TransferProgress::default());
+    fetched
+}

@@ -1,0 +1,132 @@
+//! The history of a data directory's repairs, and the corrupt files that they have set aside.
+//!
+//! Each repair leaves an empty file, `repair-NUMBER-UNIXTIME`, so that the limit holds across restarts.
+
+use crate::io::file_system::FileSystem;
+use crate::limits::repair::{KEPT_FILES_FREE_BYTES_MIN, KEPT_FILES_MAX, REPAIR_PERIOD};
+use crate::log_core::RepairAllowance;
+use crate::reactor::disk::OsFileSystem;
+use crate::reactor::roles::CpuSet;
+use crate::wal::CORRUPT_SUFFIX;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+const PREFIX: &str = "repair-";
+
+/// The repairs that are recorded in one directory.
+#[derive(Clone, Debug)]
+pub struct RepairHistory {
+    pub directory: PathBuf,
+    /// `--self-repair-limit`.
+    pub limit: usize,
+}
+
+fn names(directory: &Path) -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+pub fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+impl RepairHistory {
+    /// The number and time of each repair, oldest first.
+    fn repairs(&self) -> Vec<(u64, u64)> {
+        let parse = |name: String| {
+            let (number, time) = name.strip_prefix(PREFIX)?.split_once('-')?;
+            Some((number.parse().ok()?, time.parse().ok()?))
+        };
+        let mut repairs: Vec<_> = names(&self.directory).filter_map(parse).collect();
+        repairs.sort_unstable();
+        repairs
+    }
+
+    fn path(&self, (number, time): (u64, u64)) -> PathBuf {
+        self.directory.join(format!("{PREFIX}{number}-{time}"))
+    }
+
+    /// The allowance at `unix_time`, when the log core's clock reads `now`. `None` if repair is turned off.
+    pub fn allowance(&self, unix_time: Duration, now: Duration) -> Option<RepairAllowance> {
+        let repairs = self.repairs();
+        let oldest_counted = repairs.iter().rev().nth(self.limit.checked_sub(1)?);
+        // After the clock has stepped back, a repair counts for one more period at most.
+        let age = |(_, time): &(u64, u64)| unix_time.abs_diff(Duration::from_secs(*time));
+        let left = oldest_counted.and_then(|repair| REPAIR_PERIOD.checked_sub(age(repair)));
+        Some(RepairAllowance {
+            count: repairs.last().map_or(0, |(number, _)| *number),
+            next_at: left.map_or(Duration::ZERO, |left| now + left),
+        })
+    }
+
+    /// Records a repair. A failure only weakens the limit, and must not fail the repair.
+    pub fn record(&self, unix_time: Duration) {
+        let repairs = self.repairs();
+        let number = repairs.last().map_or(0, |(number, _)| *number).saturating_add(1);
+        if let Err(error) = File::create(self.path((number, unix_time.as_secs()))) {
+            return tracing::warn!(%error, "failed to record the repair");
+        }
+        for repair in repairs.into_iter().rev().skip(self.limit.saturating_sub(1)) {
+            let _ = fs::remove_file(self.path(repair));
+        }
+    }
+}
+
+/// Deletes the corrupt files that repairs have set aside, except the newest if their disk has space to spare.
+/// Call it only when the member is ready: until then they may be the only copy of an entry.
+pub fn tidy_in_background(directories: [&PathBuf; 2]) {
+    let directories = directories.map(PathBuf::clone);
+    let tidy_all = move || {
+        CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
+        directories.iter().for_each(|directory| tidy(directory));
+    };
+    if let Err(error) = std::thread::Builder::new().name("tidy".to_string()).spawn(tidy_all) {
+        tracing::warn!(%error, "failed to spawn the thread that deletes corrupt files");
+    }
+}
+
+fn tidy(directory: &Path) {
+    let mut kept: Vec<String> = names(directory).filter(|name| name.ends_with(CORRUPT_SUFFIX)).collect();
+    kept.sort_unstable();
+    let bytes = (kept.iter().filter_map(|name| directory.join(name).metadata().ok())).map(|file| file.len());
+    let free_min = bytes.sum::<u64>().max(KEPT_FILES_FREE_BYTES_MIN);
+    let has_space = OsFileSystem
+        .available_bytes(directory)
+        .is_ok_and(|free| free >= free_min);
+    for name in kept.iter().rev().skip(if has_space { KEPT_FILES_MAX } else { 0 }) {
+        let path = directory.join(name);
+        match fs::remove_file(&path) {
+            Ok(()) => tracing::info!(path = %path.display(), "deleted a corrupt file that a repair had set aside"),
+            Err(error) => tracing::warn!(path = %path.display(), %error, "failed to delete a corrupt file"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_counts_the_repairs_of_one_period_whatever_the_clock_does() {
+        let directory = tempfile::tempdir().unwrap();
+        let history = |limit| RepairHistory {
+            directory: directory.path().to_path_buf(),
+            limit,
+        };
+        let hours = |hours: u64| Duration::from_secs(3600 * hours);
+        let next_at = |at| history(2).allowance(hours(at), hours(1)).unwrap().next_at;
+        assert_eq!(history(0).allowance(hours(100), hours(1)), None);
+        history(2).record(hours(100));
+        assert_eq!(next_at(101), Duration::ZERO);
+        history(2).record(hours(110));
+        assert_eq!(
+            [next_at(111), next_at(125), next_at(3)],
+            [hours(14), Duration::ZERO, Duration::ZERO]
+        );
+        history(2).record(hours(125));
+        assert_eq!(next_at(126), hours(9));
+        assert_eq!(history(2).allowance(hours(126), hours(1)).unwrap().count, 3);
+        assert_eq!(names(directory.path()).count(), 2);
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads what a corrupt WAL still tells about its member, and replaces it by an empty one.
+
+use super::reader::Segment;
+use super::{
+    WalRecordPayload, allocate, decode_payload, first_contiguous, remove_leftovers, rename, sync, sync_directory,
+    synced_names, write_zeros,
+};
+use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
+use crate::io::disk::{Disk, OpenMode, Operation};
+use crate::wal::frame::{BatchMarkerSecret, FrameWriter};
+use crate::wal::record::{HardState, Metadata, RecordKind, Snapshot};
+use crate::wal::segment::{SegmentName, write_head};
+use crate::wal::{Error, Options};
+use std::path::Path;
+
+/// Appended to the name of a corrupt file that is kept for the operator.
+pub const CORRUPT_SUFFIX: &str = ".corrupt";
+
+/// The findings in the records before each segment's first corruption.
+#[derive(Debug, Default)]
+pub struct WalSurvey {
+    /// The highest term.
+    pub term: u64,
+    /// The newest checkpoint that is recorded.
+    pub checkpoint: Snapshot,
+    /// Whether the log begins with its first entry.
+    pub is_from_start: bool,
+}
+
+/// Reads as much of the WAL as is valid. Changes nothing.
+pub fn survey<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: &Options) -> Result<WalSurvey, Error> {
+    let names = synced_names(disk, directory, options)?;
+    let names = &names[first_contiguous(&names)..];
+    let (mut term, mut commit, mut snapshots) = (0, 0, Vec::new());
+    for name in names {
+        let mut segment = match Segment::open(disk, directory, *name, options) {
+            Err(Error::Corrupt { .. }) => continue,
+            opened => opened?,
+        };
+        // Later segments may be readable although this one is not.
+        let _ = segment.scan(disk, None, |_, kind, data| {
+            match decode_payload(kind, data) {
+                Ok(WalRecordPayload::State(state)) => (term, commit) = (term.max(state.term), commit.max(state.commit)),
+                Ok(WalRecordPayload::Snapshot(snapshot)) => snapshots.push(snapshot),
+                _ => {}
+            }
+            Ok(())
+        });
+        disk.call(Operation::Close { file: segment.file })?;
+    }
+    Ok(WalSurvey {
+        term,
+        checkpoint: (snapshots.into_iter().rfind(|snapshot| snapshot.index <= commit)).unwrap_or_default(),
+        is_from_start: names.first().is_some_and(|name| name.first_index <= 1),
+    })
+}
+
+/// Atomically replaces the WAL by one that has no entry after `start`. The old segments get [`CORRUPT_SUFFIX`].
+///
+/// The new segment's number leaves a gap after `last_sequence` and after every existing one, and recovery ignores the
+/// segments before a gap. So no crash leaves the directory without a WAL, which would look like a new member's.
+pub fn replace<D: Disk + ?Sized>(
+    disk: &mut D,
+    directory: &Path,
+    options: &Options,
+    (metadata, term): (Metadata, u64),
+    start: &Snapshot,
+    last_sequence: u64,
+) -> Result<(), Error> {
+    remove_leftovers(disk, directory, |name| name.ends_with(".tmp"))?;
+    let old = synced_names(disk, directory, options)?;
+    let last_sequence = old.last().map_or(0, |last| last.sequence).max(last_sequence);
+    let name = SegmentName {
+        sequence: last_sequence.saturating_add(2),
+        first_index: start.index + 1,
+    };
+    let temporary = directory.join("0.tmp");
+    let (file, _) = disk.open(&temporary, OpenMode::CreateNew)?;
+    allocate(disk, file, options.segment_bytes)?;
+    write_zeros(disk, file, 0, options.segment_bytes)?;
+    disk.call(Operation::Write {
+        file,
+        offset: 0,
+        buffer: first_block(name, &metadata, term, start, options),
+        durable: false,
+    })?;
+    sync(disk, file, options)?;
+    disk.call(Operation::Close { file })?;
+    rename(disk, &temporary, &directory.join(name.file_name()), options)?;
+    for name in old {
+        let from = directory.join(name.file_name());
+        let to = directory.join(name.file_name() + CORRUPT_SUFFIX);
+        disk.call(Operation::Rename { from, to })?;
+    }
+    sync_directory(disk, directory, options)
+}
+
+/// A segment's header, and one batch with the snapshot record `start`.
+fn first_block(
+    name: SegmentName,
+    metadata: &Metadata,
+    term: u64,
+    start: &Snapshot,
+    options: &Options,
+) -> AlignedBuffer {
+    let (key, commit, mut data) = (BatchMarkerSecret(options.mark_key), start.index, Vec::new());
+    start.encode(&mut data);
+    let mut block = AlignedBuffer::zeroed(2 * ALIGNMENT + data.len());
+    let (length, crc) = write_head(&mut block, name, 0, metadata, &HardState { term, vote: 0, commit }, key);
+    let mut frames = FrameWriter::new(&mut block, length, crc);
+    frames.put_mark(key, name.sequence, length as u64);
+    frames.put(RecordKind::Snapshot, &data, &[]);
+    let length = frames.position().next_multiple_of(ALIGNMENT);
+    block.with_length(length)
+}
