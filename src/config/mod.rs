@@ -198,6 +198,8 @@ pub struct Config {
     pub wal_writer: WalWriteMode,
     /// `--wal-pad-batches`.
     pub wal_pad_batches: bool,
+    /// `--self-repair-limit`.
+    pub self_repair_limit: usize,
     /// `--import-etcd-data`.
     pub import_etcd_data: bool,
     /// `--watch-eager-progress`.
@@ -291,6 +293,7 @@ impl Config {
             value_deltas: value_deltas::ValueDeltas::from_text(raw.get("value-deltas"))?,
             import_etcd_data: boolean(&raw, "import-etcd-data")?,
             wal_pad_batches: boolean(&raw, "wal-pad-batches")?,
+            self_repair_limit: unsigned(&raw, "self-repair-limit")? as usize,
             force_new_cluster: boolean(&raw, "force-new-cluster")?,
             corrupt_check_time: duration(&raw, "corrupt-check-time")?,
             compact_hash_check_time: duration(&raw, "compact-hash-check-time")?,

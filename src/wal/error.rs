@@ -1,5 +1,6 @@
 //! WAL errors.
 
+use super::segment::LATER_VERSION;
 use crate::io::corruption::WAL_REMEDY;
 use crate::io::disk::DiskError;
 use std::fmt;
@@ -27,6 +28,11 @@ pub enum Error {
         offset: u64,
         /// A description of the problem.
         reason: String,
+    },
+    /// A later release has written the segment.
+    LaterVersion {
+        /// The path of the segment.
+        path: PathBuf,
     },
     /// The directory has no WAL.
     Missing {
@@ -62,6 +68,11 @@ impl fmt::Display for Error {
             Error::ReadBackCorrupt { path, offset, reason } => write!(
                 formatter,
                 "WAL segment {} is corrupt at offset {offset}: {reason}; check the disk",
+                path.display()
+            ),
+            Error::LaterVersion { path } => write!(
+                formatter,
+                "cannot read WAL segment {}: {LATER_VERSION}; start the release that wrote it",
                 path.display()
             ),
             Error::Missing { directory } => write!(formatter, "no WAL segment in {}", directory.display()),

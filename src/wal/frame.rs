@@ -10,7 +10,8 @@
 //! * `M`: the **mark** that opens each batch. It holds a check value over key, segment, offset and running checksum, so
 //!   that no client data can look like one.
 //! * `P`: **padding** to the end of a block.
-//! * `V`: the **version** of the rest of the segment, if that is above 1.
+//! * `V`: the **version** of the rest of the segment, if that is above 1. Its complement follows, since no
+//!   checksum covers these records.
 
 use super::record::{RawRecord, RecordKind, varint_length};
 use crate::io::buffer::is_zero;
@@ -74,7 +75,7 @@ impl ChecksumRecordKind {
             }
             [MARK_TAG, check @ ..] => Some(ChecksumRecordKind::Mark(check.try_into().ok()?)),
             [PADDING_TAG, ..] => Some(ChecksumRecordKind::Padding),
-            [VERSION_TAG, version] => Some(ChecksumRecordKind::Version(*version)),
+            [VERSION_TAG, version, check] if *check == !version => Some(ChecksumRecordKind::Version(*version)),
             _ => None,
         }
     }
@@ -148,7 +149,7 @@ impl<'a> FrameWriter<'a> {
 
     /// Writes the record that raises the version of the rest of the segment.
     pub fn put_version(&mut self, version: u8) {
-        self.put(RecordKind::Checksum, &[VERSION_TAG, version], &[]);
+        self.put(RecordKind::Checksum, &[VERSION_TAG, version, !version], &[]);
     }
 
     /// Writes a padding record with this many zeros.

@@ -110,9 +110,8 @@ pub fn crc_mismatch(found: u32, running: u32) -> String {
     format!("crc mismatch: found {found:#010x}, expected {running:#010x}")
 }
 
-fn unknown_version(version: u8) -> String {
-    format!("it has version {version}, this program reads versions 1 to {DELTAS_VERSION}; start a newer ringd")
-}
+/// The reason for refusing a segment whose version record is from a later release. That is not corruption.
+pub const LATER_VERSION: &str = "it has a later version of the format than this program reads";
 
 /// A frame's offset, and the running checksum before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -226,7 +225,7 @@ impl SegmentScanner {
                     Some(ChecksumRecordKind::Format(found)) if valid.key.is_none() => valid.key = Some(found),
                     Some(ChecksumRecordKind::Plain | ChecksumRecordKind::Padding) => {}
                     Some(ChecksumRecordKind::Version(DELTAS_VERSION)) => {}
-                    Some(ChecksumRecordKind::Version(version)) => break (unknown_version(version), false),
+                    Some(ChecksumRecordKind::Version(_)) => break (LATER_VERSION.to_string(), false),
                     _ if valid
                         .key
                         .is_some_and(|key| is_mark(&record, key, self.sequence, offset)) =>

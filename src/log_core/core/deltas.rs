@@ -60,7 +60,7 @@ impl LogCore {
             true => self.deltas.mode == ValueDeltas::Always,
             false => usable.contains(ClusterFeature::Deltas),
         };
-        let uses_deltas = is_on && !self.corruption.is_corrupt(self.state.alarms());
+        let uses_deltas = is_on && !self.is_corrupt();
         self.proposals.set_uses_deltas(uses_deltas);
         // Only a change is stored, since every serve core reads this cache line.
         if self.raft_status().uses_deltas() != uses_deltas {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::wal::frame::{ChecksumRecordKind, FrameReadResult, FrameWriter, read_frame};
 use crate::wal::record::RecordKind;
-use crate::wal::segment::scan;
+use crate::wal::segment::{LATER_VERSION, scan};
 use std::convert::Infallible;
 
 fn delta(index: u64, length: usize) -> Entry {
@@ -56,15 +56,16 @@ fn rule_53_version_record_has_a_batch_of_its_own_before_each_segments_first_delt
 }
 
 #[test]
-fn later_version_is_named_and_is_no_torn_write() {
-    let mut bytes = vec![0; 4096];
-    let mut frames = FrameWriter::new(&mut bytes, 0, 0);
-    frames.put(RecordKind::Checksum, &[], &[]);
-    frames.put_version(3);
-    let Ok(scanned) = scan(&bytes, 0, None, |_, _, _| Ok::<_, Infallible>(()));
-    let refusal = scanned.corruption.unwrap();
-    assert!(
-        !refusal.torn && refusal.reason.contains("it has version 3"),
-        "{refusal:?}"
-    );
+fn later_version_is_neither_corruption_nor_a_torn_write() {
+    let reason = |data: &[u8]| {
+        let mut bytes = vec![0; 4096];
+        let mut frames = FrameWriter::new(&mut bytes, 0, 0);
+        frames.put(RecordKind::Checksum, &[], &[]);
+        frames.put(RecordKind::Checksum, data, &[]);
+        let Ok(scanned) = scan(&bytes, 0, None, |_, _, _| Ok::<_, Infallible>(()));
+        scanned.corruption.map(|refusal| (refusal.reason, refusal.torn))
+    };
+    assert_eq!(reason(&[b'V', 2, !2]), None);
+    assert_eq!(reason(&[b'V', 3, !3]), Some((LATER_VERSION.to_string(), false)));
+    assert_ne!(reason(&[b'V', 3, !2]).unwrap().0, LATER_VERSION, "a flipped bit");
 }
