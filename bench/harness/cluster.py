@@ -4,6 +4,7 @@ import contextlib
 import shutil
 import signal
 import time
+import urllib.request
 from dataclasses import dataclass
 
 from . import grpc
@@ -106,6 +107,14 @@ class Cluster:
 
     def cpu_seconds(self):
         return sum(member.cpu_seconds() for member in self.members)
+
+    def peer_bytes(self) -> float:
+        """The bytes of raft messages that the members have sent so far. They must serve clients without TLS."""
+        lines: list[bytes] = []
+        for member in self.members:
+            with urllib.request.urlopen(f"http://{member.address}/metrics") as response:
+                lines += response.read().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(b"etcd_network_peer_sent_bytes_total"))
 
     def memory(self):
         return add(member.memory() for member in self.members)

@@ -153,6 +153,8 @@ class ObjectRuns:
                 return self.measure_import(name, self.loaded_server(self.reference, shared), directory)
             if workload.name in objects.FLOORS:
                 return self.measure_floor(workload, directory)
+            if workload in objects.THROUGH_A_FOLLOWER:
+                return self.measure_replication(workload, name, directory)
             return self.measure_load(workload, name, directory)
 
     def measure_floor(self, workload: Workload, directory: pathlib.Path) -> Json:
@@ -183,12 +185,31 @@ class ObjectRuns:
             run = {}
             if workload is objects.CLOUD and self.apiserver_bench:
                 run["apiserver"] = apiserver.measure(self.apiserver_bench, endpoints, "get", extent.seconds)
-            flags = [*self.flags(workload), "--endpoints", ",".join(endpoints), "--device-of", directory]
-            flags += ["--warm-up", extent.warm_up, "--seconds", extent.seconds]
-            flags += ["--compact-interval", extent.compact_interval]
+            flags = [*self.update_flags(workload, directory), "--endpoints", ",".join(endpoints)]
             run |= server.load("objects", *flags, seconds_max=extent.seconds + OVERRUN_SECONDS_MAX)
             self.verify_pods(workload, name, server.address)
             return run
+
+    def update_flags(self, workload: Workload, directory: pathlib.Path) -> list[object]:
+        extent = self.extent
+        durations = ["--warm-up", extent.warm_up, "--seconds", extent.seconds]
+        return [*self.flags(workload), "--device-of", directory, *durations, "--compact-interval", extent.compact_interval]
+
+    def measure_replication(self, workload: Workload, name: str, directory: pathlib.Path) -> Json:
+        """The bytes between members are counted over the warm-up too, but not over the creation of the pods."""
+        cluster = Cluster(name, self.comparison.programs[name], directory, self.comparison.loader)
+        try:
+            cluster.await_ready()
+            cluster.load("objects-load", *self.flags(workload), seconds_max=OVERRUN_SECONDS_MAX)
+            settle(cluster.members, self.comparison.settings.settle_seconds)
+            sent, revision = cluster.peer_bytes(), grpc.revision(cluster.address)
+            flags, seconds_max = self.update_flags(workload, directory), self.extent.seconds + OVERRUN_SECONDS_MAX
+            run = dict(cluster.load("objects", *flags, seconds_max=seconds_max, follower=True))
+            run["peer_bytes_per_call"] = (cluster.peer_bytes() - sent) / max(1, grpc.revision(cluster.address) - revision)
+            self.verify_pods(workload, name, cluster.address)
+            return run
+        finally:
+            cluster.stop(signal.SIGKILL)
 
     def loaded_server(self, name: str, shared: pathlib.Path) -> Server:
         """A stopped server whose data directory has the pods of the `STORED` workloads."""

@@ -57,6 +57,35 @@ CLUSTER = Workload(
 CLOUD = Workload(
     "objects-cloud", "{keys} pods of {size}, full load", (UPDATES, UPDATE_P99, HEARTBEAT_P99), keys=CLUSTER.keys
 )
+REPLICATED_BYTES = (
+    Figure("sent between members per update", "peer_bytes_per_call", "B"),
+    Figure("written to the three disks per update", "disk_written_bytes_per_call", "B"),
+    Figure("the same, counted at the device", "device_written_bytes_per_call", "B"),
+)
+FOLLOWER = Workload(
+    "objects-follower",
+    "Three members, {keys} pods of {size} through a follower, full load",
+    (UPDATES, CPU, *REPLICATED_BYTES),
+    keys=CLUSTER.keys,
+    flags=("--heartbeat-rate", "0"),
+)
+# They have no heartbeats, so that every byte is due to a pod.
+THROUGH_A_FOLLOWER = (
+    FOLLOWER,
+    dataclasses.replace(
+        FOLLOWER,
+        name="objects-follower-paced",
+        title="Three members, {keys} pods of {size} through a follower, 200 updates/s offered",
+        flags=(*FOLLOWER.flags, "--rate", "200"),
+    ),
+    dataclasses.replace(
+        FOLLOWER,
+        name="objects-follower-incompressible",
+        title="Three members, {keys} incompressible pods of {size} through a follower, full load",
+        flags=(*FOLLOWER.flags, "--incompressible", "1"),
+        is_default=False,
+    ),
+)
 FULL = Workload("objects-full", f"{ONE_MEMBER}, full load", (*FULL_LOAD, CPU, LOAD_BUSY))
 PACED = Workload(
     "objects-paced",
@@ -96,6 +125,7 @@ IMPORT = Workload("objects-import", "etcd's data directory with {keys} pods of {
 WORKLOADS = (
     CLUSTER,
     CLOUD,
+    *THROUGH_A_FOLLOWER,
     FULL,
     FLOOR,
     Workload(
