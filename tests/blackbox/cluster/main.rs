@@ -17,6 +17,7 @@ mod conversion;
 mod copies;
 mod corrupt_pages;
 mod corruption;
+mod deltas;
 mod discovery;
 mod eager_progress;
 mod etcdctl;

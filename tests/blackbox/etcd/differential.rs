@@ -7,6 +7,7 @@ mod alarms;
 mod backend;
 mod canaries;
 mod delete_and_put;
+mod deltas;
 mod edge_cases;
 mod exceptions;
 mod malformed;

@@ -207,6 +207,24 @@ fn etcd_reads_what_ringd_wrote() {
 }
 
 #[test]
+fn etcd_reads_the_records_of_version_2() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (mut disk, mut writer) = ringd_wal();
+    let delta = Entry {
+        data: Bytes::from_static(b"\0 a delta entry"),
+        ..entry(2, 168)
+    };
+    assert!(delta.is_delta());
+    writer.append([delta], None);
+    write_some(&mut disk, &mut writer, 2, 169, 3);
+    export(&disk, temporary.path());
+    assert_eq!(
+        etcd(&["read", path(temporary.path()), "0", "0"]).unwrap(),
+        describe(&recover(&mut disk, 0))
+    );
+}
+
+#[test]
 fn etcd_reads_padded_batches() {
     let temporary = tempfile::tempdir().unwrap();
     let mut disk = MemoryDisk::new();

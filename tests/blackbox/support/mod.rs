@@ -23,6 +23,7 @@ pub mod mount;
 pub mod pass_through;
 pub mod proxy;
 pub mod server;
+pub mod updates;
 pub mod users;
 
 use std::future::Future;
