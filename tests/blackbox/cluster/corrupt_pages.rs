@@ -1,4 +1,4 @@
-//! A member with a corrupt page raises its alarm and does not keep the other members from catching up.
+//! Without self-repair, a member with a corrupt page raises its alarm and does not keep the others from catching up.
 
 use crate::support::cluster::Cluster;
 use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, eventually, fill, flip_bit};
@@ -11,6 +11,7 @@ use ringd::proto::etcdserverpb as pb;
 async fn start() -> Cluster {
     let flags = [
         SMALL_BUDGET,
+        "--self-repair-limit=0",
         "--snapshot-count=50",
         "--snapshot-catchup-entries=10",
         "--unsafe-no-fsync",

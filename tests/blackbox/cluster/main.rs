@@ -43,6 +43,7 @@ mod promotion;
 mod quiet_start;
 mod quota;
 mod read_only;
+mod repair;
 mod replace;
 mod replace_endpoints;
 mod restarts;

@@ -338,7 +338,18 @@ async fn downgrades(recorder: &mut RpcTranscriptRecorder, member: usize) {
         let version = version.to_string();
         call(etcd::DOWNGRADE, &pb::DowngradeRequest { action, version })
     };
-    recorder.send_all(member, calls.map(downgrade)).await;
+    // The version monitor lowers the cluster version if it happens to run while the downgrade is enabled, which changes
+    // the later responses. It raises the version again some seconds after the cancellation.
+    let recorded = recorder.transcript.len();
+    loop {
+        recorder.send_all(member, calls.map(downgrade)).await;
+        let version = recorder.cluster.members[member].http_body("/version");
+        if version.is_ok_and(|version| version.contains(r#""etcdcluster":"3.7.0""#)) {
+            return;
+        }
+        recorder.transcript.truncate(recorded);
+        recorder.wait_until_ready(member).await;
+    }
 }
 
 /// Adds, updates and removes a learner that is never started. An update with invalid URLs is not sent, because it makes

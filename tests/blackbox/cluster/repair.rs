@@ -1,0 +1,275 @@
+//! A member with corrupt files repairs itself from its peers, while the others take writes.
+
+mod random;
+
+use crate::support::cluster::Cluster;
+use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, eventually, fill, flip_bit};
+use crate::support::grpc::Channel;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, bump, etcd};
+use ringd::proto::etcdserverpb as pb;
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+const RINGD: Program = Program::Ringd;
+const ETCD: Program = Program::Reference;
+
+/// Starts a cluster with data, of which the first member leads. `flags` are for the ringd members.
+async fn start(programs: &[Program], flags: &[&str]) -> Cluster {
+    let short_log = [
+        "--snapshot-count=50",
+        "--snapshot-catchup-entries=10",
+        "--log-level=info",
+    ];
+    let mut cluster = Cluster::unstarted(programs, &short_log);
+    for member in cluster.members.iter_mut().filter(|member| member.program() == RINGD) {
+        member.set_arguments(&[&short_log[..], &[SMALL_BUDGET], flags].concat());
+    }
+    cluster.bootstrap();
+    cluster.wait();
+    cluster.transfer_leadership(0).await;
+    fill(&cluster.members[0]).await;
+    cluster
+}
+
+async fn connect(server: &Server) -> Channel {
+    Channel::connect(&server.address()).await.expect("a connection")
+}
+
+/// Corrupts a value, and has the member read it.
+async fn corrupt_value(server: &Server) {
+    flip_bit(server, KEY_ON_DISK).await;
+    let hash = etcd::hash_at(&connect(server).await, 0).await;
+    assert_eq!(hash.expect_err("no wrong hash").message, "etcdserver: corrupt cluster");
+}
+
+fn page_file(server: &Server) -> PathBuf {
+    server.data_directory().join("member/snap/db.ringd")
+}
+
+/// The WAL's files that end with `suffix`, oldest first.
+fn wal_files(server: &Server, suffix: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(server.data_directory().join("member/wal")).expect("a WAL");
+    let mut paths: Vec<PathBuf> = files.map(|file| file.expect("a file").path()).collect();
+    paths.retain(|path| path.to_string_lossy().ends_with(suffix));
+    paths.sort();
+    paths
+}
+
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    let file = fs::File::options().write(true).open(path).expect("a file");
+    file.write_all_at(bytes, offset).expect("a write");
+    file.sync_all().expect("a sync");
+}
+
+fn corrupt_wal(server: &Server) {
+    overwrite(
+        wal_files(server, ".wal").last().expect("a segment"),
+        100_000,
+        &[0xaa; 64],
+    );
+}
+
+fn metric(server: &Server, name: &str) -> Option<u64> {
+    let metrics = server.http_body("/metrics").ok()?;
+    (metrics.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+fn readiness(server: &Server) -> String {
+    server.http_body("/readyz?verbose").unwrap_or_default()
+}
+
+fn is_ready(server: &Server) -> bool {
+    server
+        .http_get("/readyz")
+        .is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+}
+
+/// Waits until the member has had `count` repairs and serves the same data as the others, without an alarm.
+async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
+    let server = &cluster.members[member];
+    let is_repaired = async || metric(server, "ringd_repairs_total") == Some(count) && is_ready(server);
+    eventually("the member is repaired", is_repaired).await;
+    let put = etcd::put("after the repair", count.to_string());
+    (connect(server).await.call::<()>(etcd::PUT, &put).await).expect("a put");
+    cluster.settle().await;
+    assert_eq!(alarmed(&cluster.members[member]).await, Some(vec![]));
+}
+
+#[test]
+fn corrupt_leader_hands_over_and_is_repaired_while_its_watch_continues() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[]).await;
+        let channel = connect(&cluster.members[0]).await;
+        let mut watch = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
+        let create = pb::WatchCreateRequest {
+            key: "after the repair".into(),
+            ..Default::default()
+        };
+        watch.send(&etcd::create_watch(create)).expect("a request");
+        watch.next::<pb::WatchResponse>().await.expect("a watch");
+        corrupt_value(&cluster.members[0]).await;
+        expect_repaired(&mut cluster, 0, 1).await;
+        assert_ne!(cluster.leader().await, 0);
+        let response = watch.next::<pb::WatchResponse>().await.expect("an event");
+        assert_eq!(response.expect("an event").events.len(), 1);
+        let log = cluster.members[0].log();
+        let is_kept = page_file(&cluster.members[0]).with_extension("ringd.corrupt").exists();
+        assert!(is_kept || log.contains("deleted a corrupt file"), "{log}");
+        assert!(!log.contains("restarting"), "{log}");
+    });
+}
+
+/// With the third member down, each write needs the corrupt member's acknowledgement.
+#[test]
+fn rule_39_member_that_cannot_apply_an_entry_keeps_its_log_and_its_place_in_the_quorum() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[]).await;
+        flip_bit(&cluster.members[1], KEY_ON_DISK).await;
+        cluster.members[2].kill();
+        let (channel, term) = (
+            connect(&cluster.members[0]).await,
+            cluster.status(0).await.map(|status| status.raft_term),
+        );
+        let compared: pb::TxnResponse = (channel.call(etcd::TXN, &compare_value(KEY_ON_DISK)).await).expect("a txn");
+        assert!(compared.succeeded);
+        let is_repaired = async || {
+            (channel.call::<()>(etcd::PUT, &etcd::put("during", "")).await).expect("a put");
+            metric(&cluster.members[1], "ringd_repairs_total") == Some(1)
+        };
+        eventually("the member is repaired", is_repaired).await;
+        expect_repaired(&mut cluster, 1, 1).await;
+        assert_eq!(cluster.status(0).await.map(|status| status.raft_term), term);
+    });
+}
+
+#[test]
+fn member_that_cannot_open_its_page_file_is_repaired_at_startup() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[]).await;
+        cluster.members[1].stop();
+        overwrite(&page_file(&cluster.members[1]), 0, &[0xaa; 8192]);
+        overwrite(&page_file(&cluster.members[1]).with_file_name("db"), 0, &[0; 512]);
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 1).await;
+        cluster.members[1].kill();
+        fs::remove_file(page_file(&cluster.members[1])).expect("a file");
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 2).await;
+    });
+}
+
+/// Only the leader and the corrupt member have the last write. Their vote would make the third member the leader.
+#[test]
+fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[]).await;
+        cluster.settle().await;
+        cluster.members[1].stop();
+        cluster.members[1].restart();
+        cluster.members[2].kill();
+        let put = etcd::put("acknowledged", "by two");
+        (connect(&cluster.members[0]).await.call::<()>(etcd::PUT, &put).await).expect("a put");
+        (0..2).for_each(|member| cluster.members[member].kill());
+        corrupt_wal(&cluster.members[1]);
+        (1..3).for_each(|member| cluster.members[member].spawn().expect("it starts"));
+        let is_waiting = async || readiness(&cluster.members[1]).contains("recovering lost WAL entries");
+        eventually("the member reports its loss", is_waiting).await;
+        // The record of the loss outlasts a restart, after which the WAL is valid.
+        cluster.members[1].kill();
+        cluster.members[1].spawn().expect("it starts");
+        tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+        assert_eq!(
+            metric(&cluster.members[2], "etcd_server_leader_changes_seen_total"),
+            Some(0)
+        );
+        cluster.members[0].restart();
+        expect_repaired(&mut cluster, 1, 1).await;
+        let found: pb::RangeResponse = (connect(&cluster.members[1])
+            .await
+            .call(etcd::RANGE, &etcd::get("acknowledged"))
+            .await)
+            .expect("a get");
+        assert_eq!(found.count, 1);
+    });
+}
+
+/// Zeros in place of the last batches look like the end of the WAL. Only the leader knows better.
+#[test]
+fn member_whose_wal_has_lost_its_end_recovers_it_from_a_new_leader() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[]).await;
+        cluster.members[1].stop();
+        cluster.members[1].restart();
+        cluster.settle().await;
+        let segment = wal_files(&cluster.members[1], ".wal").pop().expect("a segment");
+        cluster.members[1].signal("STOP");
+        let before = fs::read(&segment).expect("a segment");
+        cluster.members[1].signal("CONT");
+        let put = etcd::put("acknowledged", "and lost");
+        (connect(&cluster.members[1]).await.call::<()>(etcd::PUT, &put).await).expect("a put");
+        cluster.members[1].kill();
+        fs::write(&segment, before).expect("a segment");
+        cluster.members[1].spawn().expect("it starts");
+        expect_repaired(&mut cluster, 1, 1).await;
+    });
+}
+
+#[test]
+fn member_beside_etcd_is_repaired_by_its_snapshot_and_its_entries() {
+    block_on(async {
+        let mut cluster = start(&[ETCD, ETCD, RINGD], &[]).await;
+        corrupt_value(&cluster.members[2]).await;
+        expect_repaired(&mut cluster, 2, 1).await;
+        assert!(cluster.members[2].log().contains("applied snapshot"));
+        fill(&cluster.members[2]).await;
+        cluster.members[2].kill();
+        corrupt_wal(&cluster.members[2]);
+        cluster.members[2].spawn().expect("it starts");
+        expect_repaired(&mut cluster, 2, 2).await;
+    });
+}
+
+#[test]
+fn member_that_is_repaired_too_often_stays_out_of_service_and_blames_its_disk() {
+    let mut cluster = block_on(async {
+        let mut cluster = start(&[RINGD; 3], &["--self-repair-limit=1"]).await;
+        cluster.members[1].stop();
+        overwrite(&page_file(&cluster.members[1]), 0, &[0xaa; 8192]);
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 1).await;
+        let put = compare_value(KEY_ON_DISK);
+        flip_bit(&cluster.members[1], KEY_ON_DISK).await;
+        // The preload may have brought the value into memory.
+        cluster.members[1].kill();
+        cluster.members[1].spawn().expect("it starts");
+        (connect(&cluster.members[0]).await.call::<()>(etcd::TXN, &put).await).expect("a txn");
+        let is_failing = async || readiness(&cluster.members[1]).contains("disk is probably failing");
+        eventually("/readyz names the disk", is_failing).await;
+        assert_eq!(alarmed(&cluster.members[0]).await, Some(vec![]));
+        cluster
+    });
+    bump::put(&cluster.members[0], "the others", "take writes");
+    assert!(cluster.members[1].stop().success());
+    overwrite(&page_file(&cluster.members[1]), 0, &[0xaa; 8192]);
+    let logged = cluster.members[1].log().len();
+    cluster.members[1].spawn().expect("it starts");
+    assert_eq!(cluster.members[1].wait_for_exit().code(), Some(1));
+    assert!(cluster.members[1].log()[logged..].contains("disk is probably failing"));
+}
+
+#[test]
+fn members_without_a_healthy_peer_raise_the_alarm() {
+    block_on(async {
+        let cluster = start(&[RINGD; 2], &["--scrub-interval=0"]).await;
+        for member in &cluster.members {
+            flip_bit(member, KEY_ON_DISK).await;
+        }
+        let channels = [connect(&cluster.members[0]).await, connect(&cluster.members[1]).await];
+        let _ = tokio::join!(etcd::hash_at(&channels[0], 0), etcd::hash_at(&channels[1], 0));
+        let is_raised = async || alarmed(&cluster.members[0]).await.is_some_and(|ids| ids.len() == 2);
+        eventually("both members have an alarm", is_raised).await;
+        assert!(!page_file(&cluster.members[0]).with_extension("ringd.corrupt").exists());
+    });
+}

@@ -1,0 +1,191 @@
+//! Random corruptions of one member at a time, under updates of 10 KB. `RINGD_CORRUPTIONS` sets their number, and
+//! `RINGD_CORRUPTION_SEED` repeats a run.
+
+use super::{RINGD, connect, is_ready, metric, overwrite, page_file, wal_files};
+use crate::support::cluster::Cluster;
+use crate::support::corruption::{alarmed, eventually};
+use crate::support::grpc::Channel;
+use crate::support::server::Server;
+use crate::support::{block_on, etcd, incompressible, number_from_environment};
+use ringd::io::medium::SeededRng;
+use ringd::proto::etcdserverpb as pb;
+use std::cell::Cell;
+use std::fs;
+use std::time::{Duration, Instant};
+
+const KEYS: u64 = 300;
+
+/// A value that differs from its siblings in a few hundred bytes, like a pod.
+fn value(key: &str, version: i64) -> Vec<u8> {
+    let mut value = incompressible("pod", 10_000);
+    value[..300].copy_from_slice(&incompressible((key, version), 300));
+    value
+}
+
+/// Reads and updates its own keys through a member that is not the victim. No call may fail, or return a wrong value.
+async fn write(addresses: Vec<String>, writer: usize, victim: &Cell<Option<usize>>, slowest: &Cell<Duration>) -> u64 {
+    let mut versions = vec![0; KEYS as usize];
+    let (mut connection, mut count) = (None::<(usize, Channel)>, 0);
+    while let Some(spared) = victim.get() {
+        if connection.as_ref().is_none_or(|(avoided, _)| *avoided != spared) {
+            let channel = Channel::connect(&addresses[(spared + 1 + writer % 2) % 3]).await;
+            connection = Some((spared, channel.expect("a connection")));
+        }
+        let (_, channel) = connection.as_ref().expect("a connection");
+        let (number, began) = ((count % KEYS) as usize, Instant::now());
+        let key = format!("/registry/pods/{writer}/{number}");
+        let found: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(&key)).await.expect("a get");
+        let stored = found.kvs.first();
+        assert_eq!(stored.map_or(0, |stored| stored.version), versions[number]);
+        assert!(stored.is_none_or(|stored| stored.value == value(&key, stored.version)));
+        versions[number] += 1;
+        let put = pb::request_op::Request::RequestPut(etcd::put(&key, value(&key, versions[number])));
+        let update = pb::TxnRequest {
+            compare: vec![etcd::mod_revision_is(
+                &key,
+                stored.map_or(0, |stored| stored.mod_revision),
+            )],
+            success: vec![etcd::operation(put)],
+            failure: Vec::new(),
+        };
+        let updated: pb::TxnResponse = channel.call(etcd::TXN, &update).await.expect("an update");
+        assert!(updated.succeeded);
+        slowest.set(slowest.get().max(began.elapsed()));
+        count += 1;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    count
+}
+
+/// Flips a bit, zeroes a sector or copies a block, at a place of the page file or the WAL that is not empty.
+fn corrupt(server: &Server, random: &mut SeededRng) -> Option<String> {
+    let segments = wal_files(server, ".wal");
+    let path = match random.below(4) {
+        0 | 1 => page_file(server),
+        2 => segments.last()?.clone(),
+        _ => segments[random.below(segments.len() as u64) as usize].clone(),
+    };
+    let bytes = fs::read(&path).ok()?;
+    let blocks: Vec<usize> = (0..bytes.len() / 4096)
+        .filter(|block| bytes[block * 4096..][..64] != [0; 64])
+        .collect();
+    // Meta pages and segment headers are too rare to be hit by chance.
+    let mut block = |among: usize| 4096 * blocks[random.below(among.min(blocks.len()) as u64) as usize];
+    let (first, other, any) = (block(2), block(usize::MAX), block(usize::MAX));
+    let at = if random.below(8) == 0 { first } else { any };
+    let (kind, offset, new) = match (random.below(3), at + random.below(4096) as usize) {
+        (0, offset) => ("a flipped bit", offset, vec![bytes[offset] ^ 1 << random.below(8)]),
+        (1, offset) => ("a zeroed sector", offset / 512 * 512, vec![0; 512]),
+        _ => ("a misdirected write", at, bytes[other..other + 4096].to_vec()),
+    };
+    path.exists().then(|| overwrite(&path, offset as u64, &new))?;
+    Some(format!("{kind} at {offset} of {}", path.file_name()?.display()))
+}
+
+/// Waits for a whole pass of the scrubber that finds nothing.
+async fn await_clean_pass(server: &Server) {
+    let state = || {
+        let metrics = server.http_body("/metrics").ok()?;
+        let findings = metrics
+            .lines()
+            .filter(|line| line.starts_with("ringd_scrub_findings_total"));
+        let findings = findings.collect::<String>();
+        Some((
+            metric(server, "ringd_scrub_passes_total")?,
+            findings,
+            metric(server, "ringd_repairs_total")?,
+        ))
+    };
+    let mut since = None;
+    let is_clean = async || {
+        let now = state().filter(|_| is_ready(server));
+        match (&since, &now) {
+            (Some((passes, findings, repairs)), Some(now)) if (findings, repairs) == (&now.1, &now.2) => {
+                now.0 >= passes + 2
+            }
+            _ => {
+                since = now;
+                false
+            }
+        }
+    };
+    eventually("the scrubber finds nothing", is_clean).await;
+}
+
+async fn corrupt_in_turn(cluster: &mut Cluster, victim: &Cell<Option<usize>>) {
+    let seed = number_from_environment("RINGD_CORRUPTION_SEED", 1);
+    let (mut random, mut done) = (SeededRng::new(seed), 0);
+    while done < number_from_environment("RINGD_CORRUPTIONS", 4) {
+        let (member, restarts) = (random.below(3) as usize, random.coin());
+        victim.set(Some(member));
+        // The calls that are on their way to that member end first.
+        let put = etcd::put("round", done.to_string());
+        let channel = connect(&cluster.members[(member + 1) % 3]).await;
+        let written: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        let compaction = pb::CompactionRequest {
+            revision: written.header.expect("a header").revision,
+            physical: true,
+        };
+        channel
+            .call::<()>(etcd::COMPACT, &compaction)
+            .await
+            .expect("a compaction");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let server = &mut cluster.members[member];
+        if restarts {
+            server.kill();
+        }
+        let corrupted = corrupt(server, &mut random);
+        done += u64::from(corrupted.is_some());
+        if restarts {
+            server.spawn().expect("it starts");
+        }
+        println!("seed {seed}, corruption {done}: member {member}, killed {restarts}: {corrupted:?}");
+        await_clean_pass(server).await;
+    }
+    victim.set(None);
+}
+
+#[test]
+fn random_corruptions_of_one_member_fail_no_write_at_the_others() {
+    let flags = [
+        "--scrub-interval=200ms",
+        "--self-repair-limit=1000",
+        "--log-level=info",
+        "--max-wals=2",
+    ];
+    let mut cluster = Cluster::unstarted(&[RINGD; 3], &flags);
+    cluster.bootstrap();
+    cluster.wait();
+    // Only a member that has a checkpoint knows its peers without its WAL.
+    for member in &mut cluster.members {
+        member.stop();
+        member.restart();
+    }
+    let (addresses, victim, slowest) = (cluster.addresses(), Cell::new(Some(0)), Cell::default());
+    block_on(async {
+        let writer = |number| write(addresses.clone(), number, &victim, &slowest);
+        let counts = tokio::join!(
+            writer(0),
+            writer(1),
+            writer(2),
+            writer(3),
+            corrupt_in_turn(&mut cluster, &victim)
+        );
+        cluster.settle().await;
+        assert_eq!(alarmed(&cluster.members[0]).await, Some(vec![]));
+        let sum = |name| {
+            (0..3)
+                .map(|member| cluster.members[member].log().matches(name).count())
+                .sum::<usize>()
+        };
+        println!(
+            "{} updates, the slowest with its get in {:?}; {} page files and {} WALs replaced, {} segments retired",
+            counts.0 + counts.1 + counts.2 + counts.3,
+            slowest.get(),
+            sum("repaired the database file"),
+            sum("setting the WAL"),
+            sum("retired the corrupt WAL segment"),
+        );
+    });
+}
