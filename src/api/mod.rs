@@ -6,6 +6,7 @@
 //! * `read`, `encode`: the read path, and the encoding of responses.
 //! * `http`: health checks, metrics and the JSON gateway.
 //! * `peers`: HTTP requests to and from other members, apart from the raft transport.
+//! * `scrub`: the task that verifies the member's files in the background.
 //! * `auth`, `hash`: JWTs and passwords; hashes of the key-value history.
 //!
 //! All socket I/O goes through `net`.
@@ -19,6 +20,7 @@ pub mod http;
 pub mod method;
 pub mod peers;
 pub mod read;
+pub mod scrub;
 mod services;
 
 pub use core::{ApiCore, ApiServerSettings};

@@ -163,6 +163,7 @@ pub const FLAGS: &[Flag] = &[
     flag("io-driver", "auto", Text, Used),
     flag("wal-writer", "ring", Word, Used),
     flag("wal-pad-batches", "false", Boolean, Used),
+    flag("scrub-interval", "12h", Duration, Used),
     flag("value-compression", "true", Boolean, Used),
     flag("watch-eager-progress", "true", Boolean, Used),
     flag("watch-coalesce-interval", "5ms", Duration, Ignored),

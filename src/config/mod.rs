@@ -171,6 +171,8 @@ pub struct Config {
     pub corrupt_check_time: Duration,
     /// `--compact-hash-check-time`.
     pub compact_hash_check_time: Duration,
+    /// `--scrub-interval`; zero disables the scrubber.
+    pub scrub_interval: Duration,
     /// `--unsafe-no-fsync`.
     pub unsafe_no_fsync: bool,
     /// Whether `--metrics` is `extensive`.
@@ -290,6 +292,7 @@ impl Config {
             force_new_cluster: boolean(&raw, "force-new-cluster")?,
             corrupt_check_time: duration(&raw, "corrupt-check-time")?,
             compact_hash_check_time: duration(&raw, "compact-hash-check-time")?,
+            scrub_interval: duration(&raw, "scrub-interval")?,
             client_tls: TlsSettings::from_raw(&raw, TlsConnectionKind::Clients)?,
             peer_tls: TlsSettings::from_raw(&raw, TlsConnectionKind::Peers)?,
             gates: raw.gates,

@@ -11,6 +11,8 @@ pub(super) struct WalReader {
     token: u64,
     reading: Option<PendingWalRead>,
     entries: u64,
+    /// The segment in which a read has found corruption, and its description.
+    pub corrupt: Option<(wal::SegmentName, String)>,
 }
 
 struct PendingWalRead {
@@ -28,12 +30,18 @@ impl WalReader {
             token,
             reading: None,
             entries: 0,
+            corrupt: None,
         }
     }
 
     /// Whether a disk completion with this token belongs to the WAL reader.
     pub fn owns(&self, token: u64) -> bool {
         token == self.token
+    }
+
+    /// Whether a read is in progress.
+    pub fn is_reading(&self) -> bool {
+        self.reading.is_some()
     }
 
     /// The total number of entries read back from the WAL.
@@ -80,6 +88,9 @@ impl WalReader {
             Err(error) => {
                 let low = reading.low;
                 tracing::warn!(%error, low, "failed to read WAL entries for a lagging follower; sending a snapshot");
+                if matches!(error, wal::Error::ReadBackCorrupt { .. }) {
+                    self.corrupt = Some((reading.read_back.segment(), error.to_string()));
+                }
                 Vec::new()
             }
         };

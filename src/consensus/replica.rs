@@ -253,17 +253,23 @@ impl RaftNodeWithWal {
         conf_state: ConfState,
         retained: RetainedEntries,
     ) -> wal::AppendDurabilityTicket {
-        let recorded = wal::ConfState {
-            voters: conf_state.voters.clone(),
-            learners: conf_state.learners.clone(),
-            ..Default::default()
-        };
+        let record = snapshot_record(position, &conf_state);
         self.node.checkpointed(position, conf_state, retained);
-        self.wal.save_snapshot(&wal::Snapshot {
-            index: position.index,
-            term: position.term,
-            conf_state: Some(recorded),
-        })
+        // Checkpoints repeat on a full disk, and their records would pile up.
+        if self.wal.is_blocked() {
+            return self.wal.append([], None);
+        }
+        self.wal.save_checkpoint(&record)
+    }
+
+    /// Like [`wal::Writer::recycle`], unless entries are being read back.
+    pub fn recycle_segment(&mut self, checkpoint: &wal::Snapshot) -> bool {
+        !self.reader.is_reading() && self.wal.recycle(checkpoint)
+    }
+
+    /// The segment in which reading entries back has found corruption since the last call, and its description.
+    pub fn take_corrupt_segment(&mut self) -> Option<(wal::SegmentName, String)> {
+        self.reader.corrupt.take()
     }
 
     /// Whether the I/O request ID `token` belongs to the WAL writer or reader.
@@ -279,6 +285,19 @@ impl RaftNodeWithWal {
             self.group_commits.done(&batch);
         }
         Ok(())
+    }
+}
+
+/// The WAL's record of a checkpoint.
+pub fn snapshot_record(position: EntryIndexAndTerm, conf_state: &ConfState) -> wal::Snapshot {
+    wal::Snapshot {
+        index: position.index,
+        term: position.term,
+        conf_state: Some(wal::ConfState {
+            voters: conf_state.voters.clone(),
+            learners: conf_state.learners.clone(),
+            ..Default::default()
+        }),
     }
 }
 

@@ -13,6 +13,7 @@ pub mod flow;
 pub mod overload;
 pub mod pages;
 pub mod quotas;
+pub mod scrub;
 pub mod snapshots;
 pub mod spans;
 pub mod tls;

@@ -85,6 +85,12 @@ pub struct RaftLoopCounters {
     pub group_commits: WalGroupCommitStats,
     /// Per checkpoint, the duration of its final write plus the time that writes were blocked by it.
     pub commits: Histogram,
+    /// Times that corrupt WAL segments were retired.
+    pub segments_retired: u64,
+    /// Times that the only WAL segment was recycled on a full disk.
+    pub segments_recycled: u64,
+    /// Times that a corrupt meta page or free list was rewritten.
+    pub metadata_rewrites: u64,
     /// TTLs of granted leases, in seconds.
     pub lease_ttls: Histogram,
 }
@@ -115,6 +121,9 @@ impl Default for RaftLoopCounters {
             log_bytes: 0,
             group_commits: WalGroupCommitStats::default(),
             commits: disk_times(),
+            segments_retired: 0,
+            segments_recycled: 0,
+            metadata_rewrites: 0,
             lease_ttls: Histogram::new(&TTL_BOUNDS),
         }
     }

@@ -17,6 +17,7 @@ mod membership;
 pub mod memory;
 mod options;
 mod replication;
+pub mod scrub;
 mod storage;
 
 pub use apply::loader::stored_bytes;

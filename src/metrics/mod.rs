@@ -13,6 +13,7 @@ mod latency;
 mod prefixes;
 mod process;
 mod registry;
+mod scrub;
 mod text;
 
 pub use cell::Cell;
@@ -22,4 +23,5 @@ pub use latency::{LatencyHistogram, MergedLatencyHistogram};
 pub use prefixes::{KeyPrefixCounters, KeyPrefixMetrics, PREFIX_METHODS, PerCoreKeyPrefixMetrics, matched_prefix};
 pub use process::ProcessStats;
 pub use registry::{CODES, CoreMetrics, MethodMetrics, Registry};
+pub use scrub::ScrubMetrics;
 pub use text::{MetricType, MetricsText};

@@ -31,6 +31,7 @@ mod rewrite;
 mod root;
 mod runs;
 mod scan;
+mod scrub;
 mod store;
 mod stream;
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub use record::{BorrowedKeyVersion, KeyVersionHeader, KeyVersionToStore, Record
 pub use root::prefetch::PrefetchedLeafHints;
 pub use root::{MetadataTreeValue, Root, StateMachineMetadata};
 pub use scan::{KeyVersionScan, MetadataTreeScan, TreeScanProgress};
+pub use scrub::{PageScrubStep, PageScrubber, UnpinnedCommit};
 pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;

@@ -283,6 +283,7 @@ fn corruption_checks(config: &Config) -> CorruptionChecks {
     CorruptionChecks {
         periodic,
         compactions: compactions.then_some(config.compact_hash_check_time),
+        scrub: Some(config.scrub_interval).filter(|interval| !interval.is_zero()),
     }
 }
 
@@ -362,6 +363,9 @@ fn start_corruption_checks(
             let result = initial_check::run(&connections, &members).await;
             let _ = events.send(MainThreadEvent::InitialCheck(result));
         });
+    }
+    if let Some(interval) = corruption_checks.scrub {
+        serve::spawn_background(api::scrub::run(connections.clone(), interval));
     }
     if let Some(interval) = corruption_checks.periodic {
         serve::spawn(corruption::monitor(connections.clone(), interval));
@@ -464,6 +468,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         background: member.background.clone(),
         metrics: Arc::new(api::registry(cores, config.extensive_metrics)),
         prefix_metrics: (!prefixes.is_empty()).then(|| Arc::new(KeyPrefixMetrics::new(prefixes.clone(), cores))),
+        scrub: Arc::default(),
         audit_counters: None,
         measurements: Arc::new([]),
         activities: Arc::default(),

@@ -19,7 +19,7 @@ pub enum Error {
         /// A description of the problem.
         reason: String,
     },
-    /// A running member found corrupt bytes while reading entries back for a follower. The member keeps running.
+    /// A running member found corrupt bytes while scrubbing or reading entries back for a follower. It keeps running.
     ReadBackCorrupt {
         /// The path of the corrupt segment.
         path: PathBuf,

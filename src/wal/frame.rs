@@ -102,7 +102,15 @@ impl<'a> FrameWriter<'a> {
         if kind != RecordKind::Checksum {
             self.crc = crc32c_append(crc32c_append(self.crc, head), body);
         }
-        let data_length = head.len() + body.len();
+        let padding = self.put_header(kind, head.len() + body.len());
+        self.put_bytes(head);
+        self.put_bytes(body);
+        self.put_bytes(&[0; 7][..padding]);
+        assert_eq!(self.position % FRAME_HEADER, 0);
+    }
+
+    /// Writes a frame up to its record's data. Returns the number of zeros that must follow the data.
+    fn put_header(&mut self, kind: RecordKind, data_length: usize) -> usize {
         let mut record_length = 2 + 1 + varint_length(self.crc.into());
         if data_length > 0 {
             record_length += 1 + varint_length(data_length as u64) + data_length;
@@ -119,11 +127,9 @@ impl<'a> FrameWriter<'a> {
         if data_length > 0 {
             self.put_bytes(&[0x1a]);
             self.put_varint(data_length as u64);
-            self.put_bytes(head);
-            self.put_bytes(body);
         }
-        assert_eq!(self.position, start + FRAME_HEADER + record_length);
-        self.put_bytes(&[0; 7][..padding]);
+        assert_eq!(self.position + data_length, start + FRAME_HEADER + record_length);
+        padding
     }
 
     /// Writes the format record, which ends a segment's header and holds the key for its batch markers.
@@ -142,6 +148,15 @@ impl<'a> FrameWriter<'a> {
     /// Writes a padding record with this many zeros.
     pub fn put_padding(&mut self, zeros: usize) {
         self.put(RecordKind::Checksum, &[PADDING_TAG], &vec![0; zeros]);
+    }
+
+    /// Writes the start of a padding record whose data is whatever follows it, up to the frame boundary `end`.
+    pub fn begin_padding(&mut self, end: usize) {
+        let filler = end - self.position - (FRAME_HEADER + 3 + varint_length(self.crc.into()));
+        let data_length = filler - 1 - varint_length(filler as u64);
+        let padding = self.put_header(RecordKind::Checksum, data_length);
+        assert_eq!(self.position + data_length + padding, end);
+        self.put_bytes(&[PADDING_TAG]);
     }
 
     /// Pads the frames to a multiple of `block` bytes. The buffer must extend one block beyond that.

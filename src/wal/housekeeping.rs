@@ -4,6 +4,7 @@
 //! segment. So a segment stays open while its name is removed, and its blocks are then freed in small, paced steps.
 
 use super::Error;
+use super::segment::SegmentName;
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{WAL_SHRINK_BYTES, WAL_SHRINK_INTERVAL};
 use std::collections::VecDeque;
@@ -72,6 +73,11 @@ impl SegmentCleanupQueue {
     /// Whether the segment that is being purged is open, so that its space is not free yet.
     pub fn holds_space(&self) -> bool {
         self.open.is_some()
+    }
+
+    /// The oldest segment whose removal is not finished.
+    pub fn oldest(&self) -> Option<SegmentName> {
+        SegmentName::parse(self.released.front()?.file_name()?.to_str()?)
     }
 
     /// Queues the closing of a full segment.

@@ -16,6 +16,8 @@ mod preallocate;
 mod readback;
 mod record;
 mod recovery;
+mod recycle;
+mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -27,9 +29,10 @@ pub use readback::AsyncWalEntryReader;
 pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
 pub use recovery::repair::TailRepair;
 pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, recover_all};
+pub use scrub::{WalScrubStep, WalScrubber};
 pub use segment::SegmentName;
 pub use tracker::{IncompleteWalError, NewestSegmentFile};
-pub use writer::{AppendDurabilityTicket, PersistedBatch, Writer};
+pub use writer::{AppendDurabilityTicket, DurableSegments, PersistedBatch, RetirementProgress, Writer};
 
 use crate::limits;
 use std::ops::Range;

@@ -88,6 +88,7 @@ impl EntryOffsetIndex {
             return None;
         }
         Some(AsyncWalEntryReader {
+            segment: position.segment,
             path: directory.join(position.segment.file_name()),
             start: position.place,
             end,
@@ -111,6 +112,7 @@ enum WalEntryReadStep {
 /// An asynchronous read of raft entries from the WAL. Submit each [`AsyncWalEntryReader::operation`] with your own I/O
 /// request ID and pass the result to [`AsyncWalEntryReader::completed`], until that returns the entries.
 pub struct AsyncWalEntryReader {
+    segment: SegmentName,
     path: PathBuf,
     start: FramePosition,
     /// The segment offset at which the read ends; `None` for the end of the segment.
@@ -143,6 +145,11 @@ impl AsyncWalEntryReader {
             WalEntryReadStep::Close(file) => Operation::Close { file },
             WalEntryReadStep::Done => return None,
         })
+    }
+
+    /// The segment that is read.
+    pub fn segment(&self) -> SegmentName {
+        self.segment
     }
 
     fn block(&self) -> u64 {

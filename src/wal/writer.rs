@@ -12,20 +12,27 @@
 //! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the
 //! member must stop.
 
+mod full_disk;
+mod retire;
+
 use super::frame::{BatchMarkerSecret, FRAME_OVERHEAD_MAX, FrameWriter};
 use super::housekeeping::SegmentCleanupQueue;
 use super::payload::WalRecordPayload;
 use super::preallocate::Preallocator;
 use super::readback::{AsyncWalEntryReader, EntryOffsetIndex};
 use super::record::{Entry, HardState, Metadata, Snapshot};
+use super::recycle::SegmentRecycling;
 use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
 use super::{Error, NewestSegmentFile, Options, TOKENS};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
+use retire::Retirement;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+pub use retire::RetirementProgress;
 
 /// Identifies an append. Appends become durable in ticket order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,6 +49,19 @@ pub struct PersistedBatch {
     pub entries: usize,
     /// Bytes of the batch's records.
     pub bytes: usize,
+}
+
+/// The durable part of a WAL at one moment.
+#[derive(Clone, Debug)]
+pub struct DurableSegments {
+    /// The WAL directory.
+    pub directory: PathBuf,
+    /// The segments, oldest first; the last is the active one. None while that is being recycled.
+    pub(super) names: Vec<SegmentName>,
+    /// The offset at which the durable records of the active segment end.
+    pub(super) active_end: u64,
+    /// Changes whenever the active segment is recycled.
+    pub(super) recycled_at: Option<u64>,
 }
 
 /// A queued record.
@@ -65,6 +85,10 @@ enum WalWriterIoState {
         /// The next segment's name until it is renamed.
         temporary: PathBuf,
         next: Box<ActiveSegment>,
+    },
+    Recycling {
+        job: Box<SegmentRecycling>,
+        submitted: bool,
     },
     /// An update of the file that records the newest WAL segment.
     Tracking,
@@ -108,6 +132,11 @@ pub struct Writer {
     preallocator: Preallocator,
     housekeeping: SegmentCleanupQueue,
     tracker: Option<NewestSegmentFile>,
+    /// The written entries of an append whose rest is still queued.
+    unacknowledged: Vec<Entry>,
+    /// The newest durable append when the active segment was last recycled.
+    recycled_at: Option<AppendDurabilityTicket>,
+    retirement: Option<Retirement>,
 }
 
 impl Writer {
@@ -147,6 +176,9 @@ impl Writer {
             spare: None,
             spare_tail: Vec::new(),
             tracker: None,
+            unacknowledged: Vec::new(),
+            recycled_at: None,
+            retirement: None,
         }
     }
 
@@ -192,6 +224,22 @@ impl Writer {
         self.last_index = self.last_index.max(snapshot.index);
         self.push(WalRecordPayload::Snapshot(snapshot.clone()));
         self.close_append()
+    }
+
+    /// Queues the snapshot record of this member's own checkpoint. A hard state that commits it goes first if there is
+    /// none, as after a checkpoint ahead of a blocked WAL: recovery would take the record for another member's
+    /// snapshot, and discard the entries after it.
+    pub fn save_checkpoint(&mut self, checkpoint: &Snapshot) -> AppendDurabilityTicket {
+        let queued = self.queue.iter().rev().find_map(|record| match record.payload {
+            WalRecordPayload::State(state) => Some(state),
+            WalRecordPayload::Entry(_) | WalRecordPayload::Snapshot(_) => None,
+        });
+        let state = queued.unwrap_or(self.written_state);
+        if state.commit < checkpoint.index {
+            let commit = checkpoint.index;
+            self.push(WalRecordPayload::State(HardState { commit, ..state }));
+        }
+        self.save_snapshot(checkpoint)
     }
 
     fn push(&mut self, payload: WalRecordPayload) {
@@ -312,6 +360,17 @@ impl Writer {
         self.segments.iter().copied()
     }
 
+    /// What the scrubber may read.
+    pub fn durable_segments(&self) -> DurableSegments {
+        let is_recycling = matches!(self.current, WalWriterIoState::Recycling { .. });
+        DurableSegments {
+            directory: self.directory.clone(),
+            names: self.segments().filter(|_| !is_recycling).collect(),
+            active_end: self.active.offset,
+            recycled_at: self.recycled_at.map(|ticket| ticket.0),
+        }
+    }
+
     /// Releases the entries below `index`, which durable checkpoints cover. Those from `wanted` on are kept for lagging
     /// followers while there is space. Segments that hold only unwanted entries are purged, oldest first, down to
     /// `max_wals` segments; on a full disk all released segments are purged.
@@ -370,9 +429,12 @@ impl Writer {
 
     fn trim_to(&mut self, kept: usize, released: u64) {
         while self.segments.len() > kept && self.segments[1].first_index < released {
-            let Some(oldest) = self.segments.pop_front() else {
-                return;
-            };
+            self.remove_oldest();
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        if let Some(oldest) = self.segments.pop_front() {
             self.positions.forget(oldest);
             self.housekeeping.remove(self.directory.join(oldest.file_name()));
         }
@@ -385,7 +447,16 @@ impl Writer {
             self.current = WalWriterIoState::Tracking;
             return disk.submit(self.options.tokens.start, operation);
         }
-        match &self.current {
+        // Until the next segment is ready, batches still go to the retired one: a full disk needs its deletions.
+        if matches!(self.current, WalWriterIoState::Idle) && self.is_retired(self.active.name) {
+            self.rotate(disk);
+        }
+        match &mut self.current {
+            WalWriterIoState::Recycling { job, submitted } => {
+                if !std::mem::replace(submitted, true) {
+                    disk.submit(self.options.tokens.start, job.operation());
+                }
+            }
             WalWriterIoState::Idle if self.queue.is_empty() => {}
             WalWriterIoState::Idle => {
                 let (count, bytes) = self.next_batch();
@@ -394,9 +465,9 @@ impl Writer {
                     _ => self.rotate(disk),
                 }
             }
-            WalWriterIoState::Rotation {
+            &mut WalWriterIoState::Rotation {
                 step, submitted: false, ..
-            } => self.submit_rotation_step(disk, *step),
+            } => self.submit_rotation_step(disk, step),
             WalWriterIoState::Rotation { .. }
             | WalWriterIoState::Batch { .. }
             | WalWriterIoState::Tracking
@@ -450,9 +521,13 @@ impl Writer {
                 WalRecordPayload::Entry(entry) => {
                     self.positions.note(entry.index, active.name, place);
                     self.written_index = entry.index;
+                    self.unacknowledged.push(entry);
                 }
                 WalRecordPayload::State(state) => self.written_state = state,
                 WalRecordPayload::Snapshot(snapshot) => self.written_index = self.written_index.max(snapshot.index),
+            }
+            if item.ticket.is_some() {
+                self.unacknowledged.clear();
             }
         }
         if self.options.pad_batches {
@@ -574,6 +649,17 @@ impl Writer {
                 assert!(submitted);
                 result?;
                 self.current = self.after_rotation_step(step, temporary, next);
+                Ok(None)
+            }
+            WalWriterIoState::Recycling { mut job, .. } => {
+                self.current = if job.completed(result?) {
+                    self.active = job.finish();
+                    // No byte of a corrupt segment is left.
+                    self.retirement = None;
+                    WalWriterIoState::Idle
+                } else {
+                    WalWriterIoState::Recycling { job, submitted: false }
+                };
                 Ok(None)
             }
             WalWriterIoState::Tracking => {

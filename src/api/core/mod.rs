@@ -65,7 +65,7 @@ use crate::http::http1;
 use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::metrics::{KeyPrefixMetrics, Registry};
+use crate::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
 use crate::mvcc::readers::ActiveReadRevisions;
 use crate::net::{Connections, HttpExchangeId, Net};
 use crate::peers::transport::Transport;
@@ -146,6 +146,8 @@ pub struct ApiServerSettings {
     pub metrics: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.
     pub prefix_metrics: Option<Arc<KeyPrefixMetrics>>,
+    /// The scrubber's metrics.
+    pub scrub: Arc<ScrubMetrics>,
     /// The counters of `--audit-log`.
     pub audit_counters: Option<Arc<AuditCounters>>,
     /// Each serving thread's queue of requests to measure its load.

@@ -24,6 +24,8 @@ pub struct CorruptionChecks {
     pub periodic: Option<Duration>,
     /// The interval of the check that compares compaction hashes.
     pub compactions: Option<Duration>,
+    /// `--scrub-interval`.
+    pub scrub: Option<Duration>,
 }
 
 /// A peer's response to `/members/hashkv`.

@@ -44,9 +44,10 @@ impl LogCore {
     }
 
     /// Whether this member is to work ahead of a WAL write that has taken a tick (safety rule 35). It stops at a memory
-    /// limit, and on a full disk, where apply would not pause for checkpoints.
+    /// limit, and on a full disk, where apply would not pause for checkpoints, and the WAL may need one to continue.
     pub(super) fn should_pass_stalled_wal(&self, now: Duration) -> bool {
-        if self.replica.writing_for(now) < self.ticker.interval() || self.checkpoints.is_out_of_space() {
+        let is_full = self.checkpoints.is_out_of_space() || self.replica.wal_ref().no_space();
+        if self.replica.writing_for(now) < self.ticker.interval() || is_full {
             return false;
         }
         let (entries, bytes) = self.replica.node_ref().unpersisted_entries();

@@ -84,10 +84,9 @@ impl LogCore {
             }
             Request::Quotas { token, query } => self.list_quotas(Waiter { core, token }, query, now),
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
-            Request::RaiseCorrupt { member } => {
-                self.proposals
-                    .add_internal(space::alarm(AlarmType::Corrupt, member), now);
-            }
+            Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
+            Request::Rewrite(corruption) => self.rewrite(corruption),
+            Request::RaiseCorrupt { member } => self.propose_internal(space::alarm(AlarmType::Corrupt, member), now),
             Request::SetClusterVersion { version } => self.set_cluster_version(version, now),
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
             Request::ProgressHints(message) => self.relay_hints(HintEndpoint::Core(core), message, now),

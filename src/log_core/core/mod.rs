@@ -14,6 +14,7 @@ mod batch;
 mod features;
 mod inbox;
 mod quotas;
+mod rewrite;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,7 @@ use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
 use crate::state::features::ClusterFeature;
 use quotas::QuotaGate;
+use rewrite::Rewrites;
 use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +87,7 @@ pub struct LogCore {
     compaction: Compaction,
     space: StorageSpaceTracker,
     corruption: CorruptionAlarm,
+    rewrites: Rewrites,
     stall: ApplyStallDetector,
     /// The peak of the tracked memory usage during startup, in bytes.
     startup_bytes: usize,
@@ -148,6 +151,7 @@ impl LogCore {
             compaction: Compaction::new(&options),
             space,
             corruption: CorruptionAlarm::new(&options, member_id),
+            rewrites: Rewrites::default(),
             stall: ApplyStallDetector::default(),
             startup_bytes,
             views: MvccReadViewPublisher::new(readers),
@@ -220,6 +224,7 @@ impl LogCore {
         self.release_writes(now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
+        self.advance_rewrites(disk, now);
         let checkpointing = self.checkpoint(disk, now)?;
         let compacting = self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
@@ -382,14 +387,11 @@ impl LogCore {
             // Old views hold the pages that its next step waits for.
             self.state.collect();
         }
-        let (replica, state) = (&mut self.replica, &mut self.state);
         self.checkpoints
-            .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
-        let background = self.writes.background();
-        match self
-            .checkpoints
-            .step(disk, replica.wal().durable(), now, pressure, background)?
-        {
+            .cut_if_due(disk, &mut self.replica, &mut self.state, is_apply_idle, pressure, now);
+        let (durable, background) = (self.appends_before_checkpoint(), self.writes.background());
+        let (replica, state) = (&mut self.replica, &mut self.state);
+        match self.checkpoints.step(disk, durable, now, pressure, background)? {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
             CheckpointEvent::Committed(committed) => {

@@ -4,6 +4,7 @@
 //! handled in order, but replies may arrive in any order.
 
 use super::profile::{AutoMembershipFlags, MembershipStatus};
+use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
 use crate::flow::{Flow, Wait, WatchPressure};
@@ -115,6 +116,10 @@ pub enum Request {
         /// The file, page and offset of the corruption, and its kind.
         description: String,
     },
+    /// Get what the scrubber is to verify. Reply: `ScrubTargets`.
+    ScrubTargets { token: u64 },
+    /// Replace corrupt bytes from this member's memory. No reply.
+    Rewrite(RewritableCorruption),
     /// Raise the CORRUPT alarm for a member whose data differs from the others'. No reply.
     RaiseCorrupt {
         /// The member's ID; 0 if the member can't be identified.
@@ -140,6 +145,7 @@ impl Request {
         !matches!(
             self,
             Request::Corrupt { .. }
+                | Request::Rewrite(_)
                 | Request::RaiseCorrupt { .. }
                 | Request::SetClusterVersion { .. }
                 | Request::PeerProfile { .. }
@@ -226,6 +232,8 @@ pub enum Reply {
     },
     /// The quotas by prefix.
     Quotas { token: u64, report: Box<QuotaReport> },
+    /// What the scrubber is to verify; `None` while it must wait.
+    ScrubTargets { token: u64, targets: Option<Box<ScrubTargets>> },
     /// A checkpoint that started after the request is durable.
     Checkpointed { token: u64 },
     /// A defragmentation that started after the request has ended.
@@ -277,6 +285,7 @@ impl Reply {
             | Reply::MemberChangeChecked { token, .. }
             | Reply::LeaderMoved { token, .. }
             | Reply::Quotas { token, .. }
+            | Reply::ScrubTargets { token, .. }
             | Reply::Status { token, .. } => Some(*token),
             Reply::Published | Reply::ProgressHints(_) => None,
         }

@@ -5,3 +5,4 @@ pub mod profile;
 pub mod raft_status;
 pub mod replies;
 pub mod rpc;
+pub mod scrub;

@@ -125,6 +125,8 @@ rpcs! {
     CheckMemberChange { change: MemberChange, reachable: Option<Vec<u64>> } -> Result<(), MemberChangeError> {
         MemberChangeChecked { result } => result
     }
+    /// Returns what the scrubber is to verify; `None` while it must wait.
+    ScrubTargets {} -> Option<Box<super::scrub::ScrubTargets>> { ScrubTargets { targets } => targets }
     /// Checkpoints everything applied.
     Checkpoint {} -> () { Checkpointed {} => () }
     /// Erases what is compacted from the page file, and shrinks it.

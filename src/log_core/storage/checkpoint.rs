@@ -114,6 +114,8 @@ pub struct CheckpointScheduler {
     apply_blocked_since: Option<Duration>,
     /// Whether an early checkpoint was requested, to send a snapshot or because the member is idle.
     is_wanted: bool,
+    /// Whether checkpoints are to run even without changes, to replace the older meta page.
+    pub is_commit_needed: bool,
     /// Requests that wait for the next checkpoint, and for the running one.
     next_waiters: Vec<Waiter>,
     running_waiters: Vec<Waiter>,
@@ -166,6 +168,7 @@ impl CheckpointScheduler {
             cut_bytes: 0,
             apply_blocked_since: None,
             is_wanted: false,
+            is_commit_needed: false,
             next_waiters: Vec::new(),
             running_waiters: Vec::new(),
             defragmentations: Defragmentations::default(),

@@ -13,6 +13,7 @@ mod process;
 mod quotas;
 mod requests;
 mod ringd;
+mod scrub;
 mod watches;
 
 use super::health::{self, ProbeKind};

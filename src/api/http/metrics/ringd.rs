@@ -25,6 +25,7 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     };
     put_cores(text, activities);
     super::flow::put(text, &settings.metrics, status);
+    super::scrub::put(text, &settings.scrub, status);
     put_mailboxes(text, &activities.mailboxes);
     if let Some(status) = status {
         put_group_commits(text, status);

@@ -22,6 +22,7 @@ impl CheckpointScheduler {
         match pressure {
             _ if self.defragmentations.is_step_due() && self.failures == 0 => return false,
             _ if !self.next_waiters.is_empty() || self.defragmentations.needs_checkpoint() => return true,
+            _ if self.is_commit_needed => return true,
             _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
             _ if self.migrates(pressure) && now >= self.paced_until => return true,
             // Readers need time to release the pages that the last checkpoint has moved.

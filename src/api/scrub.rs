@@ -1,0 +1,127 @@
+//! Runs the [scrubber](crate::log_core::scrub) as background work of one serve core.
+
+use crate::api::core::store::MvccStoreHandle;
+use crate::api::core::{ApiCore, query};
+use crate::limits::scrub::{SCRUB_BYTES_PER_SECOND, SCRUB_FIRST_DELAY, SCRUB_READ_COST_MIN, SCRUB_RESTART_DELAY};
+use crate::log_core::mailbox::messages::Request;
+use crate::log_core::mailbox::rpc;
+use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
+use crate::log_core::scrub::{ScrubStep, Scrubber};
+use crate::metrics::ScrubMetrics;
+use crate::net::Connections;
+use crate::reactor::serve::{self, PageFileReader};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+/// Begins a pass every `interval`, until the serve core stops.
+pub async fn run(connections: Connections<ApiCore>, interval: Duration) {
+    let first_delay = interval.min(SCRUB_FIRST_DELAY);
+    let mut pause = first_delay;
+    loop {
+        serve::sleep(pause).await;
+        if connections.with(|core, _| core.is_stopping()) {
+            return;
+        }
+        let (store, metrics) = connections.with(|core, _| (core.reads.store.clone(), core.settings.scrub.clone()));
+        let pass = Pass {
+            connections: &connections,
+            store,
+            metrics,
+            began: Instant::now(),
+        };
+        pause = match pass.run().await {
+            Some(Ok(())) => interval.saturating_sub(pass.began.elapsed()),
+            Some(Err(error)) => {
+                tracing::warn!(error, "failed to read a file for scrubbing; starting over later");
+                first_delay
+            }
+            None => interval.min(SCRUB_RESTART_DELAY),
+        };
+    }
+}
+
+/// One pass over the files of one store.
+struct Pass<'a> {
+    connections: &'a Connections<ApiCore>,
+    store: Arc<MvccStoreHandle>,
+    metrics: Arc<ScrubMetrics>,
+    began: Instant,
+}
+
+impl Pass<'_> {
+    /// `None` if the member is not ready, or its store has been replaced.
+    async fn run(&self) -> Option<Result<(), String>> {
+        let page_file = PageFileReader::new(self.store.file());
+        let mut scrubber = Scrubber::new(&self.targets().await?);
+        let mut is_complete = true;
+        loop {
+            let targets = self.targets().await?;
+            match scrubber.step(&targets) {
+                ScrubStep::Read { path, ranges } if path == targets.page_file => {
+                    self.read(&mut scrubber, &page_file, ranges).await;
+                }
+                ScrubStep::Read { path, ranges } => self.read_segment(&mut scrubber, &path, ranges).await,
+                ScrubStep::CorruptPage(corrupt) => {
+                    self.metrics.page_file_findings.add(1);
+                    serve::report_corruption(&page_file, &corrupt);
+                    is_complete = false;
+                }
+                ScrubStep::Rewritable(corruption) => {
+                    match corruption {
+                        RewritableCorruption::Segment { .. } => self.metrics.wal_findings.add(1),
+                        RewritableCorruption::PageFileMetadata { .. } => self.metrics.page_file_findings.add(1),
+                    }
+                    (self.connections).with(|core, _| core.log.post(Request::Rewrite(corruption)));
+                }
+                ScrubStep::Failed(error) => return Some(Err(error)),
+                ScrubStep::Done => break,
+            }
+        }
+        if is_complete {
+            let took = self.began.elapsed();
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            self.metrics.duration_ms.set(took.as_millis() as u64);
+            self.metrics.completed_at_ms.set(now.as_millis() as u64);
+            tracing::info!(?took, "scrubbed the database file and the WAL");
+        }
+        Some(Ok(()))
+    }
+
+    /// A log core replaces the store before its first reply. So if the store is still current after a reply, the reply
+    /// describes the file that this pass reads.
+    async fn targets(&self) -> Option<ScrubTargets> {
+        if (self.connections).with(|core, _| core.is_stopping() || !core.settings.raft_status.is_ready()) {
+            return None;
+        }
+        let targets = query(self.connections, rpc::ScrubTargets {}).await.ok()??;
+        self.store.successor().is_none().then_some(*targets)
+    }
+
+    /// A segment is open only for one step: while it is, removing it could not free its blocks gradually.
+    async fn read_segment(&self, scrubber: &mut Scrubber, path: &Path, ranges: Vec<Range<u64>>) {
+        match PageFileReader::open(path).await {
+            Ok((file, _)) => self.read(scrubber, &file, ranges).await,
+            Err(error) => ranges.iter().for_each(|_| scrubber.completed(Err(&error))),
+        }
+    }
+
+    /// Reads one range at a time, and pauses as the rate limit and the budget for background work require.
+    async fn read(&self, scrubber: &mut Scrubber, file: &PageFileReader, ranges: Vec<Range<u64>>) {
+        for range in ranges {
+            let length = range.end - range.start;
+            let due = Duration::from_secs_f64(length.max(SCRUB_READ_COST_MIN) as f64 / SCRUB_BYTES_PER_SECOND as f64);
+            let began = Instant::now();
+            match file.read(range.start, length as usize).await {
+                Ok((buffer, read)) => {
+                    self.metrics.read_bytes.add(read as u64);
+                    scrubber.completed(Ok(&buffer[..read]));
+                }
+                Err(error) => scrubber.completed(Err(&error)),
+            }
+            serve::pace().await;
+            serve::sleep(due.saturating_sub(began.elapsed())).await;
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! What the log core and the scrubber tell each other.
+
+use crate::pages::UnpinnedCommit;
+use crate::wal::{DurableSegments, SegmentName};
+use std::path::PathBuf;
+
+/// What a member's files must hold at one moment.
+#[derive(Clone, Debug)]
+pub struct ScrubTargets {
+    /// The path of the page file.
+    pub page_file: PathBuf,
+    /// The page file's newest commit.
+    pub commit: UnpinnedCommit,
+    /// The WAL's segments.
+    pub wal: DurableSegments,
+}
+
+/// Corrupt bytes that a running member can replace without a peer, since it has their contents in memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RewritableCorruption {
+    /// A WAL segment.
+    Segment {
+        /// The segment's name.
+        name: SegmentName,
+        /// The file and offset of the corruption, and its kind.
+        description: String,
+    },
+    /// A meta page or a free list.
+    PageFileMetadata {
+        /// The file and page of the corruption, and its kind.
+        description: String,
+    },
+}

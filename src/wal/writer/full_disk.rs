@@ -1,0 +1,86 @@
+//! Keeps the WAL going when its only segment is used up and the disk has no space for another (safety rule 47).
+
+use super::{QueuedRecord, WalWriterIoState, Writer};
+use crate::wal::payload::WalRecordPayload;
+use crate::wal::readback::EntryOffsetIndex;
+use crate::wal::record::Snapshot;
+use crate::wal::recycle::SegmentRecycling;
+
+impl Writer {
+    /// Whether the next batch waits for a segment for which the disk has no space.
+    pub fn is_blocked(&self) -> bool {
+        self.no_space()
+            && matches!(self.current, WalWriterIoState::Idle)
+            && !self.queue.is_empty()
+            && !(self.active.key.is_some() && self.fits(self.next_batch().1))
+    }
+
+    /// Begins to recycle the only segment of a blocked WAL, if it holds no acknowledged entry after `checkpoint`, which
+    /// both meta pages must contain. No read of the segment may be in flight. Returns whether it has begun.
+    pub fn recycle(&mut self, checkpoint: &Snapshot) -> bool {
+        let is_only = self.segments.len() == 1 && self.housekeeping.oldest().is_none();
+        // An append that is larger than a segment would otherwise have it recycled forever.
+        let has_progressed = self.recycled_at != Some(self.durable);
+        // With padded batches, a power failure could destroy the whole header, and with it the term and the vote.
+        let Some(key) = self.active.key.filter(|_| !self.options.pad_batches) else {
+            return false;
+        };
+        if !(is_only && has_progressed && self.is_blocked()) || self.last_acknowledged() != checkpoint.index {
+            return false;
+        }
+        self.requeue(checkpoint.index);
+        self.written_index = checkpoint.index;
+        self.written_state.commit = checkpoint.index;
+        self.positions = EntryOffsetIndex::default();
+        self.recycled_at = Some(self.durable);
+        let sync = !self.options.unsafe_no_fsync;
+        let job = SegmentRecycling::new((&self.active, key), &self.metadata, &self.written_state, checkpoint, sync);
+        self.current = WalWriterIoState::Recycling {
+            job: Box::new(job),
+            submitted: false,
+        };
+        true
+    }
+
+    /// The last entry that was reported as durable and that no queued entry replaces.
+    fn last_acknowledged(&self) -> u64 {
+        let queued = self.queue.iter().filter_map(|record| match &record.payload {
+            WalRecordPayload::Entry(entry) => Some(entry),
+            WalRecordPayload::State(_) | WalRecordPayload::Snapshot(_) => None,
+        });
+        let first = self.unacknowledged.iter().chain(queued).map(|entry| entry.index).min();
+        first.map_or(self.written_index, |first| first - 1)
+    }
+
+    /// Makes the queue continue a log that ends at `index`. It gets back the written part of an incomplete append, and
+    /// loses the entries that later ones replace, which could follow a gap.
+    fn requeue(&mut self, index: u64) {
+        let written = self.unacknowledged.drain(..).map(|entry| QueuedRecord {
+            payload: WalRecordPayload::Entry(entry),
+            ticket: None,
+        });
+        let records: Vec<QueuedRecord> = written.chain(self.queue.drain(..)).collect();
+        let mut next_index = u64::MAX;
+        let mut is_before_replacement = false;
+        self.queued_bytes = 0;
+        for mut record in records.into_iter().rev() {
+            match &mut record.payload {
+                WalRecordPayload::Entry(entry) if entry.index >= next_index => {
+                    is_before_replacement = true;
+                    let is_entry = |record: &QueuedRecord| matches!(record.payload, WalRecordPayload::Entry(_));
+                    let between = self.queue.iter_mut().take_while(|record| !is_entry(record));
+                    between.for_each(|record| record.ticket = None);
+                    continue;
+                }
+                WalRecordPayload::Entry(entry) => next_index = entry.index,
+                // Recovery ignores the header's snapshot record if the last hard state does not commit it.
+                WalRecordPayload::State(state) => state.commit = state.commit.max(index),
+                WalRecordPayload::Snapshot(_) => {}
+            }
+            // No ticket may complete the append of a dropped entry before its replacement is durable.
+            record.ticket = record.ticket.filter(|_| !is_before_replacement);
+            self.queued_bytes += record.payload.bytes_max();
+            self.queue.push_front(record);
+        }
+    }
+}

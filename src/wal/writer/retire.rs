@@ -1,0 +1,77 @@
+//! Retires a corrupt segment: ends it, and removes it and all older ones once checkpoints cover them (safety rule 46).
+//!
+//! No entry is written again. Replay truncates the log at a repeated index, so a crash in the middle of such a rewrite
+//! would lose acknowledged entries.
+
+use super::{AppendDurabilityTicket, Writer};
+use crate::wal::record::Snapshot;
+use crate::wal::segment::SegmentName;
+
+/// A retirement in progress.
+pub(super) struct Retirement {
+    /// The sequence number of the newest corrupt segment.
+    pub sequence: u64,
+    /// The append after which the later segments are a complete WAL.
+    recorded: Option<AppendDurabilityTicket>,
+}
+
+/// What the retirement of a segment waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetirementProgress {
+    /// The WAL's own disk operations.
+    Writing,
+    /// [`Writer::release_retired`], once both meta pages contain this entry.
+    NeedsEntry(u64),
+    /// Nothing: the corrupt bytes are gone.
+    Done,
+}
+
+impl Writer {
+    /// Begins to retire a segment. Returns false if it is gone, or is being retired already.
+    pub fn retire(&mut self, segment: SegmentName) -> bool {
+        let is_new = self.segments.contains(&segment) && !self.is_retired(segment);
+        if is_new {
+            self.retirement = Some(Retirement {
+                sequence: segment.sequence,
+                recorded: None,
+            });
+        }
+        is_new
+    }
+
+    pub(super) fn is_retired(&self, segment: SegmentName) -> bool {
+        (self.retirement.as_ref()).is_some_and(|retirement| segment.sequence <= retirement.sequence)
+    }
+
+    /// Advances the retirement. `Done` is returned from its end on, and if there is none.
+    pub fn poll_retirement(&mut self) -> RetirementProgress {
+        let Some(Retirement { recorded, .. }) = self.retirement else {
+            return RetirementProgress::Done;
+        };
+        if self.is_retired(self.active.name) {
+            return RetirementProgress::Writing;
+        }
+        let retired = self.segments().take_while(|name| self.is_retired(*name)).count();
+        // Each of the following segments is the oldest for a moment, and startup then needs the entries before it.
+        let first_index = self.segments().skip(1).take(retired).map(|name| name.first_index).max();
+        match (first_index, recorded) {
+            (Some(first_index), None) => return RetirementProgress::NeedsEntry(first_index.saturating_sub(1)),
+            (Some(_), Some(ticket)) if ticket > self.durable => return RetirementProgress::Writing,
+            _ => (0..retired).for_each(|_| self.remove_oldest()),
+        }
+        if self.housekeeping.oldest().is_some_and(|name| self.is_retired(name)) {
+            return RetirementProgress::Writing;
+        }
+        self.retirement = None;
+        RetirementProgress::Done
+    }
+
+    /// Lets the retired segments go, once the newest `checkpoint` is recorded in a later one. If that one has no entry,
+    /// nothing else would tell recovery where the log ends.
+    pub fn release_retired(&mut self, checkpoint: &Snapshot) {
+        let ticket = self.save_checkpoint(checkpoint);
+        if let Some(retirement) = &mut self.retirement {
+            retirement.recorded = Some(ticket);
+        }
+    }
+}
