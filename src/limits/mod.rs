@@ -14,6 +14,7 @@ pub mod overload;
 pub mod pages;
 pub mod quotas;
 pub mod repair;
+pub mod scrub;
 pub mod snapshots;
 pub mod spans;
 pub mod tls;

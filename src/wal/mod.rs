@@ -17,6 +17,8 @@ mod preallocate;
 mod readback;
 mod record;
 mod recovery;
+mod recycle;
+mod scrub;
 mod segment;
 mod term_file;
 #[cfg(test)]
@@ -30,10 +32,11 @@ pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot}
 pub use recovery::repair::TailRepair;
 pub use recovery::replace::{CORRUPT_SUFFIX, WalSurvey, replace, survey};
 pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, recover_all};
+pub use scrub::{WalScrubStep, WalScrubber};
 pub use segment::SegmentName;
 pub use term_file::StoredTerm;
 pub use tracker::{IncompleteWalError, NewestSegmentFile};
-pub use writer::{AppendDurabilityTicket, PersistedBatch, Writer};
+pub use writer::{AppendDurabilityTicket, DurableSegments, PersistedBatch, RetirementProgress, Writer};
 
 use crate::limits;
 use std::ops::Range;

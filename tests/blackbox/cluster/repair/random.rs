@@ -1,7 +1,7 @@
 //! Random corruptions of one member at a time, under updates of 10 KB. `RINGD_CORRUPTIONS` sets their number, and
 //! `RINGD_CORRUPTION_SEED` repeats a run.
 
-use super::{RINGD, connect, is_ready, metric, overwrite, page_file, wal_files};
+use super::{RINGD, connect, is_ready, overwrite, page_file, wal_files};
 use crate::support::cluster::Cluster;
 use crate::support::corruption::{alarmed, eventually};
 use crate::support::grpc::Channel;
@@ -11,7 +11,7 @@ use ringd::io::medium::SeededRng;
 use ringd::proto::etcdserverpb as pb;
 use std::cell::Cell;
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const KEYS: u64 = 300;
 
@@ -84,30 +84,28 @@ fn corrupt(server: &Server, random: &mut SeededRng) -> Option<String> {
 
 /// Waits for a whole pass of the scrubber that finds nothing.
 async fn await_clean_pass(server: &Server) {
-    let state = || {
-        let metrics = server.http_body("/metrics").ok()?;
-        let findings = metrics
-            .lines()
-            .filter(|line| line.starts_with("ringd_scrub_findings_total"));
-        let findings = findings.collect::<String>();
-        Some((
-            metric(server, "ringd_scrub_passes_total")?,
-            findings,
-            metric(server, "ringd_repairs_total")?,
-        ))
-    };
-    let mut since = None;
+    let mut unchanged: Option<(String, f64)> = None;
     let is_clean = async || {
-        let now = state().filter(|_| is_ready(server));
-        match (&since, &now) {
-            (Some((passes, findings, repairs)), Some(now)) if (findings, repairs) == (&now.1, &now.2) => {
-                now.0 >= passes + 2
-            }
-            _ => {
-                since = now;
-                false
-            }
-        }
+        let metrics = server.http_body("/metrics").ok().filter(|_| is_ready(server));
+        let lines = |prefix| {
+            metrics
+                .iter()
+                .flat_map(|text| text.lines())
+                .filter(move |line| line.starts_with(prefix))
+        };
+        let seconds = |name| {
+            lines(name)
+                .find_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+                .unwrap_or(0.0)
+        };
+        let findings: String = lines("ringd_scrub_findings_total")
+            .chain(lines("ringd_repairs_total"))
+            .collect();
+        let began =
+            seconds("ringd_scrub_last_pass_timestamp_seconds") - seconds("ringd_scrub_last_pass_duration_seconds");
+        unchanged.take_if(|(before, _)| *before != findings);
+        let now = UNIX_EPOCH.elapsed().expect("a time").as_secs_f64();
+        began > unchanged.get_or_insert((findings, now)).1
     };
     eventually("the scrubber finds nothing", is_clean).await;
 }
