@@ -16,6 +16,7 @@ mod features;
 mod inbox;
 mod quotas;
 mod repair;
+mod rewrite;
 mod shutdown;
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,7 @@ use crate::state::features::ClusterFeature;
 use deltas::DeltaExpansion;
 use quotas::QuotaGate;
 use repair::SelfRepair;
+use rewrite::Rewrites;
 use shutdown::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,6 +94,7 @@ pub struct LogCore {
     space: StorageSpaceTracker,
     corruption: CorruptionAlarm,
     repair: SelfRepair,
+    rewrites: Rewrites,
     stall: ApplyStallDetector,
     /// The peak of the tracked memory usage during startup, in bytes.
     startup_bytes: usize,
@@ -157,6 +160,7 @@ impl LogCore {
             compaction: Compaction::new(&options),
             space,
             corruption: CorruptionAlarm::new(&options, member_id),
+            rewrites: Rewrites::default(),
             stall: ApplyStallDetector::default(),
             startup_bytes,
             views: MvccReadViewPublisher::new(readers),
@@ -229,6 +233,9 @@ impl LogCore {
         self.release_writes(now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
+        if !self.repair.has_lost_state() {
+            self.advance_rewrites(disk, now);
+        }
         let checkpointing = !self.repair.has_lost_state() && self.checkpoint(disk, now)?;
         let compacting = !self.repair.has_stopped() && self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
@@ -398,14 +405,11 @@ impl LogCore {
             // Old views hold the pages that its next step waits for.
             self.state.collect();
         }
-        let (replica, state) = (&mut self.replica, &mut self.state);
         self.checkpoints
-            .cut_if_due(disk, replica, state, is_apply_idle, pressure, now);
-        let background = self.writes.background();
-        match self
-            .checkpoints
-            .step(disk, replica.wal().durable(), now, pressure, background)?
-        {
+            .cut_if_due(disk, &mut self.replica, &mut self.state, is_apply_idle, pressure, now);
+        let (durable, background) = (self.appends_before_checkpoint(), self.writes.background());
+        let (replica, state) = (&mut self.replica, &mut self.state);
+        match self.checkpoints.step(disk, durable, now, pressure, background)? {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
             CheckpointEvent::Committed(committed) => {
