@@ -193,7 +193,14 @@ class ObjectRuns:
     def update_flags(self, workload: Workload, directory: pathlib.Path) -> list[object]:
         extent = self.extent
         durations = ["--warm-up", extent.warm_up, "--seconds", extent.seconds]
-        return [*self.flags(workload), "--device-of", directory, *durations, "--compact-interval", extent.compact_interval]
+        return [
+            *self.flags(workload),
+            "--device-of",
+            directory,
+            *durations,
+            "--compact-interval",
+            extent.compact_interval,
+        ]
 
     def measure_replication(self, workload: Workload, name: str, directory: pathlib.Path) -> Json:
         """The bytes between members are counted over the warm-up too, but not over the creation of the pods."""
@@ -205,7 +212,9 @@ class ObjectRuns:
             sent, revision = cluster.peer_bytes(), grpc.revision(cluster.address)
             flags, seconds_max = self.update_flags(workload, directory), self.extent.seconds + OVERRUN_SECONDS_MAX
             run = dict(cluster.load("objects", *flags, seconds_max=seconds_max, follower=True))
-            run["peer_bytes_per_call"] = (cluster.peer_bytes() - sent) / max(1, grpc.revision(cluster.address) - revision)
+            run["peer_bytes_per_call"] = (cluster.peer_bytes() - sent) / max(
+                1, grpc.revision(cluster.address) - revision
+            )
             self.verify_pods(workload, name, cluster.address)
             return run
         finally:

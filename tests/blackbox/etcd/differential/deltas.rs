@@ -68,8 +68,10 @@ async fn step(pair: &mut ComparedServers, random: &mut ChaCha8Rng, history: &mut
 /// Adds a learner that never starts, which turns delta entries off, or removes it again.
 async fn switch(channel: &Channel, silent: &TcpListener, learner: &mut Option<u64>) {
     if let Some(id) = learner.take() {
-        let removed = channel.call::<()>(etcd::MEMBER_REMOVE, &pb::MemberRemoveRequest { id });
-        return removed.await.expect("a removal");
+        let removed = channel
+            .call::<()>(etcd::MEMBER_REMOVE, &pb::MemberRemoveRequest { id })
+            .await;
+        return removed.expect("a removal");
     }
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![format!("http://{}", silent.local_addr().expect("an address"))],
