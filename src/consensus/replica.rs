@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions};
+pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, snapshot_record};
 
 /// A raft node and its WAL.
 pub struct RaftNodeWithWal {
@@ -285,19 +285,6 @@ impl RaftNodeWithWal {
             self.group_commits.done(&batch);
         }
         Ok(())
-    }
-}
-
-/// The WAL's record of a checkpoint.
-pub fn snapshot_record(position: EntryIndexAndTerm, conf_state: &ConfState) -> wal::Snapshot {
-    wal::Snapshot {
-        index: position.index,
-        term: position.term,
-        conf_state: Some(wal::ConfState {
-            voters: conf_state.voters.clone(),
-            learners: conf_state.learners.clone(),
-            ..Default::default()
-        }),
     }
 }
 

@@ -40,15 +40,7 @@ pub struct AppliedState {
 impl AppliedState {
     /// The WAL record of a checkpoint with this state.
     pub fn snapshot_record(&self) -> wal::Snapshot {
-        wal::Snapshot {
-            index: self.position.index,
-            term: self.position.term,
-            conf_state: Some(wal::ConfState {
-                voters: self.conf_state.voters.clone(),
-                learners: self.conf_state.learners.clone(),
-                ..Default::default()
-            }),
-        }
+        snapshot_record(self.position, &self.conf_state)
     }
 
     /// Fails if the WAL can't have produced this applied state.
@@ -71,6 +63,19 @@ impl AppliedState {
             }),
             None => Ok(()),
         }
+    }
+}
+
+/// The WAL's record of a checkpoint.
+pub fn snapshot_record(position: EntryIndexAndTerm, conf_state: &ConfState) -> wal::Snapshot {
+    wal::Snapshot {
+        index: position.index,
+        term: position.term,
+        conf_state: Some(wal::ConfState {
+            voters: conf_state.voters.clone(),
+            learners: conf_state.learners.clone(),
+            ..Default::default()
+        }),
     }
 }
 
