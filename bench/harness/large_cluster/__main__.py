@@ -42,6 +42,7 @@ QUICK_DEFAULTS = {
     "etcd_nodes": 100,
     "heartbeat_nodes": 1000,
     "scaling_pods": [400],
+    "scaling_etcd_pods": [400],
     "minutes": 0.04,
     "seconds": 1.5,
     "step_seconds": 0.5,
@@ -75,6 +76,7 @@ def parse() -> argparse.Namespace:
     add("--loader", type=path, default=TARGET / "release/ringd-bench", metavar="PATH")
     add("--etcd", type=path, default=TARGET / "reference/reference", metavar="PATH")
     add("--no-etcd", action="store_true", help="measures only ringd")
+    add("--no-epoll", action="store_true", help="leaves out ringd on epoll")
     add("--kubernetes", choices=("1.37", "1.38"), default="1.38", help="whose requests are sent (%(default)s)")
     add("--rounds", type=int, default=ROUNDS_MIN, help="of every measurement (%(default)s)")
     add("--cores", type=int, default=2, help="of ringd and of etcd (%(default)s)")
@@ -86,6 +88,7 @@ def parse() -> argparse.Namespace:
     add("--etcd-nodes", type=node_count, default=8000, help="of etcd's first search step (%(default)s)")
     add("--heartbeat-nodes", type=node_count, default=1_000_000, help="(%(default)s)")
     add("--scaling-pods", type=pod_counts, default="100000,1000000", help="separated by commas (%(default)s)")
+    add("--scaling-etcd-pods", type=pod_counts, default="100000", help="those with etcd in turns (%(default)s)")
     add("--minutes", type=float, default=20, help="of a steady round (%(default)s)")
     add("--seconds", type=float, default=60, help="of a faulty round; heartbeats takes twice as long (%(default)s)")
     add("--step-seconds", type=float, default=10, help="of a round of every other part (%(default)s)")
@@ -118,7 +121,7 @@ def shortest_round_seconds(arguments: argparse.Namespace) -> float:
 
 def measure(arguments: argparse.Namespace, folder: pathlib.Path) -> Json:
     commands = dict.fromkeys(("ringd", "loader"), "cargo build --release -p ringd -p ringd-bench")
-    if {"fixed", "search"} & set(arguments.only) and not arguments.no_etcd:
+    if {"fixed", "scaling", "search"} & set(arguments.only) and not arguments.no_etcd:
         commands["etcd"] = "scripts/setup-tests reference"
     for option, command in commands.items():
         if not getattr(arguments, option).is_file():

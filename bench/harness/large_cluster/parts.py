@@ -60,6 +60,7 @@ class Measurement:
         self.ringds = [
             dataclasses.replace(self.etcd, name=name, binary=arguments.ringd, flags=(*flags, *driver))
             for name, driver in ((RINGD, ()), (RINGD_ON_EPOLL, ("--io-driver=epoll",)))
+            if not (driver and arguments.no_epoll)
         ]
 
     def run(self) -> None:
@@ -190,6 +191,9 @@ class Measurement:
         with self.attempt(name), contextlib.ExitStack() as stack:
             # A store cannot shrink, so a kept one may be too large.
             server = shared if shared.pods() <= pods else stack.enter_context(temporary_store(shared.spec, self.folder))
-            for _ in range(self.arguments.rounds):
+            servers = [server]
+            if shared.spec.name == RINGD and not self.arguments.no_etcd and pods in self.arguments.scaling_etcd_pods:
+                servers.append(stack.enter_context(temporary_store(self.etcd, self.folder)))
+            for server in servers * self.arguments.rounds:
                 run = self.record("scaling", server, scaling.measure(server, pods, self.arguments.step_seconds))
-                log(f"{name}: {run}")
+                log(f"scaling on {server.spec.name} with {pods} pods: {run}")

@@ -17,7 +17,7 @@ from .. import grpc
 from ..machine import Failure
 from ..objects import Json
 from ..server import Place, free_ports
-from .store import BACKUP_BYTES_PER_NODE, PODS_PER_NODE, PODS_PREFIX, DiskTooSmall, StoreServer
+from .store import PODS_PER_NODE, PODS_PREFIX, DiskTooSmall, StoreServer
 
 TIMEOUT_SECONDS = 1800
 WINDOW_BYTES = 1 << 24
@@ -49,7 +49,7 @@ def measure(server: StoreServer, pods: int, history_seconds: float) -> Json:
     result["used_bytes"] = grpc.call(server.address, "etcdserverpb.Maintenance/Status", b"")[9]
     result["backup_bytes"], result["backup_seconds"] = back_up(server)
     try:
-        server.require_disk(nodes * BACKUP_BYTES_PER_NODE + result["store_bytes"], f"a new member with {pods} pods")
+        server.require_disk(2 * result["store_bytes"], f"a new member with {pods} pods")
         result["copy_and_restart_seconds"] = copy_and_sync(server) + result["restart_seconds"]
         result |= catch_up(server)
         # The load should outlast the catch-up, but not by so much that idle time decides the percentile.

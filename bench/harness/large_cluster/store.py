@@ -21,9 +21,7 @@ PODS_PER_NODE = 4
 GIB = 2**30
 # Above any store here, so that the disk is the only limit.
 QUOTA_BYTES = 128 * GIB
-# A node's share of a backup: its Node, its Lease and its pods, uncompressed, in partly filled bbolt pages.
-BACKUP_BYTES_PER_NODE = 64_000
-# An upper estimate of the same objects in ringd's page file.
+# An upper estimate of a node's share of ringd's page file: its Node, its Lease and its pods.
 STORE_BYTES_PER_NODE = 16_000
 DISK_MARGIN_BYTES = 2 * GIB
 # How much longer than its measurement a run may take, which includes loading the store.
