@@ -95,6 +95,13 @@ impl Scrubber {
 
 /// Whether the device or the file system has lost the bytes, unlike when the process lacks memory or descriptors.
 fn is_data_loss(error: &DiskError) -> bool {
-    let lost = [libc::EIO, libc::ENODATA, libc::EILSEQ, libc::EBADMSG, libc::EUCLEAN, libc::ENOENT];
+    let lost = [
+        libc::EIO,
+        libc::ENODATA,
+        libc::EILSEQ,
+        libc::EBADMSG,
+        libc::EUCLEAN,
+        libc::ENOENT,
+    ];
     error.source.raw_os_error().is_some_and(|number| lost.contains(&number))
 }

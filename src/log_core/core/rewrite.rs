@@ -46,7 +46,10 @@ impl LogCore {
             RewritableCorruption::PageFileMetadata { description } => {
                 let generation = self.pages().root().generation();
                 if self.rewrites.corrupt_generation.replace(generation).is_none() {
-                    tracing::error!(error = description, "found corrupt database file metadata; rewriting it");
+                    tracing::error!(
+                        error = description,
+                        "found corrupt database file metadata; rewriting it"
+                    );
                 }
             }
         }
@@ -108,7 +111,10 @@ impl LogCore {
             && self.replica.recycle_segment(&checkpoint)
         {
             self.counters.segments_recycled += 1;
-            tracing::warn!(index = checkpoint.index, "no disk space for a new WAL segment; recycling the only one");
+            tracing::warn!(
+                index = checkpoint.index,
+                "no disk space for a new WAL segment; recycling the only one"
+            );
             self.replica.pump(disk, now);
         }
         false

@@ -233,7 +233,10 @@ pub enum Reply {
     /// The quotas by prefix.
     Quotas { token: u64, report: Box<QuotaReport> },
     /// What the scrubber is to verify; `None` while it must wait.
-    ScrubTargets { token: u64, targets: Option<Box<ScrubTargets>> },
+    ScrubTargets {
+        token: u64,
+        targets: Option<Box<ScrubTargets>>,
+    },
     /// A checkpoint that started after the request is durable.
     Checkpointed { token: u64 },
     /// A defragmentation that started after the request has ended.

@@ -50,8 +50,9 @@ impl MetadataScrubber {
     pub fn completed(&mut self, result: Result<&[u8], &str>) {
         let attempt = self.attempt.as_mut().expect("a read was requested");
         attempt.problem = match (attempt.free_lists.as_mut().and_then(Vec::pop), result) {
-            (Some(list), Ok(bytes)) => (VerifiedPageBytes::verified(&list, bytes).err())
-                .map(|corrupt| format!("a free list in {corrupt}")),
+            (Some(list), Ok(bytes)) => {
+                (VerifiedPageBytes::verified(&list, bytes).err()).map(|corrupt| format!("a free list in {corrupt}"))
+            }
             (Some(list), Err(error)) => Some(format!("a free list in {}", list.corrupt(error))),
             (None, Ok(bytes)) => attempt.check_meta_pages(bytes).err(),
             (None, Err(error)) => Some(format!("the meta pages are unreadable: {error}")),
@@ -68,7 +69,11 @@ impl Attempt {
                 return corrupt("the file is too short to contain it");
             };
             let is_newest = slot == commit.meta_slot;
-            let expected = if is_newest { commit.generation } else { commit.older_generation };
+            let expected = if is_newest {
+                commit.generation
+            } else {
+                commit.older_generation
+            };
             match meta::inspect(page) {
                 MetaPageState::Corrupt { sector, reason, .. } => return corrupt(&format!("sector {sector}: {reason}")),
                 // Startup found it unwritten or torn, and no commit has replaced it yet.

@@ -95,7 +95,11 @@ impl TreeScrubber {
             bytes <= SCRUB_STEP_BYTES && Some(*address) != suspect
         });
         let count = together.count().max(1);
-        self.keys = self.pending.drain(..count).map(|(key, address)| (address, key)).collect();
+        self.keys = self
+            .pending
+            .drain(..count)
+            .map(|(key, address)| (address, key))
+            .collect();
         self.reads = MergedPageRead::of(self.keys.keys().copied().collect()).into();
         let range = |read: &MergedPageRead| read.offset()..read.offset() + read.length() as u64;
         PageScrubStep::Read(self.reads.iter().map(range).collect())

@@ -9,6 +9,7 @@ mod defragment;
 mod history;
 pub(super) mod model;
 mod resident;
+mod scrub;
 mod stream;
 mod threads;
 

@@ -4,6 +4,7 @@ mod crash;
 mod failed_syncs;
 mod format;
 mod purge;
+mod recycle;
 mod rules;
 mod space;
 mod tracker;

@@ -34,7 +34,13 @@ impl Writer {
         self.positions = EntryOffsetIndex::default();
         self.recycled_at = Some(self.durable);
         let sync = !self.options.unsafe_no_fsync;
-        let job = SegmentRecycling::new((&self.active, key), &self.metadata, &self.written_state, checkpoint, sync);
+        let job = SegmentRecycling::new(
+            (&self.active, key),
+            &self.metadata,
+            &self.written_state,
+            checkpoint,
+            sync,
+        );
         self.current = WalWriterIoState::Recycling {
             job: Box::new(job),
             submitted: false,

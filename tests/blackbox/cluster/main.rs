@@ -24,6 +24,7 @@ mod failover;
 mod failures;
 mod five_members;
 mod force_new_cluster;
+mod full_disk;
 mod health;
 mod leaderless_and_learner;
 mod lifecycle;

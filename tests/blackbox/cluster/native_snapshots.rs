@@ -12,6 +12,7 @@ use ringd::proto::etcdserverpb as pb;
 use crate::autopilot::{add_member, arguments};
 use crate::names::eventually;
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
+use crate::support::corruption::flip_bit_at;
 use crate::support::etcd::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, delete, put};
 use crate::support::exited::ProcessOutput;
 use crate::support::http::peer_request;
@@ -355,4 +356,29 @@ fn snapshot_is_fetched_over_mtls_from_a_leader_that_advertises_an_outdated_url()
         "{}",
         cluster.members[2].log()
     );
+}
+
+#[test]
+fn scrubber_continues_on_the_page_file_of_a_snapshot() {
+    let (mut cluster, proxies) = start(&[Program::Ringd; 3]);
+    cluster.members[2].kill();
+    cluster.members[2].set_overrides(&["--scrub-interval=10ms".to_string()]);
+    respawn(&mut cluster, &proxies);
+    cluster.wait();
+    cluster.members[2].signal("STOP");
+    fill(&cluster, SMALL);
+    cluster.members[2].signal("CONT");
+    await_catch_up(&mut cluster, &proxies);
+    assert!(cluster.members[2].log().contains(FETCHED));
+    let read = || cluster.sum_series(2, "ringd_scrub_read_bytes_total");
+    let until = read() + (2 * SMALL * VALUE_BYTES) as u64;
+    eventually("the new file is scrubbed", || read() > until);
+    assert_eq!(cluster.sum_series(2, "ringd_scrub_findings_total"), 0);
+    let page_file = cluster.members[2].data_directory().join("member/snap/db.ringd");
+    // A checkpoint may overwrite the page before the scrubber gets to it.
+    let mut offsets = (0..8192).cycle();
+    eventually("a corrupt meta page is found", || {
+        flip_bit_at(&page_file, offsets.next().expect("it never ends"));
+        cluster.sum_series(2, "ringd_scrub_findings_total") > 0
+    });
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ringd::proto::etcdserverpb as pb;
@@ -56,12 +57,13 @@ pub async fn flip_bit(server: &Server, key: usize) {
         offset.is_some()
     })
     .await;
-    let file = fs::File::options()
-        .read(true)
-        .write(true)
-        .open(&path)
-        .expect("the page file");
-    let (offset, mut byte) = (offset.expect("it was found") as u64, [0]);
+    flip_bit_at(&path, offset.expect("it was found") as u64);
+}
+
+/// Flips one bit of a file.
+pub fn flip_bit_at(path: &Path, offset: u64) {
+    let file = fs::File::options().read(true).write(true).open(path).expect("a file");
+    let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("a read");
     file.write_all_at(&[byte[0] ^ 1], offset).expect("a write");
     file.sync_all().expect("a sync");

@@ -8,11 +8,26 @@ use crate::metrics::{Cell, MetricsText, ScrubMetrics};
 pub(super) fn put(text: &mut MetricsText, scrub: &ScrubMetrics, status: Option<&Status>) {
     let seconds = |milliseconds: &Cell| milliseconds.get() as f64 / 1000.0;
     let help = "Unix time at which the scrubber last completed a pass; 0 before the first since startup.";
-    text.single("ringd_scrub_last_pass_timestamp_seconds", Gauge, help, seconds(&scrub.completed_at_ms));
+    text.single(
+        "ringd_scrub_last_pass_timestamp_seconds",
+        Gauge,
+        help,
+        seconds(&scrub.completed_at_ms),
+    );
     let help = "Duration of the scrubber's last complete pass.";
-    text.single("ringd_scrub_last_pass_duration_seconds", Gauge, help, seconds(&scrub.duration_ms));
+    text.single(
+        "ringd_scrub_last_pass_duration_seconds",
+        Gauge,
+        help,
+        seconds(&scrub.duration_ms),
+    );
     let help = "Bytes that the scrubber has read from the disk.";
-    text.single("ringd_scrub_read_bytes_total", Counter, help, scrub.read_bytes.get() as f64);
+    text.single(
+        "ringd_scrub_read_bytes_total",
+        Counter,
+        help,
+        scrub.read_bytes.get() as f64,
+    );
     let help = "Times that the scrubber has found corruption, by kind of file.";
     text.family("ringd_scrub_findings_total", Counter, help);
     text.series(&[("file", "pages")], scrub.page_file_findings.get() as f64);
@@ -23,6 +38,11 @@ pub(super) fn put(text: &mut MetricsText, scrub: &ScrubMetrics, status: Option<&
         text.series(&[("file", "pages")], counters.metadata_rewrites as f64);
         text.series(&[("file", "wal")], counters.segments_retired as f64);
         let help = "Times that the only WAL segment was emptied in place because the disk had no space for another.";
-        text.single("ringd_wal_segments_recycled_total", Counter, help, counters.segments_recycled as f64);
+        text.single(
+            "ringd_wal_segments_recycled_total",
+            Counter,
+            help,
+            counters.segments_recycled as f64,
+        );
     }
 }

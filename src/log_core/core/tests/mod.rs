@@ -10,6 +10,7 @@ mod logged;
 mod memory;
 mod readers;
 mod rules;
+mod scrub;
 mod space;
 
 use super::{LogCore, Options};

@@ -7,6 +7,7 @@ mod membership;
 mod quota;
 mod read_index;
 mod replication;
+mod rewrite;
 mod shutdown;
 mod snapshots;
 

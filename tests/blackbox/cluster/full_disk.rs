@@ -1,0 +1,78 @@
+//! A follower whose disk has no space for another WAL segment keeps up, and recovers without an operator.
+
+use crate::support::cluster::Cluster;
+use crate::support::corruption::eventually;
+use crate::support::grpc::Channel;
+use crate::support::mount::MountedFileSystem;
+use crate::support::server::Program;
+use crate::support::{block_on, etcd, incompressible};
+use ringd::proto::etcdserverpb as pb;
+use std::fs::File;
+use std::io::Write;
+
+const FOLLOWER: usize = 2;
+const VALUE_BYTES: usize = 1 << 20;
+
+async fn put(channel: &Channel, key: String, value: Vec<u8>) -> i64 {
+    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, value)).await.expect("a put");
+    response.header.expect("a header").revision
+}
+
+/// Takes every free block of the file system.
+fn fill(ballast: &mut File) {
+    for length in [1 << 20, 4096] {
+        while ballast.write_all(&vec![1; length]).is_ok() {}
+    }
+}
+
+#[test]
+fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
+    let Some(mount) = MountedFileSystem::tmpfs(400 << 20) else {
+        return;
+    };
+    let flags = ["--election-timeout=5000", "--scrub-interval=100ms"];
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &flags);
+    cluster.members[FOLLOWER].set_overrides(&[format!("--data-dir={}", mount.path().join("data").display())]);
+    cluster.bootstrap();
+    cluster.wait();
+    let mut ballast = File::create(mount.path().join("ballast")).expect("a file");
+    block_on(async {
+        cluster.transfer_leadership(0).await;
+        let channel = Channel::connect(&cluster.members[0].address())
+            .await
+            .expect("a connection");
+        for key in 0..90 {
+            put(&channel, format!("old/{key}"), incompressible(key, VALUE_BYTES)).await;
+        }
+        cluster.settle().await;
+        // These entries fill the WAL but not the page file, while another process takes all space that gets free.
+        let mut entries = 0..1000;
+        while cluster.sum_series(FOLLOWER, "ringd_wal_segments_recycled_total") == 0 {
+            assert!(entries.next().is_some(), "{}", cluster.members[FOLLOWER].log());
+            fill(&mut ballast);
+            let delete = etcd::delete(vec![b'k'; VALUE_BYTES]);
+            let _: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &delete).await.expect("a delete");
+        }
+        cluster.settle().await;
+        assert_eq!(cluster.sum_series(FOLLOWER, "ringd_disk_full"), 1);
+        assert_eq!(cluster.sum_series(FOLLOWER, "ringd_scrub_findings_total"), 0);
+        cluster.members[FOLLOWER].kill();
+        cluster.members[FOLLOWER].restart();
+
+        let all = pb::DeleteRangeRequest {
+            range_end: etcd::prefix_end(b"old/").into(),
+            ..etcd::delete("old/")
+        };
+        let _: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &all).await.expect("a delete");
+        let compaction = pb::CompactionRequest {
+            revision: put(&channel, "last".to_string(), Vec::new()).await,
+            physical: true,
+        };
+        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        let has_space = async || cluster.sum_series(FOLLOWER, "ringd_disk_full") == 0;
+        eventually("the follower has space", has_space).await;
+        let follower = Channel::connect(&cluster.members[FOLLOWER].address()).await;
+        put(&follower.expect("a connection"), "again".to_string(), Vec::new()).await;
+        cluster.settle().await;
+    });
+}

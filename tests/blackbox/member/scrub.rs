@@ -1,0 +1,125 @@
+//! The scrubber finds corruption that no request reads, and the member rewrites what it has in memory.
+
+use crate::support::corruption::{alarmed, eventually, flip_bit, flip_bit_at};
+use crate::support::grpc::Channel;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd, incompressible};
+use ringd::proto::etcdserverpb as pb;
+use std::fs;
+
+const OFTEN: &str = "--scrub-interval=100ms";
+const LAST_PASS: &str = "ringd_scrub_last_pass_timestamp_seconds";
+
+fn metric(server: &Server, series: &str) -> f64 {
+    let metrics = server.http_body("/metrics").expect("metrics");
+    let value = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
+    value.expect(series)
+}
+
+async fn put(server: &Server, key: usize, bytes: usize) -> i64 {
+    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let put = etcd::put(key.to_string(), incompressible(key, bytes));
+    let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+    response.header.expect("a header").revision
+}
+
+async fn defragment(server: &Server) {
+    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let request = pb::DefragmentRequest {};
+    let _: pb::DefragmentResponse = channel.call(etcd::DEFRAGMENT, &request).await.expect("it works");
+}
+
+/// Waits for a pass that began after this call.
+async fn whole_pass(server: &Server) {
+    for _ in 0..2 {
+        let before = metric(server, LAST_PASS);
+        eventually("a pass completes", async || metric(server, LAST_PASS) > before).await;
+    }
+}
+
+#[test]
+fn corrupt_resident_page_is_found_without_a_request() {
+    let server = Server::start(Program::Ringd, &[OFTEN]);
+    block_on(async {
+        put(&server, 1, 100_000).await;
+        defragment(&server).await;
+        whole_pass(&server).await;
+        flip_bit(&server, 1).await;
+        let is_alarmed = async || alarmed(&server).await.is_some_and(|members| !members.is_empty());
+        eventually("the alarm is raised", is_alarmed).await;
+        assert!(metric(&server, r#"ringd_scrub_findings_total{file="pages"}"#) >= 1.0);
+        assert!(server.log().contains("db.ringd: page "), "{}", server.log());
+    });
+}
+
+#[test]
+fn idle_member_rewrites_its_active_segment_and_meta_pages_and_survives_a_kill() {
+    let mut server = Server::start(Program::Ringd, &[OFTEN]);
+    let member = server.data_directory().join("member");
+    for (file, offset) in [("wal", 5000), ("pages", 100), ("pages", 8192 + 100)] {
+        let revision = block_on(async {
+            put(&server, 1, 10_000).await;
+            let revision = put(&server, 2, 10_000).await;
+            let segments = fs::read_dir(member.join("wal")).expect("a directory");
+            let segments = segments.map(|entry| entry.expect("an entry").path());
+            let path = match file {
+                "wal" => segments.filter(|path| path.extension() == Some("wal".as_ref())).max(),
+                _ => Some(member.join("snap/db.ringd")),
+            };
+            whole_pass(&server).await;
+            flip_bit_at(&path.expect("a segment"), offset);
+            let rewrites = format!(r#"ringd_corruption_rewrites_total{{file="{file}"}}"#);
+            eventually("the file is rewritten", async || metric(&server, &rewrites) >= 1.0).await;
+            assert!(metric(&server, &format!(r#"ringd_scrub_findings_total{{file="{file}"}}"#)) >= 1.0);
+            assert_eq!(alarmed(&server).await, Some(Vec::new()));
+            revision
+        });
+        server.kill();
+        server.restart();
+        assert_eq!(block_on(put(&server, 3, 1)), revision + 1);
+    }
+    assert!(
+        server.log().contains("retired the corrupt WAL segment"),
+        "{}",
+        server.log()
+    );
+}
+
+#[test]
+fn writes_compactions_and_defragmentations_cause_no_finding() {
+    let flags = [
+        OFTEN,
+        "--memory-budget=64MiB",
+        "--max-wals=1",
+        "--snapshot-catchup-entries=1",
+    ];
+    let server = Server::start(Program::Ringd, &flags);
+    block_on(async {
+        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        for number in 1..=300 {
+            let revision = put(&server, number % 7, 300_000).await;
+            if number % 20 == 0 {
+                let physical = true;
+                let compaction = pb::CompactionRequest { revision, physical };
+                let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("it works");
+                defragment(&server).await;
+            }
+        }
+        whole_pass(&server).await;
+    });
+    for file in ["pages", "wal"] {
+        let findings = metric(&server, &format!(r#"ringd_scrub_findings_total{{file="{file}"}}"#));
+        assert_eq!(findings, 0.0, "{}", server.log());
+    }
+}
+
+#[test]
+fn interval_of_zero_turns_the_scrubber_off() {
+    let off = Server::start(Program::Ringd, &["--scrub-interval=0"]);
+    let on = Server::start(Program::Ringd, &[OFTEN]);
+    block_on(whole_pass(&on));
+    assert!(metric(&on, "ringd_scrub_read_bytes_total") > 0.0);
+    assert_eq!(metric(&off, "ringd_scrub_read_bytes_total"), 0.0);
+}
