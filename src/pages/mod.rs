@@ -52,10 +52,11 @@ pub use record::{BorrowedKeyVersion, KeyVersionHeader, KeyVersionToStore, Record
 pub use root::prefetch::PrefetchedLeafHints;
 pub use root::{MetadataTreeValue, Root, StateMachineMetadata};
 pub use scan::{KeyVersionScan, MetadataTreeScan, TreeScanProgress};
-pub use scrub::{PageScrubStep, PageScrubber, UnpinnedCommit};
+pub use scrub::{PageScrubStep, PageScrubber};
 pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;
+pub use store::unpinned::UnpinnedCommit;
 pub use store::{Options, PageStore, PinnedCommit};
 pub use stream::{
     InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, VerifiedPageStream,

@@ -1,4 +1,4 @@
-//! Verifies the live pages of a file that is being written, from reads that the caller makes (safety rule 45).
+//! Verifies the live pages of a file that is being written, from reads that the caller makes (safety rule 42).
 //!
 //! The scrubber pins no commit, so it never keeps the file from reusing a page. Instead it expects that any read may
 //! return a reused page, and confirms each failure against the newest commit.
@@ -6,44 +6,11 @@
 mod metadata;
 mod trees;
 
-use super::page::{Corrupt, TREE_COUNT};
-use super::root::TreeRef;
-use super::store::{PageStore, StoreActivity};
+use super::page::Corrupt;
+use super::store::unpinned::UnpinnedCommit;
 use metadata::MetadataScrubber;
 use std::ops::Range;
 use trees::TreeScrubber;
-
-/// The newest commit, as the scrubber sees it. Unlike a root, it pins no page.
-#[derive(Clone, Debug)]
-pub struct UnpinnedCommit {
-    generation: u64,
-    revision: i64,
-    trees: [TreeRef; TREE_COUNT],
-    meta_slot: usize,
-    /// 0 if the older meta page is not known to be valid.
-    older_generation: u64,
-    /// Whether a checkpoint is running, which may be overwriting the older meta page.
-    is_changing: bool,
-}
-
-impl PageStore {
-    /// The newest commit, for a [`PageScrubber`].
-    pub fn unpinned_commit(&self) -> UnpinnedCommit {
-        UnpinnedCommit {
-            generation: self.root.generation(),
-            revision: self.root.fields().revision,
-            trees: self.root.inner.trees,
-            meta_slot: self.meta_slot,
-            older_generation: self.older_generation,
-            is_changing: matches!(self.activity, StoreActivity::Checkpoint(_)),
-        }
-    }
-
-    /// Whether both meta pages, and with them both free lists, were written after commit `generation`.
-    pub fn has_replaced_metadata_of(&self, generation: u64) -> bool {
-        self.older_generation > generation
-    }
-}
 
 /// The result of [`PageScrubber::step`].
 #[derive(Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ pub(super) mod defragment;
 mod dictionaries;
 mod erase;
 pub(super) mod space;
+pub(super) mod unpinned;
 
 use super::cache::{CacheUsage, PageCache};
 use super::changes::Records;

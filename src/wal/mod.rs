@@ -10,6 +10,7 @@
 mod error;
 mod frame;
 mod housekeeping;
+mod name_file;
 pub mod offline;
 mod payload;
 mod preallocate;
@@ -19,6 +20,7 @@ mod recovery;
 mod recycle;
 mod scrub;
 mod segment;
+mod term_file;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -28,9 +30,11 @@ pub use error::Error;
 pub use readback::AsyncWalEntryReader;
 pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
 pub use recovery::repair::TailRepair;
+pub use recovery::replace::{CORRUPT_SUFFIX, WalSurvey, replace, survey};
 pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, recover_all};
 pub use scrub::{WalScrubStep, WalScrubber};
 pub use segment::SegmentName;
+pub use term_file::StoredTerm;
 pub use tracker::{IncompleteWalError, NewestSegmentFile};
 pub use writer::{AppendDurabilityTicket, DurableSegments, PersistedBatch, RetirementProgress, Writer};
 

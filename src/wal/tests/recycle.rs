@@ -39,7 +39,7 @@ fn block(fixture: &mut WalWriterFixture) {
 }
 
 #[test]
-fn rule_47_recycling_survives_a_crash_at_any_step() {
+fn rule_44_recycling_survives_a_crash_at_any_step() {
     for members in [3, 100] {
         let mut fixture = full(options(), 10, VALUE);
         fixture.writer.append([], Some(&state(1, 9)));
@@ -77,7 +77,7 @@ fn rule_47_recycling_survives_a_crash_at_any_step() {
 }
 
 #[test]
-fn rule_47_an_append_that_was_written_in_part_is_written_again() {
+fn rule_44_an_append_that_was_written_in_part_is_written_again() {
     const LARGE: usize = 400_000;
     let options = Options {
         segment_bytes: 3 << 20,

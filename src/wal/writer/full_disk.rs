@@ -1,4 +1,4 @@
-//! Keeps the WAL going when its only segment is used up and the disk has no space for another (safety rule 47).
+//! Keeps the WAL going when its only segment is used up and the disk has no space for another (safety rule 44).
 
 use super::{QueuedRecord, WalWriterIoState, Writer};
 use crate::wal::payload::WalRecordPayload;

@@ -1,4 +1,4 @@
-//! Retires a corrupt segment: ends it, and removes it and all older ones once checkpoints cover them (safety rule 46).
+//! Retires a corrupt segment: ends it, and removes it and all older ones once checkpoints cover them (safety rule 43).
 //!
 //! No entry is written again. Replay truncates the log at a repeated index, so a crash in the middle of such a rewrite
 //! would lose acknowledged entries.

@@ -154,7 +154,7 @@ fn pass_finds_a_flipped_bit_in_exactly_the_live_pages() {
 }
 
 #[test]
-fn rule_45_reused_pages_and_released_segments_are_no_findings() {
+fn rule_42_reused_pages_and_released_segments_are_no_findings() {
     let mut boot = options();
     boot.replica.wal.max_wals = 1;
     let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
@@ -214,7 +214,7 @@ fn read_error_is_a_finding_only_if_it_persists_and_concerns_the_data() {
 }
 
 #[test]
-fn rule_46_corrupt_segment_is_retired_with_all_older_ones() {
+fn rule_43_corrupt_segment_is_retired_with_all_older_ones() {
     for position in 0..3 {
         for is_checkpointed in [false, true] {
             let mut harness = filled(options());
@@ -260,7 +260,7 @@ fn lost_parts_of_the_wal_are_findings() {
 }
 
 #[test]
-fn rule_46_segment_stays_until_both_meta_pages_have_its_entries() {
+fn rule_43_segment_stays_until_both_meta_pages_have_its_entries() {
     let mut harness = filled(options());
     let active = segments(&harness).pop().unwrap();
     flip(&mut harness, &active, 5000);
@@ -311,7 +311,7 @@ fn corrupt_meta_pages_and_free_lists_are_rewritten() {
 }
 
 #[test]
-fn rule_45_recycled_segment_is_no_finding() {
+fn rule_42_recycled_segment_is_no_finding() {
     let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), options());
     checkpoint(&mut harness);
     harness.disk.add_fault(DiskFaultRule {

@@ -96,7 +96,7 @@ fn follower_without_space_for_a_segment_reaches_the_deletion_that_frees_space() 
 }
 
 #[test]
-fn rule_46_segment_with_an_uncommitted_entry_stays_until_that_is_checkpointed() {
+fn rule_43_segment_with_an_uncommitted_entry_stays_until_that_is_checkpointed() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     cluster.put(leader, "committed");
