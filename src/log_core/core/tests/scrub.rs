@@ -125,11 +125,11 @@ fn pass_finds_a_flipped_bit_in_exactly_the_live_pages() {
     boot.pages.compression = pages::CompressionOptions::enabled(true);
     let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
     let mut random = SeededRng::new(1);
-    let shared: Vec<u8> = (0..3000).map(|_| random.bits() as u8).collect();
+    let shared = Vec::from_iter((0..1500).map(|_| random.bits() as u8)).repeat(2);
     for number in 0..150 {
         let own = (0..number * number).map(|_| random.bits() as u8);
         let value: Vec<u8> = shared.iter().copied().chain(own.filter(|_| number % 8 == 0)).collect();
-        harness.put(&format!("/registry/pods/{}-{number}", "k".repeat(200)), &value);
+        harness.put(&format!("/registry/pods/shop/web-{number:0>200}"), &value);
         if number % 50 == 49 {
             checkpoint(&mut harness);
         }
