@@ -1,4 +1,4 @@
-//! Empties the only segment in place, which needs no disk space (safety rule 47).
+//! Empties the only segment in place, which needs no disk space (safety rule 44).
 //!
 //! The segment is valid after a crash at any point, because only two writes change its meaning, and each of them
 //! changes just the first sector:
