@@ -1,6 +1,7 @@
 //! Errors that stop the raft loop.
 
 use crate::consensus::start::ReplicaError;
+use crate::io::corruption::REMEDY;
 use crate::mvcc::revision::Revision;
 use crate::pages::{FatalStoreError, ReadFailure};
 
@@ -47,7 +48,7 @@ pub enum FatalError {
 #[derive(Debug, thiserror::Error)]
 pub enum PageFileLoadError {
     /// A page is corrupt.
-    #[error("failed to load a key-value from the database file: {0}")]
+    #[error("failed to load a key-value from the database file: {0}; {remedy}", remedy = REMEDY)]
     Corrupt(crate::pages::Corrupt),
     /// A page can't be read.
     #[error("failed to read the database file at byte offset {offset}: {source}")]

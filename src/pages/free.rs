@@ -468,7 +468,7 @@ fn encode_runs(out: &mut Vec<u8>, mut runs: Vec<(u32, u32)>) {
     }
 }
 
-fn decode_runs(bytes: &mut &[u8], file_pages: u32) -> Option<PageRangeSet> {
+pub(super) fn decode_runs(bytes: &mut &[u8], file_pages: u32) -> Option<PageRangeSet> {
     let count = take_varint(bytes)?;
     let mut runs = PageRangeSet::default();
     let mut end = 0u64;

@@ -10,9 +10,9 @@ use super::root::{StateMachineMetadata, TreeRef};
 use crate::limits::pages::{HEIGHT_MAX, MEMBERSHIP_MAX_BYTES, PAGE_BYTES};
 use bytes::Bytes;
 
-const SECTOR: usize = 512;
+pub(super) const SECTOR: usize = 512;
 const SECTORS: usize = PAGE_BYTES / SECTOR;
-const SECTOR_HEADER: usize = 16;
+pub(super) const SECTOR_HEADER: usize = 16;
 const PAYLOAD: usize = SECTOR - SECTOR_HEADER;
 const MAGIC: &[u8; 8] = b"ringdpgs";
 /// The format of a file that has never held a record with a value checksum or a compressed value.
@@ -95,7 +95,7 @@ impl MetaPageContents {
         }
     }
 
-    fn decode(generation: u64, mut bytes: &[u8]) -> Result<MetaPageContents, String> {
+    pub fn decode(generation: u64, mut bytes: &[u8]) -> Result<MetaPageContents, String> {
         let bytes = &mut bytes;
         let short = || "its content is truncated".to_string();
         if take(bytes, 8) != Some(MAGIC) {
@@ -223,7 +223,7 @@ pub(super) fn inspect(page: &[u8]) -> MetaPageState {
 }
 
 /// Verifies a meta page sector and returns its commit number; 0 if it was never written.
-fn check_sector(index: usize, sector: &[u8]) -> Result<u64, String> {
+pub(super) fn check_sector(index: usize, sector: &[u8]) -> Result<u64, String> {
     if sector.iter().all(|&byte| byte == 0) {
         return Ok(0);
     }

@@ -25,6 +25,7 @@ mod page;
 mod page_bytes;
 pub mod prefetch;
 mod preload;
+pub mod raw;
 mod record;
 mod resident;
 mod rewrite;

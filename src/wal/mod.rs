@@ -13,6 +13,7 @@ mod housekeeping;
 pub mod offline;
 mod payload;
 mod preallocate;
+pub mod raw;
 mod readback;
 mod record;
 mod recovery;

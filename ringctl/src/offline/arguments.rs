@@ -13,7 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 /// The commands that etcdutl does not have. They drop no flag silently.
-const OWN_COMMANDS: [&str; 5] = ["dump-db", "dump-logs", "export", "import", "verify"];
+const OWN_COMMANDS: [&str; 6] = ["dump-db", "dump-logs", "export", "import", "salvage", "verify"];
 
 /// A flag that one of ringctl's own commands would drop, or a format that a command lacks.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +98,7 @@ fn check_format(command: &str, flags: &mut Vec<Flag>) -> Result<(), RefusedFlag>
     let is_supported = match command {
         "status" | "hashkv" => format != "yaml",
         "dump-db" => format == "simple" || format == "json" || format == "yaml",
+        "salvage" => format == "simple" || format == "json",
         _ if OWN_COMMANDS.contains(&command) => format == "simple",
         _ => {
             flags.remove(position);
@@ -147,8 +148,9 @@ pub fn subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command>
     if let [only] = starting[..] {
         return Some(only);
     }
-    // The abbreviations `d` and `v` resolve as in etcdutl, which lacks ringctl's additional commands.
-    let is_preferred = |next: &&Command| next.get_name() == word || ["defrag", "version"].contains(&next.get_name());
+    // The abbreviations `d`, `s` and `v` resolve as in etcdutl, which lacks ringctl's additional commands.
+    let preferred = [word, "defrag", "snapshot", "version"];
+    let is_preferred = |next: &&Command| preferred.contains(&next.get_name());
     starting.into_iter().find(is_preferred)
 }
 

@@ -69,10 +69,10 @@ pub enum DirectoryError {
 pub struct DataDirFlags {
     /// Path to the data directory
     #[arg(long, value_name = "DIRECTORY")]
-    data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// Path to the WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIRECTORY")]
-    wal_dir: Option<PathBuf>,
+    pub wal_dir: Option<PathBuf>,
 }
 
 /// A locked data directory. No server can start on it until this is dropped.

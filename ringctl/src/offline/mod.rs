@@ -21,6 +21,7 @@ mod pages;
 mod replay;
 mod restore;
 mod ringd_buckets;
+mod salvage;
 mod source;
 mod staging;
 mod status;
@@ -41,6 +42,8 @@ use std::time::Duration;
 const BAD_FLAGS: u8 = 128;
 /// etcdutl's exit code for an unknown output format.
 const BAD_FORMAT: u8 = 4;
+/// The exit code of a salvage that has written a backup, but not of everything.
+const INCOMPLETE: u8 = 7;
 
 /// Offline tool for ringd data directories and for ringd and etcd backups
 #[derive(Parser)]
@@ -71,6 +74,8 @@ enum Command {
     Export(convert::ExportArguments),
     /// Checks the checksums and consistency of a data directory
     Verify(verify::Arguments),
+    /// Writes a backup of what is intact in a corrupt data directory, and lists what is lost
+    Salvage(salvage::Arguments),
     /// Prints the contents of a backup or database file
     DumpDb(dump_db::Arguments),
     /// Prints the entries of a data directory's WAL
@@ -127,6 +132,10 @@ pub fn main(program: ToolInvocationName, arguments: Vec<OsString>) -> ExitCode {
     };
     match run(program, &line) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<salvage::IncompleteBackup>() => {
+            stderr_line!("Warning: {error}");
+            ExitCode::from(INCOMPLETE)
+        }
         Err(error) => {
             stderr_line!("Error: {error}");
             match error.is::<BadFlags>() {
@@ -164,6 +173,7 @@ fn run(program: ToolInvocationName, line: &CommandLine) -> Result<(), Box<dyn Er
         Command::Import(arguments) => convert::import(arguments, line.timeout),
         Command::Export(arguments) => convert::export(arguments, line.timeout),
         Command::Verify(arguments) => verify::run(arguments, line.timeout),
+        Command::Salvage(arguments) => salvage::run(arguments, line.write_out, line.timeout),
         Command::DumpDb(arguments) => dump_db::run(arguments, line.write_out, line.timeout),
         Command::DumpLogs(arguments) => dump_logs::run(arguments, line.timeout),
         Command::Version => output::print(&program.version()),

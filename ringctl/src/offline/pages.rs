@@ -1,6 +1,7 @@
 //! Blocking reads of a page file, through a cache.
 
 use super::disk::ReadOnlyDisk;
+use ringd::io::corruption::REMEDY;
 use ringd::io::disk::{Disk, DiskError};
 use ringd::pages::{PageCache, PageStore, ReadFailure, Root};
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ pub enum PageError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The page is corrupt.
-    #[error("{}: {failure}", path.display())]
+    #[error("{}: {failure}; {REMEDY}", path.display())]
     Page {
         /// The path of the page file.
         path: PathBuf,

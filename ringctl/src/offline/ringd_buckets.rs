@@ -179,7 +179,7 @@ impl RingdBuckets {
 }
 
 /// The metadata tree that holds the pairs of one of etcd's buckets; for `key`, the one with the bump marker.
-fn tree(bucket: &[u8]) -> TreeId {
+pub fn tree(bucket: &[u8]) -> TreeId {
     match bucket {
         names::ALARM => TreeId::Alarms,
         names::AUTH_ROLES => TreeId::Roles,

@@ -38,6 +38,7 @@ mod program;
 mod quota;
 mod ringctl;
 mod ringctl_tls;
+mod salvage;
 mod settings;
 mod shutdown;
 mod slow_compaction;

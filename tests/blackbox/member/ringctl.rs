@@ -21,7 +21,7 @@ use std::process::Command;
 
 const LEASE: i64 = 0x77;
 
-fn command(arguments: &[&str]) -> Command {
+pub fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
     command.args(arguments);
     command

@@ -74,9 +74,11 @@ impl FlagType {
     }
 }
 
-/// The subcommand with this name or unique prefix. A [`RingdOnlyCommand`] has no abbreviation.
+/// The subcommand with this name or unique prefix. A [`RingdOnlyCommand`] has no abbreviation, and neither has
+/// `salvage`, so that `s` is `snapshot` as in etcdctl.
 pub fn find_subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
-    let abbreviated = (command.get_subcommands()).filter(|next| !RingdOnlyCommand::has_subcommand(next.get_name()));
+    let is_abbreviated = |name: &str| !RingdOnlyCommand::has_subcommand(name) && name != "salvage";
+    let abbreviated = (command.get_subcommands()).filter(|next| is_abbreviated(next.get_name()));
     let mut candidates = abbreviated.filter(|next| next.get_name().as_bytes().starts_with(word.as_bytes()));
     let unique = candidates.next().filter(|_| candidates.next().is_none());
     command.find_subcommand(word).or(unique)

@@ -1,0 +1,166 @@
+//! Writes a replayed state as a backup in etcd's format.
+
+use super::checkpoint::Rows;
+use super::replay::{Replay, is_visible};
+use crate::offline::ringd_buckets::tree;
+use aws_lc_rs::digest::{Context, SHA256};
+use prost::Message;
+use ringd::bbolt::{FileSizingPass, Writer};
+use ringd::limits::{EXPORT_CHUNK_BYTES, RESTORE_REVISION_MAX};
+use ringd::mvcc::index::NEWEST;
+use ringd::mvcc::marker::PendingMarker;
+use ringd::mvcc::record::KeyValueView;
+use ringd::mvcc::revision::Revision;
+use ringd::pages::{StateMachineMetadata, TreeId};
+use ringd::proto::etcdserverpb::{AlarmMember, AlarmType};
+use ringd::state::backend::{Row, decode_marker, fixed_rows, names};
+use ringd::state::members::{Member, QuotaSupport};
+use std::error::Error;
+use std::io::Write;
+
+/// How far the revision moves after a loss: beyond all that lost WAL entries can have used.
+const BUMP: i64 = 1_000_000_000;
+
+type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Box<dyn Error>>;
+
+pub struct Backup<'f> {
+    replay: Replay<'f>,
+    rows: Rows,
+    /// Whether the backup has only the current keys, at a bumped and compacted revision.
+    is_bumped: bool,
+    marker: Option<Revision>,
+    pub revision: i64,
+}
+
+impl<'f> Backup<'f> {
+    pub fn new(replay: Replay<'f>, mut rows: Rows, is_bumped: bool) -> Result<Backup<'f>, Box<dyn Error>> {
+        // The alarm was about the files that this backup replaces, and would block all writes.
+        let is_corrupt = |key: &[u8]| AlarmMember::decode(key).is_ok_and(|of| of.alarm == AlarmType::Corrupt as i32);
+        (rows.entry(TreeId::Alarms).or_default()).retain(|key, _| !is_corrupt(key));
+        // A restore keeps quotas only if a member is marked, and the members may be lost or not replayed.
+        if rows[&TreeId::Meta].contains_key(names::QUOTAS) {
+            let member = Member {
+                id: replay.state.members().iter().next().map_or(1, |member| member.id),
+                quotas: Some(QuotaSupport::Unknown),
+                ..replay.state.members().iter().next().cloned().unwrap_or_default()
+            };
+            let (_, key, value) = Row::Member(member).encode();
+            rows.entry(TreeId::Members).or_default().insert(key, value);
+        }
+        let meta = rows.entry(TreeId::Meta).or_default();
+        let mut marker = meta
+            .get(names::BUMP_MARKER)
+            .map(|value| decode_marker(value))
+            .transpose()?;
+        let mut revision = replay.state.readable().revision;
+        if is_bumped {
+            revision = revision.saturating_add(BUMP + 1);
+            if revision > RESTORE_REVISION_MAX {
+                return Err("the revision is too large to be bumped".into());
+            }
+            marker = Some(Revision::new(revision, 0));
+            let marks = [Row::ScheduledCompaction(revision), Row::FinishedCompaction(revision)];
+            meta.extend(marks.iter().map(Row::encode).map(|(_, key, value)| (key, value)));
+        }
+        Ok(Backup {
+            replay,
+            rows,
+            is_bumped,
+            marker,
+            revision,
+        })
+    }
+
+    /// Writes the database and its trailing hash.
+    pub fn write(&self, file: &mut impl Write) -> Result<(), Box<dyn Error>> {
+        let mut sizes = FileSizingPass::new();
+        for bucket in names::BUCKETS {
+            sizes.bucket(bucket)?;
+            self.for_each(bucket, &mut |key, value| Ok(sizes.put(key, value.len())?))?;
+        }
+        let (mut writer, mut hash) = (Writer::new(sizes.finish()), Context::new(&SHA256));
+        let mut write = |chunk: Vec<u8>| {
+            hash.update(&chunk);
+            file.write_all(&chunk)
+        };
+        for bucket in names::BUCKETS {
+            writer.bucket(bucket)?;
+            self.for_each(bucket, &mut |key, value| {
+                writer.put(key, value)?;
+                if writer.ready() >= EXPORT_CHUNK_BYTES {
+                    write(writer.take())?;
+                }
+                Ok(())
+            })?;
+        }
+        write(writer.finish()?)?;
+        Ok(file.write_all(hash.finish().as_ref())?)
+    }
+
+    fn for_each(&self, bucket: &[u8], visit: PairVisitor<'_>) -> Result<(), Box<dyn Error>> {
+        if bucket == names::KEY {
+            return self.for_each_record(visit);
+        }
+        let (tree, state) = (tree(bucket), &self.replay.state);
+        let rows = &self.rows[&tree];
+        if tree == TreeId::Meta {
+            let fields = StateMachineMetadata {
+                applied_index: state.applied_index(),
+                term: state.applied_term(),
+                ..StateMachineMetadata::default()
+            };
+            let rows = fixed_rows(bucket, &fields, |key| Ok(rows.get(key).cloned()))?;
+            return rows.iter().try_for_each(|(key, value)| visit(key, value));
+        }
+        let is_removed = bucket == names::MEMBERS_REMOVED;
+        let mut rows =
+            (rows.iter()).filter(|(_, value)| tree != TreeId::Members || (*value == names::REMOVED) == is_removed);
+        rows.try_for_each(|(key, value)| visit(key, value))
+    }
+
+    fn for_each_record(&self, visit: PairVisitor<'_>) -> Result<(), Box<dyn Error>> {
+        let Replay { checkpoint, state, .. } = &self.replay;
+        let is_kept = |key: &[u8], revision| !self.is_bumped || is_visible(state, key, revision, NEWEST);
+        let mut visit_at = |revision: Revision, tombstone, stored: &[u8]| {
+            let (key, length) = revision.to_bytes(tombstone);
+            visit(&key[..length], stored)
+        };
+        let (mut marker, mut stored) = (PendingMarker(self.marker), Vec::new());
+        let mut add = |mut revision: Revision, tombstone, mut record: KeyValueView<'_>| {
+            revision.main = self.renumbered(revision.main);
+            record.mod_revision = self.renumbered(record.mod_revision);
+            record.create_revision = self.renumbered(record.create_revision);
+            if let Some(marker) = marker.take_before(revision) {
+                visit_at(marker, false, b"")?;
+            }
+            stored.clear();
+            record.encode(&mut stored);
+            visit_at(revision, tombstone, &stored)
+        };
+        checkpoint.for_each(|record| {
+            if is_kept(record.head.key, record.revision())
+                && let Some(value) = checkpoint.value(record)?
+            {
+                let fields = KeyValueView::of_stored(&record.head.with_value(&value));
+                add(record.revision(), record.head.tombstone, fields)?;
+            }
+            Ok(())
+        })?;
+        let window = state.window().view();
+        for record in (window.scan(Revision::ZERO)).filter(|record| is_kept(record.key(), record.revision)) {
+            let fields = KeyValueView::decode(record.stored()).ok_or("apply has written an invalid record")?;
+            add(record.revision, record.tombstone, fields)?;
+        }
+        marker
+            .take_at_end()
+            .map_or(Ok(()), |marker| visit_at(marker, false, b""))
+    }
+
+    /// Moves a revision that clients may know as another change to where none has been.
+    fn renumbered(&self, main: i64) -> i64 {
+        match self.replay.doubts.exact_through {
+            Some(through) if self.is_bumped && main > through => main + BUMP,
+            _ => main,
+        }
+    }
+}

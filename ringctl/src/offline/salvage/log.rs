@@ -1,0 +1,166 @@
+//! Collects the intact entries of a corrupt WAL.
+
+use super::medium;
+use super::segment::{Item, Segment};
+use crate::offline::disk::ReadOnlyDisk;
+use raft::eraftpb::EntryType;
+use ringd::limits::WAL_SEGMENT_READ_BYTES_MAX;
+use ringd::log_core::boot::applied;
+use ringd::pages::{Root, StateMachineMetadata};
+use ringd::proto::etcdserverpb::InternalRaftRequest;
+use ringd::state::depth;
+use ringd::wal::{Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::Path;
+
+#[derive(Default)]
+pub struct Log {
+    pub entries: BTreeMap<u64, Entry>,
+    /// The highest index that is known to have existed.
+    pub known_last: u64,
+    /// Why entries after `known_last` may have existed.
+    pub lost_end: Option<String>,
+    /// Whether any bytes were skipped.
+    pub is_corrupt: bool,
+    pub notes: Vec<String>,
+    owner: Option<Metadata>,
+    first_snapshot: Option<u64>,
+}
+
+/// An entry's request, which is empty if the entry has none. `None` if it is malformed.
+pub fn request(entry: &Entry) -> Option<InternalRaftRequest> {
+    let mut request = InternalRaftRequest::default();
+    if entry.kind == EntryType::EntryNormal as u64 && !entry.data.is_empty() {
+        depth::decode_entry(&entry.data, &mut request).ok()?;
+    }
+    Some(request)
+}
+
+impl Log {
+    /// A log of which nothing is known.
+    pub fn missing(reason: String) -> Log {
+        Log {
+            lost_end: Some(reason),
+            ..Log::default()
+        }
+    }
+
+    /// Reads the WAL in `directory`. `snap` is the directory of the file that tracks its newest segment.
+    pub fn read(directory: &Path, snap: &Path) -> Result<Log, Box<dyn Error>> {
+        let failed = |path: &Path, error| format!("{}: {error}", path.display());
+        let mut names = Vec::new();
+        match fs::read_dir(directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            listed => {
+                for entry in listed.map_err(|error| failed(directory, error))? {
+                    let name = entry.map_err(|error| failed(directory, error))?.file_name();
+                    names.extend(name.to_str().and_then(SegmentName::parse));
+                }
+            }
+        }
+        names.sort();
+        let (mut log, mut last) = (Log::default(), None);
+        for name in names {
+            let path = directory.join(name.file_name());
+            let file = File::open(&path).map_err(|error| failed(&path, error))?;
+            let length = file.metadata().map_err(|error| failed(&path, error))?.len();
+            let bytes = medium::read(&file, 0, length.min(WAL_SEGMENT_READ_BYTES_MAX) as usize);
+            log.add_segment(name, last.insert(Segment::new(bytes, name.sequence)));
+        }
+        let Some(last) = last else {
+            let reason = format!("{} has no segment (check --wal-dir)", directory.display());
+            return Ok(Log::missing(reason));
+        };
+        if last.is_truncated() {
+            log.lost_end = Some("the last WAL segment is truncated".to_string());
+        }
+        match NewestSegmentFile::open(&mut ReadOnlyDisk::open()?, snap, directory) {
+            Err(error @ IncompleteWalError::Foreign { .. }) if last.is_key_confirmed => return Err(error.into()),
+            Err(error @ IncompleteWalError::SegmentMissing { .. }) => log.lost_end = Some(error.to_string()),
+            Err(error @ IncompleteWalError::HeadCorrupt { .. }) if last.end == 0 => {
+                log.lost_end = Some(error.to_string());
+            }
+            _ => {}
+        }
+        Ok(log)
+    }
+
+    fn add_segment(&mut self, name: SegmentName, segment: &mut Segment) {
+        self.known_last = self.known_last.max(name.first_index.saturating_sub(1));
+        let mut is_intact = true;
+        segment.read(|offset, item| {
+            let corrupt = || format!("WAL segment {} is corrupt at offset {offset}", name.file_name());
+            match item {
+                Item::Entry(entry) => self.add_entry(entry),
+                Item::Commit(index) => self.known_last = self.known_last.max(index),
+                Item::Snapshot(index) if index > 0 => self.first_snapshot = self.first_snapshot.or(Some(index)),
+                // A flipped bit in the checksum that a segment starts with looks like one in its metadata.
+                Item::Metadata(owner) if is_intact => self.owner = Some(owner),
+                Item::Snapshot(_) | Item::Metadata(_) => {}
+                Item::Corrected => {
+                    is_intact = false;
+                    self.notes.push(corrupt() + "; corrected one bit");
+                }
+                Item::Corrupt => {
+                    self.is_corrupt = true;
+                    self.lost_end = Some(corrupt() + ", or a power failure has torn its last write");
+                    self.notes.push(corrupt());
+                }
+            }
+        });
+        self.notes.dedup();
+    }
+
+    fn add_entry(&mut self, entry: Entry) {
+        match self.entries.get(&entry.index) {
+            // A misdirected write can repeat entries.
+            Some(known) if known.term == entry.term => return,
+            Some(_) => drop(self.entries.split_off(&entry.index)),
+            None => {}
+        }
+        if self.last_entry() < entry.index {
+            self.lost_end = None;
+        }
+        self.entries.insert(entry.index, entry);
+    }
+
+    pub fn last_entry(&self) -> u64 {
+        self.entries.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
+    /// Checks that this is the WAL of the page file whose newest commit has `fields`, and that it reaches that commit.
+    pub fn check_against(&mut self, fields: &StateMachineMetadata, page_file: &Path) -> Result<(), String> {
+        let stored = applied(&Root::empty(fields.clone()), page_file).ok();
+        let owners = stored.and_then(|stored| stored.owner).zip(self.owner);
+        let is_other =
+            owners.is_some_and(|(one, other)| (one.member_id, one.cluster_id) != (other.node_id, other.cluster_id));
+        let index = fields.applied_index;
+        if is_other || (self.entries.get(&index)).is_some_and(|entry| entry.term != fields.term) {
+            return Err(format!(
+                "{}: the WAL belongs to another member; check --wal-dir, or name the page file to salvage it alone",
+                page_file.display()
+            ));
+        }
+        if self.known_last.max(self.last_entry()) < index {
+            (self.lost_end).get_or_insert_with(|| "the WAL ends before the page file's checkpoint".to_string());
+        }
+        self.known_last = self.known_last.max(index);
+        Ok(())
+    }
+
+    /// Whether no entry from `first` to `last` is missing.
+    pub fn has_all(&self, first: u64, last: u64) -> bool {
+        first > last || self.entries.range(first..=last).count() as u64 == last - first + 1
+    }
+
+    /// Whether the entries start with an empty store. etcdutl's restore writes an entry for each member and then a
+    /// snapshot record, and its keys are only in the database.
+    pub fn starts_empty(&self) -> bool {
+        let is_membership = |(_, entry): (_, &Entry)| entry.kind != EntryType::EntryNormal as u64;
+        let is_restore = |index| self.entries.range(..=index).all(is_membership);
+        self.entries.contains_key(&1) && !self.first_snapshot.is_some_and(is_restore)
+    }
+}

@@ -1,0 +1,165 @@
+//! `salvage`: writes a backup of what is intact in a corrupt member, and lists the rest. See `docs/salvage.md`.
+//!
+//! `file`, `trees` and `checkpoint` read the page file, and `segment` and `log` the WAL. `replay` joins the two while
+//! `doubts` and `access` follow what each loss affects. The member's files are only read.
+
+mod access;
+mod backup;
+mod checkpoint;
+mod doubts;
+mod file;
+mod log;
+mod losses;
+mod medium;
+mod replay;
+mod report;
+mod segment;
+mod sources;
+mod trees;
+mod writes;
+
+use super::directory::{DataDirFlags, LockMode, LockedDataDirectory};
+use super::output::Format;
+use super::source::Source;
+use backup::Backup;
+use file::PageFile;
+use log::Log;
+use std::error::Error;
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf, absolute};
+use std::time::Duration;
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// The data directory of a stopped member, or a page file
+    #[arg(value_name = "SOURCE")]
+    source: PathBuf,
+    /// The backup to create, for `snapshot restore`
+    #[arg(value_name = "BACKUP")]
+    backup: PathBuf,
+    /// Path to the WAL directory, if it is outside the data directory or SOURCE is a page file
+    #[arg(long, value_name = "DIRECTORY")]
+    wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    access: access::AccessFlags,
+}
+
+/// The backup was written, but something is lost.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the backup is incomplete: see the {0} reported on standard output. It has no history, and its revision is bumped \
+     so that clients list again"
+)]
+pub struct IncompleteBackup(String);
+
+/// The member's files, which no server can start on until this is dropped.
+struct MemberFiles {
+    path: PathBuf,
+    pages: PageFile,
+    log: Log,
+    _lock: Box<dyn std::any::Any>,
+}
+
+pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    let target = &arguments.backup;
+    if target.symlink_metadata().is_ok() {
+        return Err(format!("{} exists; name a new file for the backup", target.display()).into());
+    }
+    let mut files = open(arguments, timeout)?;
+    let commits = (files.pages.commits()).map_err(|problem| format!("{}: {problem}", files.path.display()))?;
+    if let Some(newest) = commits.first() {
+        files.log.check_against(&newest.fields, &files.path)?;
+    }
+    let recovered = sources::recover(&files.pages, &commits, &files.log, arguments.access.trust_users);
+    for note in files.pages.notes().iter().chain(&files.log.notes) {
+        stderr_line!("{note}");
+    }
+    let sources::Recovery {
+        mut replay,
+        mut losses,
+        source,
+    } = recovered.map_err(|error| format!("{}: {error}", arguments.source.display()))?;
+    let (mut rows, copies) = (replay.take_rows(), replay.checkpoint.copies.len());
+    replay.access.is_outdated |= files.log.lost_end.is_some();
+    let has_authentication = replay.access.settle(&mut rows, &arguments.access, &mut losses)?;
+    let backup = Backup::new(replay, rows, !losses.is_empty())?;
+    create(target, |file| {
+        (backup.write(file)).map_err(|error| format!("failed to write {}: {error}", target.display()))?;
+        // Without its report, a backup must not appear.
+        report::print(&losses, format)
+    })?;
+    stderr_line!(
+        "salvaged {} to {}: revision {}, from {source} and the WAL, which had {copies} of its corrupt values; \
+         authentication is {}",
+        arguments.source.display(),
+        target.display(),
+        backup.revision,
+        if has_authentication { "on" } else { "off" }
+    );
+    match losses.len() {
+        0 => Ok(()),
+        1 => Err(IncompleteBackup("loss".to_string()).into()),
+        count => Err(IncompleteBackup(format!("{count} losses")).into()),
+    }
+}
+
+fn open(arguments: &Arguments, timeout: Duration) -> Result<MemberFiles, Box<dyn Error>> {
+    let open_pages = |path: &Path| PageFile::open(path).map_err(|error| format!("{}: {error}", path.display()));
+    if !arguments.source.is_dir() {
+        let path = arguments.source.clone();
+        let lock = Source::PageFile(path.clone()).lock(timeout)?;
+        let log = match &arguments.wal_dir {
+            Some(wal) => Log::read(wal, absolute(&path)?.parent().unwrap_or(Path::new("/")))?,
+            None => Log::missing("a page file was named without --wal-dir".to_string()),
+        };
+        return Ok(MemberFiles {
+            pages: open_pages(&path)?,
+            path,
+            log,
+            _lock: Box::new(lock),
+        });
+    }
+    let flags = DataDirFlags {
+        data_dir: arguments.source.clone(),
+        wal_dir: arguments.wal_dir.clone(),
+    };
+    let directory = LockedDataDirectory::open_for_wal(&flags, LockMode::Shared, timeout)?;
+    if directory.etcd_database.is_some() {
+        let source = arguments.source.display();
+        return Err(
+            format!("{source} is etcd's data directory; if it is ringd's, name its page file and --wal-dir").into(),
+        );
+    }
+    // A member that repairs itself sets its corrupt page file aside.
+    let paths = [
+        directory.page_file.clone(),
+        directory.page_file.with_extension("ringd.corrupt"),
+    ];
+    let path = paths.into_iter().find(|path| path.exists());
+    Ok(MemberFiles {
+        pages: path.as_deref().map(open_pages).transpose()?.unwrap_or_default(),
+        path: path.unwrap_or_else(|| directory.page_file.clone()),
+        log: Log::read(&directory.wal, &directory.data.join("member/snap"))?,
+        _lock: Box::new(directory),
+    })
+}
+
+/// Creates a file that only its owner can read, under a temporary name until `fill` has succeeded and it is durable.
+fn create(path: &Path, fill: impl FnOnce(&mut File) -> Result<(), Box<dyn Error>>) -> Result<(), Box<dyn Error>> {
+    let mut partial = path.as_os_str().to_owned();
+    partial.push(".part");
+    let failed = |error| format!("{}: {error}", partial.display());
+    let created = File::options().write(true).create_new(true).mode(0o600).open(&partial);
+    let mut file = created.map_err(failed)?;
+    let written = fill(&mut file).and_then(|()| {
+        let renamed = file.sync_all().and_then(|()| fs::rename(&partial, path));
+        Ok(renamed.map_err(failed)?)
+    });
+    if written.is_err() {
+        // If this fails too, the next attempt names the leftover.
+        let _ = fs::remove_file(&partial);
+    }
+    written?;
+    Ok(File::open(absolute(path)?.parent().unwrap_or(Path::new("/")))?.sync_all()?)
+}
