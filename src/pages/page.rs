@@ -7,6 +7,7 @@ use super::codec::{take_u32, take_u64};
 use crate::io::crc::crc32c;
 use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES};
 use std::fmt;
+use std::ops::Range;
 
 /// Pages 0 and 1 are the meta pages.
 pub(super) const FIRST_DATA_PAGE: u32 = 2;
@@ -180,6 +181,29 @@ impl PageAddress {
     /// The length in bytes of the addressed page or pages; a multiple of 4096.
     pub fn length(&self) -> usize {
         self.pages as usize * PAGE_BYTES
+    }
+
+    /// The numbers of the addressed pages.
+    pub fn page_numbers(&self) -> Range<u32> {
+        self.number..self.number.saturating_add(self.pages)
+    }
+
+    /// The checksum of an extent, or of a node without its first four bytes.
+    pub fn expected_checksum(&self) -> u32 {
+        self.checksum
+    }
+
+    /// The commit that wrote the page.
+    pub fn written_by(&self) -> u64 {
+        self.generation
+    }
+
+    /// The tree and the level of a node; `None` for an extent.
+    pub fn tree_and_level(&self) -> Option<(u8, u8)> {
+        match self.kind {
+            StoredPageKind::Node { tree, level } => Some((tree, level)),
+            StoredPageKind::Extent => None,
+        }
     }
 
     /// Builds the error for a page that is unreadable or fails verification.

@@ -6,7 +6,7 @@ use super::compression::{DictionaryTable, NO_DICTIONARY, decompress};
 use super::free::decode_runs;
 use super::meta::{MetaPageContents, SECTOR, SECTOR_HEADER, check_sector, is_page_file};
 use super::node::{LeafEntry, Node};
-use super::page::{NodeRef, PageAddress, StoredPageKind, TREE_COUNT};
+use super::page::{NodeRef, PageAddress, TREE_COUNT};
 use super::record::{KeyVersionHeader, ParsedKeyVersion, parse};
 use super::root::StateMachineMetadata;
 use crate::io::crc::crc32c;
@@ -60,31 +60,6 @@ impl RawCommit {
         let freed = decode_runs(&mut list, self.file_pages)?;
         let runs = available.iter().chain(freed.iter());
         Some(runs.map(|(start, length)| start..start + length).collect())
-    }
-}
-
-impl PageAddress {
-    /// The numbers of the addressed pages.
-    pub fn page_numbers(&self) -> Range<u32> {
-        self.number..self.number.saturating_add(self.pages)
-    }
-
-    /// The checksum of an extent, or of a node without its first four bytes.
-    pub fn expected_checksum(&self) -> u32 {
-        self.checksum
-    }
-
-    /// The commit that wrote the page.
-    pub fn written_by(&self) -> u64 {
-        self.generation
-    }
-
-    /// The tree and the level of a node; `None` for an extent.
-    pub fn tree_and_level(&self) -> Option<(u8, u8)> {
-        match self.kind {
-            StoredPageKind::Node { tree, level } => Some((tree, level)),
-            StoredPageKind::Extent => None,
-        }
     }
 }
 
