@@ -14,6 +14,7 @@ mod name_file;
 pub mod offline;
 mod payload;
 mod preallocate;
+pub mod raw;
 mod readback;
 mod record;
 mod recovery;
