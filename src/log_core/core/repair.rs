@@ -287,9 +287,9 @@ impl LogCore {
             return false;
         };
         if matches!(message.msg_type(), MsgRequestVote | MsgRequestPreVote) {
-            return self.repair.bug != Some(RepairBug::VotesWithLostLog);
+            return is_silent || self.repair.bug != Some(RepairBug::VotesWithLostLog);
         }
-        let is_later = message.term > term || self.repair.bug == Some(RepairBug::FollowsOldLeader);
+        let is_later = message.term > term || !is_silent && self.repair.bug == Some(RepairBug::FollowsOldLeader);
         if is_later && !is_silent {
             return false;
         }

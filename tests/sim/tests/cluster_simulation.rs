@@ -267,8 +267,13 @@ fn vote_with_a_lost_log_is_detected() {
 
 #[test]
 fn following_the_old_leader_with_a_lost_log_is_detected() {
-    let expected = ["has lost entries", "timed out"];
+    let expected = ["has lost entries"];
     assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::FollowsOldLeader), 0, &expected);
+}
+
+#[test]
+fn repair_that_drops_the_log_is_detected() {
+    assert_repair_bug_is_detected(InjectedClusterBug::RepairDropsLog, 0, &["has lost entries"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::clock::Clock;
 use super::roles::{AutoMembershipFlagPlan, LEARNERS_MAX};
 use crate::load::WorkloadProfile;
-use crate::member::{CLUSTER_ID, draw};
+use crate::member::{CLUSTER_ID, draw, page_file};
 use crate::memory::MemoryBudgetChecker;
 use crate::reads::InProgressRangeReads;
 use crate::report;
@@ -11,24 +11,25 @@ use crate::startup::SimulatedClock;
 use crate::swarm::SeedDerivedConfig;
 use crate::watchers::SimulatedWatchers;
 use raft::eraftpb::{Entry, Message};
-use ringd::consensus::replica::Identity;
+use ringd::consensus::replica::{Identity, ReplicaError};
 use ringd::io::disk::Disk;
 use ringd::io::faulty::{DiskFaultRule, FaultyDisk};
 use ringd::io::medium::SeededRng;
 use ringd::limits::repair::STARTUP_REPAIRS_MAX;
 use ringd::log_core::RepairAllowance;
 use ringd::log_core::boot::repair::{self, RepairPlan};
-use ringd::log_core::boot::{BootError, BootOptions, RepairOptions, start};
+use ringd::log_core::boot::{BootError, BootOptions, RepairOptions, applied, start};
 use ringd::log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
-use ringd::pages::{CompressionOptions, Root};
+use ringd::pages::{CompressionOptions, PageStore, Root};
 use ringd::peers::messages::{RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent};
+use ringd::peers::snapshot_receiver::INSTALLING_FILE;
 use ringd::state::features::FeatureSet;
 use ringd::state::lease::DelegatedRenewer;
 use ringd::state::members::Member as MemberRecord;
 use ringd::wal::offline::SegmentReader;
-use ringd::wal::{Metadata, SegmentName, WalRecordPayload};
+use ringd::wal::{self, Metadata, SegmentName, StoredTerm, WalRecordPayload};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -159,7 +160,7 @@ impl ClusterConfig {
     /// Makes checkpoints early. In one run of four, peers send only bbolt, like etcd.
     pub fn provoke_repairs(&mut self, seed: u64) {
         self.checkpoint_at = self.checkpoint_at.min(16 << 10);
-        self.has_native_snapshots = !seed.is_multiple_of(4);
+        (self.has_corruption, self.has_native_snapshots) = (true, !seed.is_multiple_of(4));
     }
 
     /// Replaces the choices that provoke snapshots, blocked apply and needless elections.
@@ -271,10 +272,13 @@ impl Member {
     }
 
     /// Switches to an installed snapshot within the same process. Clients and watches see only a pause.
-    pub fn resume_after_install(&mut self, true_us: u64, timeouts: u64) -> Result<(), BootError> {
+    pub fn resume_after_install(&mut self, true_us: u64, timeouts: u64, drops_log: bool) -> Result<(), BootError> {
         let core = self.core.take().expect("the member is up");
         let (was_repairing, handoff) = (core.is_repairing(), core.into_handoff());
         self.disk.close_cleanly();
+        if drops_log && was_repairing {
+            self.drop_log()?;
+        }
         // Startup deletes any other snapshot received meanwhile.
         self.inbox.retain(|event| {
             !matches!(
@@ -326,6 +330,17 @@ impl Member {
             self.disk.close_cleanly();
         }
         start(&mut self.disk, boot, clock())
+    }
+
+    /// Injects the bug `RepairDropsLog`: empties the WAL before a snapshot is installed.
+    fn drop_log(&mut self) -> Result<(), BootError> {
+        let (path, disk) = (page_file().with_file_name(INSTALLING_FILE), &mut self.disk);
+        let store = PageStore::open(disk, &path, self.boot.pages.clone())?;
+        let start = applied(store.root(), &path)?.snapshot_record();
+        let stored = StoredTerm::read(disk, path.parent().expect("it has one"))?.expect("a term file");
+        let (directory, options) = (&self.boot.wal_directory, &self.boot.replica.wal);
+        let replaced = wal::replace(disk, directory, options, (stored.metadata, stored.term), &start, 0);
+        Ok(replaced.map_err(ReplicaError::from)?)
     }
 
     pub fn wal_directory(&self) -> &Path {

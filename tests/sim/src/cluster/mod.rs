@@ -84,6 +84,8 @@ pub enum InjectedClusterBug {
     Repair(RepairBug),
     /// Injected bug: a member with a corrupt WAL takes a term that is too low for the last one in which it took part.
     ForgottenTerm,
+    /// Injected bug: a member drops its log when a snapshot repairs its page file.
+    RepairDropsLog,
 }
 
 /// Statistics of a successful cluster simulation run.

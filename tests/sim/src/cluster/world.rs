@@ -99,6 +99,17 @@ enum Scenario {
     Failovers,
 }
 
+impl Scenario {
+    fn adjust(self, plan: &mut ClusterConfig, seed: u64) {
+        match self {
+            Scenario::Failovers => plan.use_server_defaults(),
+            Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
+            Scenario::Corruption => plan.provoke_repairs(seed),
+            Scenario::RandomFaults | Scenario::Autopilot => {}
+        }
+    }
+}
+
 /// Runs a seed with small values and files.
 pub fn run(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     run_world(seed, SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults))
@@ -218,7 +229,7 @@ impl SimulatedCluster {
             // Member 4 is a founder of five, or the first to join three.
             older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
             has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
-            has_corruption: scenario == Scenario::Corruption,
+            has_corruption: false,
             watch_canary,
             swarm,
             roles: None,
@@ -227,12 +238,7 @@ impl SimulatedCluster {
         // Some runs start as a single-node cluster that others join.
         let is_alone = seed % 8 == 5 && !matches!(scenario, Scenario::Failovers | Scenario::Corruption);
         let count = if is_alone { 1 } else { drawn };
-        match scenario {
-            Scenario::Failovers => plan.use_server_defaults(),
-            Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
-            Scenario::Corruption => plan.provoke_repairs(seed),
-            Scenario::RandomFaults | Scenario::Autopilot => {}
-        }
+        scenario.adjust(&mut plan, seed);
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
             seed,
             initial_members: count,
@@ -508,7 +514,7 @@ impl SimulatedCluster {
             FatalError::Installed => {
                 self.report.installed += 1;
                 self.report.repairs_from_peers += u64::from(member.core.as_ref().is_some_and(LogCore::is_repairing));
-                if matches!(self.canary, InjectedClusterBug::None | InjectedClusterBug::Repair(_)) && self.one_in(2) {
+                if (self.canary == InjectedClusterBug::None || self.plan.has_corruption) && self.one_in(2) {
                     return self.resume_after_install(id);
                 }
                 // Simulate a process that exits before it switches to the installed snapshot.
@@ -530,7 +536,10 @@ impl SimulatedCluster {
     fn resume_after_install(&mut self, id: u64) -> Result<(), String> {
         let timeouts = self.random.bits();
         let member = self.members.get_mut(&id).expect("the member exists");
-        match member.resume_after_install(self.now_us, timeouts) {
+        let core = member.core.as_mut().expect("the member is up");
+        let served = core.state().applied_index();
+        let acknowledged = core.node().persisted_index().min(core.node().commit_index());
+        match member.resume_after_install(self.now_us, timeouts, self.canary == InjectedClusterBug::RepairDropsLog) {
             Ok(()) => {}
             // An I/O error, corruption or ENOSPC: the member exits and is restarted later.
             Err(error) if member.is_disk_failing || member.is_tainted || error.to_string().contains("os error 28") => {
@@ -538,6 +547,15 @@ impl SimulatedCluster {
                 return Ok(());
             }
             Err(error) => return Err(format!("member {id} failed to install a snapshot: {error}")),
+        }
+        let core = member.core.as_mut().expect("the member is up");
+        if core.state().applied_index() <= served {
+            return Err(format!("member {id} went back from entry {served} with a snapshot"));
+        }
+        if core.last_index() < acknowledged {
+            return Err(format!(
+                "member {id} has lost entries up to {acknowledged} with a snapshot"
+            ));
         }
         self.report.installed_in_process += 1;
         self.check_startup(id)

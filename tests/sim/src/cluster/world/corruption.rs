@@ -2,14 +2,16 @@
 //! of the server and the transport in a repair. No operator helps.
 
 use super::snapshots::SnapshotTransfer;
-use crate::cluster::{InjectedClusterBug, SimulatedCluster};
+use crate::cluster::SimulatedCluster;
+use crate::cluster::member::Member;
 use crate::member::page_file;
 use ringd::consensus::node::quorum;
 use ringd::io::disk::DiskError;
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::volume::SparseFileContents;
-use ringd::log_core::core::RepairRestart;
+use ringd::log_core::core::{LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::Request;
+use ringd::log_core::mailbox::scrub::ScrubTargets;
 use ringd::log_core::scrub::{ScrubStep, Scrubber};
 use ringd::peers::messages::{RepairFailure, RepairRequest, TransportEvent};
 use ringd::proto::etcdserverpb::AlarmType;
@@ -19,6 +21,9 @@ use std::path::{Path, PathBuf};
 
 const SECTOR: u64 = 512;
 const BLOCK: u64 = 4096;
+/// How long entries reach a bare quorum, and how long its intact members are down afterwards.
+const NARROW_US: u64 = 700_000;
+const HOLDERS_DOWN_US: u64 = 5_000_000;
 
 fn contents<'d>(disk: &'d FaultyDisk, path: &Path) -> Result<&'d SparseFileContents, DiskError> {
     let volume = disk.volume();
@@ -54,72 +59,138 @@ fn before_last_batch(disk: &FaultyDisk, path: &Path) -> u64 {
     frames.rfind(|at| is_marker(&bytes[*at..at + 24])).unwrap_or(0) as u64
 }
 
-impl SimulatedCluster {
-    /// Corrupts one place in a file, unless that would leave a quorum of members with corrupt files.
-    pub(super) fn corrupt_a_file(&mut self) {
-        let tainted: Vec<u64> = (self.members.values().filter(|member| member.is_tainted))
-            .map(|member| member.id)
-            .collect();
-        let count = self.members.len() as u64;
-        let id = match tainted.len() + quorum(count as usize) < count as usize {
-            true => self.pick_member().unwrap_or(1),
-            false => tainted[self.random.below(tainted.len() as u64) as usize],
-        };
-        let member = &self.members[&id];
-        // Before its first checkpoint, a member with a corrupt WAL cannot know that it has peers.
-        if !member.is_tainted
-            && member
-                .core
-                .as_ref()
-                .is_none_or(|core| core.pages().log_needed_after() == 0)
-        {
-            return;
-        }
-        let restarts = member.core.is_some() && self.random.coin();
-        if restarts {
-            self.crash(id);
-        }
-        let member = &self.members[&id];
-        let (wal, pages) = (files_in(&member.disk, member.wal_directory()), page_file());
-        let all = [wal.clone(), files_in(&member.disk, pages.parent().expect("it has one"))].concat();
-        let segments: Vec<&PathBuf> = wal.iter().filter(|path| segment_name(path).is_some()).collect();
-        let path = match self.random.below(8) {
-            0..3 => &pages,
-            3..6 => *segments.last().expect("there is a WAL"),
-            _ => &all[self.random.below(all.len() as u64) as usize],
-        };
-        let length = match contents(&member.disk, path) {
-            Ok(_) if segment_name(path).is_some() => before_last_batch(&member.disk, path),
-            Ok(file) if *path == pages => {
-                (file.to_vec().iter().rposition(|byte| *byte != 0)).map_or(0, |last| last as u64)
+/// Runs a whole pass of the scrubber. Returns its findings, and the ranges of the page file that it has read.
+fn scrub(disk: &FaultyDisk, targets: &ScrubTargets) -> Result<(Vec<Request>, Vec<Range<u64>>), String> {
+    let (mut scrubber, mut findings, mut live) = (Scrubber::new(targets), Vec::new(), Vec::new());
+    loop {
+        match scrubber.step(targets) {
+            ScrubStep::Read { path, ranges } => {
+                live.extend(ranges.iter().filter(|_| path == page_file()).cloned());
+                (ranges.into_iter()).for_each(|range| scrubber.completed(read(disk, &path, range).as_deref()));
             }
-            Ok(file) => file.length(),
-            Err(_) => 0,
-        };
-        let (path, source) = (path.clone(), all[self.random.below(all.len() as u64) as usize].clone());
-        self.corrupt(id, &path, length, &source);
+            ScrubStep::CorruptPage(page) => findings.push(Request::Corrupt {
+                description: page.to_string(),
+            }),
+            ScrubStep::Rewritable(corruption) => findings.push(Request::Rewrite(corruption)),
+            ScrubStep::Failed(reason) => return Err(format!("the scrubber has failed: {reason}")),
+            ScrubStep::Done => return Ok((findings, live)),
+        }
+    }
+}
+
+impl SimulatedCluster {
+    /// Injects a fault of this file's kinds.
+    pub(super) fn inject_corruption(&mut self) -> Result<(), String> {
+        if let Some(holders) = self.nemesis.only_holders.take() {
+            self.lose_a_copy(&holders);
+        } else if self.one_in(5) {
+            self.narrow_replication();
+        } else if let Some(id) = self.pick_member().filter(|id| self.may_corrupt(*id)) {
+            self.corrupt_a_file(id)?;
+        }
+        Ok(())
     }
 
-    /// Changes something in the first `length` bytes of a file. A misdirected write has a block of `source`.
-    fn corrupt(&mut self, id: u64, path: &Path, length: u64, source: &Path) {
-        let unit = [1, SECTOR, BLOCK][self.random.below(3) as usize];
-        if length < unit {
+    /// Whether a quorum has intact files without member `id`.
+    fn may_corrupt(&self, id: u64) -> bool {
+        let intact = (self.members.values()).filter(|member| !member.is_tainted && member.id != id);
+        let member = &self.members[&id];
+        // Before its first checkpoint, a member with a corrupt WAL cannot know that it has peers.
+        let has_checkpoint = member
+            .core
+            .as_ref()
+            .is_some_and(|core| core.pages().log_needed_after() > 0);
+        intact.count() >= quorum(self.members.len()) && (member.is_tainted || has_checkpoint)
+    }
+
+    /// Lets the leader's next entries reach a bare quorum.
+    fn narrow_replication(&mut self) {
+        let Some(leader) = self.leading().pop() else { return };
+        let others: Vec<u64> = self.members.keys().copied().filter(|id| *id != leader).collect();
+        let (holders, lagging) = others.split_at(quorum(self.members.len()) - 1);
+        lagging.iter().for_each(|id| self.network.cut(leader, *id));
+        self.nemesis.cut_until_us = self.now_us + NARROW_US;
+        self.nemesis.only_holders = Some([holders, &[leader]].concat());
+        self.nemesis.inject_next_at(self.now_us + NARROW_US - 1);
+    }
+
+    /// Crashes the only members that have the newest entries. The first returns with a corrupt WAL, long before the rest.
+    fn lose_a_copy(&mut self, holders: &[u64]) {
+        if !self.may_corrupt(holders[0]) || holders.iter().any(|id| self.members[id].core.is_none()) {
             return;
         }
-        let at = self.random.below(length / unit) * unit;
+        for (id, down_us) in holders
+            .iter()
+            .zip(std::iter::once(1).chain(std::iter::repeat(HOLDERS_DOWN_US)))
+        {
+            self.crash(*id);
+            self.nemesis.down.insert(*id, self.now_us + down_us);
+        }
+        let member = &self.members[&holders[0]];
+        let path = segments(member).pop().expect("there is a WAL");
+        self.corrupt(
+            holders[0],
+            &path,
+            0..before_last_batch(&member.disk, &path),
+            &page_file(),
+        );
+    }
+
+    /// Corrupts one place in any file of a member, which may be running.
+    fn corrupt_a_file(&mut self, id: u64) -> Result<(), String> {
+        let member = &self.members[&id];
+        let targets = member.core.as_ref().and_then(LogCore::scrub_targets);
+        let live = targets
+            .map(|targets| scrub(&member.disk, &targets))
+            .transpose()?
+            .unwrap_or_default()
+            .1;
+        if self.one_in(3) {
+            self.crash(id);
+        }
+        let (member, pages) = (&self.members[&id], page_file());
+        let directories = [member.wal_directory(), pages.parent().expect("it has one")];
+        let all = directories.map(|directory| files_in(&member.disk, directory)).concat();
+        let mut any = || all[self.random.below(all.len() as u64) as usize].clone();
+        let (source, other) = (any(), any());
+        let path = match self.random.below(8) {
+            0..4 => pages.clone(),
+            4..6 => segments(member).pop().expect("there is a WAL"),
+            _ => other,
+        };
+        let length = contents(&member.disk, &path).map_or(0, SparseFileContents::length);
+        let range = match live.get(self.random.below(live.len() as u64 + 1) as usize) {
+            _ if segment_name(&path).is_some() => 0..before_last_batch(&member.disk, &path),
+            Some(live) if path == pages => live.start..live.end.min(length),
+            _ => 0..length,
+        };
+        self.corrupt(id, &path, range, &source);
+        // Checkpoints soon free most pages of these small stores.
+        if self.random.coin() { self.scrub() } else { Ok(()) }
+    }
+
+    /// Changes something in a range of a file. A misdirected write has a block of `source`.
+    fn corrupt(&mut self, id: u64, path: &Path, range: Range<u64>, source: &Path) {
+        let unit = [1, SECTOR, BLOCK][self.random.below(3) as usize];
+        if range.end < range.start + unit {
+            return;
+        }
+        let at = range.start + self.random.below((range.end - range.start) / unit) * unit;
         let (from, bit) = (self.random.below(8) * BLOCK, self.random.below(8));
         let member = self.members.get_mut(&id).expect("the member exists");
         let bytes = match unit {
-            1 => (read(&member.disk, path, at..at + 1).map(|byte| vec![byte[0] ^ 1 << bit])).unwrap_or_default(),
-            SECTOR => vec![0; SECTOR as usize],
-            _ => read(&member.disk, source, from..from + BLOCK).unwrap_or_default(),
+            1 => read(&member.disk, path, at..at + 1).map(|byte| vec![byte[0] ^ (1 << bit)]),
+            SECTOR => Ok(vec![0; SECTOR as usize]),
+            _ => read(&member.disk, source, from..from + BLOCK),
         };
-        member.disk.tamper(path, |file| file.write(at, &bytes));
+        member
+            .disk
+            .tamper(path, |file| file.write(at, &bytes.unwrap_or_default()));
         member.is_tainted = true;
         self.report.corruptions += 1;
     }
 
-    /// Runs a whole pass of the scrubber on each member that may have corrupt files.
+    /// Scrubs each member that may have corrupt files.
     pub(super) fn scrub(&mut self) -> Result<(), String> {
         for member in self.members.values_mut().filter(|member| member.is_awake(self.now_us)) {
             let core = member.core.as_mut().expect("the member is up");
@@ -132,20 +203,10 @@ impl SimulatedCluster {
             let Some(targets) = core.scrub_targets().filter(|_| member.is_tainted) else {
                 continue;
             };
-            let (mut scrubber, mut findings) = (Scrubber::new(&targets), Vec::new());
-            loop {
-                match scrubber.step(&targets) {
-                    ScrubStep::Read { path, ranges } => (ranges.into_iter())
-                        .for_each(|range| scrubber.completed(read(&member.disk, &path, range).as_deref())),
-                    ScrubStep::CorruptPage(page) => findings.push(Request::Corrupt {
-                        description: page.to_string(),
-                    }),
-                    ScrubStep::Rewritable(corruption) => findings.push(Request::Rewrite(corruption)),
-                    ScrubStep::Failed(reason) => return Err(format!("the scrubber has failed: {reason}")),
-                    ScrubStep::Done => break,
-                }
-            }
-            member.is_tainted = !findings.is_empty() || core.is_repairing() || core.node().lost_term().is_some();
+            let (findings, _) = scrub(&member.disk, &targets)?;
+            let is_recovering = core.is_repairing() || core.node().lost_term().is_some();
+            // A snapshot that is arriving may have been hit.
+            member.is_tainted = !findings.is_empty() || is_recovering || member.is_receiving;
             self.report.scrubber_findings += findings.len() as u64;
             member.requests.extend(findings);
             member.wake(self.now_us);
@@ -197,8 +258,8 @@ impl SimulatedCluster {
     /// Restarts a member's process for a repair.
     pub(super) fn restart_for_repair(&mut self, id: u64, restart: RepairRestart) -> Result<(), String> {
         let member = self.members.get_mut(&id).expect("the member exists");
-        if !member.is_tainted && self.canary == InjectedClusterBug::None {
-            return Err(format!("member {id} has intact files, but restarts: {restart:?}"));
+        if !member.is_tainted || matches!(restart, RepairRestart::LostEntries { .. }) {
+            return Err(format!("member {id} has lost entries unnoticed: {restart:?}"));
         }
         self.report.repairs_by_restart += 1;
         if member.exit_for_repair(restart).is_err() {
@@ -207,6 +268,12 @@ impl SimulatedCluster {
         }
         self.start(id)
     }
+}
+
+fn segments(member: &Member) -> Vec<PathBuf> {
+    let mut files = files_in(&member.disk, member.wal_directory());
+    files.retain(|path| segment_name(path).is_some());
+    files
 }
 
 fn segment_name(path: &Path) -> Option<SegmentName> {

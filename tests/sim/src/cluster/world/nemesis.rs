@@ -46,6 +46,8 @@ pub struct FaultSchedule {
     pub cut_until_us: u64,
     /// A member to crash right after the current simulation step.
     pub doomed: Option<u64>,
+    /// The only members that get the leader's entries, until the next fault.
+    pub only_holders: Option<Vec<u64>>,
     /// Whether clocks drift and jump.
     clocks: bool,
     /// Whether members are added and removed during the simulation.
@@ -68,6 +70,7 @@ impl FaultSchedule {
             bad_disks: random.coin() && canary == InjectedClusterBug::None,
             cut_until_us: 0,
             doomed: None,
+            only_holders: None,
             clocks: random.below(3) == 0 && canary == InjectedClusterBug::None,
             membership: random.coin() || is_alone,
             connected: BTreeMap::new(),
@@ -80,6 +83,10 @@ impl FaultSchedule {
         self.next_us += 7_000_000;
         self.ends_us += 15_000_000;
         self.interval_max_us += 2_000_000;
+    }
+
+    pub fn inject_next_at(&mut self, time_us: u64) {
+        self.next_us = time_us;
     }
 
     /// Leaves the choice of faults to the caller.
@@ -109,9 +116,8 @@ impl SimulatedCluster {
         if self.disturb_autopilot() {
             return Ok(());
         }
-        if self.plan.has_corruption && self.one_in(3) {
-            self.corrupt_a_file();
-            return Ok(());
+        if self.nemesis.only_holders.is_some() || self.plan.has_corruption && self.one_in(3) {
+            return self.inject_corruption();
         }
         match self.random.below(23) {
             20 if self.nemesis.bad_disks => self.break_a_disk(),
