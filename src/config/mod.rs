@@ -232,7 +232,6 @@ impl Config {
     fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
         let name = raw.get("name").to_string();
         let (data_directory, wal_directory) = directories(&raw, &name);
-        let quota_reported = quota(&raw)?;
         let advertised = advertised(&raw, "initial-advertise-peer-urls")?;
         let (initial_cluster, discovery) = initial_cluster(&raw, &advertised, &wal_directory)?;
         let warnings = [initial_cluster.warnings(), security::warnings(&raw)].concat();
@@ -258,8 +257,8 @@ impl Config {
             advertise_client_urls: self::advertised(&raw, "advertise-client-urls")?,
             cluster_token: raw.get("initial-cluster-token").to_string(),
             max_wals: unsigned(&raw, "max-wals")? as usize,
-            quota_bytes: u64::try_from(quota_reported).ok(),
-            quota_reported,
+            quota_bytes: u64::try_from(quota(&raw)?).ok(),
+            quota_reported: quota(&raw)?,
             max_txn_operations: unsigned(&raw, "max-txn-ops")? as usize,
             max_request_bytes: unsigned(&raw, "max-request-bytes")? as usize,
             max_concurrent_streams: streams(&raw)?,
