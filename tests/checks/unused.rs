@@ -12,7 +12,6 @@ const TEST_ONLY: &[&str] = &[
     "io::faulty::after_power_cut",
     "io::faulty::clear_events",
     "io::faulty::durable_contents",
-    "io::faulty::tamper",
     "io::memory::volume_mut",
     "peers::transport::driver::active_peers",
     "peers::transport::driver::served_connections",

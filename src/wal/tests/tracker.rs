@@ -149,7 +149,8 @@ fn full_data_disk_or_removed_tracker_file_does_not_stop_the_wal() {
     fill(&mut harness, 3);
     assert!(without_last(&harness, 1).is_none() && without_last(&harness, 2).is_some());
     harness.settle();
-    let names = harness.disk.list(Path::new(SNAP)).unwrap();
+    let mut names = harness.disk.list(Path::new(SNAP)).unwrap();
+    names.retain(|name| name.starts_with("last-wal-"));
     assert_eq!(names.len(), 1);
     let path = Path::new(SNAP).join(&names[0]);
     harness.disk.call(Operation::Remove { path }).unwrap();
