@@ -63,10 +63,10 @@ fn main() -> ExitCode {
 fn restart() -> io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    match std::env::current_exe() {
-        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
-        Err(error) => error,
-    }
+    // An upgrade may have replaced the file. Otherwise its path keeps the process's name.
+    let program = std::env::current_exe().ok().filter(|program| program.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    command.arg0(name).args(arguments).exec()
 }
 
 /// Prints to stderr and ignores errors: stderr may be a file on a full disk.

@@ -12,7 +12,7 @@ use super::bootstrap::{bootstrap, from_recovered};
 use super::convert::{to_wal, wal_state};
 use super::force_new_cluster;
 use super::group_commit::WalGroupCommitStats;
-use super::node::{Node, Options};
+use super::node::{Node, Options, has_quorum_without};
 use super::position::EntryIndexAndTerm;
 use super::read_back::WalReader;
 use super::storage::RetainedEntries;
@@ -118,6 +118,14 @@ impl RaftNodeWithWal {
     /// The cluster and member IDs.
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// Records in the term file whether the applied membership can spare this member, unless it is unknown.
+    pub fn record_membership(&mut self) {
+        let voters = &self.node.conf_state().voters;
+        if !voters.is_empty() {
+            self.wal.set_can_be_spared(has_quorum_without(voters, self.node.id()));
+        }
     }
 
     /// The most memory that WAL recovery held, in bytes.

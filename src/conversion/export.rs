@@ -47,11 +47,8 @@ pub fn export<D: Disk>(
         ),
         false => ConversionError::from(error),
     })?;
-    let last_term = log.entries.last().map_or(log.start.term, |entry| entry.term);
-    if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some_and(|lost| last_term <= lost) {
-        let problem = "this member has lost WAL entries, and etcd would vote without them; start ringd on this \
-                       directory, and wait until it is ready before the export";
-        return Err(invalid(&directories.wal, problem));
+    if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some() {
+        return Err(invalid(&directories.wal, lost_term::UNFINISHED));
     }
     let mut exporter = EtcdDatabaseExporter {
         export: EtcdDbExporter::new(store.root().clone()),

@@ -16,6 +16,8 @@ pub const NEW_TERM_RETRY_ELECTIONS: u32 = 2;
 pub const NEW_TERM_TRANSFERS: u32 = 2;
 /// How long a silent member may hear no leader before it concludes that the others need it for their quorum.
 pub const LEADERLESS_ELECTIONS: u32 = 4;
+/// How often a member that has lost entries logs that it has no leader.
+pub const LOST_ENTRIES_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Corrupt files are kept only if the disk has as many free bytes as they take, and at least this many.
 pub const KEPT_FILES_FREE_BYTES_MIN: u64 = 1 << 30;
 /// The most corrupt files that are kept in a directory: a WAL with the default `--max-wals`.

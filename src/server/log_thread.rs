@@ -188,7 +188,7 @@ impl LogThread {
             let mut on_ready = || {
                 if !std::mem::replace(&mut has_been_ready, true) {
                     self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
-                    repairs::tidy_in_background([&self.repairs.directory, &self.boot.wal_directory]);
+                    self.repairs.conclude(&self.boot.wal_directory);
                 }
             };
             match serve(
@@ -339,7 +339,7 @@ fn serve(
         send_replies(core, &mut ports.cores);
         send_to_peers(core, &mut ports.peers);
         reactor.end_turn();
-        if core.is_ready() {
+        if core.is_ready() && core.node().lost_term().is_none() {
             on_ready();
         }
         if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {

@@ -5,6 +5,7 @@
 use crate::io::file_system::FileSystem;
 use crate::limits::repair::{KEPT_FILES_FREE_BYTES_MIN, KEPT_FILES_MAX, REPAIR_PERIOD};
 use crate::log_core::RepairAllowance;
+use crate::log_core::boot::lost_term;
 use crate::reactor::disk::OsFileSystem;
 use crate::reactor::roles::CpuSet;
 use crate::wal::CORRUPT_SUFFIX;
@@ -71,18 +72,25 @@ impl RepairHistory {
             let _ = fs::remove_file(self.path(repair));
         }
     }
-}
 
-/// Deletes the corrupt files that repairs have set aside, except the newest if their disk has space to spare.
-/// Call it only when the member is ready: until then they may be the only copy of an entry.
-pub fn tidy_in_background(directories: [&PathBuf; 2]) {
-    let directories = directories.map(PathBuf::clone);
-    let tidy_all = move || {
-        CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
-        directories.iter().for_each(|directory| tidy(directory));
-    };
-    if let Err(error) = std::thread::Builder::new().name("tidy".to_string()).spawn(tidy_all) {
-        tracing::warn!(%error, "failed to spawn the thread that deletes corrupt files");
+    /// Ends the repairs of a member that is ready and has its entries again. Until then the corrupt files may have the
+    /// only copy of an entry. They are deleted in the background, except the newest if their disk has space to spare.
+    pub fn conclude(&self, wal_directory: &Path) {
+        for name in names(&self.directory).filter(|name| name.starts_with(lost_term::PREFIX)) {
+            // The next startup tries again.
+            let _ = fs::remove_file(self.directory.join(name));
+        }
+        if self.limit == 0 || self.repairs().is_empty() {
+            return;
+        }
+        let directories = [self.directory.clone(), wal_directory.to_path_buf()];
+        let tidy_all = move || {
+            CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
+            directories.iter().for_each(|directory| tidy(directory));
+        };
+        if let Err(error) = std::thread::Builder::new().name("tidy".to_string()).spawn(tidy_all) {
+            tracing::warn!(%error, "failed to spawn the thread that deletes corrupt files");
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use super::segment::{
     ActiveSegment, FramePosition, HEAD_MAX, SegmentCorruption, SegmentName, SegmentScanResult, write_head,
 };
 use super::writer::Writer;
-use super::{Error, Options};
+use super::{Error, Options, StoredTerm};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::WAL_PIECE_BYTES;
@@ -114,6 +114,10 @@ pub fn create<D: Disk + ?Sized>(
         active,
         0,
     ))
+}
+
+fn is_temporary(name: &str) -> bool {
+    name.ends_with(".tmp") && StoredTerm::parse(name).is_none()
 }
 
 /// Removes the files that an earlier process left, selected by name.
@@ -222,7 +226,7 @@ pub fn recover<D: Disk + ?Sized>(
         true => preallocate::find_reusable(disk, directory, &options)?,
         false => None,
     };
-    remove_leftovers(disk, directory, |name| name.ends_with(".tmp") && Some(name) != reused)?;
+    remove_leftovers(disk, directory, |name| is_temporary(name) && Some(name) != reused)?;
     let mut names = synced_names(disk, directory, &options)?;
     let mut last = open_last(disk, directory, &mut names, &options)?;
     let (start, first) = choose_start(directory, &names, after, margin)?;

@@ -151,7 +151,7 @@ fn list<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Result<Vec<String>,
     }
 }
 
-/// The file that records the newest WAL segment in its name, and the [term file](StoredTerm) beside it.
+/// The file that records the newest WAL segment in its name, and the [term file](StoredTerm).
 /// [`super::Writer::track`] keeps both up to date.
 #[derive(Debug)]
 pub struct NewestSegmentFile {
@@ -160,6 +160,7 @@ pub struct NewestSegmentFile {
     tracked: Option<NewestSegmentMarkerName>,
     term_file: NameFile,
     term: Option<StoredTerm>,
+    can_be_spared: bool,
 }
 
 impl NewestSegmentFile {
@@ -171,16 +172,21 @@ impl NewestSegmentFile {
         wal: &Path,
     ) -> Result<NewestSegmentFile, IncompleteWalError> {
         let names = list(disk, directory)?;
-        let (tracked, term) = (NewestSegmentMarkerName::among(&names), StoredTerm::among(&names));
+        let (tracked, term) = (NewestSegmentMarkerName::among(&names), StoredTerm::read(disk, wal)?);
         if let Some(tracked) = tracked {
             tracked.verify(disk, wal)?;
         }
         Ok(NewestSegmentFile {
             file: NameFile::new(directory, tracked.map(NewestSegmentMarkerName::file_name), false),
             tracked,
-            term_file: NameFile::new(directory, term.map(StoredTerm::file_name), true),
+            term_file: NameFile::new(wal, term.map(StoredTerm::file_name), true),
             term,
+            can_be_spared: term.is_some_and(|term| term.can_be_spared),
         })
+    }
+
+    pub(super) fn set_can_be_spared(&mut self, can_be_spared: bool) {
+        self.can_be_spared = can_be_spared;
     }
 
     /// The number of the segment that a file among `names` tracks; 0 if none does.
@@ -190,7 +196,17 @@ impl NewestSegmentFile {
 
     /// The next disk operation that records `active` as the newest WAL segment, or the highest queued `term`. It has to
     /// complete before a batch may be written to `active`, whose own name is already durable.
-    pub(super) fn next_operation(&mut self, active: &ActiveSegment, term: StoredTerm) -> Option<Operation> {
+    pub(super) fn next_operation(
+        &mut self,
+        active: &ActiveSegment,
+        metadata: Metadata,
+        term: u64,
+    ) -> Option<Operation> {
+        let term = StoredTerm {
+            metadata,
+            term,
+            can_be_spared: self.can_be_spared,
+        };
         if !self.file.is_updating() && !self.term_file.is_updating() {
             let newest = active.key.map(|key| NewestSegmentMarkerName::new(active.name, key));
             if let Some(newest) = newest.filter(|_| newest != self.tracked) {

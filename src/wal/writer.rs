@@ -23,7 +23,7 @@ use super::readback::{AsyncWalEntryReader, EntryOffsetIndex};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::recycle::SegmentRecycling;
 use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
-use super::{Error, NewestSegmentFile, Options, StoredTerm, TOKENS};
+use super::{Error, NewestSegmentFile, Options, TOKENS};
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
@@ -188,6 +188,13 @@ impl Writer {
     /// Sets the tracker of the newest WAL segment. No batch is written to a segment before the tracker has recorded it.
     pub fn track(&mut self, tracker: NewestSegmentFile) {
         self.tracker = Some(tracker);
+    }
+
+    /// Updates [`StoredTerm::can_be_spared`](super::StoredTerm::can_be_spared) in the term file.
+    pub fn set_can_be_spared(&mut self, can_be_spared: bool) {
+        self.tracker
+            .iter_mut()
+            .for_each(|tracker| tracker.set_can_be_spared(can_be_spared));
     }
 
     /// Makes `buffer` the one that batches are written from. A batch that does not fit gets a new buffer.
@@ -445,9 +452,8 @@ impl Writer {
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        let (metadata, term) = (self.metadata, self.term);
         if let (WalWriterIoState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
-            && let Some(operation) = tracker.next_operation(&self.active, StoredTerm { metadata, term })
+            && let Some(operation) = tracker.next_operation(&self.active, self.metadata, self.term)
         {
             self.current = WalWriterIoState::Tracking;
             return disk.submit(self.options.tokens.start, operation);

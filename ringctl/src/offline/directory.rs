@@ -2,6 +2,7 @@
 
 use ringd::conversion::SnapAndWalDirs;
 use ringd::log_core::boot::directory::PAGE_FILE;
+use ringd::log_core::boot::{directory::snap_directory, lost_term};
 use std::error::Error;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -86,6 +87,16 @@ pub struct LockedDataDirectory {
 }
 
 impl LockedDataDirectory {
+    /// Whether the member has set its corrupt WAL aside, and has not recovered the entries.
+    pub fn has_lost_entries(&self) -> bool {
+        let files = std::fs::read_dir(snap_directory(&self.data))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let names: Vec<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
+        lost_term::among(&names).is_some()
+    }
+
     /// Locks ringd's or etcd's data directory, which must have a page file or a database, without modifying it.
     pub fn open(
         flags: &DataDirFlags,

@@ -9,6 +9,7 @@ use super::{log, output};
 use crate::progress::Progress;
 use ringd::limits::pages::OPERATIONS;
 use ringd::log_core::boot::directory::open_tracker;
+use ringd::log_core::boot::lost_term;
 use ringd::log_core::boot::{AppliedState, check_state};
 use ringd::pages::{Options, PageStore};
 use ringd::state::backend::{KeyBucketDecoder, Row, names};
@@ -51,6 +52,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         }
     };
     problems.extend(tracked.err().map(|error| error.to_string()));
+    problems.extend(directory.has_lost_entries().then(|| lost_term::UNFINISHED.to_string()));
     match problems.is_empty() {
         true => Ok(()),
         false => Err(VerificationError(problems.join("\nError: ")).into()),

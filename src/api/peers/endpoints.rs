@@ -7,6 +7,10 @@ use crate::state::members::Member;
 
 /// The response of `/members`: the member list as JSON, with the cluster id in a header.
 pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {
+    // A member that joins, or has started without its page file, has no list. A joining etcd would take an empty one.
+    if members.is_empty() {
+        return Response::error(503, "this member has not caught up yet");
+    }
     // Serializing strings and numbers cannot fail.
     let list = serde_json::to_string(members).unwrap_or_default();
     // Go's JSON encoder escapes `&`, `<` and `>`, which can only occur inside strings.
@@ -41,6 +45,7 @@ mod tests {
             peer_urls: vec!["http://a:1".into()],
             ..Default::default()
         };
+        assert_eq!(members(0xc, &[]).status, 503);
         let response = members(0xc, &[member]);
         let expected = r#"[{"id":18446744073709551615,"peerURLs":["http://a:1"],"name":"a\u003c\u0026\u003e"}]"#;
         assert_eq!(response.body, format!("{expected}\n"));

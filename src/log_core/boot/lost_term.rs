@@ -4,7 +4,10 @@ use crate::consensus::node::Node;
 use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
 use std::path::Path;
 
-const PREFIX: &str = "lost-term-";
+pub const PREFIX: &str = "lost-term-";
+/// The problem with a directory that has the file.
+pub const UNFINISHED: &str = "this member has lost WAL entries, and has not recovered them from a leader yet; start it \
+                              in its cluster, or see \"A majority is corrupt\" in docs/repair.md";
 
 /// The highest term that a file among `names` records.
 pub fn among(names: &[String]) -> Option<u64> {
@@ -23,7 +26,7 @@ pub(super) fn record<D: Disk>(disk: &mut D, snap: &Path, term: u64) -> Result<()
 }
 
 /// Removes the record.
-pub(super) fn remove<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
+fn remove<D: Disk>(disk: &mut D, snap: &Path) -> Result<(), DiskError> {
     for name in disk.list(snap)?.iter().filter(|name| name.starts_with(PREFIX)) {
         disk.call(Operation::Remove { path: snap.join(name) })?;
     }

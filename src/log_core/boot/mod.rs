@@ -108,6 +108,9 @@ pub enum BootError {
         /// Which page failed, and why.
         reason: String,
     },
+    /// `--force-new-cluster` would make a log that lacks acknowledged entries the only one.
+    #[error("--force-new-cluster: {}", lost_term::UNFINISHED)]
+    ForcedDuringRepair,
     /// A file is corrupt, and the member has had too many repairs.
     #[error("{0}; {advice}", advice = DISK_FAILING)]
     DiskFailing(String),
@@ -151,6 +154,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     }
     let mut replica = start_replica(disk, &boot, &applied)?;
     replica.wal().track(tracker);
+    replica.record_membership();
     // The check needs an idle disk, and `--force-new-cluster` has begun a WAL write.
     if store.root().fields().applied_index > 0 && replica.wal().in_flight() == 0 {
         store.set_extra_reserve(tombstone_bytes(&state));
@@ -198,10 +202,10 @@ fn start_replica<D: Disk>(
     applied: &AppliedState,
 ) -> Result<RaftNodeWithWal, BootError> {
     let snap = snap_directory(&boot.data_directory);
-    if boot.replica.force_new_cluster {
-        lost_term::remove(disk, &snap)?;
-    }
     let lost_term = lost_term::among(&disk.list(&snap)?);
+    if boot.replica.force_new_cluster && lost_term.is_some() {
+        return Err(BootError::ForcedDuringRepair);
+    }
     let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
     let (mut replica, repair) = RaftNodeWithWal::start(
         disk,

@@ -1,10 +1,9 @@
 //! Prepares a data directory in which startup has found corruption, so that the next startup can be repaired by the
 //! cluster. See `docs/repair.md`. Each step can be repeated after a crash, and none deletes the only copy of anything.
 
-use super::directory::{PAGE_FILE, snap_directory};
+use super::directory::{GUARD_FILE, PAGE_FILE, snap_directory};
 use super::options::{BootOptions, LostState};
 use super::{BootError, applied, lost_term};
-use crate::consensus::node::has_quorum_without;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::ReplicaError;
 use crate::io::disk::{Disk, DiskError, Operation};
@@ -106,47 +105,42 @@ fn corrupt_file<D: Disk>(
 pub fn plan<D: Disk>(disk: &mut D, boot: &BootOptions, error: &BootError) -> Result<Option<RepairPlan>, BootError> {
     let snap = snap_directory(&boot.data_directory);
     let Ok(names) = disk.list(&snap) else { return Ok(None) };
-    let own = StoredTerm::read(disk, &snap)?;
+    // Without the guard file, the data directory's volume is probably not mounted.
+    let own = StoredTerm::read(disk, &boot.wal_directory)?.filter(|_| names.iter().any(|name| name == GUARD_FILE));
     let Some(file) = corrupt_file(disk, boot, error, own) else {
         return Ok(None);
     };
     let survey = wal::survey(disk, &boot.wal_directory, &boot.replica.wal).map_err(ReplicaError::from)?;
-    let voters = |start: &wal::Snapshot| start.conf_state.clone().unwrap_or_default().voters;
-    if file == CorruptFile::PageFile {
-        let wal::Snapshot { index, term, .. } = survey.checkpoint;
-        let voters = voters(&survey.checkpoint);
+    let wal::Snapshot { index, term, .. } = survey.checkpoint;
+    if file == CorruptFile::PageFile && boot.repair.lost_state.is_some() {
+        return Ok(None);
+    } else if file == CorruptFile::PageFile && index > 0 {
+        let voters = survey.checkpoint.conf_state.unwrap_or_default().voters;
         // A sole voter could not lead without a state, and no other member would.
-        let has_other_voter = voters.len() > 1 || own.is_some_and(|own| voters != [own.metadata.node_id]);
-        return Ok(match index {
-            _ if boot.repair.lost_state.is_some() => None,
-            0 => (survey.is_from_start && own.is_some()).then_some(RepairPlan::ReplayEverything),
-            _ => has_other_voter.then(|| {
-                let (position, cause) = (EntryIndexAndTerm { index, term }, cause(error));
-                RepairPlan::FetchState(LostState {
-                    position,
-                    voters,
-                    cause,
-                })
-            }),
-        });
+        let has_other_voter = voters.len() > 1 || own.is_some_and(|own| own.can_be_spared);
+        let (position, cause) = (EntryIndexAndTerm { index, term }, cause(error));
+        return Ok(has_other_voter.then_some(RepairPlan::FetchState(LostState {
+            position,
+            voters,
+            cause,
+        })));
+    } else if file == CorruptFile::PageFile && survey.is_complete {
+        return Ok(own.map(|_| RepairPlan::ReplayEverything));
     }
     let is_installing = names.iter().any(|name| name == INSTALLING_FILE);
     let path = snap.join(if is_installing { INSTALLING_FILE } else { PAGE_FILE });
-    let start = match &boot.repair.lost_state {
-        Some(_) => None,
-        None => checkpoint(disk, boot, &path)?,
+    let start = match file == CorruptFile::PageFile || boot.repair.lost_state.is_some() {
+        true => None,
+        false => checkpoint(disk, boot, &path)?,
     };
     let needed_after = start.as_ref().unwrap_or(&survey.checkpoint).index;
     if is_only_retained_part(disk, boot, error, needed_after) {
         return Ok(Some(RepairPlan::SkipRetainedEntries));
     }
-    let Some(mut stored) = own else { return Ok(None) };
-    let known = start.as_ref().unwrap_or(&survey.checkpoint);
-    stored.term = stored.term.max(survey.term).max(known.term);
-    let was_spared = lost_term::among(&names).is_some();
-    if !was_spared && !has_quorum_without(&voters(known), stored.metadata.node_id) {
+    let Some(mut stored) = own.filter(|own| own.can_be_spared) else {
         return Ok(None);
-    }
+    };
+    stored.term = (stored.term.max(survey.term)).max(start.as_ref().map_or(term, |start| start.term));
     Ok(Some(match start {
         Some(start) => RepairPlan::ReplaceWal { stored, start },
         None => RepairPlan::DiscardEverything(stored),
@@ -212,29 +206,28 @@ pub fn prepare_restart<D: Disk>(
         RepairRestart::LostEntries { term } => {
             Ok(lost_term::record(disk, &snap_directory(&boot.data_directory), term)?)
         }
-        RepairRestart::DiscardsEverything { term } => {
-            prepare(disk, boot, RepairPlan::DiscardEverything(StoredTerm { metadata, term }))
-        }
+        RepairRestart::DiscardsEverything { term } => prepare(
+            disk,
+            boot,
+            RepairPlan::DiscardEverything(StoredTerm {
+                metadata,
+                term,
+                can_be_spared: true,
+            }),
+        ),
     }
 }
 
 fn replace_wal<D: Disk>(
     disk: &mut D,
     boot: &BootOptions,
-    StoredTerm { metadata, term }: StoredTerm,
+    stored: StoredTerm,
     start: &wal::Snapshot,
 ) -> Result<(), BootError> {
     let snap = snap_directory(&boot.data_directory);
-    lost_term::record(disk, &snap, term)?;
+    lost_term::record(disk, &snap, stored.term)?;
     let tracked = wal::NewestSegmentFile::tracked_sequence(&disk.list(&snap)?);
-    let replaced = wal::replace(
-        disk,
-        &boot.wal_directory,
-        &boot.replica.wal,
-        (metadata, term),
-        start,
-        tracked,
-    );
+    let replaced = wal::replace(disk, &boot.wal_directory, &boot.replica.wal, stored, start, tracked);
     Ok(replaced.map_err(ReplicaError::from)?)
 }
 

@@ -223,6 +223,7 @@ impl LogCore {
                 self.connected.on_disconnect(change.member);
             }
             self.update_peers();
+            self.replica.record_membership();
         }
         if change.is_promotion && waiter.is_some() {
             count_promotion(

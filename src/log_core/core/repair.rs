@@ -1,7 +1,7 @@
 //! Drives the repair of a corrupt page file, and the recovery of lost entries. See `docs/repair.md`.
 
 use super::{FatalError, LogCore};
-use crate::limits::repair::{HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS};
+use crate::limits::repair::{HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL};
 use crate::log_core::fatal::RepairRestart;
 use crate::log_core::options::Options;
 use crate::log_core::replication::new_term::NewTermRequests;
@@ -32,6 +32,8 @@ pub(super) struct SelfRepair {
     running: Option<Repair>,
     new_term: NewTermRequests,
     restart: Option<RepairRestart>,
+    /// When to log next that a member with lost entries has no leader.
+    report_at: Duration,
     bug: Option<RepairBug>,
 }
 
@@ -44,6 +46,7 @@ impl SelfRepair {
             running: None,
             new_term: NewTermRequests::new(options.election_timeout),
             restart: None,
+            report_at: LOST_ENTRIES_REPORT_INTERVAL,
             bug: None,
         }
     }
@@ -185,6 +188,7 @@ impl LogCore {
 
     /// Advances the repair. Called once per tick.
     pub(super) fn poll_repair(&mut self, now: Duration) {
+        self.report_lost_entries(now);
         let (timeout, pending) = (self.repair.election_timeout, self.pending());
         let allowed_at = self
             .repair
@@ -226,6 +230,17 @@ impl LogCore {
                 self.retry_repair("the other members have no quorum without this one", true, now);
             }
             _ => {}
+        }
+    }
+
+    fn report_lost_entries(&mut self, now: Duration) {
+        let node = self.replica.node_ref();
+        if node.lost_term().is_some() && node.leader() == 0 && now >= self.repair.report_at {
+            self.repair.report_at = now + LOST_ENTRIES_REPORT_INTERVAL;
+            tracing::error!(
+                "this member has lost WAL entries, and needs a quorum of the others to elect a leader; start them, \
+                 or see \"A majority is corrupt\" in docs/repair.md"
+            );
         }
     }
 

@@ -56,7 +56,9 @@ async fn fetch_from_any(
         }
     }
     Err(match reasons.join("; ") {
-        _ if sources.is_empty() => RepairFailure::Other("no peer has contacted this member yet".to_string()),
+        _ if sources.is_empty() => {
+            RepairFailure::Other("no peer has contacted this member; they are down, or it was removed".to_string())
+        }
         reasons if needs_bbolt => RepairFailure::NeedsBbolt(reasons),
         reasons if corrupt > 0 && corrupt + unreachable == sources.len() => RepairFailure::NoHealthyPeer(reasons),
         reasons => RepairFailure::Other(reasons),

@@ -1,16 +1,17 @@
 //! Reads what a corrupt WAL still tells about its member, and replaces it by an empty one.
 
 use super::reader::Segment;
+use super::repair::torn_tail;
 use super::{
-    WalRecordPayload, allocate, decode_payload, first_contiguous, remove_leftovers, rename, sync, sync_directory,
-    synced_names, write_zeros,
+    WalRecordPayload, allocate, decode_payload, first_contiguous, is_temporary, remove_leftovers, rename, sync,
+    sync_directory, synced_names, write_zeros,
 };
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, OpenMode, Operation};
 use crate::wal::frame::{BatchMarkerSecret, FrameWriter};
 use crate::wal::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::wal::segment::{SegmentName, write_head};
-use crate::wal::{Error, Options};
+use crate::wal::{Error, Options, StoredTerm};
 use std::path::Path;
 
 /// Appended to the name of a corrupt file that is kept for the operator.
@@ -23,8 +24,8 @@ pub struct WalSurvey {
     pub term: u64,
     /// The newest checkpoint that is recorded.
     pub checkpoint: Snapshot,
-    /// Whether the log begins with its first entry.
-    pub is_from_start: bool,
+    /// Whether the log begins with its first entry, and has at most a torn write at its end.
+    pub is_complete: bool,
 }
 
 /// Reads as much of the WAL as is valid. Changes nothing.
@@ -32,13 +33,17 @@ pub fn survey<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: &Option
     let names = synced_names(disk, directory, options)?;
     let names = &names[first_contiguous(&names)..];
     let (mut term, mut commit, mut snapshots) = (0, 0, Vec::new());
+    let mut is_complete = names.first().is_some_and(|name| name.first_index <= 1);
     for name in names {
         let mut segment = match Segment::open(disk, directory, *name, options) {
-            Err(Error::Corrupt { .. }) => continue,
+            Err(Error::Corrupt { .. }) => {
+                is_complete = false;
+                continue;
+            }
             opened => opened?,
         };
         // Later segments may be readable although this one is not.
-        let _ = segment.scan(disk, None, |_, kind, data| {
+        let scanned = segment.scan(disk, None, |_, kind, data| {
             match decode_payload(kind, data) {
                 Ok(WalRecordPayload::State(state)) => (term, commit) = (term.max(state.term), commit.max(state.commit)),
                 Ok(WalRecordPayload::Snapshot(snapshot)) => snapshots.push(snapshot),
@@ -46,12 +51,16 @@ pub fn survey<D: Disk + ?Sized>(disk: &mut D, directory: &Path, options: &Option
             }
             Ok(())
         });
+        is_complete &= scanned.is_ok_and(|scanned| match Some(name) == names.last() {
+            true => torn_tail(&segment, &scanned, options).is_ok(),
+            false => scanned.corruption.is_none(),
+        });
         disk.call(Operation::Close { file: segment.file })?;
     }
     Ok(WalSurvey {
         term,
         checkpoint: (snapshots.into_iter().rfind(|snapshot| snapshot.index <= commit)).unwrap_or_default(),
-        is_from_start: names.first().is_some_and(|name| name.first_index <= 1),
+        is_complete,
     })
 }
 
@@ -63,11 +72,11 @@ pub fn replace<D: Disk + ?Sized>(
     disk: &mut D,
     directory: &Path,
     options: &Options,
-    (metadata, term): (Metadata, u64),
+    StoredTerm { metadata, term, .. }: StoredTerm,
     start: &Snapshot,
     last_sequence: u64,
 ) -> Result<(), Error> {
-    remove_leftovers(disk, directory, |name| name.ends_with(".tmp"))?;
+    remove_leftovers(disk, directory, is_temporary)?;
     let old = synced_names(disk, directory, options)?;
     let last_sequence = old.last().map_or(0, |last| last.sequence).max(last_sequence);
     let name = SegmentName {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::io::disk::Operation;
 use crate::io::faulty::DiskFaultRule;
-use crate::wal::{IncompleteWalError, NewestSegmentFile};
+use crate::wal::{IncompleteWalError, NewestSegmentFile, StoredTerm};
 
 const SNAP: &str = "/snap";
 
@@ -149,11 +149,25 @@ fn full_data_disk_or_removed_tracker_file_does_not_stop_the_wal() {
     fill(&mut harness, 3);
     assert!(without_last(&harness, 1).is_none() && without_last(&harness, 2).is_some());
     harness.settle();
-    let mut names = harness.disk.list(Path::new(SNAP)).unwrap();
-    names.retain(|name| name.starts_with("last-wal-"));
+    let names = harness.disk.list(Path::new(SNAP)).unwrap();
     assert_eq!(names.len(), 1);
     let path = Path::new(SNAP).join(&names[0]);
     harness.disk.call(Operation::Remove { path }).unwrap();
     fill(&mut harness, 4);
     assert!(without_last(&harness, 1).is_some());
+}
+
+#[test]
+fn rule_40_term_file_has_each_durable_term_after_any_power_cut() {
+    let mut harness = tracked(1);
+    for term in 2..5 {
+        harness.writer.append([], Some(&state(term, 0)));
+        harness.flush();
+        for seed in 0..8 {
+            let mut disk = harness.disk.after_power_cut(seed);
+            let stored = StoredTerm::read(&mut disk, Path::new(DIRECTORY)).unwrap().unwrap();
+            assert_eq!(stored.term, term);
+            assert!(stored.file_name().ends_with(".tmp"));
+        }
+    }
 }

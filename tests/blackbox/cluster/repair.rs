@@ -195,6 +195,59 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
     });
 }
 
+/// Nothing else could supply the entries, so the WAL stays as it is.
+#[test]
+fn member_that_has_become_the_sole_voter_keeps_its_corrupt_wal() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &["--strict-reconfig-check=false"]).await;
+        let channel = connect(&cluster.members[0]).await;
+        for member in 1..3 {
+            let id = cluster.id(member).await;
+            (channel
+                .call::<()>(etcd::MEMBER_REMOVE, &pb::MemberRemoveRequest { id })
+                .await)
+                .expect("a removal");
+        }
+        (channel.call::<()>(etcd::PUT, &etcd::put("alone", "")).await).expect("a put");
+        cluster.members[0].kill();
+        corrupt_wal(&cluster.members[0]);
+        cluster.members[0].spawn().expect("it starts");
+        assert_eq!(cluster.members[0].wait_for_exit().code(), Some(1));
+        assert_eq!(wal_files(&cluster.members[0], ".corrupt"), [] as [PathBuf; 0]);
+    });
+}
+
+#[test]
+fn member_whose_files_are_both_corrupt_catches_up_but_founds_no_cluster_before() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[]).await;
+        cluster.members.iter_mut().for_each(Server::kill);
+        let member = &mut cluster.members[1];
+        overwrite(&page_file(member), 0, &[0xaa; 8192]);
+        overwrite(&wal_files(member, ".wal")[0], 0, &[0xaa; 512]);
+        member.spawn().expect("it starts");
+        eventually("it reports its loss", async || {
+            readiness(member).contains("lost WAL entries")
+        })
+        .await;
+        member.kill();
+        member.set_overrides(&["--force-new-cluster".into()]);
+        member.spawn().expect("it starts");
+        assert_eq!(member.wait_for_exit().code(), Some(1));
+        assert!(
+            member
+                .log()
+                .contains("--force-new-cluster: this member has lost WAL entries")
+        );
+        member.set_overrides(&[]);
+        cluster
+            .members
+            .iter_mut()
+            .for_each(|member| member.spawn().expect("it starts"));
+        expect_repaired(&mut cluster, 1, 1).await;
+    });
+}
+
 /// Zeros in place of the last batches look like the end of the WAL. Only the leader knows better.
 #[test]
 fn member_whose_wal_has_lost_its_end_recovers_it_from_a_new_leader() {

@@ -24,6 +24,7 @@ use super::source::Source;
 use backup::Backup;
 use file::PageFile;
 use log::Log;
+use ringd::log_core::boot::lost_term;
 use std::error::Error;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
@@ -130,6 +131,9 @@ fn open(arguments: &Arguments, timeout: Duration) -> Result<MemberFiles, Box<dyn
         return Err(
             format!("{source} is etcd's data directory; if it is ringd's, name its page file and --wal-dir").into(),
         );
+    }
+    if directory.has_lost_entries() {
+        return Err(lost_term::UNFINISHED.into());
     }
     // A member that repairs itself sets its corrupt page file aside.
     let paths = [

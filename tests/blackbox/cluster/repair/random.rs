@@ -155,11 +155,6 @@ fn random_corruptions_of_one_member_fail_no_write_at_the_others() {
     let mut cluster = Cluster::unstarted(&[RINGD; 3], &flags);
     cluster.bootstrap();
     cluster.wait();
-    // Only a member that has a checkpoint knows its peers without its WAL.
-    for member in &mut cluster.members {
-        member.stop();
-        member.restart();
-    }
     let (addresses, victim, slowest) = (cluster.addresses(), Cell::new(Some(0)), Cell::default());
     block_on(async {
         let writer = |number| write(addresses.clone(), number, &victim, &slowest);

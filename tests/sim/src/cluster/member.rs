@@ -337,9 +337,9 @@ impl Member {
         let (path, disk) = (page_file().with_file_name(INSTALLING_FILE), &mut self.disk);
         let store = PageStore::open(disk, &path, self.boot.pages.clone())?;
         let start = applied(store.root(), &path)?.snapshot_record();
-        let stored = StoredTerm::read(disk, path.parent().expect("it has one"))?.expect("a term file");
+        let stored = StoredTerm::read(disk, &self.boot.wal_directory)?.expect("a term file");
         let (directory, options) = (&self.boot.wal_directory, &self.boot.replica.wal);
-        let replaced = wal::replace(disk, directory, options, (stored.metadata, stored.term), &start, 0);
+        let replaced = wal::replace(disk, directory, options, stored, &start, 0);
         Ok(replaced.map_err(ReplicaError::from)?)
     }
 

@@ -94,13 +94,7 @@ impl SimulatedCluster {
     /// Whether a quorum has intact files without member `id`.
     fn may_corrupt(&self, id: u64) -> bool {
         let intact = (self.members.values()).filter(|member| !member.is_tainted && member.id != id);
-        let member = &self.members[&id];
-        // Before its first checkpoint, a member with a corrupt WAL cannot know that it has peers.
-        let has_checkpoint = member
-            .core
-            .as_ref()
-            .is_some_and(|core| core.pages().log_needed_after() > 0);
-        intact.count() >= quorum(self.members.len()) && (member.is_tainted || has_checkpoint)
+        intact.count() >= quorum(self.members.len())
     }
 
     /// Lets the leader's next entries reach a bare quorum.
@@ -114,7 +108,7 @@ impl SimulatedCluster {
         self.nemesis.inject_next_at(self.now_us + NARROW_US - 1);
     }
 
-    /// Crashes the only members that have the newest entries. The first returns with a corrupt WAL, long before the rest.
+    /// Crashes the only members that have the newest entries. The first returns early, with a corrupt WAL.
     fn lose_a_copy(&mut self, holders: &[u64]) {
         if !self.may_corrupt(holders[0]) || holders.iter().any(|id| self.members[id].core.is_none()) {
             return;
