@@ -12,7 +12,7 @@ use super::bootstrap::{bootstrap, from_recovered};
 use super::convert::{to_wal, wal_state};
 use super::force_new_cluster;
 use super::group_commit::WalGroupCommitStats;
-use super::node::{Node, Options};
+use super::node::{Node, Options, has_quorum_without};
 use super::position::EntryIndexAndTerm;
 use super::read_back::WalReader;
 use super::storage::RetainedEntries;
@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions};
+pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, snapshot_record};
 
 /// A raft node and its WAL.
 pub struct RaftNodeWithWal {
@@ -118,6 +118,14 @@ impl RaftNodeWithWal {
     /// The cluster and member IDs.
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// Records in the term file whether the applied membership can spare this member, unless it is unknown.
+    pub fn record_membership(&mut self) {
+        let voters = &self.node.conf_state().voters;
+        if !voters.is_empty() {
+            self.wal.set_can_be_spared(has_quorum_without(voters, self.node.id()));
+        }
     }
 
     /// The most memory that WAL recovery held, in bytes.
@@ -285,19 +293,6 @@ impl RaftNodeWithWal {
             self.group_commits.done(&batch);
         }
         Ok(())
-    }
-}
-
-/// The WAL's record of a checkpoint.
-pub fn snapshot_record(position: EntryIndexAndTerm, conf_state: &ConfState) -> wal::Snapshot {
-    wal::Snapshot {
-        index: position.index,
-        term: position.term,
-        conf_state: Some(wal::ConfState {
-            voters: conf_state.voters.clone(),
-            learners: conf_state.learners.clone(),
-            ..Default::default()
-        }),
     }
 }
 

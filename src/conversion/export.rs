@@ -41,19 +41,15 @@ pub fn export<D: Disk>(
     let path = (directories.snap).join(if is_installing { INSTALLING_FILE } else { PAGE_FILE });
     let store = PageStore::open(disk, &path, Options::new(0..OPERATIONS as u64)).map_err(BootError::from)?;
     let segments = directories.segments()?;
-    let mut log =
-        read_log(disk, &directories.wal, &store, is_installing).map_err(|error| match segments.is_empty() {
-            true => invalid(
-                &directories.wal,
-                "the WAL is missing; check --wal-dir and that its volume is mounted",
-            ),
-            false => ConversionError::from(error),
-        })?;
-    let last_term = log.entries.last().map_or(log.start.term, |entry| entry.term);
-    if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some_and(|lost| last_term <= lost) {
-        let problem = "this member has lost WAL entries, and etcd would vote without them; start ringd on this \
-                       directory, and wait until it is ready before the export";
-        return Err(invalid(&directories.wal, problem));
+    let mut log = read_log(disk, &directories.wal, &store, is_installing).map_err(|error| match segments.is_empty() {
+        true => invalid(
+            &directories.wal,
+            "the WAL is missing; check --wal-dir and that its volume is mounted",
+        ),
+        false => ConversionError::from(error),
+    })?;
+    if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some() {
+        return Err(invalid(&directories.wal, lost_term::UNFINISHED));
     }
     let mut exporter = EtcdDatabaseExporter {
         export: EtcdDbExporter::new(store.root().clone()),

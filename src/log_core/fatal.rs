@@ -1,10 +1,11 @@
 //! Errors that stop the raft loop.
 
 use crate::consensus::start::ReplicaError;
+use crate::io::corruption::REMEDY;
 use crate::mvcc::revision::Revision;
 use crate::pages::{FatalStoreError, ReadFailure};
 
-/// Why the raft loop can't continue. Except for `Installed` and `Restart`, the process exits. No acknowledged write is lost.
+/// Why the raft loop can't continue. The process exits, unless a variant says otherwise. No write is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// The WAL or raft failed.
@@ -59,7 +60,7 @@ pub enum RepairRestart {
 #[derive(Debug, thiserror::Error)]
 pub enum PageFileLoadError {
     /// A page is corrupt.
-    #[error("failed to load a key-value from the database file: {0}")]
+    #[error("failed to load a key-value from the database file: {0}; {remedy}", remedy = REMEDY)]
     Corrupt(crate::pages::Corrupt),
     /// A page can't be read.
     #[error("failed to read the database file at byte offset {offset}: {source}")]

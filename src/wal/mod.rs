@@ -15,6 +15,7 @@ mod name_file;
 pub mod offline;
 mod payload;
 mod preallocate;
+pub mod raw;
 mod readback;
 mod record;
 mod recovery;

@@ -1,4 +1,4 @@
-//! Verifies the segments of a WAL that is being written, from reads that the caller makes (safety rule 45).
+//! Verifies the segments of a WAL that is being written, from reads that the caller makes (safety rule 42).
 //!
 //! Durable bytes change only when their segment is removed or recycled. So a failure counts only if the segment is
 //! still part of the WAL afterwards, and has not been recycled.

@@ -38,6 +38,8 @@ mod program;
 mod quota;
 mod ringctl;
 mod ringctl_tls;
+mod salvage;
+mod scrub;
 mod settings;
 mod shutdown;
 mod slow_compaction;

@@ -8,6 +8,7 @@ mod membership;
 mod quota;
 mod read_index;
 mod replication;
+mod rewrite;
 mod shutdown;
 mod snapshots;
 
