@@ -41,13 +41,14 @@ pub fn export<D: Disk>(
     let path = (directories.snap).join(if is_installing { INSTALLING_FILE } else { PAGE_FILE });
     let store = PageStore::open(disk, &path, Options::new(0..OPERATIONS as u64)).map_err(BootError::from)?;
     let segments = directories.segments()?;
-    let mut log = read_log(disk, &directories.wal, &store, is_installing).map_err(|error| match segments.is_empty() {
-        true => invalid(
-            &directories.wal,
-            "the WAL is missing; check --wal-dir and that its volume is mounted",
-        ),
-        false => ConversionError::from(error),
-    })?;
+    let mut log =
+        read_log(disk, &directories.wal, &store, is_installing).map_err(|error| match segments.is_empty() {
+            true => invalid(
+                &directories.wal,
+                "the WAL is missing; check --wal-dir and that its volume is mounted",
+            ),
+            false => ConversionError::from(error),
+        })?;
     if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some() {
         return Err(invalid(&directories.wal, lost_term::UNFINISHED));
     }

@@ -10,6 +10,7 @@ use crate::support::corruption::compare_value;
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
+use crate::support::updates::{self, UpdatedObjects};
 use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
@@ -60,6 +61,36 @@ fn flipped_bit_in_a_dictionary_names_the_remedy_and_loses_nothing() {
     }
     let salvaged = store.salvage(&[]).expect(0, "corrected one bit");
     assert!(read_all(&salvaged.start(), "root") == (store.model.keys, store.model.revision));
+}
+
+#[test]
+fn delta_entries_are_expanded_unless_their_base_is_lost() {
+    let mut server = Server::start(Program::Ringd, &["--value-deltas=always"]);
+    let mut objects = UpdatedObjects::default();
+    objects.update(&server, 2);
+    assert!(server.stop().success());
+    server.restart();
+    // Only a base that is in memory makes a delta.
+    objects.assert_stored(&server);
+    objects.update(&server, 2);
+    server.kill();
+    let data = server.data_directory();
+    objects.assert_stored(&salvage(&data, &[]).expect(0, "").start());
+
+    server = salvage(&data, &[]).expect(0, "").restore();
+    server.set_arguments(&["--value-deltas=always"]);
+    server.restart();
+    objects.assert_stored(&server);
+    objects.update(&server, 1);
+    server.kill();
+    let sample = &updates::object(4, 0, updates::OBJECT_BYTES)[100..132];
+    change_pages(&server, |pages| {
+        let offsets = (0..pages.len() - sample.len()).filter(|at| pages[*at..].starts_with(sample));
+        (Vec::from_iter(offsets).into_iter()).for_each(|offset| pages[offset..][..sample.len()].fill(0));
+    });
+    let salvaged = salvage(&server.data_directory(), &[]).expect(INCOMPLETE, "").start();
+    assert_eq!(get(&salvaged, "/pods/4"), None);
+    assert!(get(&salvaged, "/pods/0") == Some(updates::object(0, 5, updates::OBJECT_BYTES)));
 }
 
 /// A member that exits at every startup, because its WAL has a transaction that compares the value of key 0.

@@ -8,6 +8,7 @@ use ringd::io::crc::crc32c;
 use ringd::mvcc::revision::Revision;
 use ringd::pages::raw::{RawCommit, RawEntry, RawNode, RawRecord, decode_dictionary};
 use ringd::pages::{KeyVersionHeader, PageAddress, StateMachineMetadata, TreeId};
+use ringd::proto::delta::DeltaEntry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
 use std::ops::RangeInclusive;
@@ -267,7 +268,11 @@ impl<'f> Checkpoint<'f> {
             return Ok(before);
         };
         let value = self.value_at(revision)?;
+        let checksum = value.as_deref().map(crc32c);
         let found = log.entries.values().find(|entry| {
+            if let Some(delta) = DeltaEntry::parse(&entry.data).filter(|_| entry.is_delta()) {
+                return delta.key() == key && checksum == Some(delta.checksum);
+            }
             let request = log::request(entry).unwrap_or_default();
             let puts = PossibleWrites::of(&request).puts;
             puts.iter()

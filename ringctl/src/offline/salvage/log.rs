@@ -7,7 +7,9 @@ use raft::eraftpb::EntryType;
 use ringd::limits::WAL_SEGMENT_READ_BYTES_MAX;
 use ringd::log_core::boot::applied;
 use ringd::pages::{Root, StateMachineMetadata};
+use ringd::proto::delta::DeltaEntry;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
+use ringd::state::delta::DeltaDecoder;
 use ringd::state::depth;
 use ringd::wal::{Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName};
 use std::collections::BTreeMap;
@@ -30,10 +32,21 @@ pub struct Log {
     first_snapshot: Option<u64>,
 }
 
-/// An entry's request, which is empty if the entry has none. `None` if it is malformed.
+/// An entry's request, which is empty if the entry has none. `None` if it is malformed. The value of a delta entry
+/// with a base is zeros.
 pub fn request(entry: &Entry) -> Option<InternalRaftRequest> {
+    request_with_base(entry, None)
+}
+
+/// As [`request`], with the value of a delta entry expanded against `base`. `None` also if that does not fit.
+pub fn request_with_base(entry: &Entry, base: Option<&[u8]>) -> Option<InternalRaftRequest> {
     let mut request = InternalRaftRequest::default();
-    if entry.kind == EntryType::EntryNormal as u64 && !entry.data.is_empty() {
+    if entry.is_delta() {
+        let data = DeltaDecoder::default()
+            .expand(&DeltaEntry::parse(&entry.data)?, base)
+            .ok()?;
+        depth::decode_entry(&data, &mut request).ok()?;
+    } else if entry.kind == EntryType::EntryNormal as u64 && !entry.data.is_empty() {
         depth::decode_entry(&entry.data, &mut request).ok()?;
     }
     Some(request)

@@ -10,8 +10,10 @@ use ringd::mvcc::index::{IndexRebuildBatch, NEWEST};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::pages::{Root, TreeId};
+use ringd::proto::delta::DeltaEntry;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
 use ringd::state::backend::{Row, names};
+use ringd::state::delta::find_base;
 use ringd::state::lease::LessorConfig;
 use ringd::state::read::for_each;
 use ringd::state::{ApplyProgress, CommittedEntry, State, StateRestorer};
@@ -102,7 +104,10 @@ impl<'f> Replay<'f> {
         for (index, entry) in log.entries.range(first..=last) {
             if let Some(request) = log::request(entry).filter(|_| entry.term >= self.state.applied_term()) {
                 self.miss_through(index - 1);
-                self.apply(entry, &request)?;
+                match self.base_of(entry) {
+                    Some(base) => self.apply_delta(entry, &request, base)?,
+                    None => self.apply(entry, &request)?,
+                }
             }
         }
         self.miss_through(last);
@@ -120,6 +125,40 @@ impl<'f> Replay<'f> {
             self.doubts.leases = true;
             self.access.is_outdated = true;
         }
+    }
+
+    /// The base of a delta entry, if that is its key's live version. Otherwise its compare fails, and needs no value.
+    fn base_of(&self, entry: &Entry) -> Option<Revision> {
+        let delta = DeltaEntry::parse(&entry.data).filter(|_| entry.is_delta())?;
+        find_base(self.state.keys(), delta.key(), delta.base_revision, NEWEST)
+    }
+
+    /// Applies a delta entry, or skips it if its base is lost or is not the member's. `zeroed` is its request without
+    /// the value.
+    fn apply_delta(
+        &mut self,
+        entry: &Entry,
+        zeroed: &InternalRaftRequest,
+        base: Revision,
+    ) -> Result<(), Box<dyn Error>> {
+        let recent = self
+            .state
+            .window()
+            .view()
+            .get(base)
+            .map(|record| record.fields().value.to_vec());
+        let value = if recent.is_some() {
+            recent
+        } else {
+            self.checkpoint.value_at(base)?
+        };
+        if let Some(request) = value.and_then(|value| log::request_with_base(entry, Some(&value))) {
+            return self.apply(entry, &request);
+        }
+        let writes = PossibleWrites::of(zeroed);
+        (self.doubts).spread(&self.state, zeroed, &writes, KeyDoubt::Skipped(entry.index));
+        self.state.skip(entry.index, entry.term);
+        Ok(())
     }
 
     fn apply(&mut self, entry: &Entry, request: &InternalRaftRequest) -> Result<(), Box<dyn Error>> {
