@@ -1,5 +1,8 @@
-//! Limits for delta entries. The first three are part of their format.
+//! Limits for delta entries. The first four constants are part of their format.
 
+/// The first byte of a delta entry. No protobuf message starts with it, so a program that does not know delta entries
+/// fails on one. It would skip an unknown field, and with it the write.
+pub const DELTA_TAG: u8 = 0;
 /// The longest entry that a delta entry may expand to: etcd's default for `--max-request-bytes`. It is a constant
 /// because apply must not depend on a member's flags.
 pub const DELTA_EXPANDED_BYTES_MAX: usize = 3 << 19;

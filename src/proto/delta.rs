@@ -3,14 +3,11 @@
 //! `docs/wal.md` describes the format, and `state::delta` compresses and expands the value.
 
 use super::wire::{put_varint, take_bytes, take_varint};
-use crate::limits::deltas::DELTA_EXPANDED_BYTES_MAX;
+use crate::limits::deltas::{DELTA_EXPANDED_BYTES_MAX, DELTA_TAG};
 use bytes::BufMut;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use std::ops::Range;
 
-/// The first byte of a delta entry. No protobuf message starts with it, so a program that does not know delta entries
-/// fails on one. It would skip an unknown field, and with it the write.
-const DELTA_TAG: u8 = 0;
 /// The most bytes of the tag, five sizes, the revision and the checksum.
 const NUMBERS_BYTES_MAX: usize = 1 + 5 * 3 + 10 + 4;
 

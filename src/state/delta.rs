@@ -177,8 +177,8 @@ pub struct DeltaDecoder {
 }
 
 impl DeltaDecoder {
-    /// The original entry. `base` is the key's value at the entry's base revision. Pass `None` if the entry has no base,
-    /// or if that will not be the key's live version at apply; in that case the value is zeros.
+    /// The original entry. `base` is the key's value at the entry's base revision. Pass `None` if the entry has no
+    /// base, or if that will not be the key's live version at apply; in that case the value is zeros.
     pub fn expand(&mut self, delta: &DeltaEntry<'_>, base: Option<&[u8]>) -> Result<Bytes, DeltaError> {
         self.buffer.clear();
         if !self.buffer.try_reclaim(delta.expanded_length()) {

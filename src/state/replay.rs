@@ -63,7 +63,7 @@ pub fn apply(state: &mut State, entry: &Entry, read: &mut RecordReader<'_>) -> R
 }
 
 /// The data of the next normal entry, expanded if it is a delta entry.
-pub fn expand(state: &State, data: &Bytes, read: &mut RecordReader<'_>) -> Result<Bytes, Box<dyn Error>> {
+fn expand(state: &State, data: &Bytes, read: &mut RecordReader<'_>) -> Result<Bytes, Box<dyn Error>> {
     if !is_delta(data) {
         return Ok(data.clone());
     }

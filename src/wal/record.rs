@@ -4,6 +4,7 @@
 //! order of their numbers. Unknown fields are skipped, as protobuf asks. Sources: etcd 3.7 `walpb/record.proto`,
 //! `etcdserverpb/etcdserver.proto` (`Metadata`), raft 3.7 `raftpb/raft.proto`.
 
+use crate::limits::deltas::DELTA_TAG;
 use bytes::Bytes;
 use std::fmt;
 
@@ -132,7 +133,7 @@ impl Metadata {
 impl Entry {
     /// Whether this is a delta entry, which etcd and older releases cannot apply.
     pub fn is_delta(&self) -> bool {
-        self.kind == 0 && crate::proto::delta::is_delta(&self.data)
+        self.kind == 0 && self.data.first() == Some(&DELTA_TAG)
     }
 
     /// Appends the entry's protobuf encoding up to its payload, which the caller writes next.

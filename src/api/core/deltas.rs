@@ -17,7 +17,8 @@ impl ApiCore {
             let principal = self.auth(caller).principal(permissions).ok()?;
             principal.may_read(key, b"").ok()?;
         }
-        let Some(base) = find_base(&pinned, key, put.revision, view.revision) else {
+        // A base that is superseded serves too, so an update that will fail for a conflict is just as small.
+        let Some(base) = find_base(&pinned, key, put.revision, put.revision.min(view.revision)) else {
             return self.deltas.encode(entry, put, None);
         };
         if let Some(recent) = view.window.get(base) {

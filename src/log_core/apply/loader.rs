@@ -156,9 +156,9 @@ impl ApplyPageLoader {
         Ok(KeyValueFetchProgress::More)
     }
 
-    /// The record `revision` of the checkpoint `root`, as the base of a delta entry. `None` if it is not in memory. With
-    /// a `disk` it is then read, and the records `ahead` with it: call again once the loader is not reading. No fetch
-    /// may be in progress.
+    /// The record `revision` of the checkpoint `root`, as the base of a delta entry. `None` if it is not in memory.
+    /// With a `disk` it is then read, and the records `ahead` with it: call again once the loader is not reading. No
+    /// fetch may be in progress.
     pub fn base<D: Disk + ?Sized>(
         &mut self,
         disk: Option<&mut D>,

@@ -68,7 +68,12 @@ pub fn encode(core: &LogCore, disk: &FaultyDisk, entry: &Bytes, has_other_base: 
     let request: InternalRaftRequest = depth::decode_hot(entry).ok()?;
     let put = GuardedPut::find_compressible(&request.txn?, entry)?;
     let (view, key) = (published(core), &entry[put.key.clone()]);
-    let base = find_base(&core.state().index().pin(), key, put.revision, view.revision);
+    let base = find_base(
+        &core.state().index().pin(),
+        key,
+        put.revision,
+        put.revision.min(view.revision),
+    );
     let stored = base.and_then(|base| KeyVersionReader::new(disk).record(&view, base).ok());
     let base = stored.as_deref().and_then(KeyValueView::decode);
     let base = base.map(|base| {

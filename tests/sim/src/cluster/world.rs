@@ -164,7 +164,7 @@ pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Resul
     )
 }
 
-/// Runs a seed with delta entries. The feature stays on, is switched by restarts, or goes off when an older member joins.
+/// Runs a seed with delta entries. The feature stays on, is switched by restarts, or goes off for an older member.
 pub fn run_with_deltas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Deltas);
     world.plan.switches_deltas = seed % 3 == 1 || world.members.len() == 1;

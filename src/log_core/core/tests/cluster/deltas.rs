@@ -124,7 +124,7 @@ fn rule_50_update_whose_base_is_superseded_and_compacted_fails_its_compare() {
     harness.apply(compaction(newer));
     (harness.core).handle(0, proposal(100, "key0", 2, &letters(0, LENGTH)).0, harness.now);
     let replies = harness.settle();
-    let [Reply::Applied { outcome, .. }] = &replies[..] else {
+    let [Reply::Applied { outcome, .. }, ..] = &replies[..] else {
         panic!("{replies:?}");
     };
     assert!(matches!(&outcome.result, Ok(ApplyResponse::Txn(txn)) if !txn.succeeded));

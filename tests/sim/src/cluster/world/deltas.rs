@@ -9,7 +9,9 @@ use ringd::state::features::ClusterFeature;
 impl SimulatedCluster {
     /// Gives a member that is about to start another `--value-deltas`, which its peers learn only some time later.
     pub(super) fn switch_deltas(&mut self, id: u64) {
-        if self.plan.switches_deltas && id != self.plan.older_member {
+        // A cluster starts with the feature on.
+        let may_switch = self.ledger.applied() > 0 || self.members.len() == 1;
+        if self.plan.switches_deltas && may_switch && id != self.plan.older_member {
             let member = self.members.get_mut(&id).expect("the member exists");
             member.draw_delta_flag(&mut self.random);
             self.nemesis.forget_connections_to(id);
