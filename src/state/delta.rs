@@ -1,4 +1,4 @@
-//! Turns the entry of a guarded put into a delta entry, and back (safety rule 50).
+//! Turns the entry of a guarded put into a delta entry, and back (safety rule 45).
 //!
 //! A guarded put is the transaction "if the key's mod revision is N, put it". Its value is compressed against the base,
 //! the key's value at N. If the compare holds at apply, the base is the key's live version, which every member has and

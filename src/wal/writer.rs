@@ -489,7 +489,7 @@ impl Writer {
 
     /// The number of queued records for the next batch, and an upper bound on its size.
     ///
-    /// A batch without records raises the segment's version (safety rule 53). That needs a batch of its own, because an
+    /// A batch without records raises the segment's version (safety rule 48). That needs a batch of its own, because an
     /// older release could take an unknown record in the last batch for a torn write, and discard the entries after it.
     fn next_batch(&self) -> (usize, usize) {
         let (mut count, mut bytes) = (0, MARK_BYTES_MAX);

@@ -12,7 +12,7 @@ impl ApiCore {
         let pinned = self.reads.index.pin();
         let (view, key) = (pinned.view(), &entry[put.key.clone()]);
         // Apply refuses a caller who may not read the key, but the size of its delta, which shows in the metrics, would
-        // let it guess the value piece by piece (safety rule 52).
+        // let it guess the value piece by piece (safety rule 47).
         if let Some(permissions) = &view.permissions {
             let principal = self.auth(caller).principal(permissions).ok()?;
             principal.may_read(key, b"").ok()?;

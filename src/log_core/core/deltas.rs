@@ -1,4 +1,4 @@
-//! Expands delta entries: for apply, and for the members that cannot read them (safety rules 50 and 51).
+//! Expands delta entries: for apply, and for the members that cannot read them (safety rules 45 and 46).
 //!
 //! The cluster feature `deltas` only decides whether such entries are proposed. One that was proposed before it was
 //! turned off may be appended afterwards, and a member that is added or replaced needs the earlier ones. So the leader

@@ -88,7 +88,7 @@ fn value_without_a_base_is_compressed_by_itself() {
 }
 
 #[test]
-fn rule_50_superseded_base_gives_zeros_and_another_base_is_a_mismatch() {
+fn rule_45_superseded_base_gives_zeros_and_another_base_is_a_mismatch() {
     let mut base = letters(1, 4000);
     let delta = encode(&entry_of(7, &base), Some(&base)).unwrap();
     assert_eq!(expand(&delta, None), Ok(entry_of(7, &[0; 4000])));
@@ -98,7 +98,7 @@ fn rule_50_superseded_base_gives_zeros_and_another_base_is_a_mismatch() {
 }
 
 #[test]
-fn rule_50_zeros_are_refused_unless_the_compare_requires_the_base() {
+fn rule_45_zeros_are_refused_unless_the_compare_requires_the_base() {
     let base = letters(1, 4000);
     let entry = entry_of(7, &base);
     let found = find(&entry).unwrap();

@@ -36,7 +36,7 @@ fn layout(fixture: &WalWriterFixture, position: usize) -> String {
 }
 
 #[test]
-fn rule_53_version_record_has_a_batch_of_its_own_before_each_segments_first_delta_entry() {
+fn rule_48_version_record_has_a_batch_of_its_own_before_each_segments_first_delta_entry() {
     let mut fixture = WalWriterFixture::new(FaultyDisk::new(1), options());
     let large = SEGMENT as usize;
     let batches = [

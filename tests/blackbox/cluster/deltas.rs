@@ -195,7 +195,7 @@ fn only_member_makes_delta_entries_only_if_asked() {
 }
 
 #[test]
-fn rule_52_user_who_may_not_read_a_key_gets_no_delta_against_it() {
+fn rule_47_user_who_may_not_read_a_key_gets_no_delta_against_it() {
     let server = Server::start(Program::Ringd, &[&ALWAYS[..], &["--bcrypt-cost=4"]].concat());
     let revision = bump::put(&server, "/key", object(0, 0, OBJECT_BYTES));
     let txn = guarded_put(etcd::put("/key", object(0, 1, OBJECT_BYTES)), revision);

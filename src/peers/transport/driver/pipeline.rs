@@ -84,7 +84,7 @@ async fn post(
         ("Content-Type", "application/protobuf".to_string()),
         ("Content-Length", body.len().to_string()),
     ];
-    // Unlike a stream, a request does not show which program receives it (safety rule 51).
+    // Unlike a stream, a request does not show which program receives it (safety rule 46).
     let path = if has_delta_entry(message) {
         DELTAS_PIPELINE_PATH
     } else {

@@ -108,7 +108,7 @@ async fn write_messages(
         while out.len() < limits::STREAM_WRITE_BYTES
             && let Some((message, length)) = peer.pop(channel)
         {
-            // The log core may not know yet that another program runs there (safety rule 51).
+            // The log core may not know yet that another program runs there (safety rule 46).
             if !accepts.deltas && has_delta_entry(&message) {
                 peer.counters().sent_failures.add(1);
                 peer.unreachable();

@@ -118,7 +118,7 @@ fn forwarded_update_is_a_delta_entry_on_every_member_and_counts_at_its_full_size
 }
 
 #[test]
-fn rule_50_update_whose_base_is_superseded_and_compacted_fails_its_compare() {
+fn rule_45_update_whose_base_is_superseded_and_compacted_fails_its_compare() {
     let mut harness = with_stored_keys(1);
     let newer = harness.put("key0", b"newer");
     harness.apply(compaction(newer));
@@ -158,7 +158,7 @@ fn bases_on_disk_are_read_together_and_again_in_a_replay_after_their_compaction(
 }
 
 #[test]
-fn rule_50_member_with_another_base_stops_before_the_write() {
+fn rule_45_member_with_another_base_stops_before_the_write() {
     let mut harness = with_stored_keys(1);
     (harness.core).handle(0, proposal(100, "key0", 2, &letters(1, LENGTH)).0, harness.now);
     let mut completions = Vec::new();
@@ -174,7 +174,7 @@ fn rule_50_member_with_another_base_stops_before_the_write() {
 }
 
 #[test]
-fn rule_51_uncommitted_delta_entry_commits_with_a_member_that_cannot_read_it() {
+fn rule_46_uncommitted_delta_entry_commits_with_a_member_that_cannot_read_it() {
     let (mut cluster, base) = Cluster::with_deltas();
     cluster.stop(2);
     cluster.stop(3);
@@ -193,7 +193,7 @@ fn rule_51_uncommitted_delta_entry_commits_with_a_member_that_cannot_read_it() {
 }
 
 #[test]
-fn rule_51_lagging_member_without_support_gets_expanded_entries_until_their_base_is_compacted() {
+fn rule_46_lagging_member_without_support_gets_expanded_entries_until_their_base_is_compacted() {
     for is_compacted in [false, true] {
         let (mut cluster, base) = Cluster::with_deltas();
         cluster.stop(3);
