@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
@@ -209,12 +210,17 @@ class ObjectRuns:
             cluster.await_ready()
             cluster.load("objects-load", *self.flags(workload), seconds_max=OVERRUN_SECONDS_MAX)
             settle(cluster.members, self.comparison.settings.settle_seconds)
-            sent, revision = cluster.peer_bytes(), grpc.revision(cluster.address)
             flags, seconds_max = self.update_flags(workload, directory), self.extent.seconds + OVERRUN_SECONDS_MAX
-            run = dict(cluster.load("objects", *flags, seconds_max=seconds_max, follower=True))
-            run["peer_bytes_per_call"] = (cluster.peer_bytes() - sent) / max(
-                1, grpc.revision(cluster.address) - revision
-            )
+            loaded = grpc.revision(cluster.address)
+            with ThreadPoolExecutor(1) as pool:
+                load = pool.submit(cluster.load, "objects", *flags, seconds_max=seconds_max, follower=True)
+                # The load adopts the pods by creations that fail, which carry whole objects and add no revision.
+                while grpc.revision(cluster.address) == loaded and not load.done():
+                    time.sleep(0.1)
+                sent, revision = cluster.peer_bytes(), grpc.revision(cluster.address)
+                run = dict(load.result())
+            updates = max(1, grpc.revision(cluster.address) - revision)
+            run["peer_bytes_per_call"] = (cluster.peer_bytes() - sent) / updates
             self.verify_pods(workload, name, cluster.address)
             return run
         finally:
