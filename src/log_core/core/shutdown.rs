@@ -109,7 +109,11 @@ impl LogCore {
         self.shutdown.is_stopping = true;
         self.fail_pending_requests();
         if self.repair.halts_apply() {
-            return self.replica.wal().is_idle();
+            return self.replica.wal().is_idle() || self.replica.wal().is_blocked();
+        }
+        // Without space for either file, nothing more can become durable.
+        if self.replica.wal().is_blocked() && self.checkpoints.is_out_of_space() {
+            return true;
         }
         if !self.is_drained() || self.checkpoints.is_active() {
             return false;

@@ -28,6 +28,10 @@ pub struct Log {
     pub notes: Vec<String>,
     owner: Option<Metadata>,
     first_snapshot: Option<u64>,
+    commit: u64,
+    /// The commit index before the bytes that were skipped since the last entry, if any were.
+    commit_before_gap: Option<u64>,
+    next_sequence: u64,
 }
 
 /// An entry's request, which is empty if the entry has none. `None` if it is malformed.
@@ -90,12 +94,15 @@ impl Log {
 
     fn add_segment(&mut self, name: SegmentName, segment: &mut Segment) {
         self.known_last = self.known_last.max(name.first_index.saturating_sub(1));
+        if std::mem::replace(&mut self.next_sequence, name.sequence.wrapping_add(1)) != name.sequence {
+            self.commit_before_gap.get_or_insert(self.commit);
+        }
         let mut is_intact = true;
         segment.read(|offset, item| {
             let corrupt = || format!("WAL segment {} is corrupt at offset {offset}", name.file_name());
             match item {
                 Item::Entry(entry) => self.add_entry(entry),
-                Item::Commit(index) => self.known_last = self.known_last.max(index),
+                Item::Commit(index) => (self.commit, self.known_last) = (index, self.known_last.max(index)),
                 Item::Snapshot(index) if index > 0 => self.first_snapshot = self.first_snapshot.or(Some(index)),
                 // A flipped bit in the checksum that a segment starts with looks like one in its metadata.
                 Item::Metadata(owner) if is_intact => self.owner = Some(owner),
@@ -106,6 +113,7 @@ impl Log {
                 }
                 Item::Corrupt => {
                     self.is_corrupt = true;
+                    self.commit_before_gap.get_or_insert(self.commit);
                     self.lost_end = Some(corrupt() + ", or a power failure has torn its last write");
                     self.notes.push(corrupt());
                 }
@@ -115,6 +123,14 @@ impl Log {
     }
 
     fn add_entry(&mut self, entry: Entry) {
+        // If the leader has changed within a gap, the lost entries may have replaced those that were not committed.
+        let is_later_term = self
+            .entries
+            .last_key_value()
+            .is_some_and(|(_, last)| last.term < entry.term);
+        if let Some(commit) = self.commit_before_gap.take().filter(|_| is_later_term) {
+            self.entries.retain(|index, _| *index <= commit);
+        }
         match self.entries.get(&entry.index) {
             // A misdirected write can repeat entries.
             Some(known) if known.term == entry.term => return,
@@ -162,5 +178,26 @@ impl Log {
         let is_membership = |(_, entry): (_, &Entry)| entry.kind != EntryType::EntryNormal as u64;
         let is_restore = |index| self.entries.range(..=index).all(is_membership);
         self.entries.contains_key(&1) && !self.first_snapshot.is_some_and(is_restore)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_that_lost_ones_may_have_replaced_are_dropped() {
+        for (later_term, expected) in [(2, vec![10, 11, 12, 13]), (3, vec![10, 13])] {
+            let mut log = Log::default();
+            let entry = |index, term| Entry {
+                index,
+                term,
+                ..Entry::default()
+            };
+            (10..13).for_each(|index| log.add_entry(entry(index, 2)));
+            log.commit_before_gap = Some(10);
+            log.add_entry(entry(13, later_term));
+            assert_eq!(Vec::from_iter(log.entries.into_keys()), expected);
+        }
     }
 }
