@@ -179,7 +179,8 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     });
     if core.node().is_sole_voter() && core.node().lost_term().is_none() {
         become_sole_leader(&mut core, disk, &clock)?;
-    } else {
+    }
+    if !core.is_ready() {
         core.start_multi_voter(boot.initial_tick_advance);
     }
     core.update_peers();
@@ -279,10 +280,10 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
         .map_err(|error| BootError::Replica(error.into()))?;
     run_until(core, disk, clock, |core| core.is_leader())?;
     let term = core.node().term();
-    run_until(core, disk, clock, |core| core.state().applied_term() == term)?;
     run_until(core, disk, clock, |core| {
-        let last = core.last_index();
-        core.is_published() && core.is_ready() && core.state().applied_index() == last && core.is_drained()
+        let is_applied = core.state().applied_term() == term && core.state().applied_index() == core.last_index();
+        // The election commits the whole log, which may add a voter. The rest then needs the peer transport.
+        !core.node().is_sole_voter() || is_applied && core.is_published() && core.is_ready() && core.is_drained()
     })?;
     // No client request exists yet, so the replies have no recipient.
     core.take_replies();
