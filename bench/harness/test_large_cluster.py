@@ -143,7 +143,8 @@ class SmokeTest(unittest.TestCase):
         self.assertEqual([len(steps) for steps in results["search"].values()], [2, 2, 2])
         self.assertEqual([len(rounds) for rounds in results["fixed"].values()], [1, 1, 1])
         parts = ("steady", "relist", "faulty", "heartbeats", "scaling")
-        self.assertEqual({tuple(results[part]) for part in parts}, {RINGDS})
+        self.assertEqual({tuple(results[part]) for part in parts[:-1]}, {RINGDS})
+        self.assertEqual([name.split()[0] for name in results["scaling"]], ["ringd", "etcd", "ringd"])
         steady, relist, faulty, heartbeats, scaling = (results[part]["ringd"][0] for part in parts)
         # Every request that is due in the measured period is sent, however slow the machine is.
         self.assertEqual([steady[calls]["calls"] for calls in ("heartbeats", "pods")], [120, 12])

@@ -499,10 +499,7 @@ impl ReplayState {
             WalRecordPayload::Entry(entry) if self.is_hard_state(&entry) => {
                 Err("a hard state is marked as an entry".into())
             }
-            WalRecordPayload::State(state) if state.term < self.hard_state.term => Err(format!(
-                "the term falls from {} to {}",
-                self.hard_state.term, state.term
-            )),
+            WalRecordPayload::State(state) if self.is_entry(&state) => Err("an entry is marked as a hard state".into()),
             WalRecordPayload::Entry(entry) => {
                 self.positions.note(entry.index, segment, place);
                 self.add_entry(entry)
@@ -537,6 +534,12 @@ impl ReplayState {
         let HardState { term, vote, .. } = self.hard_state;
         let is_repeat = entry.kind == term && entry.term == vote && (term > 0 || vote > 0);
         entry.data.is_empty() && entry.index <= self.last_index && (is_repeat || entry.kind > 1)
+    }
+
+    /// Whether `state` is an entry, whose type, term and index read as a term, a vote and a commit index.
+    fn is_entry(&self, state: &HardState) -> bool {
+        let before = self.hard_state;
+        state.term <= 1 && state.term < before.term && state.vote >= before.term && state.commit > before.commit
     }
 
     /// Adds an entry. It truncates the log at its index: the entries that it replaces were never committed.

@@ -278,7 +278,11 @@ fn repair_that_drops_the_log_is_detected() {
 
 #[test]
 fn forgotten_term_is_detected() {
-    assert_repair_bug_is_detected(InjectedClusterBug::ForgottenTerm, 0, &["has lost entries"]);
+    assert_repair_bug_is_detected(
+        InjectedClusterBug::ForgottenTerm,
+        0,
+        &["has lost entries", "a different one", "both lead"],
+    );
 }
 
 #[test]

@@ -549,7 +549,7 @@ impl SimulatedCluster {
             Err(error) => return Err(format!("member {id} failed to install a snapshot: {error}")),
         }
         let core = member.core.as_mut().expect("the member is up");
-        if core.state().applied_index() <= served {
+        if core.pages().root().fields().applied_index <= served {
             return Err(format!("member {id} went back from entry {served} with a snapshot"));
         }
         if core.last_index() < acknowledged {

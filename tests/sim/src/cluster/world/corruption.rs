@@ -85,6 +85,11 @@ impl SimulatedCluster {
             self.lose_a_copy(&holders);
         } else if self.one_in(5) {
             self.narrow_replication();
+        } else if self.one_in(6) {
+            // The leader stays, and remembers what this follower has acknowledged.
+            let leading = self.leading();
+            let follower = self.up().find(|id| !leading.contains(id));
+            follower.into_iter().for_each(|id| self.lose_a_copy(&[id]));
         } else if let Some(id) = self.pick_member().filter(|id| self.may_corrupt(*id)) {
             self.corrupt_a_file(id)?;
         }
@@ -108,7 +113,7 @@ impl SimulatedCluster {
         self.nemesis.inject_next_at(self.now_us + NARROW_US - 1);
     }
 
-    /// Crashes the only members that have the newest entries. The first returns early, with a corrupt WAL.
+    /// Crashes members that have the newest entries. The first returns early, with a corrupt WAL.
     fn lose_a_copy(&mut self, holders: &[u64]) {
         if !self.may_corrupt(holders[0]) || holders.iter().any(|id| self.members[id].core.is_none()) {
             return;
