@@ -522,3 +522,28 @@ fn batches_ignore_the_batch_buffers_contents_and_may_exceed_it() {
     harness.settle();
     assert!(reopen(&mut harness.disk, 0).unwrap().entries == entries);
 }
+
+#[test]
+fn flipped_bit_between_an_entry_and_a_hard_state_fails_startup() {
+    for kind in [2, 3] {
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
+        for commit in 0..3 {
+            harness.writer.append([], Some(&state(5, commit)));
+            harness.flush();
+            if commit < 2 {
+                harness.put(5, commit + 1, 0);
+                harness.flush();
+            }
+        }
+        harness.settle();
+        let path = harness.segment_path(0);
+        harness.disk.tamper(&path, |contents| {
+            let bytes = contents.to_vec();
+            let is_record = |at: &usize| bytes[at + 1..at + 7] == [0; 6] && bytes[at + 8..at + 10] == [8, kind];
+            let at = (0..1024).step_by(8).filter(is_record).nth(1).unwrap();
+            contents.write(at as u64 + 9, &[kind ^ 1]);
+        });
+        let error = reopen(&mut harness.disk.after_power_cut(1), 0).err().unwrap();
+        assert!(error.to_string().contains("is marked as"), "{error}");
+    }
+}
