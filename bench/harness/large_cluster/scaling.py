@@ -141,7 +141,7 @@ def catch_up(leader: StoreServer) -> Json:
     revision, pods = grpc.revision(leader.address), leader.pods()
     with learner(leader) as joiner:
         began = time.monotonic()
-        disk_bytes = await_revision(joiner, revision)
+        disk_bytes = await_revision(leader, joiner, revision)
         seconds = time.monotonic() - began
         count = grpc.message(f1=PODS_PREFIX, f2=PODS_PREFIX[:-1] + b"0", f7=True, f9=True)
         if (found := grpc.call(joiner.address, "etcdserverpb.KV/Range", count).get(4, 0)) != pods:
@@ -164,7 +164,7 @@ def catch_up_under_load(leader: StoreServer, nodes: int, seconds: float) -> Json
             time.sleep(POLL_SECONDS)
         with learner(leader) as joiner:
             began = time.monotonic()
-            await_revision(joiner, grpc.revision(leader.address))
+            await_revision(leader, joiner, grpc.revision(leader.address))
             caught_up = time.monotonic() - began
             heartbeats = load.result()["heartbeats"]
     return {"loaded_catch_up_seconds": caught_up, "catch_up_heartbeat_p99_us": heartbeats["p99_us"]}
@@ -188,11 +188,13 @@ def snap_bytes(server: StoreServer) -> int:
     return total
 
 
-def await_revision(server: StoreServer, revision: int) -> int:
+def await_revision(leader: StoreServer, server: StoreServer, revision: int) -> int:
     """Waits until a member serves this revision. Returns the peak of its `snap_bytes` meanwhile."""
     deadline, disk_bytes = time.monotonic() + TIMEOUT_SECONDS, 0
     request = grpc.message(f1=PODS_PREFIX, f7=True)
     while time.monotonic() < deadline and not server.has_ended():
+        # After a snapshot, etcd does not become ready until it has applied another entry.
+        grpc.call(leader.address, "etcdserverpb.KV/Put", grpc.message(f1=b"/bench/catch-up"), TIMEOUT_SECONDS)
         try:
             # A member that is catching up delays calls, which must not keep its disk from being sampled.
             disk_bytes = max(disk_bytes, snap_bytes(server))
