@@ -280,8 +280,9 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
         .map_err(|error| BootError::Replica(error.into()))?;
     run_until(core, disk, clock, |core| core.is_leader())?;
     let term = core.node().term();
+    run_until(core, disk, clock, |core| core.state().applied_term() == term)?;
     run_until(core, disk, clock, |core| {
-        let is_applied = core.state().applied_term() == term && core.state().applied_index() == core.last_index();
+        let is_applied = core.state().applied_index() == core.last_index();
         // The election commits the whole log, which may add a voter. The rest then needs the peer transport.
         !core.node().is_sole_voter() || is_applied && core.is_published() && core.is_ready() && core.is_drained()
     })?;

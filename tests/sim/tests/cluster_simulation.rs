@@ -267,7 +267,7 @@ fn vote_with_a_lost_log_is_detected() {
 
 #[test]
 fn following_the_old_leader_with_a_lost_log_is_detected() {
-    let expected = ["has lost entries"];
+    let expected = ["has lost entries", "until all members are repaired"];
     assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::FollowsOldLeader), 0, &expected);
 }
 

@@ -143,6 +143,11 @@ impl SimulatedCluster {
 
     /// Heals the faults that have run out, and reports connectivity.
     pub(in crate::cluster) fn heal_due_faults(&mut self) -> Result<(), String> {
+        let now_us = self.now_us;
+        for (id, _) in self.nemesis.full.extract_if(.., |_, until| *until <= now_us) {
+            let member = self.members.get_mut(&id).expect("the member exists");
+            member.disk.set_capacity(None);
+        }
         let due: Vec<u64> = self
             .nemesis
             .down
@@ -153,11 +158,6 @@ impl SimulatedCluster {
         for id in due {
             self.nemesis.down.remove(&id);
             self.start(id)?;
-        }
-        let now_us = self.now_us;
-        for (id, _) in self.nemesis.full.extract_if(.., |_, until| *until <= now_us) {
-            let member = self.members.get_mut(&id).expect("the member exists");
-            member.disk.set_capacity(None);
         }
         if self.nemesis.cut_until_us <= self.now_us {
             self.network.heal();
@@ -219,6 +219,10 @@ impl SimulatedCluster {
             self.report.checkpoints += core.pages().root().generation();
             self.report.read_back += core.entries_read_back();
         }
+        // A sole voter's startup waits for space if its WAL segment is used up, and no fault heals during a startup.
+        let is_sole_voter = member.core.as_mut().is_some_and(|core| core.node().is_sole_voter());
+        let full_until_us = self.nemesis.full.get(&id).filter(|_| is_sole_voter);
+        let down_us = down_us.max(full_until_us.map_or(0, |until| until.saturating_sub(self.now_us)));
         member.crash(seed, is_power_cut);
         if !is_power_cut {
             self.up()
