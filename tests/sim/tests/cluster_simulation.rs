@@ -474,8 +474,8 @@ fn assert_detected_with_autopilot(canary: InjectedClusterBug, from: u64, expecte
 fn promotion_of_a_lagging_learner_is_detected() {
     assert_detected_with_autopilot(
         InjectedClusterBug::Without(MembershipSafetyRule::Lag),
-        4,
-        &["the learner lags"],
+        42,
+        &["the learner lags", "PromoteStandby"],
     );
 }
 
