@@ -267,7 +267,7 @@ fn vote_with_a_lost_log_is_detected() {
 
 #[test]
 fn following_the_old_leader_with_a_lost_log_is_detected() {
-    let expected = ["has lost entries"];
+    let expected = ["has lost entries", "until all members are repaired"];
     assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::FollowsOldLeader), 0, &expected);
 }
 
@@ -474,8 +474,8 @@ fn assert_detected_with_autopilot(canary: InjectedClusterBug, from: u64, expecte
 fn promotion_of_a_lagging_learner_is_detected() {
     assert_detected_with_autopilot(
         InjectedClusterBug::Without(MembershipSafetyRule::Lag),
-        4,
-        &["the learner lags"],
+        42,
+        &["the learner lags", "PromoteStandby"],
     );
 }
 
