@@ -8,7 +8,7 @@
   search      the most nodes with heartbeat and event delay p99 below 100 ms, for ringd and for etcd
   heartbeats  --heartbeat-nodes nodes with heartbeats and their watches alone
 
-Every part has --rounds rounds, and runs ringd on both I/O drivers.
+Every part has --rounds rounds, and runs ringd on both I/O drivers. Only scaling can be published with --no-epoll.
 
 Prints Markdown, and writes results.json, tables.md and large-cluster.svg to target/large-cluster/<time>/. Exits with 1
 if a part failed, for example because an event was lost; a load that is not sustained is not a failure.

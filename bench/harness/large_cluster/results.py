@@ -40,7 +40,7 @@ def has_enough_rounds(rounds: list[Json]) -> bool:
 
 
 def publishable(results: Json) -> Json:
-    """The results without the sizes that have too few or too short rounds, and without the parts that lack epoll."""
+    """The results without the sizes that have too few or too short rounds, and without load parts that lack epoll."""
     if any(invocation.get("network") != ISOLATED for invocation in results["invocations"]):
         raise Failure("--update-perf takes only figures from a network namespace of the benchmark's own")
     kept = {field: value for field, value in results.items() if field not in PARTS}
@@ -49,7 +49,7 @@ def publishable(results: Json) -> Json:
             name: [run for rounds in by_size(runs).values() if has_enough_rounds(rounds) for run in rounds]
             for name, runs in results[part].items()
         }
-        if servers.get(RINGD) and servers.get(RINGD_ON_EPOLL):
+        if servers.get(RINGD) and (servers.get(RINGD_ON_EPOLL) or part == "scaling"):
             kept[part] = {name: runs for name, runs in servers.items() if runs}
     if not any(part in kept for part in PARTS):
         raise Failure(f"--update-perf needs {ROUNDS_MIN} rounds of {SECONDS_MIN:g} s of {RINGD} and {RINGD_ON_EPOLL}")

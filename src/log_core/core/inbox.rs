@@ -359,7 +359,7 @@ impl LogCore {
     fn report_checkpoint(&mut self, index: u64) {
         let (store, applied_index) = (self.checkpoints.store(), self.state.applied_index());
         let (root, format) = (store.root().clone(), store.format());
-        // A corrupt leader is the last resort, and its damage may lie in no live page.
+        // A corrupt leader is the last resort, and its corruption may lie in no live page.
         let is_corrupt = self.is_corrupt();
         let is_unfit = is_corrupt && !self.replica.node_ref().is_leader();
         let is_source = !is_unfit && !self.snapshot_install.is_in_progress();
