@@ -22,7 +22,7 @@ const SUITE: SimulationSuite = SimulationSuite {
         seeds_min: 81,
         seeds_max: 300,
         // These seeds cover rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
-        first: &[137, 53],
+        first: &[137, 709],
     },
 };
 const SWARM: SimulationSuite = SimulationSuite {
