@@ -128,10 +128,7 @@ fn rule_39_member_that_cannot_apply_an_entry_keeps_its_log_and_its_place_in_the_
         let mut cluster = start(&[RINGD; 3], &[]).await;
         flip_bit(&cluster.members[1], KEY_ON_DISK).await;
         cluster.members[2].kill();
-        let (channel, term) = (
-            connect(&cluster.members[0]).await,
-            cluster.status(0).await.map(|status| status.raft_term),
-        );
+        let channel = connect(&cluster.members[0]).await;
         let compared: pb::TxnResponse = (channel.call(etcd::TXN, &compare_value(KEY_ON_DISK)).await).expect("a txn");
         assert!(compared.succeeded);
         let is_repaired = async || {
@@ -140,7 +137,7 @@ fn rule_39_member_that_cannot_apply_an_entry_keeps_its_log_and_its_place_in_the_
         };
         eventually("the member is repaired", is_repaired).await;
         expect_repaired(&mut cluster, 1, 1).await;
-        assert_eq!(cluster.status(0).await.map(|status| status.raft_term), term);
+        assert_eq!(wal_files(&cluster.members[1], ".corrupt"), [] as [PathBuf; 0]);
     });
 }
 
