@@ -139,11 +139,9 @@ async fn force_checkpoint(server: &Server) {
             .find_map(|line| line.strip_prefix(name).map(str::to_string))
     };
     let (before, deadline) = (commits(), Instant::now() + CLUSTER_TIMEOUT);
-    // With syncs of more than a second, the last of a burst can miss its deadline.
-    let mut written = 0;
-    while written < 16 {
-        assert!(Instant::now() < deadline, "only {written} puts succeed");
-        written += put_concurrently(server, 8, 200_000).await;
+    // With syncs of more than a second the write window admits one such put at a time, so a longer burst times out.
+    for _ in 0..8 {
+        assert_eq!(put_concurrently(server, 2, 200_000).await, 2);
     }
     while commits() == before {
         assert!(Instant::now() < deadline, "no checkpoint is made");
