@@ -5,7 +5,7 @@ use crate::io::corruption::REMEDY;
 use crate::mvcc::revision::Revision;
 use crate::pages::{FatalStoreError, ReadFailure};
 
-/// Why the raft loop can't continue. The process exits, unless a variant says otherwise. No write is lost.
+/// Why the log core stops. The process exits, except where a variant restarts it. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// The WAL or raft failed.

@@ -15,7 +15,7 @@ use std::ops::Range;
 /// The size of a meta page's sectors, each of which starts with the checksum of its other bytes.
 pub const META_SECTOR_BYTES: usize = SECTOR;
 
-/// What a meta page says about its commit.
+/// A meta page's description of its commit.
 #[derive(Clone, Debug, Default)]
 pub struct RawCommit {
     pub generation: u64,

@@ -371,7 +371,7 @@ impl Writer {
         self.segments.iter().copied()
     }
 
-    /// What the scrubber may read.
+    /// The segments that the scrubber may read.
     pub fn durable_segments(&self) -> DurableSegments {
         let is_recycling = matches!(self.current, WalWriterIoState::Recycling { .. });
         DurableSegments {

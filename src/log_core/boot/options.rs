@@ -11,7 +11,7 @@ use crate::state::members::Member;
 use std::ops::Range;
 use std::path::PathBuf;
 
-/// Everything needed to recover a member's storage and start its raft loop.
+/// Everything needed to recover a member's storage and start its log core.
 #[derive(Clone, Debug)]
 pub struct BootOptions {
     /// The data directory.
@@ -26,7 +26,7 @@ pub struct BootOptions {
     pub decoders: usize,
     /// The I/O request IDs for the page reads of apply and compaction, one per read in flight.
     pub loader_tokens: Range<u64>,
-    /// Options for the raft loop.
+    /// Options for the log core.
     pub options: Options,
     /// Options for leases.
     pub lessor: LessorConfig,
@@ -46,7 +46,7 @@ pub struct BootOptions {
 }
 
 impl BootOptions {
-    /// Adjusts the options for restarting the raft loop in the same process after a snapshot was installed: the
+    /// Adjusts the options for restarting the log core in the same process after a snapshot was installed: the
     /// identity comes from the WAL, `--force-new-cluster` is not repeated, and fewer page reads run concurrently, since
     /// clients are being served.
     pub fn prepare_restart(&mut self, was_repairing: bool) {

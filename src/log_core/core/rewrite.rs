@@ -20,7 +20,7 @@ pub(super) struct Rewrites {
 }
 
 impl LogCore {
-    /// What the scrubber is to verify; `None` while the member is not ready, or its files are being replaced.
+    /// The scrubber's targets; `None` while the member is not ready, or its files are being replaced.
     pub fn scrub_targets(&self) -> Option<ScrubTargets> {
         (self.is_ready() && !self.snapshot_install.is_in_progress()).then(|| ScrubTargets {
             page_file: self.pages().path().to_path_buf(),

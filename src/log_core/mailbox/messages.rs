@@ -232,7 +232,7 @@ pub enum Reply {
     },
     /// The quotas by prefix.
     Quotas { token: u64, report: Box<QuotaReport> },
-    /// What the scrubber is to verify; `None` while it must wait.
+    /// The scrubber's targets; `None` while it must wait.
     ScrubTargets {
         token: u64,
         targets: Option<Box<ScrubTargets>>,

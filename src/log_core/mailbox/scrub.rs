@@ -1,10 +1,10 @@
-//! What the log core and the scrubber tell each other.
+//! Messages between the log core and the scrubber.
 
 use crate::pages::UnpinnedCommit;
 use crate::wal::{DurableSegments, SegmentName};
 use std::path::PathBuf;
 
-/// What a member's files must hold at one moment.
+/// The expected contents of a member's files at one moment.
 #[derive(Clone, Debug)]
 pub struct ScrubTargets {
     /// The path of the page file.

@@ -42,7 +42,7 @@ fn invalid<T>(reason: &str) -> Result<T, NativeReceiveError> {
     Err(NativeReceiveError::Invalid(reason.to_string()))
 }
 
-/// What a member requires of a snapshot.
+/// A member's requirements for a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotRequirements {
     /// The snapshot must list this member.
@@ -155,7 +155,7 @@ impl NativeReceiver {
     }
 
     /// Verifies and writes the pending pages; call it after the last bytes of a connection. Returns whether the stream
-    /// is complete. After an error the stream must begin anew, since any earlier page may be the one at fault.
+    /// is complete. After an error the stream must restart, since any earlier page may be the one at fault.
     pub fn flush<D: Disk>(&mut self, disk: &mut D) -> Result<bool, NativeReceiveError> {
         let written = self.write_pending(disk);
         if written.is_err() {

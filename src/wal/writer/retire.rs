@@ -15,7 +15,7 @@ pub(super) struct Retirement {
     recorded: Option<AppendDurabilityTicket>,
 }
 
-/// What the retirement of a segment waits for.
+/// The state of a segment's retirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetirementProgress {
     /// The WAL's own disk operations.

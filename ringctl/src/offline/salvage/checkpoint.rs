@@ -1,4 +1,4 @@
-//! What is left of one commit of the page file: its rows and records, and which of them are lost.
+//! The remains of one commit of the page file: its rows and records, and which of them are lost.
 
 use super::file::{Integrity, PageFile};
 use super::log::{self, Log};

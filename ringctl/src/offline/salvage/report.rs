@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::error::Error;
 use std::ops::RangeInclusive;
 
-/// What is lost. Scripts parse the names.
+/// The kind of a loss. Scripts parse the names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum LossKind {
     /// A key that existed, and is not in the backup.

@@ -15,7 +15,7 @@ const FRAME_PREFIX_BYTES: usize = 24;
 /// The metadata is the second record of a segment, and starts before this offset.
 const METADATA_OFFSET_MAX: usize = 32;
 
-/// What a segment holds at some offset.
+/// The content of a segment at some offset.
 pub enum Item {
     Entry(Entry),
     /// The commit index of a hard state.

@@ -40,7 +40,7 @@ impl Leaf {
     }
 }
 
-/// What is left of one tree.
+/// The remains of one tree.
 #[derive(Default)]
 pub struct Tree {
     /// The last key and the address of each leaf, by its first key. They do not overlap.
