@@ -22,7 +22,7 @@ const SUITE: SimulationSuite = SimulationSuite {
         seeds_min: 81,
         seeds_max: 300,
         // These seeds cover rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
-        first: &[137, 53],
+        first: &[137, 709],
     },
 };
 const SWARM: SimulationSuite = SimulationSuite {
@@ -314,7 +314,7 @@ fn vote_with_a_lost_log_is_detected() {
 
 #[test]
 fn following_the_old_leader_with_a_lost_log_is_detected() {
-    let expected = ["has lost entries"];
+    let expected = ["has lost entries", "until all members are repaired"];
     assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::FollowsOldLeader), 0, &expected);
 }
 
@@ -521,8 +521,8 @@ fn assert_detected_with_autopilot(canary: InjectedClusterBug, from: u64, expecte
 fn promotion_of_a_lagging_learner_is_detected() {
     assert_detected_with_autopilot(
         InjectedClusterBug::Without(MembershipSafetyRule::Lag),
-        4,
-        &["the learner lags"],
+        42,
+        &["the learner lags", "PromoteStandby"],
     );
 }
 
