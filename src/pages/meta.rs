@@ -24,6 +24,11 @@ pub(super) const FORMAT_QUOTAS: u32 = 3;
 /// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
 /// the file. That outlasts the quotas: the WAL keeps the refused writes, and a new member would be sent them.
 pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
+/// A meta page stores its format plus this many times the WAL's version, if that is above 1. So an older release names a
+/// format in its refusal, and does not go on to take the WAL for corrupt.
+const FORMATS_PER_WAL_VERSION: u32 = 100;
+/// The newest WAL version that this release reads.
+const WAL_VERSION_MAX: u32 = 2;
 /// The start of the reason for refusing an intact meta page of a later release.
 pub(super) const OTHER_FORMAT: &str = "it has format";
 /// The highest accepted commit number: far above any real one, and low enough that incrementing never overflows.
@@ -44,6 +49,8 @@ pub fn is_page_file(start: &[u8]) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MetaPageContents {
     pub format: u32,
+    /// The highest version of the member's WAL so far.
+    pub wal_version: u32,
     pub generation: u64,
     pub trees: [TreeRef; TREE_COUNT],
     pub fields: StateMachineMetadata,
@@ -66,7 +73,8 @@ impl MetaPageContents {
     pub fn encode(&self, page: &mut [u8]) {
         let mut out = Vec::with_capacity(SECTORS * PAYLOAD);
         out.extend_from_slice(MAGIC);
-        out.extend_from_slice(&self.format.to_le_bytes());
+        let wal_part = u32::from(self.wal_version > 1) * self.wal_version * FORMATS_PER_WAL_VERSION;
+        out.extend_from_slice(&(wal_part + self.format).to_le_bytes());
         out.extend_from_slice(&(PAGE_BYTES as u32).to_le_bytes());
         out.extend_from_slice(&self.fields.revision.to_le_bytes());
         out.extend_from_slice(&self.fields.compact_revision.to_le_bytes());
@@ -103,10 +111,12 @@ impl MetaPageContents {
         if take(bytes, 8) != Some(MAGIC) {
             return Err("it is not a ringd page file".into());
         }
-        let format = take_u32(bytes).ok_or_else(short)?;
-        if !(FORMAT_PLAIN..=FORMAT_QUOTAS).contains(&format) {
+        let stored = take_u32(bytes).ok_or_else(short)?;
+        let (format, wal_version) = (stored % FORMATS_PER_WAL_VERSION, stored / FORMATS_PER_WAL_VERSION);
+        if !(FORMAT_PLAIN..=FORMAT_QUOTAS).contains(&format) || !matches!(wal_version, 0 | WAL_VERSION_MAX) {
             return Err(format!(
-                "{OTHER_FORMAT} {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}"
+                "{OTHER_FORMAT} {stored}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}, also with WAL \
+                 version {WAL_VERSION_MAX}"
             ));
         }
         let page_bytes = take_u32(bytes).ok_or_else(short)?;
@@ -115,10 +125,11 @@ impl MetaPageContents {
                 "its page size is {page_bytes} bytes, but this program requires {PAGE_BYTES}"
             ));
         }
-        Self::decode_body(format, generation, bytes).ok_or_else(|| "its content is inconsistent".into())
+        let meta = Self::decode_body((format, wal_version.max(1)), generation, bytes);
+        meta.ok_or_else(|| "its content is inconsistent".into())
     }
 
-    fn decode_body(format: u32, generation: u64, bytes: &mut &[u8]) -> Option<MetaPageContents> {
+    fn decode_body((format, wal_version): (u32, u32), generation: u64, bytes: &mut &[u8]) -> Option<MetaPageContents> {
         let revision = take_u64(bytes)? as i64;
         let compact_revision = take_u64(bytes)? as i64;
         let (applied_index, term) = (take_u64(bytes)?, take_u64(bytes)?);
@@ -161,6 +172,7 @@ impl MetaPageContents {
         };
         Some(MetaPageContents {
             format,
+            wal_version,
             generation,
             trees,
             fields,
@@ -362,6 +374,7 @@ mod tests {
         };
         MetaPageContents {
             format: FORMAT_COMPRESSED,
+            wal_version: 1 + generation as u32 % 2,
             generation,
             trees,
             fields: StateMachineMetadata {

@@ -133,6 +133,8 @@ pub struct PageStore {
     pub(super) root: Root,
     /// The format of the newest commit.
     pub(super) format: u32,
+    /// The WAL version that commits record.
+    pub(super) wal_version: u32,
     pub(super) dictionaries: DictionaryTable,
     /// The value encoder; `None` while compression is off, and while a compression job or a checkpoint has it.
     pub(super) encoder: Option<Box<ValueCompressor>>,
@@ -175,6 +177,7 @@ impl PageStore {
         let fields = StateMachineMetadata::default();
         let meta = MetaPageContents {
             format: FORMAT_PLAIN,
+            wal_version: 1,
             generation: 1,
             trees,
             fields,
@@ -267,6 +270,7 @@ impl PageStore {
             space,
             root,
             format: meta.format,
+            wal_version: meta.wal_version,
             dictionaries,
             encoder,
             meta_slot: slot,
@@ -343,6 +347,13 @@ impl PageStore {
     /// The format version of the newest commit.
     pub fn format(&self) -> u32 {
         self.format
+    }
+
+    /// Makes later commits record that the WAL has this version. Returns whether that is higher than before.
+    pub fn raise_wal_version(&mut self, version: u32) -> bool {
+        let is_higher = version > self.wal_version;
+        self.wal_version = self.wal_version.max(version);
+        is_higher
     }
 
     /// Whether large values are written compressed (file format 2).

@@ -372,6 +372,11 @@ impl Writer {
         self.segments.iter().copied()
     }
 
+    /// The version of the active segment, as far as this process has written it.
+    pub fn version(&self) -> u8 {
+        if self.active.allows_deltas { DELTAS_VERSION } else { 1 }
+    }
+
     /// The segments that the scrubber may read.
     pub fn durable_segments(&self) -> DurableSegments {
         let is_recycling = matches!(self.current, WalWriterIoState::Recycling { .. });

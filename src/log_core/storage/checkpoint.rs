@@ -252,6 +252,13 @@ impl CheckpointScheduler {
         self.is_wanted |= !self.covers(state);
     }
 
+    /// Records a new version of the WAL by an early checkpoint, so that older releases refuse the page file.
+    pub fn record_wal_version(&mut self, version: u8, state: &State) {
+        if self.store.raise_wal_version(version.into()) {
+            self.request_checkpoint(state);
+        }
+    }
+
     /// Whether the early checkpoint has completed or aborted.
     pub fn is_checkpoint_done(&self) -> bool {
         !self.is_wanted && !self.is_active()

@@ -531,6 +531,7 @@ impl PageStore {
         };
         let meta = MetaPageContents {
             format: self.format_after(checkpoint),
+            wal_version: self.wal_version,
             generation: checkpoint.out.generation,
             trees: checkpoint.trees,
             fields: checkpoint.fields.clone(),

@@ -238,6 +238,7 @@ impl PageStreamExporter {
     fn put_meta_page(&mut self, out: &mut Vec<u8>) {
         let meta = MetaPageContents {
             format: self.format,
+            wal_version: 1,
             generation: GENERATION,
             trees: std::array::from_fn(|tree| self.trees[tree]),
             fields: self.root.fields().clone(),
