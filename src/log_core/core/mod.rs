@@ -616,6 +616,11 @@ impl LogCore {
         self.counters.log_bytes + self.replica.wal().written_bytes()
     }
 
+    /// The corrupt WAL segments that were retired, and how often the only one was recycled.
+    pub fn segments_retired_and_recycled(&self) -> (u64, u64) {
+        (self.counters.segments_retired, self.counters.segments_recycled)
+    }
+
     /// Entries read back from the WAL for lagging followers.
     pub fn entries_read_back(&self) -> u64 {
         self.replica.entries_read_back()

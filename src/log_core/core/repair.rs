@@ -20,6 +20,10 @@ pub enum RepairBug {
     FollowsOldLeader,
     /// A repair takes a snapshot that is older than the state that the member has served.
     TakesOlderSnapshot,
+    /// A corrupt WAL segment is removed before a checkpoint has its entries.
+    RetiresEarly,
+    /// The only WAL segment is recycled before a checkpoint has its entries.
+    RecyclesEarly,
 }
 
 /// This member's means of repair.
@@ -34,7 +38,7 @@ pub(super) struct SelfRepair {
     restart: Option<RepairRestart>,
     /// When to log next that a member with lost entries has no leader.
     report_at: Duration,
-    bug: Option<RepairBug>,
+    pub bug: Option<RepairBug>,
 }
 
 impl SelfRepair {

@@ -1,7 +1,7 @@
 //! Replaces parts of this member's files from its memory: corrupt WAL segments, meta pages and free lists, and the only
 //! WAL segment on a full disk. All of them take checkpoints until both meta pages are new enough (safety rule 6).
 
-use super::LogCore;
+use super::{LogCore, RepairBug};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::snapshot_record;
 use crate::io::disk::Disk;
@@ -79,9 +79,10 @@ impl LogCore {
         if !self.rewrites.is_retiring_segment {
             return false;
         }
+        let is_early = self.repair.bug == Some(RepairBug::RetiresEarly);
         match self.replica.wal().poll_retirement() {
             RetirementProgress::Writing => {}
-            RetirementProgress::NeedsEntry(index) if self.pages().log_needed_after() < index => {
+            RetirementProgress::NeedsEntry(index) if self.pages().log_needed_after() < index && !is_early => {
                 return self.state.applied_index() >= index;
             }
             RetirementProgress::NeedsEntry(_) => {
@@ -104,10 +105,17 @@ impl LogCore {
         if applied_index != self.replica.node_ref().persisted_index() || !self.replica.wal_ref().is_blocked() {
             return false;
         }
-        if self.pages().log_needed_after() < applied_index {
+        let is_early = self.repair.bug == Some(RepairBug::RecyclesEarly);
+        if self.pages().log_needed_after() < applied_index && !is_early {
             return true;
         }
-        if let Some(checkpoint) = self.newest_checkpoint()
+        let claim = |mut checkpoint: wal::Snapshot| {
+            if is_early {
+                checkpoint.index = applied_index;
+            }
+            checkpoint
+        };
+        if let Some(checkpoint) = self.newest_checkpoint().map(claim)
             && self.replica.recycle_segment(&checkpoint)
         {
             self.counters.segments_recycled += 1;

@@ -9,7 +9,8 @@ use ringd::log_core::core::RepairBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_corruption, run_with_deltas, run_with_native_snapshots, run_with_quotas, run_with_small_index,
+    run_with_corruption, run_with_deltas, run_with_native_snapshots, run_with_quotas, run_with_rewrites,
+    run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -73,6 +74,16 @@ const CORRUPTION: SimulationSuite = SimulationSuite {
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(8),
         seeds_min: 24,
+        seeds_max: 100,
+        first: &[],
+    },
+};
+const REWRITES: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_rewrites",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(4),
+        seeds_min: 6,
         seeds_max: 100,
         first: &[],
     },
@@ -339,6 +350,39 @@ fn repair_from_an_older_snapshot_is_detected() {
         0,
         &["went back"],
     );
+}
+
+#[test]
+fn cluster_invariants_hold_with_rewrites() {
+    REWRITES
+        .run(|seed| run_with_rewrites(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("scrubs of files being written", |report| report.concurrent_scrubs),
+            ("segments retired", |report| report.retired_segments),
+            ("segments recycled", |report| report.recycled_segments),
+            ("crashes in rewrites", |report| report.crashes_in_rewrites),
+        ]);
+}
+
+fn assert_detected_with_rewrites(bug: InjectedClusterBug, expected: &str) {
+    let run = |seed| run_with_rewrites(seed, bug);
+    driver::assert_detected(&format!("{bug:?}"), 0..CANARY_SEEDS, &[expected], run);
+}
+
+#[test]
+fn scrubber_that_confirms_against_old_targets_is_detected() {
+    assert_detected_with_rewrites(InjectedClusterBug::StaleScrubTargets, "reports intact files");
+}
+
+#[test]
+fn segment_retired_before_its_checkpoint_is_detected() {
+    assert_detected_with_rewrites(InjectedClusterBug::Repair(RepairBug::RetiresEarly), "failed to start");
+}
+
+#[test]
+fn segment_recycled_before_its_checkpoint_is_detected() {
+    assert_detected_with_rewrites(InjectedClusterBug::Repair(RepairBug::RecyclesEarly), "failed to start");
 }
 
 #[test]

@@ -32,7 +32,7 @@ use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
 pub use world::{
     run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_native_snapshots,
-    run_with_quotas, run_with_small_index,
+    run_with_quotas, run_with_rewrites, run_with_small_index,
 };
 
 /// A deliberately injected bug that the checks must detect.
@@ -92,6 +92,8 @@ pub enum InjectedClusterBug {
     ForgottenTerm,
     /// Injected bug: a member drops its log when a snapshot repairs its page file.
     RepairDropsLog,
+    /// Injected bug: the scrubber confirms its findings against the files as they were at the start of its pass.
+    StaleScrubTargets,
 }
 
 /// Statistics of a successful cluster simulation run.
@@ -215,6 +217,14 @@ pub struct ClusterRunStats {
     pub replaced_wals: u64,
     /// Restarts of a running member for a repair.
     pub repairs_by_restart: u64,
+    /// Passes of the scrubber over intact files that were being written.
+    pub concurrent_scrubs: u64,
+    /// Corrupt WAL segments that running members have retired.
+    pub retired_segments: u64,
+    /// WAL segments that were recycled on a full disk.
+    pub recycled_segments: u64,
+    /// Crashes during or right after a retirement or a recycling.
+    pub crashes_in_rewrites: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

@@ -10,6 +10,7 @@ pub(super) mod finish;
 mod native;
 pub(super) mod nemesis;
 mod quotas;
+mod rewrites;
 pub(super) mod snapshots;
 mod space;
 
@@ -31,6 +32,7 @@ use clients::Client;
 use nemesis::FaultSchedule;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
+use rewrites::RewriteObserver;
 use ringd::io::medium::SeededRng;
 use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::MemberChange;
@@ -83,6 +85,8 @@ pub struct SimulatedCluster {
     disarms_all_alarms: bool,
     /// When the operator next changes a quota; `None` in a run without quotas.
     next_quota_change_us: Option<u64>,
+    /// By member, what its scrubber and its rewrites of the WAL have done; `None` in a run that provokes none.
+    rewrites: Option<BTreeMap<u64, RewriteObserver>>,
     pub(super) report: ClusterRunStats,
 }
 
@@ -98,6 +102,8 @@ enum Scenario {
     Deltas,
     /// Random faults, and corruption in the files of a minority.
     Corruption,
+    /// Random faults, while members scrub their files, and retire and recycle WAL segments.
+    Rewrites,
     /// One fault at a time.
     Failovers,
 }
@@ -109,6 +115,7 @@ impl Scenario {
             Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
             Scenario::Deltas => (plan.profile, plan.older_member) = (plan.profile.with_guarded_puts(), 0),
             Scenario::Corruption => plan.provoke_repairs(seed),
+            Scenario::Rewrites => (plan.has_corruption, plan.has_small_segments) = (true, true),
             Scenario::RandomFaults | Scenario::Autopilot => {}
         }
     }
@@ -179,6 +186,14 @@ pub fn run_with_corruption(seed: u64, canary: InjectedClusterBug) -> Result<Clus
     let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Corruption);
     world.nemesis.membership = false;
     (world.members.values_mut()).for_each(|member| member.forgets_term = canary == InjectedClusterBug::ForgottenTerm);
+    run_world(seed, world)
+}
+
+/// Runs a seed in which members scrub their files, retire corrupt WAL segments and recycle the only one.
+pub fn run_with_rewrites(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Rewrites);
+    world.nemesis.membership = false;
+    world.pause_us = world.pause_us.min(100_000);
     run_world(seed, world)
 }
 
@@ -253,7 +268,11 @@ impl SimulatedCluster {
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Some runs start as a single-node cluster that others join.
-        let is_alone = seed % 8 == 5 && !matches!(scenario, Scenario::Failovers | Scenario::Corruption);
+        let is_alone = seed % 8 == 5
+            && !matches!(
+                scenario,
+                Scenario::Failovers | Scenario::Corruption | Scenario::Rewrites
+            );
         let count = if is_alone { 1 } else { drawn };
         scenario.adjust(&mut plan, seed);
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
@@ -293,6 +312,7 @@ impl SimulatedCluster {
             alarm_proposals: Vec::new(),
             disarms_all_alarms: seed % 4 == 3,
             next_quota_change_us: None,
+            rewrites: (scenario == Scenario::Rewrites).then(BTreeMap::new),
             report: ClusterRunStats {
                 initial_members: count,
                 ..ClusterRunStats::default()
@@ -520,7 +540,8 @@ impl SimulatedCluster {
             }
         }
         self.expire_without_quorum(id);
-        self.serve(id)
+        self.serve(id)?;
+        self.observe_rewrites(id)
     }
 
     /// Handles a member whose raft loop has stopped.

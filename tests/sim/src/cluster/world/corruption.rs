@@ -59,15 +59,21 @@ fn before_last_batch(disk: &FaultyDisk, path: &Path) -> u64 {
     frames.rfind(|at| is_marker(&bytes[*at..at + 24])).unwrap_or(0) as u64
 }
 
+/// Takes one step of the scrubber, and makes its reads.
+pub(super) fn scrub_step(scrubber: &mut Scrubber, disk: &FaultyDisk, targets: &ScrubTargets) -> ScrubStep {
+    let step = scrubber.step(targets);
+    if let ScrubStep::Read { path, ranges } = &step {
+        (ranges.iter()).for_each(|range| scrubber.completed(read(disk, path, range.clone()).as_deref()));
+    }
+    step
+}
+
 /// Runs a whole pass of the scrubber. Returns its findings, and the ranges of the page file that it has read.
 fn scrub(disk: &FaultyDisk, targets: &ScrubTargets) -> Result<(Vec<Request>, Vec<Range<u64>>), String> {
     let (mut scrubber, mut findings, mut live) = (Scrubber::new(targets), Vec::new(), Vec::new());
     loop {
-        match scrubber.step(targets) {
-            ScrubStep::Read { path, ranges } => {
-                live.extend(ranges.iter().filter(|_| path == page_file()).cloned());
-                (ranges.into_iter()).for_each(|range| scrubber.completed(read(disk, &path, range).as_deref()));
-            }
+        match scrub_step(&mut scrubber, disk, targets) {
+            ScrubStep::Read { path, ranges } => live.extend(ranges.into_iter().filter(|_| path == page_file())),
             ScrubStep::CorruptPage(page) => findings.push(Request::Corrupt {
                 description: page.to_string(),
             }),
@@ -97,7 +103,7 @@ impl SimulatedCluster {
     }
 
     /// Whether a quorum has intact files without member `id`.
-    fn may_corrupt(&self, id: u64) -> bool {
+    pub(super) fn may_corrupt(&self, id: u64) -> bool {
         let intact = (self.members.values()).filter(|member| !member.is_tainted && member.id != id);
         intact.count() >= quorum(self.members.len())
     }
@@ -125,14 +131,13 @@ impl SimulatedCluster {
             self.crash(*id);
             self.nemesis.down.insert(*id, self.now_us + down_us);
         }
-        let member = &self.members[&holders[0]];
+        self.corrupt_newest_segment(holders[0]);
+    }
+
+    pub(super) fn corrupt_newest_segment(&mut self, id: u64) {
+        let member = &self.members[&id];
         let path = segments(member).pop().expect("there is a WAL");
-        self.corrupt(
-            holders[0],
-            &path,
-            0..before_last_batch(&member.disk, &path),
-            &page_file(),
-        );
+        self.corrupt(id, &path, 0..before_last_batch(&member.disk, &path), &page_file());
     }
 
     /// Corrupts one place in any file of a member, which may be running.

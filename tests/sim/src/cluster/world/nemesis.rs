@@ -39,7 +39,7 @@ pub struct FaultSchedule {
     /// Members that are down, and until when.
     pub down: BTreeMap<u64, u64>,
     /// Members whose disk is full, and until when.
-    full: BTreeMap<u64, u64>,
+    pub full: BTreeMap<u64, u64>,
     /// Whether disks fail and fill up.
     bad_disks: bool,
     /// When the current partition heals.
@@ -121,6 +121,9 @@ impl SimulatedCluster {
         if self.disturb_autopilot() {
             return Ok(());
         }
+        if self.rewrites.is_some() && self.random.coin() {
+            return self.provoke_rewrite();
+        }
         if self.nemesis.only_holders.is_some() || self.plan.has_corruption && self.one_in(3) {
             return self.inject_corruption();
         }
@@ -152,6 +155,9 @@ impl SimulatedCluster {
         for (id, _) in self.nemesis.full.extract_if(.., |_, until| *until <= now_us) {
             let member = self.members.get_mut(&id).expect("the member exists");
             member.disk.set_capacity(None);
+            if self.rewrites.is_some() {
+                member.disk.clear_faults();
+            }
         }
         let due: Vec<u64> = self
             .nemesis
