@@ -108,6 +108,10 @@ pub(super) fn from_recovered(
             applied: applied.position.index,
         });
     }
+    if released.index > applied.position.index {
+        let (after, applied) = (released.index, applied.position.index);
+        return Err(ReplicaError::PageFileTooOld { after, applied });
+    }
     let state = &recovered.hard_state;
     let hard_state = HardState {
         term: state.term,

@@ -130,6 +130,18 @@ pub enum ReplicaError {
         /// The term of the page store's last applied entry.
         applied_term: u64,
     },
+    /// A snapshot has replaced the WAL's entries, and the page store lacks it.
+    #[error(
+        "the database file is older than the WAL: it holds entry {applied}, but the WAL continues a snapshot of entry \
+         {after}; {}",
+        WAL_REMEDY
+    )]
+    PageFileTooOld {
+        /// The index that the WAL's entries follow.
+        after: u64,
+        /// The page store's applied index.
+        applied: u64,
+    },
     /// The WAL ends before the page store's applied index.
     #[error(
         "the end of the WAL is missing: it ends at entry {last}, but the database file holds entry {applied}; {}",
