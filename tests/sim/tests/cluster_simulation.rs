@@ -377,12 +377,18 @@ fn scrubber_that_confirms_against_old_targets_is_detected() {
 
 #[test]
 fn segment_retired_before_its_checkpoint_is_detected() {
-    assert_detected_with_rewrites(InjectedClusterBug::Repair(RepairBug::RetiresEarly), "failed to start");
+    assert_detected_with_rewrites(
+        InjectedClusterBug::Repair(RepairBug::RetiresEarly),
+        "a segment is missing",
+    );
 }
 
 #[test]
 fn segment_recycled_before_its_checkpoint_is_detected() {
-    assert_detected_with_rewrites(InjectedClusterBug::Repair(RepairBug::RecyclesEarly), "failed to start");
+    assert_detected_with_rewrites(
+        InjectedClusterBug::Repair(RepairBug::RecyclesEarly),
+        "older than the WAL",
+    );
 }
 
 #[test]

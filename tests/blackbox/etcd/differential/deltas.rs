@@ -103,9 +103,10 @@ async fn compare(seed: u64, flag: &str, switches: bool) -> Vec<bool> {
         stream.create(&watch).await.expect("a watch");
     }
     let (mut random, mut history) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    // A member's ID is a hash of its URL and the current second, and a removed ID is refused.
+    let silent = [(); PHASES].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let (mut learner, mut phases) = (None, Vec::new());
-    for _ in 0..PHASES {
+    for silent in &silent {
         let before = delta_entries(pair.servers()[0]);
         for _ in 0..STEPS_PER_PHASE {
             step(&mut pair, &mut random, &mut history).await;
@@ -115,7 +116,7 @@ async fn compare(seed: u64, flag: &str, switches: bool) -> Vec<bool> {
         expect_same(pair.run_random(0, 0).await);
         expect_same(pair.check(etcd::HASH_KV, &pb::HashKvRequest { revision: 0 }).await);
         if switches {
-            switch(&channel, &silent, &mut learner).await;
+            switch(&channel, silent, &mut learner).await;
         }
     }
     phases

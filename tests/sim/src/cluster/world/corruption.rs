@@ -209,8 +209,9 @@ impl SimulatedCluster {
             };
             let (findings, _) = scrub(&member.disk, &targets)?;
             let is_recovering = core.is_repairing() || core.node().lost_term().is_some();
-            // A snapshot that is arriving may have been hit.
-            member.is_tainted = !findings.is_empty() || is_recovering || member.is_receiving;
+            // The scrubber reads no snapshot that is arriving, and no segment that is being removed or recycled.
+            let has_unread_files = member.is_receiving || segments(member).len() != targets.wal.names.len();
+            member.is_tainted = !findings.is_empty() || is_recovering || has_unread_files;
             self.report.scrubber_findings += findings.len() as u64;
             member.requests.extend(findings);
             member.wake(self.now_us);
