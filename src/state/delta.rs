@@ -10,9 +10,11 @@ use crate::limits::deltas::{
     DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_EXPANDED_BYTES_MAX, DELTA_RANDOM_DISTINCT_BYTES,
     DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS, DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
 };
+use crate::limits::pages::DECODE_PREFETCH_LINES;
 use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::revision::Revision;
 use crate::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
+use crate::pages::prefetch::prefetch_bytes;
 use crate::proto::delta::DeltaEntry;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request;
@@ -125,6 +127,7 @@ impl DeltaEncoder {
         let value = &entry[put.value.clone()];
         let frame_bytes = entry.len() - value.len();
         let blocks_max = (entry.len() * DELTA_SIZE_PERCENT_MAX / 100).checked_sub(frame_bytes)?;
+        prefetch_bytes(base.unwrap_or_default(), DECODE_PREFETCH_LINES);
         self.blocks.clear();
         self.blocks.shrink_to(DELTA_BLOCK_BYTES);
         for (number, part) in value.chunks(DELTA_BLOCK_BYTES).enumerate() {
@@ -180,6 +183,7 @@ impl DeltaDecoder {
     /// The original entry. `base` is the key's value at the entry's base revision. Pass `None` if the entry has no
     /// base, or if that will not be the key's live version at apply; in that case the value is zeros.
     pub fn expand(&mut self, delta: &DeltaEntry<'_>, base: Option<&[u8]>) -> Result<Bytes, DeltaError> {
+        prefetch_bytes(base.unwrap_or_default(), DECODE_PREFETCH_LINES);
         self.buffer.clear();
         if !self.buffer.try_reclaim(delta.expanded_length()) {
             self.buffer = BytesMut::with_capacity(delta.expanded_length());

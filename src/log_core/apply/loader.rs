@@ -10,6 +10,7 @@ use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS
 use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::pages::{
     CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, StoredKeyVersion, TreeScanProgress,
 };
@@ -154,6 +155,16 @@ impl ApplyPageLoader {
             }
         }
         Ok(KeyValueFetchProgress::More)
+    }
+
+    /// Prefetches up to [`PREFETCH_BATCH`] records of the checkpoint `root` into the CPU cache.
+    pub fn prefetch(&mut self, root: &Root, revisions: impl Iterator<Item = Revision>) {
+        let mut ids = [RecordId::ZERO; PREFETCH_BATCH];
+        let mut count = 0;
+        for (id, revision) in ids.iter_mut().zip(revisions) {
+            (*id, count) = (id_of(revision), count + 1);
+        }
+        root.prefetch(&mut self.cache, &ids[..count]);
     }
 
     /// The record `revision` of the checkpoint `root`, as the base of a delta entry. `None` if it is not in memory.

@@ -38,6 +38,9 @@ impl LogCore {
             }
             if number % PREFETCH_BATCH == 0 {
                 prefetch_committed_keys(&self.replica, &mut self.state);
+                if self.raft_status().uses_deltas() {
+                    self.prefetch_bases();
+                }
             }
             if self.applier.is_idle() {
                 if self.checkpoints.is_saturated() && self.replica.node_ref().has_committed() {

@@ -13,6 +13,7 @@ use crate::limits::LOADER_AHEAD_RECORDS;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::index::NEWEST;
 use crate::mvcc::revision::Revision;
+use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::proto::delta::{DeltaEntry, is_delta_entry};
 use crate::state::delta::{DeltaDecoder, DeltaError, find_base};
 use crate::state::features::{ClusterFeature, FeatureSet};
@@ -67,6 +68,25 @@ impl LogCore {
         if self.raft_status().uses_deltas() != uses_deltas {
             self.raft_status().set_uses_deltas(uses_deltas);
         }
+    }
+
+    /// Prefetches the bases of the next committed entries. One at a time, their cache misses would not overlap.
+    pub(super) fn prefetch_bases(&mut self) {
+        let mut bases = [None; PREFETCH_BATCH];
+        for (base, entry) in bases.iter_mut().zip(self.replica.node_ref().committed()) {
+            let delta = DeltaEntry::parse(&entry.data);
+            *base = delta.and_then(|delta| find_base(self.state.keys(), delta.key(), delta.base_revision, NEWEST));
+        }
+        if bases.iter().flatten().count() < 2 {
+            return;
+        }
+        let window = self.state.window().view();
+        window.prefetch(&bases);
+        let stored = bases
+            .into_iter()
+            .flatten()
+            .filter(|base| base.main < window.first_main());
+        self.loader.prefetch(self.checkpoints.store().root(), stored);
     }
 
     /// Takes the next committed entry, expanded. `None` if there is none, or while its base is being read.
