@@ -233,8 +233,7 @@ impl Config {
     }
 
     fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
-        let name = raw.get("name").to_string();
-        let (data_directory, wal_directory) = directories(&raw, &name);
+        let (data_directory, wal_directory) = directories(&raw, raw.get("name"));
         let advertised = advertised(&raw, "initial-advertise-peer-urls")?;
         let (initial_cluster, discovery) = initial_cluster(&raw, &advertised, &wal_directory)?;
         let warnings = [initial_cluster.warnings(), security::warnings(&raw)].concat();
@@ -247,7 +246,7 @@ impl Config {
             strict_reconfiguration: boolean(&raw, "strict-reconfig-check")?,
             learners_max: unsigned(&raw, "max-learners")? as usize,
             membership: MembershipConfig::from_raw(&raw)?,
-            name,
+            name: raw.get("name").to_string(),
             data_directory,
             wal_directory,
             catchup_entries: unsigned(&raw, "snapshot-catchup-entries")?,

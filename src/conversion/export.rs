@@ -19,8 +19,8 @@ use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, Reco
 use crate::peers::snapshot_receiver::INSTALLING_FILE;
 use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, names};
 use crate::state::members::Members;
-use crate::state::replay;
 use crate::state::version::MinorVersion;
+use crate::state::{State, replay};
 use crate::wal;
 use std::io::Write;
 use std::path::Path;
@@ -52,8 +52,9 @@ pub fn export<D: Disk>(
     if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some() {
         return Err(invalid(&directories.wal, lost_term::UNFINISHED));
     }
+    let state = read_state(disk, &store)?;
     let mut exporter = EtcdDatabaseExporter {
-        export: EtcdDbExporter::new(store.root().clone()),
+        export: EtcdDbExporter::new(store.root().clone(), state.removed_records()),
         cache: PageCache::new(EXPORT_CACHE_BYTES),
         store: &store,
         disk,
@@ -64,7 +65,7 @@ pub fn export<D: Disk>(
     }
     let warnings =
         check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
-    exporter.expand_deltas(&mut log, &directories.wal)?;
+    exporter.expand_deltas(state, &mut log, &directories.wal)?;
     let length = exporter.measure()?;
     directories.check_space(length, log.entry_bytes())?;
     // Only the guard keeps etcd out while the files are exchanged.
@@ -198,11 +199,10 @@ impl<D: Disk> EtcdDatabaseExporter<'_, D> {
 
     /// Replaces the delta entries, which etcd cannot apply. Their bases may be written by the entries before them, so
     /// those are applied in memory.
-    fn expand_deltas(&mut self, log: &mut RaftLog, directory: &Path) -> Result<(), ConversionError> {
+    fn expand_deltas(&mut self, mut state: State, log: &mut RaftLog, directory: &Path) -> Result<(), ConversionError> {
         let Some(last) = log.entries.iter().rposition(wal::Entry::is_delta) else {
             return Ok(());
         };
-        let mut state = read_state(self.disk, self.store)?;
         for entry in &mut log.entries[..=last] {
             let applied = replay::apply(&mut state, entry, &mut |id| Ok(self.record(id)?));
             entry.data = applied.map_err(|error| invalid(directory, format!("WAL entry {}: {error}", entry.index)))?;

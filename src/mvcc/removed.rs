@@ -68,6 +68,35 @@ impl RemovedRecords {
     }
 }
 
+/// Looks up ascending revisions in a set of removed records.
+#[derive(Debug, Default)]
+pub struct RemovedRecordsCursor {
+    records: RemovedRecords,
+    /// The number of the bucket that `sorted` holds.
+    bucket: Option<i64>,
+    sorted: Vec<Revision>,
+}
+
+impl RemovedRecordsCursor {
+    pub fn new(records: RemovedRecords) -> RemovedRecordsCursor {
+        RemovedRecordsCursor {
+            records,
+            ..RemovedRecordsCursor::default()
+        }
+    }
+
+    pub fn contains(&mut self, revision: Revision) -> bool {
+        let number = bucket_of(revision.main);
+        if self.bucket.replace(number) != Some(number) {
+            let records = self.records.buckets.get(&number).map_or(&[][..], |bucket| &bucket[..]);
+            self.sorted.clear();
+            self.sorted.extend(records.iter().map(|(revision, _)| *revision));
+            self.sorted.sort_unstable();
+        }
+        self.sorted.binary_search(&revision).is_ok()
+    }
+}
+
 /// Collects records in any order. Adding one is several times cheaper than in [`RemovedRecords`], whose buckets are
 /// ordered and shared.
 #[derive(Debug, Default)]

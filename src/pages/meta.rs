@@ -24,8 +24,8 @@ pub(super) const FORMAT_QUOTAS: u32 = 3;
 /// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
 /// the file. That outlasts the quotas: the WAL keeps the refused writes, and a new member would be sent them.
 pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
-/// A meta page stores its format plus this many times the WAL's version, if that is above 1. So an older release names a
-/// format in its refusal, and does not go on to take the WAL for corrupt.
+/// A meta page stores its format plus this many times the WAL's version, if that is above 1. So an older release
+/// names a format in its refusal, and does not go on to take the WAL for corrupt.
 const FORMATS_PER_WAL_VERSION: u32 = 100;
 /// The newest WAL version that this release reads.
 const WAL_VERSION_MAX: u32 = 2;

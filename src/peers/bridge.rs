@@ -9,13 +9,14 @@ use crate::limits::{
     PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES,
 };
 use crate::mvcc::watch::ProgressHintMessage;
-use crate::pages::{CompressionOptions, Root};
+use crate::pages::CompressionOptions;
 use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{LocalFuture, NativeSnapshotHandler, PeerMessageSink, SnapshotBody, Transport};
 use crate::reactor::mailbox::{Receiver, SendError, Sender};
 use crate::reactor::serve::{self, PageFileReader};
+use crate::state::backend::EtcdDbExporter;
 use crate::state::features::FeatureSet;
 use native::NativeSnapshots;
 use raft::eraftpb::Message;
@@ -283,8 +284,9 @@ impl RaftTransportBridge {
                 TransportCommand::Snapshot {
                     message,
                     root,
+                    removed,
                     followers,
-                } => self.send_snapshot(*message, root, followers),
+                } => self.send_snapshot(*message, EtcdDbExporter::new(root, removed), followers),
                 TransportCommand::Repair(request) => {
                     serve::spawn(repair::run(self.native.clone(), self.transport.clone(), request));
                 }
@@ -300,8 +302,8 @@ impl RaftTransportBridge {
         }
     }
 
-    fn send_snapshot(&self, message: Message, root: Root, mut followers: Vec<u64>) {
-        if root.bytes_in_use() < FOLLOWER_SOURCE_BYTES_MIN {
+    fn send_snapshot(&self, message: Message, export: EtcdDbExporter, mut followers: Vec<u64>) {
+        if export.root().bytes_in_use() < FOLLOWER_SOURCE_BYTES_MIN {
             followers.clear();
         }
         let (transport, link, path) = (self.transport.clone(), self.link.clone(), self.page_file.clone());
@@ -310,7 +312,7 @@ impl RaftTransportBridge {
                 Ok((file, _)) => transport.send_snapshot(
                     message,
                     Box::new(SnapshotSender::new(
-                        root,
+                        export,
                         file,
                         SNAPSHOT_CACHE_BYTES,
                         SNAPSHOT_BYTES_PER_SECOND,

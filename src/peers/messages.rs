@@ -1,6 +1,7 @@
 //! Messages between the peer transport and the raft thread.
 
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
 use crate::state::features::FeatureSet;
@@ -139,6 +140,8 @@ pub enum TransportCommand {
     Snapshot {
         message: Box<Message>,
         root: Root,
+        /// The compacted records that `root` still holds.
+        removed: RemovedRecords,
         followers: Vec<u64>,
     },
     /// Fetches a snapshot that repairs this member.

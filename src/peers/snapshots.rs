@@ -11,7 +11,7 @@ use crate::io::disk::DiskError;
 use crate::limits::{
     SNAPSHOT_READ_AHEAD_MISSES_MAX, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES,
 };
-use crate::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure, Root};
+use crate::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure};
 use crate::peers::messages::{ReceivedSnapshot, SnapshotStagingResult};
 use crate::peers::snapshot_receiver::{self, SnapshotReceiver};
 use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
@@ -57,11 +57,16 @@ pub struct SnapshotSender {
 }
 
 impl SnapshotSender {
-    /// Streams the store's contents as of the B-tree root `root` from the page file `file`, through a page cache of
+    /// Streams the database of `export` from the page file `file`, through a page cache of
     /// `cache_bytes` and at no more than `bytes_per_second`.
-    pub fn new(root: Root, file: PageFileReader, cache_bytes: usize, bytes_per_second: u64) -> SnapshotSender {
+    pub fn new(
+        export: EtcdDbExporter,
+        file: PageFileReader,
+        cache_bytes: usize,
+        bytes_per_second: u64,
+    ) -> SnapshotSender {
         SnapshotSender {
-            export: EtcdDbExporter::new(root),
+            export,
             cache: PageCache::new(cache_bytes),
             file,
             read_ahead: None,

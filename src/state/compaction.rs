@@ -163,6 +163,12 @@ impl State {
         !self.compaction.removed.is_empty()
     }
 
+    /// The records that compaction has removed since the last [`State::take_changes`]. Right after startup, these are
+    /// the compacted records that the page file still holds.
+    pub fn removed_records(&self) -> RemovedRecords {
+        self.compaction.removed.clone()
+    }
+
     /// Visits up to `budget` keys, or records of the in-memory event window. Readers see the removals after the next
     /// publish.
     pub fn compaction_step(&mut self, budget: usize) -> CompactionProgress {

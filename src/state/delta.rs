@@ -44,7 +44,11 @@ impl GuardedPut {
     #[inline]
     fn find(txn: &TxnRequest, encoded: &[u8], value_bytes_min: usize) -> Option<GuardedPut> {
         let put = match &txn.success[..] {
-            [RequestOp { request }] if let Some(Request::RequestPut(put)) = request => put,
+            [
+                RequestOp {
+                    request: Some(Request::RequestPut(put)),
+                },
+            ] => put,
             _ => return None,
         };
         if put.value.len() < value_bytes_min {

@@ -265,6 +265,7 @@ pub fn recover<D: Disk + ?Sized>(
     let last_index = log.last_index;
     let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, active, last_index);
     writer.set_positions(log.positions);
+    writer.has_deltas = log.has_deltas;
     writer.reuse_preallocated(reused);
     Ok(RecoveredWal {
         metadata,
@@ -455,6 +456,7 @@ struct ReplayState {
     /// A snapshot record above the commit index read so far. Once committed, it supersedes all earlier raft entries,
     /// however many there are.
     installed: Option<Snapshot>,
+    has_deltas: bool,
 }
 
 impl ReplayState {
@@ -471,6 +473,7 @@ impl ReplayState {
             last_index: 0,
             positions: EntryOffsetIndex::default(),
             installed: None,
+            has_deltas: false,
         }
     }
 
@@ -504,6 +507,7 @@ impl ReplayState {
             WalRecordPayload::State(state) if self.is_entry(&state) => Err("an entry is marked as a hard state".into()),
             WalRecordPayload::Entry(entry) => {
                 self.positions.note(entry.index, segment, place);
+                self.has_deltas |= entry.is_delta();
                 self.add_entry(entry)
             }
             WalRecordPayload::State(state) => {

@@ -139,6 +139,8 @@ pub struct Writer {
     unacknowledged: Vec<Entry>,
     /// The newest durable append when the active segment was last recycled.
     recycled_at: Option<AppendDurabilityTicket>,
+    /// Whether recovery has read a delta entry, or a version record was written since.
+    pub(super) has_deltas: bool,
     retirement: Option<Retirement>,
 }
 
@@ -182,6 +184,7 @@ impl Writer {
             tracker: None,
             unacknowledged: Vec::new(),
             recycled_at: None,
+            has_deltas: false,
             retirement: None,
         }
     }
@@ -372,9 +375,9 @@ impl Writer {
         self.segments.iter().copied()
     }
 
-    /// The version of the active segment, as far as this process has written it.
+    /// The highest version among the segments that this process has read or written.
     pub fn version(&self) -> u8 {
-        if self.active.allows_deltas { DELTAS_VERSION } else { 1 }
+        if self.has_deltas { DELTAS_VERSION } else { 1 }
     }
 
     /// The segments that the scrubber may read.
@@ -669,6 +672,7 @@ impl Writer {
                 (self.active.offset, self.active.tail, self.active.crc) = end;
                 self.active.used |= !raises_version;
                 self.active.allows_deltas |= raises_version;
+                self.has_deltas |= raises_version;
                 self.durable = persisted.through;
                 self.current = WalWriterIoState::Idle;
                 Ok(Some(persisted))

@@ -9,11 +9,13 @@ use crate::limits::backup::{
     API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_JSON_PART_BYTES, API_SNAPSHOT_PART_BYTES, BACKUP_YIELD_AFTER,
 };
 use crate::log_core::mailbox::rpc;
+use crate::mvcc::removed::RemovedRecords;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
 use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::reactor::serve::{self, Either, PageFileReader};
+use crate::state::backend::EtcdDbExporter;
 use crate::state::depth::decode;
 use crate::state::version::storage_version;
 use aws_lc_rs::digest::{self, SHA256};
@@ -46,10 +48,12 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     let version = storage_version(cx.query(rpc::Status {}).await?.cluster_version.as_deref());
     wait_for_checkpoint(&cx).await?;
     let mut turn = cx.scan_turn(ScanKind::Backup).await?;
+    let (root, removed) = *cx.query(rpc::NewestCheckpoint {}).await?;
     // The checkpoint may be newer than the permissions that admitted the call.
     cx.authorize(Permission::Root)?;
     let mut backup = Box::new(Backup {
-        root: cx.view().pages,
+        root,
+        removed,
         file,
         version,
         sent: 0,
@@ -77,6 +81,8 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
 /// client as long as it has worked, so the repeated work at most doubles its duration.
 struct Backup {
     root: Root,
+    /// The compacted records that `root` still holds.
+    removed: RemovedRecords,
     file: PageFileReader,
     version: String,
     sent: u64,
@@ -90,8 +96,8 @@ impl Backup {
         let cache_bytes = cx
             .connections
             .with(|core, _| core.settings.read_memory.backup_cache_bytes());
-        let (root, file) = (self.root.clone(), self.file.clone());
-        let mut source = SnapshotSender::new(root, file, cache_bytes, API_SNAPSHOT_BYTES_PER_SECOND);
+        let export = EtcdDbExporter::new(self.root.clone(), self.removed.clone());
+        let mut source = SnapshotSender::new(export, self.file.clone(), cache_bytes, API_SNAPSHOT_BYTES_PER_SECOND);
         let part_bytes = if cx.caller.is_in_process() {
             API_SNAPSHOT_JSON_PART_BYTES
         } else {

@@ -55,13 +55,12 @@ fn parse(entry: &Entry) -> Result<DeltaEntry<'_>, FatalError> {
 
 impl LogCore {
     /// Decides whether new proposals may be delta entries. A member whose data is in doubt makes none, since the others
-    /// could not expand them. Also records in the page file that the WAL has some.
+    /// could not expand them.
     pub(super) fn update_delta_use(&mut self, usable: FeatureSet) {
         let is_on = match self.replica.node_ref().is_only_member() {
             true => self.deltas.mode == ValueDeltas::Always,
             false => usable.contains(ClusterFeature::Deltas),
         };
-        (self.checkpoints).record_wal_version(self.replica.wal_ref().version(), &self.state);
         let uses_deltas = is_on && !self.is_corrupt();
         self.proposals.set_uses_deltas(uses_deltas);
         // Only a change is stored, since every serve core reads this cache line.

@@ -66,6 +66,7 @@ impl LogCore {
                 self.leadership.move_to(to, waiter, node, &mut self.replies, now);
             }
             Request::Checkpoint { token } => self.checkpoints.request(Waiter { core, token }),
+            Request::NewestCheckpoint { token } => self.reply_with_checkpoint(core, token),
             Request::Defragment { token } => self.checkpoints.request_defragmentation(Waiter { core, token }),
             Request::Renew { token, id } => self.renew(Waiter { core, token }, id, now),
             Request::TimeToLive { token, id, keys } => self.time_to_live(Waiter { core, token }, id, keys, now),
@@ -80,10 +81,7 @@ impl LogCore {
             }
             Request::Leader { token } => self.reply_with_leader(core, token),
             Request::Leases { token } => self.leases.list_for(Waiter { core, token }),
-            Request::Status { token } => {
-                let status = Box::new(self.status(now));
-                self.replies.send(core, Reply::Status { token, status });
-            }
+            Request::Status { token } => self.reply_with_status(core, token, now),
             Request::Quotas { token, query } => self.list_quotas(Waiter { core, token }, query, now),
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
@@ -96,6 +94,16 @@ impl LogCore {
             // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
         }
+    }
+
+    fn reply_with_status(&mut self, core: usize, token: u64, now: Duration) {
+        let status = Box::new(self.status(now));
+        self.replies.send(core, Reply::Status { token, status });
+    }
+
+    fn reply_with_checkpoint(&mut self, core: usize, token: u64) {
+        let checkpoint = Box::new((self.pages().root().clone(), self.checkpoints.removed_records().clone()));
+        self.replies.send(core, Reply::NewestCheckpoint { token, checkpoint });
     }
 
     fn list_quotas(&mut self, Waiter { core, token }: Waiter, query: QuotaQuery, now: Duration) {

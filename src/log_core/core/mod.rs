@@ -148,6 +148,7 @@ impl LogCore {
         }
         let mut space = StorageSpaceTracker::new(&options);
         space.on_startup(&store);
+        let checkpoints = CheckpointScheduler::new(store, state.removed_records(), &options);
         LogCore {
             ticker: RaftTickSchedule::new(options.tick),
             repair: SelfRepair::new(&options, replica.node_ref().term()),
@@ -156,7 +157,7 @@ impl LogCore {
             loader,
             applier: EntryApplier::default(),
             deltas: DeltaExpansion::new(options.value_deltas),
-            checkpoints: CheckpointScheduler::new(store, &options),
+            checkpoints,
             compaction: Compaction::new(&options),
             space,
             corruption: CorruptionAlarm::new(&options, member_id),
@@ -388,7 +389,7 @@ impl LogCore {
         self.withhold_quota_entries();
         self.substitute_delta_entries(disk);
         let node = self.replica.node();
-        let stored = self.checkpoints.store().root();
+        let stored = (self.checkpoints.store().root(), self.checkpoints.removed_records());
         self.outgoing.send(node, stored, &self.state, &mut self.counters, now);
     }
 

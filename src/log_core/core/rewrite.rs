@@ -11,12 +11,14 @@ use crate::log_core::storage::conf_state;
 use crate::wal::{self, AppendDurabilityTicket, RetirementProgress};
 use std::time::Duration;
 
-/// The corruption that is being replaced.
+/// The parts that are being replaced.
 #[derive(Default)]
 pub(super) struct Rewrites {
     is_retiring_segment: bool,
     /// The newest commit whose meta page or free list may be corrupt.
     corrupt_generation: Option<u64>,
+    /// The newest commit that does not record the WAL's version.
+    unversioned_generation: Option<u64>,
 }
 
 impl LogCore {
@@ -61,10 +63,19 @@ impl LogCore {
             self.rewrite(RewritableCorruption::Segment { name, description });
         }
         let needs_commit = self.rewrite_metadata() | self.retire_segment(disk, now) | self.recycle_segment(disk, now);
-        self.checkpoints.is_commit_needed = needs_commit;
+        self.checkpoints.is_commit_needed = needs_commit | self.record_wal_version();
     }
 
-    /// This and the next two functions return whether they need another checkpoint.
+    /// This and the next three functions return whether they need another checkpoint.
+    fn record_wal_version(&mut self) -> bool {
+        if self.checkpoints.raise_wal_version(self.replica.wal_ref().version()) {
+            self.rewrites.unversioned_generation = Some(self.pages().root().generation());
+        }
+        let store = self.checkpoints.store();
+        (self.rewrites.unversioned_generation).take_if(|generation| store.has_replaced_metadata_of(*generation));
+        self.rewrites.unversioned_generation.is_some()
+    }
+
     fn rewrite_metadata(&mut self) -> bool {
         let store = self.checkpoints.store();
         let is_replaced = |generation: &mut u64| store.has_replaced_metadata_of(*generation);

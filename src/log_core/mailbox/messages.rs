@@ -11,9 +11,11 @@ use crate::flow::{Flow, Wait, WatchPressure};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::memory::MemoryUse;
 use crate::mvcc::readers::CompactionGuard;
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::view::View;
 use crate::mvcc::watch::{ProgressHint, ProgressHintMessage, WatchedPrefixFilter};
 use crate::pages::DefragmentationError;
+use crate::pages::Root;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 use crate::proto::ringdpb::QuotaStatus;
 use crate::state::features::FeatureSet;
@@ -101,6 +103,8 @@ pub enum Request {
     },
     /// Checkpoint everything applied. Reply: `Checkpointed`.
     Checkpoint { token: u64 },
+    /// Reply: `NewestCheckpoint`.
+    NewestCheckpoint { token: u64 },
     /// Erase what is compacted from the page file, and shrink it. Reply: `Defragmented`.
     Defragment { token: u64 },
     /// Transfer leadership. Reply: `LeaderMoved`.
@@ -241,6 +245,11 @@ pub enum Reply {
     },
     /// A checkpoint that started after the request is durable.
     Checkpointed { token: u64 },
+    /// The newest checkpoint, and the compacted records that it still holds.
+    NewestCheckpoint {
+        token: u64,
+        checkpoint: Box<(Root, RemovedRecords)>,
+    },
     /// A defragmentation that started after the request has ended.
     Defragmented {
         token: u64,
@@ -285,6 +294,7 @@ impl Reply {
             | Reply::Leader { token, .. }
             | Reply::ReadIndexConfirmed { token }
             | Reply::Checkpointed { token }
+            | Reply::NewestCheckpoint { token, .. }
             | Reply::Defragmented { token, .. }
             | Reply::Members { token, .. }
             | Reply::MemberChangeChecked { token, .. }

@@ -8,8 +8,10 @@ use super::messages::{
 use crate::auth::AuthError;
 use crate::flow::{Flow, Wait};
 use crate::mvcc::readers::CompactionGuard;
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::view::View;
 use crate::pages::DefragmentationError;
+use crate::pages::Root;
 use crate::state::lease::{DelegatedRenewer, TimeToLive as LeaseTimeToLive};
 use crate::state::members::Member;
 use crate::state::outcome::Outcome;
@@ -131,6 +133,8 @@ rpcs! {
     ScrubTargets {} -> Option<Box<super::scrub::ScrubTargets>> { ScrubTargets { targets } => targets }
     /// Checkpoints everything applied.
     Checkpoint {} -> () { Checkpointed {} => () }
+    /// Returns the newest checkpoint, and the compacted records that it still holds.
+    NewestCheckpoint {} -> Box<(Root, RemovedRecords)> { NewestCheckpoint { checkpoint } => checkpoint }
     /// Erases what is compacted from the page file, and shrinks it.
     Defragment {} -> Result<(), DefragmentationError> { Defragmented { result } => result }
     /// Transfers leadership to another member.

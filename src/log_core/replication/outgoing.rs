@@ -3,6 +3,7 @@
 use crate::consensus::node::Node;
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::storage::conf_state;
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
 use crate::peers::messages::{CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand};
@@ -36,11 +37,12 @@ impl PeerTransportCommands {
         self.commands.drain(..)
     }
 
-    /// Queues raft's outgoing messages. A snapshot message is paired with the checkpoint `stored`.
+    /// Queues raft's outgoing messages. A snapshot message is paired with the checkpoint `stored`, and with the
+    /// compacted records that it still holds.
     pub fn send(
         &mut self,
         node: &mut Node,
-        stored: &Root,
+        (stored, removed): (&Root, &RemovedRecords),
         state: &State,
         counters: &mut RaftLoopCounters,
         now: Duration,
@@ -70,6 +72,7 @@ impl PeerTransportCommands {
                 followers: snapshot_sources(node, stored, state, message.to),
                 message: Box::new(message),
                 root,
+                removed: removed.clone(),
             });
         }
     }

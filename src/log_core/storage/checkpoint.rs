@@ -34,7 +34,7 @@ use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use crate::mvcc::index::NEWEST;
-use crate::mvcc::removed::RemovedRecord;
+use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
 use crate::pages::{
     CheckpointAbortReason, CheckpointInput, CheckpointProgress, DefragmentationError, DurableCheckpoint,
     FatalStoreError, FileFormatMigration, PageStore, Root,
@@ -157,8 +157,8 @@ pub struct CheckpointScheduler {
 }
 
 impl CheckpointScheduler {
-    /// Creates a scheduler that writes to `store`.
-    pub fn new(store: PageStore, options: &Options) -> CheckpointScheduler {
+    /// Creates a scheduler that writes to `store`, which still holds the compacted records `removed`.
+    pub fn new(store: PageStore, removed: RemovedRecords, options: &Options) -> CheckpointScheduler {
         CheckpointScheduler {
             store,
             retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max()),
@@ -177,7 +177,7 @@ impl CheckpointScheduler {
             running: None,
             is_reclaim_due: false,
             is_reclaim_running: false,
-            deletions: PendingCompactionDeletes::default(),
+            deletions: PendingCompactionDeletes::new(removed),
             compression: CheckpointCompression::default(),
             uncommitted: None,
             began_at: Duration::ZERO,
@@ -199,6 +199,11 @@ impl CheckpointScheduler {
     /// The page store.
     pub fn store(&self) -> &PageStore {
         &self.store
+    }
+
+    /// The compacted records that the newest checkpoint may still hold.
+    pub fn removed_records(&self) -> &RemovedRecords {
+        self.deletions.in_checkpoint()
     }
 
     /// The compression jobs, and the migration of stored values to the compressed format 2.
@@ -252,11 +257,9 @@ impl CheckpointScheduler {
         self.is_wanted |= !self.covers(state);
     }
 
-    /// Records a new version of the WAL by an early checkpoint, so that older releases refuse the page file.
-    pub fn record_wal_version(&mut self, version: u8, state: &State) {
-        if self.store.raise_wal_version(version.into()) {
-            self.request_checkpoint(state);
-        }
+    /// See [`PageStore::raise_wal_version`].
+    pub fn raise_wal_version(&mut self, version: u8) -> bool {
+        self.store.raise_wal_version(version.into())
     }
 
     /// Whether the early checkpoint has completed or aborted.

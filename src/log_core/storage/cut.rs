@@ -26,6 +26,8 @@ pub struct PendingCompactionDeletes {
     /// The queued records that a compaction in the last durable checkpoint removed. Only these can be deleted without
     /// storing newer changes: replaying the WAL may need the others.
     reclaimable: RemovedRecords,
+    /// The compacted records that the last durable checkpoint may still hold, which exports leave out.
+    in_checkpoint: RemovedRecords,
     /// Whether the last checkpoint left some of its deletions to the next.
     has_remainder: bool,
     /// The compact revisions at which the queue was last short, and at which records were last added to it.
@@ -34,6 +36,19 @@ pub struct PendingCompactionDeletes {
 }
 
 impl PendingCompactionDeletes {
+    /// `stored` are the compacted records that startup has found in the page file.
+    pub fn new(stored: RemovedRecords) -> PendingCompactionDeletes {
+        PendingCompactionDeletes {
+            in_checkpoint: stored,
+            ..PendingCompactionDeletes::default()
+        }
+    }
+
+    /// The compacted records that the last durable checkpoint may still hold.
+    pub fn in_checkpoint(&self) -> &RemovedRecords {
+        &self.in_checkpoint
+    }
+
     /// How many compacted MVCC records wait for a checkpoint to delete them.
     pub fn queued(&self) -> usize {
         self.queued.len()
@@ -131,6 +146,7 @@ impl PendingCompactionDeletes {
         }
         self.has_remainder = !self.queued.is_empty();
         self.queued.append(std::mem::take(&mut self.tombstones));
+        self.in_checkpoint = self.queued.clone();
         self.reclaimable = self.queued.clone();
     }
 

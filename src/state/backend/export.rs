@@ -4,9 +4,9 @@
 //! values, to produce its bytes. Each step does bounded work and resumes where the last one stopped, so an export can
 //! share a thread with other tasks. The export pins the checkpoint until it is dropped.
 //!
-//! The file holds the state as of the checkpoint's applied index. It includes MVCC records that a compaction has
-//! removed but no checkpoint has deleted yet. Whoever opens the file drops them based on the stored compaction
-//! revisions, as ringd does on restart.
+//! The file holds the state as of the checkpoint's applied index, without the records that a compaction has removed
+//! and no checkpoint has deleted yet. Some of a key's later ones may never have been stored, and etcd, which counts a
+//! key's records at startup, would take a wrong version and create revision from the rest.
 
 use super::names;
 use super::row::{ConfState, Row, decode_marker};
@@ -15,6 +15,7 @@ use crate::io::corruption::REMEDY;
 use crate::limits::EXPORT_CHUNK_BYTES;
 use crate::mvcc::marker::PendingMarker;
 use crate::mvcc::record::KeyValueView;
+use crate::mvcc::removed::{RemovedRecords, RemovedRecordsCursor};
 use crate::mvcc::revision::Revision;
 use crate::pages::{
     BorrowedKeyVersion, KeyVersionHeader, KeyVersionScan, MetadataTreeScan, PageAddress, PageCache, ReadFailure,
@@ -69,6 +70,7 @@ enum EtcdDbExportPass {
 #[derive(Debug)]
 pub struct EtcdDbExporter {
     root: Root,
+    removed: RemovedRecordsCursor,
     pass: EtcdDbExportPass,
     position: BucketScanPosition,
     length: Option<u64>,
@@ -99,10 +101,11 @@ type KeyValuePair = (Vec<u8>, Vec<u8>);
 const START: BucketScanPosition = BucketScanPosition { bucket: 0, rows: None };
 
 impl EtcdDbExporter {
-    /// Begins an export of the store as of the checkpoint `root`.
-    pub fn new(root: Root) -> EtcdDbExporter {
+    /// Begins an export of the store as of the checkpoint `root`, without the records that are `removed`.
+    pub fn new(root: Root, removed: RemovedRecords) -> EtcdDbExporter {
         EtcdDbExporter {
             root,
+            removed: RemovedRecordsCursor::new(removed),
             pass: EtcdDbExportPass::MeasuringPass(FileSizingPass::new()),
             position: START,
             length: None,
@@ -203,16 +206,16 @@ impl EtcdDbExporter {
             }
             UnexportedBucketRows::Records(scan, marker) => {
                 let mut before = |id: RecordId| marker.take_before(Revision::new(id.main, id.sub));
+                let mut is_removed = |id: RecordId| self.removed.contains(Revision::new(id.main, id.sub));
                 let scanned = if matches!(pass, EtcdDbExportPass::MeasuringPass(_)) {
-                    scan.step_heads(root, cache, budget, |head| {
-                        flow(pass.marker(before(head.id)).and_then(|()| pass.measure(&head)))
+                    scan.step_heads(root, cache, budget, |head| match is_removed(head.id) {
+                        true => ControlFlow::Continue(()),
+                        false => flow(pass.marker(before(head.id)).and_then(|()| pass.measure(&head))),
                     })?
                 } else {
-                    scan.step(root, cache, budget, |record| {
-                        flow(
-                            pass.marker(before(record.id))
-                                .and_then(|()| pass.record(&record, buffer)),
-                        )
+                    scan.step(root, cache, budget, |record| match is_removed(record.id) {
+                        true => ControlFlow::Continue(()),
+                        false => flow((pass.marker(before(record.id))).and_then(|()| pass.record(&record, buffer))),
                     })?
                 };
                 if scanned == TreeScanProgress::End && failed.is_none() {

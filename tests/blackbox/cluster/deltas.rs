@@ -195,6 +195,19 @@ fn only_member_makes_delta_entries_only_if_asked() {
 }
 
 #[test]
+fn page_file_is_marked_for_older_releases_although_the_member_is_idle() {
+    let server = Server::start(Program::Ringd, &ALWAYS);
+    let txn = guarded_put(etcd::put("/key", object(0, 0, OBJECT_BYTES)), 0);
+    bump::call::<()>(&server, etcd::TXN, &txn);
+    let path = server.data_directory().join("member/snap/db.ringd");
+    eventually("both meta pages name the WAL's version", || {
+        let file = std::fs::read(&path).expect("the page file");
+        let is_marked = |start: &[u8]| start.starts_with(b"ringdpgs") && start[8] > 200;
+        file.windows(9).take(16 << 10).filter(|start| is_marked(start)).count() == 2
+    });
+}
+
+#[test]
 fn rule_47_user_who_may_not_read_a_key_gets_no_delta_against_it() {
     let server = Server::start(Program::Ringd, &[&ALWAYS[..], &["--bcrypt-cost=4"]].concat());
     let revision = bump::put(&server, "/key", object(0, 0, OBJECT_BYTES));

@@ -120,7 +120,12 @@ impl<'f> Backup<'f> {
 
     fn for_each_record(&self, visit: PairVisitor<'_>) -> Result<(), Box<dyn Error>> {
         let Replay { checkpoint, state, .. } = &self.replay;
-        let is_kept = |key: &[u8], revision| !self.is_bumped || is_visible(state, key, revision, NEWEST);
+        let compacted = state.readable().compact_revision;
+        let is_kept = |key: &[u8], revision: Revision| match self.is_bumped {
+            true => is_visible(state, key, revision, NEWEST),
+            // Compacted records have gaps, from which etcd would count a wrong version.
+            false => revision.main >= compacted || is_visible(state, key, revision, compacted),
+        };
         let mut visit_at = |revision: Revision, tombstone, stored: &[u8]| {
             let (key, length) = revision.to_bytes(tombstone);
             visit(&key[..length], stored)

@@ -71,7 +71,7 @@ fn loading<T, E>(
 /// Exports the store's newest checkpoint as an etcd database file.
 fn exported(disk: &mut MemoryDisk, store: &PageStore, budget: usize) -> Result<Vec<u8>, EtcdDbExportError> {
     let mut cache = PageCache::new(64 << 10);
-    let mut export = EtcdDbExporter::new(store.root().clone());
+    let mut export = EtcdDbExporter::new(store.root().clone(), Default::default());
     let mut file = Vec::new();
     loop {
         let missing = |error: &EtcdDbExportError| match error {

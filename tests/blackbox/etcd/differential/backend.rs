@@ -42,7 +42,7 @@ fn options() -> pages::Options {
 fn export(disk: &mut ThreadPoolDisk, pages: &Path, to: &Path) {
     let store = PageStore::open(disk, pages, options()).expect("a page file");
     let mut cache = PageCache::new(1 << 20);
-    let mut export = EtcdDbExporter::new(store.root().clone());
+    let mut export = EtcdDbExporter::new(store.root().clone(), Default::default());
     let mut file = Vec::new();
     loop {
         match export.step(&mut cache, 100) {

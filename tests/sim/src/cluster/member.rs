@@ -22,9 +22,10 @@ use ringd::log_core::boot::{BootError, BootOptions, RepairOptions, applied, star
 use ringd::log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
-use ringd::pages::{CompressionOptions, PageStore, Root};
+use ringd::pages::{CompressionOptions, PageStore};
 use ringd::peers::messages::{RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent};
 use ringd::peers::snapshot_receiver::INSTALLING_FILE;
+use ringd::state::backend::EtcdDbExporter;
 use ringd::state::features::FeatureSet;
 use ringd::state::lease::DelegatedRenewer;
 use ringd::state::members::Member as MemberRecord;
@@ -93,8 +94,8 @@ pub struct Member {
 pub struct LoopIterationOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
-    /// Snapshots to send: the raft message, the checkpoint to export for it, and the followers that could send it.
-    pub snapshots: Vec<(Message, Root, Vec<u64>)>,
+    /// Snapshots to send: the raft message, the export of its checkpoint, and the followers that could send it.
+    pub snapshots: Vec<(Message, EtcdDbExporter, Vec<u64>)>,
     pub repairs: Vec<RepairRequest>,
     /// The fatal condition that stopped the raft loop, if any.
     pub end: Option<FatalError>,
@@ -466,8 +467,9 @@ impl Member {
                 TransportCommand::Snapshot {
                     message,
                     root,
+                    removed,
                     followers,
-                } => snapshots.push((*message, root, followers)),
+                } => snapshots.push((*message, EtcdDbExporter::new(root, removed), followers)),
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
                 TransportCommand::Repair(request) => repairs.push(request),
                 TransportCommand::Checkpoint(_)

@@ -520,11 +520,11 @@ impl SimulatedCluster {
             return self.handle_exit(id, end);
         }
         let lifetime = self.members[&id].lifetimes;
-        for (message, root, followers) in turn.snapshots {
+        for (message, export, followers) in turn.snapshots {
             self.report.snapshots += 1;
             let transfer = match self.native_transfer(&message, &followers) {
                 Some(native) => SnapshotTransfer::native(message, native, lifetime, self.now_us),
-                None => SnapshotTransfer::bbolt(message, root, lifetime, self.now_us),
+                None => SnapshotTransfer::bbolt(message, export, lifetime, self.now_us),
             };
             self.transfers.push(transfer);
         }

@@ -20,7 +20,7 @@ fn snap(name: &str) -> PathBuf {
 /// Exports the checkpoint `root` as an etcd database.
 fn export(leader: &mut RaftLoopHarness, root: Root) -> Vec<u8> {
     let file = leader.core.pages().file();
-    let (mut export, mut cache) = (EtcdDbExporter::new(root), PageCache::new(1 << 20));
+    let (mut export, mut cache) = (EtcdDbExporter::new(root, Default::default()), PageCache::new(1 << 20));
     let mut bytes = Vec::new();
     loop {
         match export.step(&mut cache, 100) {

@@ -9,7 +9,7 @@ use crate::observe::load_page;
 use raft::eraftpb::Message;
 use ringd::io::faulty::FaultyDisk;
 use ringd::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
-use ringd::pages::{PageCache, ReadFailure, Root};
+use ringd::pages::{PageCache, ReadFailure};
 use ringd::peers::messages::{
     ReceivedSnapshot, RepairFailure, RepairRequest, SnapshotInstallDecision, SnapshotStagingResult, TransportEvent,
 };
@@ -79,9 +79,9 @@ pub(super) fn directory() -> PathBuf {
 }
 
 impl SnapshotTransfer {
-    /// Starts a snapshot transfer of the sender's checkpoint `root`.
-    pub fn bbolt(message: Message, root: Root, sender: u64, now_us: u64) -> SnapshotTransfer {
-        let body = (EtcdDbExporter::new(root), PageCache::new(SNAPSHOT_CACHE_BYTES));
+    /// Starts a snapshot transfer of the sender's checkpoint.
+    pub fn bbolt(message: Message, export: EtcdDbExporter, sender: u64, now_us: u64) -> SnapshotTransfer {
+        let body = (export, PageCache::new(SNAPSHOT_CACHE_BYTES));
         SnapshotTransfer {
             is_repair: false,
             message,

@@ -1,0 +1,81 @@
+//! etcd continues a key's history from a database that ringd has made right after a compaction.
+
+use ringd::proto::etcdserverpb as pb;
+
+use crate::autopilot::{arguments, start};
+use crate::names::eventually;
+use crate::support::{
+    bump, conversion, etcd,
+    server::{Program, Server},
+};
+
+const FLAGS: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
+
+/// Gives a key a history of which the compaction keeps one record: version 3 of a creation at revision 4.
+fn recreate_and_compact(server: &Server) {
+    bump::put(server, "key", "first");
+    bump::call::<()>(server, etcd::DELETE_RANGE, &etcd::delete("key"));
+    let revisions = ["1", "2", "3"].map(|value| bump::put(server, "key", value));
+    assert_eq!(revisions, [4, 5, 6]);
+    bump::compact(server, 6);
+}
+
+/// The key's create revision and version, from a server's own state.
+fn history(server: &Server) -> Option<(i64, i64)> {
+    let get = pb::RangeRequest {
+        key: "key".into(),
+        serializable: true,
+        ..Default::default()
+    };
+    let response: pb::RangeResponse = bump::call(server, etcd::RANGE, &get);
+    response.kvs.first().map(|found| (found.create_revision, found.version))
+}
+
+fn assert_continued_by_etcd(server: &mut Server) {
+    server.set_arguments(&[]);
+    server.restart();
+    bump::put(server, "key", "4");
+    assert_eq!(history(server), Some((4, 4)));
+}
+
+#[test]
+fn export_and_backup_after_a_compaction_keep_versions() {
+    let mut server = Server::start(Program::Ringd, &FLAGS);
+    recreate_and_compact(&server);
+    let directory = tempfile::tempdir().expect("a directory");
+    let (backup, mut restored) = (
+        directory.path().join("backup"),
+        Server::prepare(Program::Reference, &[]),
+    );
+    bump::save(&server, &backup);
+    bump::restore(&restored, &backup, None, &[]);
+    assert_continued_by_etcd(&mut restored);
+
+    server.kill();
+    conversion::export(&mut server, Program::Reference);
+    assert_continued_by_etcd(&mut server);
+}
+
+#[test]
+fn snapshot_after_a_compaction_keeps_versions() {
+    let mut cluster = start(&[Program::Ringd], |_| vec!["--snapshot-catchup-entries=0"]);
+    recreate_and_compact(&cluster.members[0]);
+    let new = cluster.prepare_with(Program::Reference, "two", &arguments(Program::Reference, &[]));
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![cluster.members[new].peer_url()],
+        is_learner: true,
+    };
+    bump::call::<()>(&cluster.members[0], etcd::MEMBER_ADD, &add);
+    // A backup makes the checkpoint that the leader then sends.
+    let directory = tempfile::tempdir().expect("a directory");
+    bump::save(&cluster.members[0], &directory.path().join("backup"));
+    cluster.members[new].spawn().expect("etcd starts");
+    let learner = &cluster.members[new];
+    eventually("etcd serves", || {
+        learner.log().contains("ready to serve client requests")
+    });
+    bump::put(&cluster.members[0], "key", "4");
+    eventually("etcd applies the put", || history(learner) != Some((4, 3)));
+    assert_eq!(history(learner), Some((4, 4)));
+    assert!(learner.log().contains("applying snapshot"), "{}", learner.log());
+}
