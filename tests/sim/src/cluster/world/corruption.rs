@@ -16,6 +16,7 @@ use ringd::log_core::scrub::{ScrubStep, Scrubber};
 use ringd::peers::messages::{RepairFailure, RepairRequest, TransportEvent};
 use ringd::proto::etcdserverpb::AlarmType;
 use ringd::wal::SegmentName;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -68,18 +69,27 @@ pub(super) fn scrub_step(scrubber: &mut Scrubber, disk: &FaultyDisk, targets: &S
     step
 }
 
-/// Runs a whole pass of the scrubber. Returns its findings, and the ranges of the page file that it has read.
-fn scrub(disk: &FaultyDisk, targets: &ScrubTargets) -> Result<(Vec<Request>, Vec<Range<u64>>), String> {
-    let (mut scrubber, mut findings, mut live) = (Scrubber::new(targets), Vec::new(), Vec::new());
+/// The result of a whole pass of the scrubber.
+#[derive(Default)]
+struct ScrubPass {
+    findings: Vec<Request>,
+    /// The ranges of the page file that it has read.
+    live: Vec<Range<u64>>,
+    segments: BTreeSet<PathBuf>,
+}
+
+fn scrub(disk: &FaultyDisk, targets: &ScrubTargets) -> Result<ScrubPass, String> {
+    let (mut scrubber, mut pass) = (Scrubber::new(targets), ScrubPass::default());
     loop {
         match scrub_step(&mut scrubber, disk, targets) {
-            ScrubStep::Read { path, ranges } => live.extend(ranges.into_iter().filter(|_| path == page_file())),
-            ScrubStep::CorruptPage(page) => findings.push(Request::Corrupt {
+            ScrubStep::Read { path, ranges } if path == page_file() => pass.live.extend(ranges),
+            ScrubStep::Read { path, .. } => pass.segments.extend([path]),
+            ScrubStep::CorruptPage(page) => pass.findings.push(Request::Corrupt {
                 description: page.to_string(),
             }),
-            ScrubStep::Rewritable(corruption) => findings.push(Request::Rewrite(corruption)),
+            ScrubStep::Rewritable(corruption) => pass.findings.push(Request::Rewrite(corruption)),
             ScrubStep::Failed(reason) => return Err(format!("the scrubber has failed: {reason}")),
-            ScrubStep::Done => return Ok((findings, live)),
+            ScrubStep::Done => return Ok(pass),
         }
     }
 }
@@ -148,7 +158,7 @@ impl SimulatedCluster {
             .map(|targets| scrub(&member.disk, &targets))
             .transpose()?
             .unwrap_or_default()
-            .1;
+            .live;
         if self.one_in(3) {
             self.crash(id);
         }
@@ -207,10 +217,14 @@ impl SimulatedCluster {
             let Some(targets) = core.scrub_targets().filter(|_| member.is_tainted) else {
                 continue;
             };
-            let (findings, _) = scrub(&member.disk, &targets)?;
+            let ScrubPass {
+                findings,
+                segments: read,
+                ..
+            } = scrub(&member.disk, &targets)?;
             let is_recovering = core.is_repairing() || core.node().lost_term().is_some();
             // The scrubber reads no snapshot that is arriving, and no segment that is being removed or recycled.
-            let has_unread_files = member.is_receiving || segments(member).len() != targets.wal.names.len();
+            let has_unread_files = member.is_receiving || segments(member).len() > read.len();
             member.is_tainted = !findings.is_empty() || is_recovering || has_unread_files;
             self.report.scrubber_findings += findings.len() as u64;
             member.requests.extend(findings);
