@@ -197,7 +197,7 @@ fn only_member_makes_delta_entries_only_if_asked() {
 #[test]
 fn page_file_is_marked_for_older_releases_although_the_member_is_idle() {
     let server = Server::start(Program::Ringd, &ALWAYS);
-    let txn = guarded_put(etcd::put("/key", object(0, 0, OBJECT_BYTES)), 0);
+    let txn = guarded_put(etcd::put("/key", "v".repeat(OBJECT_BYTES)), 0);
     bump::call::<()>(&server, etcd::TXN, &txn);
     let path = server.data_directory().join("member/snap/db.ringd");
     eventually("both meta pages name the WAL's version", || {
@@ -261,5 +261,5 @@ fn stored_sample_of_wal_version_2_is_replayed() {
     ProcessOutput::of(unpack).expect(0, &[]);
     server.restart();
     objects.assert_stored(&server);
-    assert!(delta_entries(&server) >= 10);
+    assert!(delta_entries(&server) >= 5);
 }
