@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, env, error::Error, fmt::Write, fs, path::PathBu
 
 /// Large, rarely used fields of a log entry are boxed. Every entry is decoded into the same type, which is allocated
 /// and moved per entry, and the allocator is slow above 1 KiB.
-const BOXED: [&str; 9] = [
+const BOXED: [&str; 10] = [
     "authenticate",
     "auth_user_add",
     "auth_user_change_password",
@@ -17,6 +17,7 @@ const BOXED: [&str; 9] = [
     "auth_role_revoke_permission",
     "cluster_member_attr_set",
     "prefix_quota",
+    "standby",
 ];
 
 /// The field number with which `state::depth` overwrites fields of the wrong wire type. No message may use it.

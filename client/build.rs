@@ -5,7 +5,7 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["rpc.proto", "lock.proto", "election.proto"], ["proto"])?;
+    let descriptors = protox::compile(["rpc.proto", "lock.proto", "election.proto", "ringd.proto"], ["proto"])?;
     let directory = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(directory.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let mut config = prost_build::Config::new();

@@ -37,6 +37,16 @@ pub enum Error {
     StaleUsers { last_whole: PointInTime },
     #[error("another `ringctl backup run` took over the backup at {0}; run only one for each backup URL")]
     Superseded(String),
+    /// A cluster is in a state that does not allow the command.
+    #[error("{0}")]
+    Refused(String),
+    #[error(
+        "the standby cluster cannot follow this source: {0}; promote it if the source is lost, or else replicate to an \
+         empty cluster"
+    )]
+    Diverged(String),
+    #[error("another `ringctl replicate`, `switchover` or `promote` has changed the cluster meanwhile")]
+    Displaced,
     /// An operation on a local file failed.
     #[error("{path}: {cause}")]
     File { path: String, cause: String },

@@ -69,3 +69,30 @@ pub const REVERT_BATCH_BYTES: usize = 512 << 10;
 pub const REVERT_ATTEMPTS: usize = 3;
 /// The number of keys in one page of a read without values, which finds the keys that match a pattern.
 pub const KEYS_ONLY_PAGE_KEYS: u32 = 10_000;
+
+/// The replicator closes its watch while this many bytes wait for the destination, until half of them are applied.
+pub const OUTBOX_BYTES: usize = 64 << 20;
+/// The most moments of the source that are kept for measuring the lag. The last one is replaced after that.
+pub const OUTBOX_MOMENTS: usize = 4096;
+/// The batches in flight to the destination, and how many of them may be less than full.
+pub const BATCHES_IN_FLIGHT: usize = 16;
+pub const SMALL_BATCHES_IN_FLIGHT: usize = 2;
+/// A destination must accept batches of this size.
+pub const STANDBY_BATCH_BYTES_MIN: usize = 4 << 10;
+/// The initial copy reads the snapshot in chunks of about this size.
+pub const COPY_CHUNK_BYTES: usize = 4 << 20;
+/// The number of concurrent lookups of lease TTLs by the replicator, whose source may be far away.
+pub const LEASE_LOOKUPS_REMOTE: usize = 128;
+/// How often the source's revision is read for the lag, and a spare replicator reads the destination's progress.
+pub const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const STANDBY_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// If a batch takes longer, it is sent to the next endpoint.
+pub const STANDBY_APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A spare replicator takes over after the destination has had no batch for this long.
+pub const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
+/// How often a switchover tries to get hashes with the same compact revision, and how long each may take.
+pub const HASH_ATTEMPTS: usize = 3;
+pub const HASH_TIMEOUT: Duration = Duration::from_secs(3600);
+
+const _: () = assert!(BATCHES_IN_FLIGHT * ringd::limits::standby::STANDBY_BATCH_BYTES <= OUTBOX_BYTES / 2);
+const _: () = assert!(STANDBY_APPEND_TIMEOUT.as_secs() + 2 * POLL_INTERVAL.as_secs() < TAKEOVER_DELAY.as_secs());

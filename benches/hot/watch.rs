@@ -105,6 +105,7 @@ impl WatchFixture {
         View {
             permissions: None,
             marker: None,
+            role: Default::default(),
             revision: self.revision,
             compact_revision: -1,
             applied_index: 0,

@@ -194,4 +194,9 @@ reasons! {
     NoDowngradeInProgress = "etcdserver: no inflight downgrade job",
     ElectionNoLeader = "election: no leader",
     ElectionNotLeader = "election: not leader",
+    StandbyCluster = "etcdserver: cluster is a standby and refuses writes; write to its source",
+    Fenced = "etcdserver: cluster is fenced and refuses this write; write to the destination of the switchover",
+    StandbyCopying = "etcdserver: standby cluster has not finished its initial copy",
+    StandbyEpochChanged = "etcdserver: standby epoch has changed",
+    StandbyBatchOutOfOrder = "etcdserver: standby batch is out of order",
 }

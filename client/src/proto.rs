@@ -1,12 +1,15 @@
-//! The messages of etcd's v3 API.
+//! The messages of etcd's v3 API, and in [`admin`] those of ringd's own calls.
 //!
 //! Byte fields are [`Bytes`](bytes::Bytes) that share the buffer of their response. Copy a small key that outlives a
 //! large response, so that the buffer can be freed.
 
 #![allow(missing_docs, clippy::doc_markdown, clippy::enum_variant_names)]
 
-// The file also defines how the server stores users and roles, which no RPC returns.
-#[allow(dead_code)]
+/// The messages of `ringdpb.Admin`, a service that only ringd has.
+pub mod admin {
+    include!(concat!(env!("OUT_DIR"), "/ringdpb.rs"));
+}
+
 mod authpb {
     include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
 }
@@ -27,7 +30,7 @@ mod v3lockpb {
     include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
 }
 
-pub use authpb::{Permission, UserAddOptions, permission};
+pub use authpb::{Permission, Role, User, UserAddOptions, permission};
 pub use etcdserverpb::*;
 pub use mvccpb::*;
 pub use v3electionpb::*;

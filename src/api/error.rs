@@ -7,6 +7,7 @@ use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::state::StateError;
 use crate::state::prefix_quotas::QuotaChangeError;
+use crate::state::standby::StandbyError;
 
 /// The member has not caught up with its cluster since startup. The call had no effect.
 pub fn not_ready() -> Status {
@@ -19,6 +20,11 @@ pub fn not_ready() -> Status {
 /// [`not_ready`] for etcd's Go client, which retries a write on another endpoint only after this text.
 pub fn no_connection() -> Status {
     Status::new(Code::Unavailable, "there is no connection available")
+}
+
+/// The cluster is a standby whose initial copy is incomplete, so it serves no keys (safety rule 50).
+pub fn copying() -> Status {
+    status(&StandbyError::Copying.into())
 }
 
 /// The client has canceled the call.
@@ -42,6 +48,8 @@ pub fn status(error: &StateError) -> Status {
         StateError::QuotaChange(QuotaChangeError::Pattern(_)) => Code::InvalidArgument,
         StateError::QuotaChange(QuotaChangeError::NotFound(_)) => Code::NotFound,
         StateError::QuotaChange(_) => Code::FailedPrecondition,
+        StateError::Standby(StandbyError::Invalid(_)) => Code::InvalidArgument,
+        StateError::Standby(_) => Code::FailedPrecondition,
         StateError::Corrupt => Code::DataLoss,
         StateError::Access(error) => access_code(*error),
         StateError::LeaseNotFound => Code::NotFound,

@@ -71,6 +71,10 @@ macro_rules! methods {
             QuotaSet = "ringdpb.Admin" "QuotaSet" root unary quotas::set;
             QuotaDelete = "ringdpb.Admin" "QuotaDelete" root unary quotas::delete;
             QuotaList = "ringdpb.Admin" "QuotaList" root unary quotas::list;
+            StandbyStatus = "ringdpb.Admin" "StandbyStatus" root unary standby::status;
+            StandbyChange = "ringdpb.Admin" "StandbyChange" root unary standby::change;
+            StandbyAppend = "ringdpb.Admin" "StandbyAppend" root unary standby::append;
+            AccountsExport = "ringdpb.Admin" "AccountsExport" root unary standby::export_accounts;
         }
     };
 }

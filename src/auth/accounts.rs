@@ -1,5 +1,9 @@
 //! The replicated auth store: users and roles. Each request has exactly the effect that it has on an etcd member.
 
+mod replace;
+
+pub use replace::validate_set;
+
 use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::tokens::Tokens;
@@ -507,7 +511,14 @@ fn is_auth_request(request: &InternalRaftRequest) -> bool {
         || request.authenticate.is_some()
         || request.auth_user_get.is_some()
         || request.auth_role_get.is_some()
-        || request.auth_enable.is_some()
+        || request.auth_user_list.is_some()
+        || request.auth_role_list.is_some()
+        || is_change(request)
+}
+
+/// Whether a request changes users or roles, or switches authentication on or off.
+pub fn is_change(request: &InternalRaftRequest) -> bool {
+    request.auth_enable.is_some()
         || request.auth_disable.is_some()
         || request.auth_user_add.is_some()
         || request.auth_user_delete.is_some()
@@ -518,8 +529,6 @@ fn is_auth_request(request: &InternalRaftRequest) -> bool {
         || request.auth_role_delete.is_some()
         || request.auth_role_grant_permission.is_some()
         || request.auth_role_revoke_permission.is_some()
-        || request.auth_user_list.is_some()
-        || request.auth_role_list.is_some()
 }
 
 /// Returns the name of a new user or role if it exceeds the page file's key limit. etcd accepts such names, but ringd

@@ -62,6 +62,7 @@ pub fn export<D: Disk>(
     if let Some(cluster) = cluster.filter(|cluster| *cluster > target) {
         return Err(ConversionError::VersionTooNew { path, cluster, target });
     }
+    check_standby(exporter.meta(names::STANDBY)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
     let warnings =
         check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
     exporter.expand_deltas(&mut log, &directories.wal)?;
@@ -92,6 +93,18 @@ pub fn export<D: Disk>(
         saved,
         warnings,
     })
+}
+
+/// Fails if etcd would accept writes that a standby cluster or a fence refuses.
+fn check_standby(is_active: bool, log: &RaftLog) -> Result<(), &'static str> {
+    if is_active || log.requests().any(|request| request.standby.is_some()) {
+        return Err(
+            "the cluster is a standby or fenced, or was until recently, and etcd would accept the writes that it \
+             refuses; start this member again, open the cluster (`ringctl promote`), and stop the member with SIGTERM \
+             before the export",
+        );
+    }
+    Ok(())
 }
 
 /// Fails if etcd, which ignores quotas, would accept a write that they refuse here or on another member. Returns the

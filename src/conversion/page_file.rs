@@ -119,9 +119,15 @@ impl EtcdImportInputs<'_> {
             ..Options::new(0..OPERATIONS as u64)
         };
         let mut builder = PageFileBuilder::new(disk, &self.database.path, &directory.join(PAGE_FILE), options)?;
-        // etcd has not enforced the quotas that an exported or restored database may still hold.
+        // etcd has not enforced the quotas and fences that an exported or restored database may still hold.
         let members = self.membership.members.values().cloned();
-        let members = members.map(|member| Row::Member(Member { quotas: None, ..member }));
+        let members = members.map(|member| {
+            Row::Member(Member {
+                quotas: None,
+                standby_cluster: None,
+                ..member
+            })
+        });
         let removed = self.membership.removed.iter().copied().map(Row::RemovedMember);
         let start = &self.log.start;
         builder.set_membership(

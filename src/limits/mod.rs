@@ -18,6 +18,7 @@ pub mod repair;
 pub mod scrub;
 pub mod snapshots;
 pub mod spans;
+pub mod standby;
 pub mod tls;
 pub mod transport;
 mod wal;
@@ -397,6 +398,8 @@ pub const COMPACTION_WALK_REVISIONS_MIN: u64 = 16;
 pub const COMPACTION_WALK_KEYS_PER_REVISION: u64 = 16;
 /// The bitmap of the records that a compaction keeps also covers this many older revisions per key: 8 bytes.
 pub const COMPACTION_BITMAP_REVISIONS_PER_KEY: u64 = 64;
+/// The most revisions that this bitmap covers: 32 MiB. A bump leaves a gap of any size between two compactions.
+pub const COMPACTION_BITMAP_REVISIONS_MAX: i64 = 1 << 28;
 /// Burst detection, for returning memory to the OS. A burst is `BURST_BYTES` of WAL writes since memory was last
 /// returned. It ends when at most `BURST_IDLE_BYTES` are written in one `BURST_POLL_INTERVAL`.
 pub const BURST_BYTES: u64 = 32 << 20;

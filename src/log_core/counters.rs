@@ -223,6 +223,7 @@ impl RaftLoopCounters {
             ApplyResponse::LeaseCheckpoint
             | ApplyResponse::Alarm(_)
             | ApplyResponse::Cluster
+            | ApplyResponse::Standby { .. }
             | ApplyResponse::Access(_) => {}
         }
         self.puts += counts.puts;

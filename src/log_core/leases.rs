@@ -11,6 +11,7 @@ use crate::limits::{LEASE_CHECKPOINTS_PER_TURN, LEASE_REVOKES_PER_TURN};
 use crate::proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
+use crate::state::State;
 use crate::state::lease::{LeaseRenewalResult, Lessor};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,7 @@ impl Leases {
     /// Revokes leases that expired while leadership was confirmed, and proposes lease checkpoints that are due.
     /// `root_header` identifies the revocations as root's; without it etcd members would keep the keys.
     pub fn expire(
-        lessor: &mut Lessor,
+        state: &mut State,
         root_header: Option<RequestHeader>,
         reads: &mut ReadIndexRounds,
         node: &Node,
@@ -72,11 +73,11 @@ impl Leases {
         // No other leader can have renewed a lease if this member was still the leader after it expired (safety rule
         // 20).
         let led_until = reads.led_until(node, now).min(now);
-        let next = lessor.next_expiry();
+        let next = state.lessor().next_expiry();
         if next.is_some_and(|next| next <= now && next > led_until) {
             reads.request_round();
         }
-        for id in lessor.expired(led_until, LEASE_REVOKES_PER_TURN) {
+        for id in state.expired_leases(led_until, LEASE_REVOKES_PER_TURN) {
             counters.leases_expired += 1;
             let request = InternalRaftRequest {
                 header: root_header.clone(),
@@ -85,7 +86,7 @@ impl Leases {
             };
             proposals.add_leader_only(request, now);
         }
-        let due = lessor.due_checkpoints(now, LEASE_CHECKPOINTS_PER_TURN);
+        let due = state.lessor_mut().due_checkpoints(now, LEASE_CHECKPOINTS_PER_TURN);
         if !due.is_empty() {
             proposals.add_leader_only(checkpoints(due), now);
         }

@@ -6,6 +6,34 @@ use crate::auth::Permissions;
 use crate::pages::Root;
 use std::sync::Arc;
 
+/// What a cluster serves to its clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClusterRole {
+    /// Reads and writes, apart from the writes to fenced prefixes.
+    #[default]
+    Open,
+    /// Nothing: it is a standby cluster whose initial copy is incomplete.
+    Copying,
+    /// Reads of what it has copied from its source.
+    Standby,
+    /// Reads of its state when it was fenced.
+    Fenced,
+}
+
+impl ClusterRole {
+    pub const ALL: [ClusterRole; 4] = [Self::Open, Self::Copying, Self::Standby, Self::Fenced];
+
+    /// The role's name in logs and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            ClusterRole::Open => "open",
+            ClusterRole::Copying => "copying",
+            ClusterRole::Standby => "standby",
+            ClusterRole::Fenced => "fenced",
+        }
+    }
+}
+
 /// An immutable snapshot of the store. Each clone pins its in-memory event blocks and its page store pages.
 #[derive(Clone, Debug)]
 pub struct View {
@@ -15,6 +43,8 @@ pub struct View {
     pub compact_revision: i64,
     /// The revision of the store's [bump marker](super::marker), if it has one.
     pub marker: Option<Revision>,
+    /// Whether the cluster is open, a standby or fenced.
+    pub role: ClusterRole,
     /// Raft index of the last entry applied.
     pub applied_index: u64,
     /// Raft term of this member when the view was published.

@@ -24,6 +24,10 @@ pub(super) const FORMAT_QUOTAS: u32 = 3;
 /// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
 /// the file. That outlasts the quotas: the WAL keeps the refused writes, and a new member would be sent them.
 pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
+/// Format 3 once a checkpoint has stored or deleted [`FORMAT_4_KEY`] in the `Meta` tree.
+pub(super) const FORMAT_STANDBY: u32 = 4;
+/// The key of the state of a standby cluster and of fences. It keeps older releases out for the same reasons.
+pub const FORMAT_4_KEY: &[u8] = b"ringdStandby";
 /// The start of the reason for refusing an intact meta page of a later release.
 pub(super) const OTHER_FORMAT: &str = "it has format";
 /// The highest accepted commit number: far above any real one, and low enough that incrementing never overflows.
@@ -104,9 +108,9 @@ impl MetaPageContents {
             return Err("it is not a ringd page file".into());
         }
         let format = take_u32(bytes).ok_or_else(short)?;
-        if !(FORMAT_PLAIN..=FORMAT_QUOTAS).contains(&format) {
+        if !(FORMAT_PLAIN..=FORMAT_STANDBY).contains(&format) {
             return Err(format!(
-                "{OTHER_FORMAT} {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}"
+                "{OTHER_FORMAT} {format}, this program reads formats {FORMAT_PLAIN} to {FORMAT_STANDBY}"
             ));
         }
         let page_bytes = take_u32(bytes).ok_or_else(short)?;

@@ -45,7 +45,7 @@ pub use compression::{CompressedValues, CompressionJob, CompressionOptions, Dict
 pub use failure::{CheckpointAbortReason, CheckpointInputError, DefragmentationError, FatalStoreError};
 pub use leaf_cursor::LeafCursor;
 pub use merged_read::MergedPageRead;
-pub use meta::{FORMAT_3_KEY, FORMAT_PLAIN, is_page_file};
+pub use meta::{FORMAT_3_KEY, FORMAT_4_KEY, FORMAT_PLAIN, is_page_file};
 pub use migration::FileFormatMigration;
 pub use page::{Corrupt, PageAddress, ReadFailure, TreeId};
 pub use preload::PagePreloadProgress;

@@ -291,8 +291,8 @@ impl RaftTransportBridge {
                 TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),
                 TransportCommand::Members { members, removed } => {
-                    let has_quotas = members.iter().any(|member| member.quotas.is_some());
-                    self.transport.require_quotas(has_quotas);
+                    let is_in_use = |feature| members.iter().any(|member| member.support(feature).is_some());
+                    self.transport.require_features(is_in_use);
                     let members = members.into_iter().map(|member| (member.id, member.peer_urls));
                     self.transport.set_members(members.collect(), removed);
                 }

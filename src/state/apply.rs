@@ -149,6 +149,9 @@ impl State {
         if let Some(started) = self.begin_cluster(request) {
             return started;
         }
+        if self.standby.is_active() {
+            self.standby.admit(request, &self.lessor)?;
+        }
         if let Some(response) = self.accounts.apply(request, self.applied_index, entry.now) {
             return Ok(ApplyStartResult::Done(ApplyResponse::Access(response?)));
         }
@@ -156,6 +159,12 @@ impl State {
             return Ok(match self.change_quotas(request, change, entry.index)? {
                 Some(count) => ApplyStartResult::Work(PendingApplyWork::CountQuota(count)),
                 None => ApplyStartResult::Done(ApplyResponse::Cluster),
+            });
+        }
+        if let Some(standby) = &request.standby {
+            return Ok(match self.begin_standby(request, standby, entry.index, entry.now)? {
+                Some(changes) => ApplyStartResult::Work(PendingApplyWork::Replicate(changes)),
+                None => ApplyStartResult::Done(self.standby_response()),
             });
         }
         self.check_alarms(request)?;

@@ -3,6 +3,7 @@
 use crate::proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, PutRequest};
 use crate::state::State;
 use crate::state::error::StateError;
+use crate::state::features::StoredFeature;
 use crate::state::plan::{InheritedPutFields, TxnStep, value_of};
 use crate::state::prefix_quotas::{PlannedWrite, QuotaChangeError, QuotaCount};
 
@@ -17,9 +18,7 @@ impl State {
         if let Some(permissions) = self.accounts.permissions().filter(|_| change.quota.is_some()) {
             permissions.proposer(request).may_administer()?;
         }
-        let mut ids = self.members.iter().map(|member| member.id);
-        let unconfirmed = ids.find(|id| !change.supporters.contains(id));
-        drop(ids);
+        let unconfirmed = self.members.first_outside(&change.supporters);
         let count = match (&change.quota, unconfirmed) {
             (None, _) => None,
             (Some(quota), _) if quota.max_bytes == 0 && quota.max_keys == 0 => {
@@ -31,7 +30,7 @@ impl State {
             (Some(quota), _) => self.quotas.set(quota)?,
         };
         let supporters = (!self.quotas.is_empty()).then_some(&change.supporters[..]);
-        self.members.set_quota_support(supporters);
+        self.members.set_support(StoredFeature::Quotas, supporters);
         Ok(count)
     }
 

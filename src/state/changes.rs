@@ -1,8 +1,8 @@
 //! Connects the state to the page store: the changes that a checkpoint writes, and restoring the state at startup.
 //!
 //! The trees hold etcd's keys and values: leases, alarms, members and removed member IDs. The `Meta` tree holds what
-//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, the bump marker and the quotas. The
-//! revision, applied index and term are in the page store's own commit fields.
+//! etcd keeps in its `cluster` and `meta` buckets, under the same keys, the bump marker, the quotas, and the
+//! state of a standby cluster. The revision, applied index and term are in the page store's own commit fields.
 
 use crate::auth::{AccountChange, Accounts};
 use crate::io::corruption::REMEDY;
@@ -20,12 +20,14 @@ use crate::state::alarm::Alarms;
 use crate::state::backend::decode_marker;
 use crate::state::backend::names::{
     AUTH_ENABLED, AUTH_REVISION, BUMP_MARKER, CLUSTER_VERSION, DOWNGRADE, FINISHED_COMPACTION, SCHEDULED_COMPACTION,
+    STANDBY,
 };
 use crate::state::compaction::Compaction;
 use crate::state::lease::{Lessor, LessorConfig};
 use crate::state::members::Members;
 use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::read::for_each;
+use crate::state::standby::StandbyTracker;
 use prost::Message;
 use std::ops::ControlFlow;
 
@@ -99,8 +101,16 @@ impl State {
             };
             add(tree, key, value);
         }
-        for (key, value) in self.quotas.take_changes() {
+        for (key, value) in self
+            .quotas
+            .take_changes()
+            .into_iter()
+            .chain(self.standby.take_changes())
+        {
             add(TreeId::Meta, key, value);
+        }
+        if let Some(marker) = self.marker.filter(|_| std::mem::take(&mut self.is_marker_new)) {
+            add(TreeId::Meta, BUMP_MARKER.to_vec(), encode_revision(marker.main));
         }
         if let Some((scheduled, finished)) = self.compaction.take_marks() {
             add(TreeId::Meta, SCHEDULED_COMPACTION.to_vec(), encode_revision(scheduled));
@@ -154,6 +164,7 @@ pub struct StateRestorer {
     members: Members,
     accounts: Accounts,
     quotas: PrefixQuotas,
+    standby: StandbyTracker,
     scheduled: i64,
     finished: i64,
     marker: Option<Revision>,
@@ -173,6 +184,7 @@ impl StateRestorer {
             members: Members::default(),
             accounts: Accounts::default(),
             quotas: PrefixQuotas::default(),
+            standby: StandbyTracker::default(),
             scheduled: -1,
             finished: -1,
             marker: None,
@@ -222,6 +234,7 @@ impl StateRestorer {
             SCHEDULED_COMPACTION => self.scheduled = revision()?,
             FINISHED_COMPACTION => self.finished = revision()?,
             BUMP_MARKER => self.marker = Some(decode_marker(value)?),
+            _ if key.starts_with(STANDBY) => self.standby.restore(key, value)?,
             _ => self.quotas.restore(key, value)?,
         }
         Ok(())
@@ -244,6 +257,7 @@ impl StateRestorer {
     pub fn finish(mut self) -> State {
         self.accounts.restored();
         self.quotas.restored(&self.keys);
+        self.standby.restored();
         if self.has_leases {
             for_each(&self.keys, b"", b"\0", NEWEST, |key, meta| {
                 if meta.lease != 0 {
@@ -263,6 +277,7 @@ impl StateRestorer {
             revision,
             compact_revision: compaction.compact_revision(),
             marker: self.marker,
+            role: self.standby.role(),
             applied_index,
             term: applied_term,
             window: window.view(),
@@ -274,6 +289,7 @@ impl StateRestorer {
             window,
             revision,
             marker: self.marker,
+            is_marker_new: false,
             applied_index,
             applied_term,
             compaction,
@@ -282,6 +298,7 @@ impl StateRestorer {
             members: self.members,
             accounts: self.accounts,
             quotas: self.quotas,
+            standby: self.standby,
             running: None,
         }
     }

@@ -6,6 +6,7 @@
 use crate::auth::AuthError;
 use crate::mvcc::revision::Revision;
 use crate::state::prefix_quotas::{QuotaChangeError, QuotaExceeded};
+use crate::state::standby::StandbyError;
 
 /// Why a request failed. The same request on the same state fails the same way on every member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,6 +53,9 @@ pub enum StateError {
     /// A quota cannot be set or deleted.
     #[error(transparent)]
     QuotaChange(#[from] QuotaChangeError),
+    /// The cluster is a standby or fenced, or a request about that has failed.
+    #[error(transparent)]
+    Standby(#[from] StandbyError),
     /// A CORRUPT alarm is active.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,

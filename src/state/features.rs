@@ -9,15 +9,37 @@ pub enum ClusterFeature {
     /// Writes survive a change of leader, and a leader whose process is gone is replaced at once.
     Failover,
     /// Quotas by prefix. Apply does not depend on this being on: a single member has no features, and an added one
-    /// turns them off. Apply uses each member's [`QuotaSupport`](super::members::QuotaSupport).
+    /// turns them off. Apply uses each member's [`RecordedSupport`](super::members::RecordedSupport).
     Quotas,
     /// Updates are proposed as delta entries. Apply expands one whether or not this is on.
     Deltas,
+    /// Standby clusters and fences. Like the quotas, they do not depend on this being on.
+    Standby,
+}
+
+/// A cluster feature that stored state depends on, so that a member without it is kept out while it is in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoredFeature {
+    Quotas,
+    Standby,
+}
+
+impl StoredFeature {
+    pub const ALL: [StoredFeature; 2] = [StoredFeature::Quotas, StoredFeature::Standby];
+}
+
+impl From<StoredFeature> for ClusterFeature {
+    fn from(feature: StoredFeature) -> ClusterFeature {
+        match feature {
+            StoredFeature::Quotas => ClusterFeature::Quotas,
+            StoredFeature::Standby => ClusterFeature::Standby,
+        }
+    }
 }
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 3] = [ClusterFeature::Failover, ClusterFeature::Quotas, ClusterFeature::Deltas];
+    pub const ALL: [ClusterFeature; 4] = [Self::Failover, Self::Quotas, Self::Deltas, Self::Standby];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
     pub fn name(self) -> &'static str {
@@ -25,6 +47,7 @@ impl ClusterFeature {
             ClusterFeature::Failover => "failover",
             ClusterFeature::Quotas => "quotas",
             ClusterFeature::Deltas => "deltas",
+            ClusterFeature::Standby => "standby-cluster",
         }
     }
 }
@@ -91,10 +114,13 @@ mod tests {
     fn json_lists_names_and_ignores_those_of_later_releases() {
         assert_eq!(
             serde_json::to_string(&FeatureSet::ALL).unwrap(),
-            r#"["failover","quotas","deltas"]"#
+            r#"["failover","quotas","deltas","standby-cluster"]"#
         );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
-        assert_eq!(read(r#"["quotas","later","deltas","failover"]"#), FeatureSet::ALL);
+        assert_eq!(
+            read(r#"["quotas","later","deltas","standby-cluster","failover"]"#),
+            FeatureSet::ALL
+        );
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);
     }
 }

@@ -5,7 +5,7 @@
 use crate::proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use crate::state::backend::names::REMOVED;
 use crate::state::error::StateError;
-use crate::state::features::FeatureSet;
+use crate::state::features::{FeatureSet, StoredFeature};
 use crate::state::identity::member_id;
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,14 +38,34 @@ pub struct Member {
     /// Present in every record exactly while the cluster has quotas. A ringd extension that etcd drops when it restores
     /// a backup, which shows that the backup's quotas are no longer in force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub quotas: Option<QuotaSupport>,
+    pub quotas: Option<RecordedSupport>,
+    /// The same, while the cluster is a standby or has a fence.
+    #[serde(rename = "standbyCluster", default, skip_serializing_if = "Option::is_none")]
+    pub standby_cluster: Option<RecordedSupport>,
 }
 
-/// A member's ability to enforce quotas, as recorded in the log.
+impl Member {
+    /// The member's support for a feature; `None` while that is not in use.
+    pub fn support(&self, feature: StoredFeature) -> Option<RecordedSupport> {
+        match feature {
+            StoredFeature::Quotas => self.quotas,
+            StoredFeature::Standby => self.standby_cluster,
+        }
+    }
+
+    fn support_mut(&mut self, feature: StoredFeature) -> &mut Option<RecordedSupport> {
+        match feature {
+            StoredFeature::Quotas => &mut self.quotas,
+            StoredFeature::Standby => &mut self.standby_cluster,
+        }
+    }
+}
+
+/// A member's support for a [`StoredFeature`], as recorded in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum QuotaSupport {
-    /// The member was added or restored while there were quotas, and may be etcd.
+pub enum RecordedSupport {
+    /// The member was added or restored while the feature was in use, and may be etcd.
     Unknown,
     Confirmed,
 }
@@ -120,8 +140,10 @@ impl Members {
 
     /// Adds or replaces a member, on a configuration change. It may be etcd, so this turns all cluster features off.
     pub fn add(&mut self, mut member: Member) {
-        let has_quotas = self.iter().any(|other| other.quotas.is_some());
-        member.quotas = has_quotas.then_some(QuotaSupport::Unknown);
+        for feature in StoredFeature::ALL {
+            let is_in_use = self.iter().any(|other| other.support(feature).is_some());
+            *member.support_mut(feature) = is_in_use.then_some(RecordedSupport::Unknown);
+        }
         if !member.is_learner {
             self.fill_vacancy();
         }
@@ -144,14 +166,19 @@ impl Members {
         }
     }
 
-    /// Confirms that `supporters` enforce quotas; `None` if the cluster has no quotas.
-    pub(crate) fn set_quota_support(&mut self, supporters: Option<&[u64]>) {
+    /// The first member whose ID is not among `ids`.
+    pub(crate) fn first_outside(&self, ids: &[u64]) -> Option<u64> {
+        self.members.keys().copied().find(|id| !ids.contains(id))
+    }
+
+    /// Confirms that `supporters` have a feature; `None` if that is not in use.
+    pub(crate) fn set_support(&mut self, feature: StoredFeature, supporters: Option<&[u64]>) {
         for member in self.members.values_mut() {
             let support = supporters.map(|supporters| match supporters.contains(&member.id) {
-                true => QuotaSupport::Confirmed,
-                false => member.quotas.unwrap_or(QuotaSupport::Unknown),
+                true => RecordedSupport::Confirmed,
+                false => member.support(feature).unwrap_or(RecordedSupport::Unknown),
             });
-            if std::mem::replace(&mut member.quotas, support) != support {
+            if std::mem::replace(member.support_mut(feature), support) != support {
                 self.changed.insert(member.id);
             }
         }

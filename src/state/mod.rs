@@ -14,6 +14,7 @@
 pub mod alarm;
 pub mod apply;
 mod apply_quotas;
+mod apply_standby;
 pub mod authz;
 pub mod backend;
 mod changes;
@@ -41,6 +42,7 @@ pub mod range;
 pub mod read;
 pub mod replay;
 mod run;
+pub mod standby;
 pub mod validate;
 pub mod version;
 
@@ -57,12 +59,15 @@ use crate::mvcc::window::RecentEventsWriter;
 use crate::pages::Root;
 use alarm::Alarms;
 use compaction::Compaction;
+use features::StoredFeature;
 use lease::{Lessor, LessorConfig};
 use members::Members;
 use prefix_quotas::PrefixQuotas;
 use range::ReadableRevisions;
 use run::PartlyAppliedEntry;
+use standby::StandbyTracker;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The replicated state machine: all state that applying log entries changes.
 pub struct State {
@@ -70,8 +75,10 @@ pub struct State {
     window: RecentEventsWriter,
     /// The newest main revision; 1 in a new store.
     revision: i64,
-    /// The bump marker. Only an import sets it.
+    /// The bump marker. An import sets it, or a standby cluster.
     marker: Option<Revision>,
+    /// Whether the marker was set since the last checkpoint.
+    is_marker_new: bool,
     applied_index: u64,
     applied_term: u64,
     compaction: Compaction,
@@ -80,6 +87,7 @@ pub struct State {
     members: Members,
     accounts: Accounts,
     quotas: PrefixQuotas,
+    standby: StandbyTracker,
     /// The log entry that is partly applied because the work budget of the apply call ran out.
     running: Option<Box<PartlyAppliedEntry>>,
 }
@@ -169,6 +177,50 @@ impl State {
         &self.quotas
     }
 
+    /// Whether the cluster is a standby, and its fences.
+    pub fn standby(&self) -> &StandbyTracker {
+        &self.standby
+    }
+
+    /// Injects a bug for canary tests.
+    pub(crate) fn ignore_fences(&mut self) {
+        self.standby.ignores_fences = true;
+    }
+
+    /// Whether the state depends on a feature.
+    pub fn is_using(&self, feature: StoredFeature) -> bool {
+        match feature {
+            StoredFeature::Quotas => !self.quotas.is_empty(),
+            StoredFeature::Standby => self.standby.is_active(),
+        }
+    }
+
+    /// The index of the last entry that ended a use of a feature; 0 if there was none.
+    pub fn ended_at(&self, feature: StoredFeature) -> u64 {
+        match feature {
+            StoredFeature::Quotas => self.quotas.ended_at(),
+            StoredFeature::Standby => self.standby.ended_at(),
+        }
+    }
+
+    /// Returns at most `max` leases that had expired at `expired_at`, for which the leader proposes revocations. A frozen
+    /// lease gets its TTL again instead.
+    pub fn expired_leases(&mut self, expired_at: Duration, max: usize) -> Vec<i64> {
+        let mut expired = self.lessor.expired(expired_at, max);
+        expired.retain(|id| {
+            let is_frozen = self.standby.freezes_lease(*id, &self.lessor);
+            if is_frozen {
+                self.lessor.refresh(*id, expired_at);
+            }
+            !is_frozen
+        });
+        expired
+    }
+
+    fn set_marker(&mut self, marker: Revision) {
+        (self.marker, self.is_marker_new) = (Some(marker), true);
+    }
+
     /// Users and roles.
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
@@ -215,6 +267,7 @@ impl State {
             revision: self.revision,
             compact_revision: self.compaction.compact_revision(),
             marker: self.marker,
+            role: self.standby.role(),
             applied_index: self.applied_index,
             term,
             sole_voter,

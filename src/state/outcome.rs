@@ -108,6 +108,11 @@ pub enum ApplyResponse {
     Alarm(Option<Vec<AlarmMember>>),
     /// The response to a cluster version, member attribute, downgrade or quota request.
     Cluster,
+    /// The response to a change of a standby cluster or of a fence, or to a replicator's batch.
+    Standby {
+        /// The epoch after the request.
+        epoch: u64,
+    },
     /// The response to an auth request.
     Access(auth::AuthResponse),
 }

@@ -16,7 +16,10 @@ pub fn entry_bytes(request: &InternalRaftRequest) -> usize {
         (Some(put), ..) => put_bytes(put),
         (None, Some(txn), _) => txn_bytes(txn),
         (None, None, Some(_)) => LEASE_BYTES,
-        (None, None, None) => 0,
+        (None, None, None) => {
+            let append = request.standby.as_ref().and_then(|standby| standby.append.as_ref());
+            append.map_or(0, |append| append.changes.len())
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Executes planned writes. This is the only code that writes records to the index and the in-memory event window.
 //!
 //! An entry that changes anything creates one main revision, and each key that it writes gets the next sub revision.
+//! Only the records of a standby cluster (`replicated`) bring their own revisions.
 //! Execution pauses when the budget runs out, even within a delete range, and resumes at the same point.
 
+pub(super) mod replicated;
 pub(super) mod txn;
 
 use crate::limits::{APPLY_SLICE_COST, APPLY_SLICE_KEYS};
@@ -15,6 +17,7 @@ use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
 use crate::state::plan::{InheritedPutFields, value_of};
 use crate::state::prefix_quotas::{QuotaCount, SizedVersion};
+use crate::state::run::replicated::PendingChanges;
 use crate::state::run::txn::PendingTxn;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -42,6 +45,7 @@ pub(crate) enum PendingApplyWork {
     Delete(RunningDeleteRange),
     Txn(PendingTxn),
     CountQuota(QuotaCount),
+    Replicate(Box<PendingChanges>),
     Revoke {
         id: i64,
         keys: Box<dyn Iterator<Item = Box<[u8]>> + Send>,
@@ -125,12 +129,21 @@ impl State {
                 let is_done = self.quotas.count_some(count, self.index.tree(), budget);
                 is_done.then_some(Ok(ApplyResponse::Cluster))
             }
+            PendingApplyWork::Replicate(changes) => self.run_changes(changes, budget).map(|revision| {
+                writing.begin = revision?;
+                Ok(self.standby_response())
+            }),
             PendingApplyWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
         };
         if response.is_some() {
             self.revision = writing.revision();
         }
         response.ok_or(running)
+    }
+
+    pub(super) fn standby_response(&self) -> ApplyResponse {
+        let epoch = self.standby.state().epoch;
+        ApplyResponse::Standby { epoch }
     }
 
     /// Executes a put that is the only write of its entry.

@@ -9,7 +9,9 @@ use super::session::BackupUploadSession;
 use crate::format::digest::KeysDigest;
 use crate::limits::{BACKLOG_BYTES, STALL_TIMEOUT};
 use crate::{Error, Result};
+use bytes::Bytes;
 use prost::Message;
+use ringd::state::standby::covers;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::{KeyValue, WatchCreateRequest};
 use std::cell::{Cell, RefCell};
@@ -97,8 +99,8 @@ impl Backlog {
             .map_or(self.revision, |entry| entry.change.pair.mod_revision)
     }
 
-    /// Adds to `keys` the versions at `self.revision` that were replaced or deleted up to revision `last`.
-    pub async fn add_replaced(&self, keys: &mut KeysDigest, last: i64) -> Result<()> {
+    /// Adds to `keys` the versions at `self.revision` under `prefixes` that were replaced or deleted up to `last`.
+    pub async fn add_replaced(&self, keys: &mut KeysDigest, last: i64, prefixes: &[Bytes]) -> Result<()> {
         let lost = || Error::Cluster(format!("revision {} was compacted while it was read", self.revision));
         while self.last_revision() < last {
             if self.has_ended.get() || timeout(STALL_TIMEOUT, self.changed.notified()).await.is_err() {
@@ -107,7 +109,8 @@ impl Backlog {
         }
         let entries = self.entries.borrow();
         let mut changed = HashSet::new();
-        for BacklogEntry { change, replaced } in entries.iter().filter(|entry| changed.insert(&entry.change.pair.key)) {
+        let covered = entries.iter().filter(|entry| covers(prefixes, &entry.change.pair.key));
+        for BacklogEntry { change, replaced } in covered.filter(|entry| changed.insert(&entry.change.pair.key)) {
             let is_new = !change.is_delete && change.pair.create_revision > self.revision;
             match replaced {
                 Some(version) => keys.put(version),
@@ -118,16 +121,19 @@ impl Backlog {
         Ok(())
     }
 
+    /// The collected revisions, each with its changes.
+    pub fn into_revisions(self) -> impl Iterator<Item = (i64, Vec<Change>)> {
+        let mut changes = (self.entries.into_inner().into_iter().map(|entry| entry.change)).peekable();
+        std::iter::from_fn(move || {
+            let revision = changes.peek()?.pair.mod_revision;
+            let of_revision = std::iter::from_fn(|| changes.next_if(|change| change.pair.mod_revision == revision));
+            Some((revision, of_revision.collect()))
+        })
+    }
+
     /// Appends the collected revisions to the journal, while the upload queue has space.
     pub fn append_to(self, journal: &mut Journal<'_>, session: &BackupUploadSession<'_>) -> Result<(), Interruption> {
-        let mut changes = (self.entries.into_inner().into_iter().map(|entry| entry.change)).peekable();
-        while let Some(revision) = changes.peek().map(|change| change.pair.mod_revision) {
-            if session.state().is_queue_full() {
-                break;
-            }
-            let of_revision = std::iter::from_fn(|| changes.next_if(|change| change.pair.mod_revision == revision));
-            journal.append(revision, of_revision.collect())?;
-        }
-        Ok(())
+        let mut fitting = self.into_revisions().take_while(|_| !session.state().is_queue_full());
+        fitting.try_for_each(|(revision, changes)| journal.append(revision, changes))
     }
 }

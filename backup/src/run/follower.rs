@@ -1,16 +1,16 @@
 //! Streams changes from one member at a time: watches all keys, and polls for what a watch does not show.
 
 use super::backlog::Backlog;
-use super::cluster::{Member, Watch};
-use super::journal::{Change, Interruption, Journal, Poll, check_poll};
+use super::cluster::Member;
+use super::journal::{Interruption, Journal, Poll, check_poll};
 use super::leases::LeasePoller;
 use super::proof;
+use super::reader::{RevisionReader, closed, poll};
 use super::session::{BackupUploadSession, FailureLog};
 use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};
 use ringd_client::proto::WatchCreateRequest;
-use ringd_client::proto::event::EventType;
 use std::cell::{OnceCell, RefCell};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep, timeout};
@@ -106,7 +106,7 @@ impl<'a> Follower<'a> {
         let (session, first) = (self.session, poll(member, 0).await?);
         let backlog = Backlog::after(first.status.revision);
         let read = async {
-            let keys = proof::read_keys(member, &backlog, &session.context.options.recipients).await?;
+            let keys = proof::read_keys(member, &backlog, &session.context.options.recipients, &[]).await?;
             Ok::<_, Error>((keys, poll(member, first.status.compact_revision).await?))
         };
         let (keys, last) = backlog.collect_during(member, read).await?;
@@ -146,50 +146,20 @@ impl<'a> Follower<'a> {
                 warn!("the backup upload queue is full; closing the watch until the queue drains");
                 self.session.wait_until(|state| state.queue.is_empty()).await;
             }
-            let request = WatchCreateRequest {
-                start_revision: journal.borrow().position().revision + 1,
-                ..WatchCreateRequest::from_key([0])
-            };
-            let mut watch = member.watch(request).await?;
-            self.append_events(journal, &mut *watch).await?;
-        }
-    }
-
-    /// Appends the watch's events to the journal until the upload queue is full, in whole revisions only. A revision
-    /// can span the fragments of a watch response, but not two responses.
-    async fn append_events(&self, journal: &RefCell<Journal<'a>>, watch: &mut dyn Watch) -> Result<(), Interruption> {
-        let (mut revision, mut changes) = (0, Vec::new());
-        // A revision that has begun is completed first, so that one larger than the queue is not read again for ever.
-        while !changes.is_empty() || !self.session.state().is_queue_full() {
-            let was_behind = journal.borrow().is_behind();
-            let Ok(response) = timeout(STALL_TIMEOUT, watch.next()).await else {
-                if was_behind && journal.borrow().is_behind() {
-                    return Err(Error::Cluster("the watch is stalled".to_string()).into());
-                }
-                continue;
-            };
-            let (response, mut journal) = (response?, journal.borrow_mut());
-            if response.compact_revision > 0 {
-                // Reconnect; the proof decides whether the compaction left a gap in the backup.
-                return Err(compacted(response.compact_revision).into());
-            }
-            for event in response.events {
-                let is_delete = event.r#type() == EventType::Delete;
-                let pair = (event.kv).ok_or_else(|| Error::Cluster("a watch event has no key".to_string()))?;
-                if pair.mod_revision != revision && !changes.is_empty() {
-                    journal.append(revision, std::mem::take(&mut changes))?;
-                    if self.session.state().is_queue_full() {
-                        return Ok(());
+            let start_revision = journal.borrow().position().revision + 1;
+            let mut reader = RevisionReader::open(member, start_revision).await?;
+            while !self.session.state().is_queue_full() {
+                let was_behind = journal.borrow().is_behind();
+                let Ok(next) = timeout(STALL_TIMEOUT, reader.next()).await else {
+                    if was_behind && journal.borrow().is_behind() {
+                        return Err(Error::Cluster("the watch is stalled".to_string()).into());
                     }
-                }
-                revision = pair.mod_revision;
-                changes.push(Change { is_delete, pair });
-            }
-            if !response.fragment && !changes.is_empty() {
-                journal.append(revision, std::mem::take(&mut changes))?;
+                    continue;
+                };
+                let (revision, changes) = next?;
+                journal.borrow_mut().append(revision, changes)?;
             }
         }
-        Ok(())
     }
 
     async fn poll_repeatedly(
@@ -223,27 +193,4 @@ impl<'a> Follower<'a> {
             tokio::time::sleep_until(poll.started + interval).await;
         }
     }
-}
-
-async fn poll(member: &dyn Member, compact_revision: i64) -> Result<Poll> {
-    Ok(Poll {
-        started: Instant::now(),
-        status: member.status(compact_revision).await?,
-        auth: member.auth_status().await?,
-    })
-}
-
-/// Waits until a watch ends.
-async fn closed(watch: &mut dyn Watch) -> Error {
-    loop {
-        match watch.next().await {
-            Ok(response) if response.compact_revision > 0 => return compacted(response.compact_revision),
-            Ok(_) => {}
-            Err(error) => return error,
-        }
-    }
-}
-
-fn compacted(revision: i64) -> Error {
-    Error::Cluster(format!("the watch was compacted at revision {revision}"))
 }

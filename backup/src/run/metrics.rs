@@ -43,6 +43,10 @@ impl MetricValue {
         self.0.store(value, Relaxed);
     }
 
+    pub fn get(&self) -> i64 {
+        self.0.load(Relaxed)
+    }
+
     pub fn add(&self, amount: i64) {
         self.0.fetch_add(amount, Relaxed);
     }
@@ -77,7 +81,7 @@ impl Metrics {
     }
 
     /// Renders the metrics in the Prometheus text format.
-    fn render(&self) -> String {
+    pub fn render(&self) -> String {
         let Moments {
             restorable,
             newest_full,
@@ -109,18 +113,21 @@ impl Metrics {
             ("full_backup_errors_total", &self.full_backup_errors, "Failed attempts to read a snapshot."),
             ("timeline_breaks_total", &self.timeline_breaks, "Timelines ended by a compaction or a restore."),
         ];
-        let values = values.map(|(name, value, help)| (name, value.0.load(Relaxed).to_string(), help));
-        let render = |(name, value, help): (&str, String, &str)| {
-            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            let name = format!("ringd_backup_{name}");
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-        };
-        moments.into_iter().chain(values).map(render).collect()
+        let values = values.map(|(name, value, help)| (name, value.get().to_string(), help));
+        let metrics = moments.into_iter().chain(values);
+        metrics.map(|metric| render_metric("ringd_backup", metric)).collect()
     }
 }
 
-/// Serves `/metrics` in the background.
-pub async fn serve(address: SocketAddr, metrics: Arc<Metrics>) -> Result<()> {
+/// One metric without labels in the Prometheus text format.
+pub fn render_metric(prefix: &str, (name, value, help): (&str, String, &str)) -> String {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    let name = format!("{prefix}_{name}");
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+}
+
+/// Serves what `render` returns as `/metrics`, in the background.
+pub async fn serve(address: SocketAddr, render: impl Fn() -> String + Clone + Send + 'static) -> Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| Error::Config(format!("failed to listen on {address}: {error}")))?;
     let permits = Arc::new(Semaphore::new(METRICS_CONNECTIONS));
@@ -130,19 +137,19 @@ pub async fn serve(address: SocketAddr, metrics: Arc<Metrics>) -> Result<()> {
                 tokio::time::sleep(TARGET_RETRY_DELAY).await;
                 continue;
             };
-            let response = tokio::time::timeout(METRICS_TIMEOUT, respond(socket, metrics.clone()));
+            let response = tokio::time::timeout(METRICS_TIMEOUT, respond(socket, render.clone()));
             tokio::spawn(async move { (response.await, permit) });
         }
     });
     Ok(())
 }
 
-async fn respond(mut socket: TcpStream, metrics: Arc<Metrics>) -> std::io::Result<()> {
+async fn respond(mut socket: TcpStream, render: impl Fn() -> String) -> std::io::Result<()> {
     let mut lines = BufReader::new((&mut socket).take(METRICS_REQUEST_BYTES)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
     let (status, body) = match request.split([' ', '?']).take(2).eq(["GET", "/metrics"]) {
-        true => ("200 OK", metrics.render()),
+        true => ("200 OK", render()),
         false => ("404 Not Found", "the only endpoint is GET /metrics\n".to_string()),
     };
     let headers = "Content-Type: text/plain; version=0.0.4\r\nConnection: close";

@@ -9,21 +9,22 @@
 //! The tasks reach the cluster, the target and the wall clock only through [`BackupProcessState`], so that the
 //! simulation can replace all three.
 
-mod backlog;
+pub(crate) mod backlog;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 mod follower;
 mod full;
-mod grpc;
-mod journal;
+pub(crate) mod grpc;
+pub(crate) mod journal;
 mod leases;
 pub(crate) mod metrics;
-mod proof;
+pub(crate) mod proof;
+pub(crate) mod reader;
 mod retention;
 mod scheduler;
 pub(crate) mod session;
-mod snapshot;
-mod spool;
+pub(crate) mod snapshot;
+pub(crate) mod spool;
 mod startup;
 mod uploader;
 
@@ -66,7 +67,8 @@ pub async fn run(
     spool::create(&options.spool_directory)?;
     let metrics = Arc::new(Metrics::default());
     if let Some(address) = options.metrics_address {
-        metrics::serve(address, metrics.clone()).await?;
+        let metrics = metrics.clone();
+        metrics::serve(address, move || metrics.render()).await?;
     }
     let cluster = Box::new(GrpcConnection::new(client, options.spool_directory.clone()));
     let context = BackupProcessState::new(cluster, target, Clock::new(Timestamp::now), options, metrics);

@@ -13,6 +13,8 @@ use crate::format::digest::KeysDigest;
 use crate::limits::{PROOF_PAGE_BYTES, PROOF_PAGE_KEYS_FIRST, PROOF_PAGE_KEYS_MAX};
 use crate::safeguard::Safeguard;
 use crate::{EncryptionPublicKeys, Error, Result};
+use bytes::Bytes;
+use ringd::state::standby::covers;
 use ringd_client::Code;
 use tracing::warn;
 
@@ -31,22 +33,51 @@ pub async fn prove(
     poll: &Poll,
     backlog: &Backlog,
 ) -> Result<Proof, Interruption> {
-    let (revision, compact_revision) = (position.revision, poll.status.compact_revision);
-    if compact_revision > revision && poll.status.cluster_id == position.cluster_id {
-        let reason = format!("the cluster was compacted at revision {compact_revision}, after {revision}");
-        return Err(Interruption::Diverged(reason));
-    }
-    check_poll(position, poll)?;
-    let keys = read_keys(member, backlog, &session.context.options.recipients).await?;
+    check_history(position, poll)?;
+    let keys = read_keys(member, backlog, &session.context.options.recipients, &[]).await?;
     if position.keys != Some(keys.value()) && Safeguard::KeysProof.is_enabled() {
-        let reason = format!("revision {revision} differs from the stored one, as after a restore");
-        return Err(Interruption::Diverged(reason));
+        return Err(keys_differ(position.revision));
     }
     let has_same_users = position.auth == Some(poll.auth) && has_same_users(session, member, position).await?;
     Ok(Proof { keys, has_same_users })
 }
 
-/// Reads all keys at the revision that `backlog` follows, in pages whose size follows that of the values.
+/// Fails unless the member that returned `poll` can have the history that follows `position`.
+pub fn check_history(position: &BackupPosition, poll: &Poll) -> Result<(), Interruption> {
+    let (revision, compact_revision) = (position.revision, poll.status.compact_revision);
+    if compact_revision > revision && poll.status.cluster_id == position.cluster_id {
+        let reason = format!("the cluster was compacted at revision {compact_revision}, after {revision}");
+        return Err(Interruption::Diverged(reason));
+    }
+    check_poll(position, poll)
+}
+
+fn keys_differ(revision: i64) -> Interruption {
+    Interruption::Diverged(format!(
+        "revision {revision} differs from the stored one, as after a restore"
+    ))
+}
+
+/// Compares a member's keys under `prefixes` with a standby cluster's, at the revision that `backlog` follows.
+pub async fn compare_keys(
+    member: &dyn Member,
+    standby: &dyn Member,
+    backlog: &Backlog,
+    prefixes: &[Bytes],
+) -> Result<(), Interruption> {
+    let (no_recipients, unchanging) = (EncryptionPublicKeys::default(), Backlog::after(backlog.revision));
+    let (keys, copied) = tokio::try_join!(
+        read_keys(member, backlog, &no_recipients, prefixes),
+        read_keys(standby, &unchanging, &no_recipients, prefixes),
+    )?;
+    if keys.value() != copied.value() {
+        return Err(keys_differ(backlog.revision));
+    }
+    Ok(())
+}
+
+/// Reads the keys under the sorted `prefixes`, or all keys if there are none, at the revision that `backlog` follows.
+/// The size of the pages follows that of the values.
 ///
 /// If that revision is compacted meanwhile, the remaining pages are read as they are now, and the backlog supplies the
 /// versions that have been replaced.
@@ -54,8 +85,10 @@ pub async fn read_keys(
     member: &dyn Member,
     backlog: &Backlog,
     recipients: &EncryptionPublicKeys,
+    prefixes: &[Bytes],
 ) -> Result<KeysDigest> {
-    let (mut keys, mut first, mut limit) = (KeysDigest::new(recipients), vec![0], PROOF_PAGE_KEYS_FIRST);
+    let (mut keys, mut limit) = (KeysDigest::new(recipients), PROOF_PAGE_KEYS_FIRST);
+    let mut first = prefixes.first().map_or(vec![0], |prefix| prefix.to_vec());
     let mut revision = backlog.revision;
     loop {
         let page = match member.page(&first, revision, limit).await {
@@ -72,19 +105,31 @@ pub async fn read_keys(
             Err(error) => return Err(error),
         };
         let unchanged = page.kvs.iter().filter(|pair| pair.mod_revision <= backlog.revision);
-        unchanged.for_each(|pair| keys.put(pair));
-        let Some(last) = page.kvs.last().filter(|_| page.more) else {
+        (unchanged.filter(|pair| covers(prefixes, &pair.key))).for_each(|pair| keys.put(pair));
+        let last = page.kvs.last().filter(|_| page.more);
+        let Some(next) = last.and_then(|last| next_key(&last.key, prefixes)) else {
             if revision == 0 {
                 let header = (page.header).ok_or_else(|| Error::Cluster("a response has no header".to_string()))?;
-                backlog.add_replaced(&mut keys, header.revision).await?;
+                backlog.add_replaced(&mut keys, header.revision, prefixes).await?;
             }
             return Ok(keys);
         };
-        first = [&last.key[..], &[0]].concat();
+        first = next;
         let bytes: usize = page.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         let fitting = PROOF_PAGE_BYTES.saturating_mul(page.kvs.len()) / bytes.max(1);
         limit = fitting.clamp(1, PROOF_PAGE_KEYS_MAX.min(2 * limit));
     }
+}
+
+/// The first key after `last` that one of the sorted `prefixes` can cover.
+fn next_key(last: &[u8], prefixes: &[Bytes]) -> Option<Vec<u8>> {
+    if covers(prefixes, last) {
+        return Some([last, &[0]].concat());
+    }
+    prefixes
+        .iter()
+        .find(|prefix| prefix[..] > *last)
+        .map(|prefix| prefix.to_vec())
 }
 
 fn may_be_too_large(error: &ringd_client::Error) -> bool {

@@ -1,6 +1,6 @@
 //! Adds a namespace's prefix to the keys of requests, and removes it from the keys of responses.
 
-use crate::{prefix_end, proto::*};
+use crate::{prefix_end, proto::admin::*, proto::*};
 use bytes::Bytes;
 
 /// A message that may contain keys. The trait cannot be named outside the crate, which seals `Request`.
@@ -130,6 +130,8 @@ macro_rules! untranslated {
 }
 
 untranslated! {
+    StandbyStatusRequest StandbyStatusResponse StandbyChangeRequest StandbyChangeResponse
+    StandbyAppendRequest StandbyAppendResponse AccountsExportRequest AccountsExportResponse
     CompactionRequest CompactionResponse UnlockResponse ProclaimResponse ResignResponse
     LeaseGrantRequest LeaseGrantResponse LeaseRevokeRequest LeaseRevokeResponse LeaseTimeToLiveRequest
     LeaseKeepAliveRequest LeaseKeepAliveResponse LeaseLeasesRequest LeaseLeasesResponse

@@ -78,6 +78,13 @@ requests! {
         "RoleGrantPermission": AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse, write;
         "RoleRevokePermission": AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse, write;
     }
+    "ringdpb.Admin" {
+        "StandbyStatus": admin::StandbyStatusRequest => admin::StandbyStatusResponse, read;
+        "StandbyChange": admin::StandbyChangeRequest => admin::StandbyChangeResponse, write;
+        // Retried like a read, because a repeated batch has no effect.
+        "StandbyAppend": admin::StandbyAppendRequest => admin::StandbyAppendResponse, read;
+        "AccountsExport": admin::AccountsExportRequest => admin::AccountsExportResponse, read;
+    }
     "v3lockpb.Lock" {
         "Lock": LockRequest => LockResponse, write;
         "Unlock": UnlockRequest => UnlockResponse, write;

@@ -95,6 +95,17 @@ fn describe_request(request: &InternalRaftRequest) -> Option<String> {
             ]
         };
     }
+    if let Some(standby) = &request.standby {
+        // A batch can have password hashes.
+        let batch = standby
+            .append
+            .as_ref()
+            .map(|batch| (batch.epoch, batch.sequence, batch.changes.len()));
+        return Some(match batch {
+            Some((epoch, number, bytes)) => format!("standby\tbatch {number} of epoch {epoch}, {bytes} bytes"),
+            None => format!("standby\t{standby:?}"),
+        });
+    }
     let named = name!(
         prefix_quota put delete_range txn range compaction lease_grant lease_revoke lease_checkpoint alarm
         cluster_version_set cluster_member_attr_set downgrade_info_set downgrade_version_test;

@@ -16,7 +16,7 @@ use crate::auth::{AuthError, Permissions, Principal};
 use crate::grpc::Status;
 use crate::limits::auth::LOGINS_WAITING_MAX;
 use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::view::View;
+use crate::mvcc::view::{ClusterRole, View};
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
 use crate::reactor::serve;
 use crate::state::authz;
@@ -213,6 +213,9 @@ impl<'a> CallAuth<'a> {
                 KeyReadingRequest::Txn(txn) => authz::check_read_txn(principal, txn),
             };
             permitted.map_err(error::auth)?;
+        }
+        if view.role == ClusterRole::Copying {
+            return Err(error::copying());
         }
         Ok(all_readable(view))
     }

@@ -337,6 +337,15 @@ impl Context {
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         self.confirm_permission().await?;
+        self.propose_confirmed(request, quota_bytes).await
+    }
+
+    /// Like [`Self::propose`], after [`Self::confirm_permission`]. It does not yield before the request is submitted.
+    pub(in crate::api) async fn propose_confirmed(
+        &self,
+        request: InternalRaftRequest,
+        quota_bytes: usize,
+    ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let header = self.connections.with(|core, _| {
             let id = core.log.next_request_id();
             match &request.authenticate {

@@ -242,6 +242,8 @@ pub struct ApiCore {
     /// An empty transaction whose allocations the next one reuses.
     pub(super) spare_txn: TxnRequest,
     deltas: DeltaEncoder,
+    /// The epoch and the number of the last batch of a replicator that this serve core has proposed.
+    pub(super) last_standby_batch: (u64, u64),
     pub(super) peers: PeerLink,
 }
 
@@ -281,6 +283,7 @@ impl ApiCore {
             compaction_hasher: None,
             spare_txn: TxnRequest::default(),
             deltas: DeltaEncoder::default(),
+            last_standby_batch: (0, 0),
             log: LogClient::new(requests, &settings, number),
             peers: PeerLink::new(settings.local.clone()),
             metrics,

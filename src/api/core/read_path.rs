@@ -7,7 +7,7 @@ use crate::api::read::pagination::ListRemainders;
 use crate::api::read::records::PageReader;
 use crate::api::read::scan_queue::ScanQueue;
 use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::view::View;
+use crate::mvcc::view::{ClusterRole, View};
 use crate::proto::etcdserverpb::RangeRequest;
 use std::sync::Arc;
 
@@ -51,6 +51,10 @@ impl ReadPath {
     /// Whether there are other voters, so that linearizable reads need ReadIndex.
     pub fn is_multi_voter(&self) -> bool {
         !self.index.pin().view().sole_voter
+    }
+
+    pub fn role(&self) -> ClusterRole {
+        self.index.pin().view().role
     }
 
     pub fn is_auth_enabled(&self) -> bool {

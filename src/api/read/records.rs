@@ -392,6 +392,7 @@ mod tests {
         View {
             permissions: None,
             marker: None,
+            role: Default::default(),
             revision: 2,
             compact_revision: -1,
             applied_index: 1,

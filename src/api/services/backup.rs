@@ -9,6 +9,7 @@ use crate::limits::backup::{
     API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_JSON_PART_BYTES, API_SNAPSHOT_PART_BYTES, BACKUP_YIELD_AFTER,
 };
 use crate::log_core::mailbox::rpc;
+use crate::mvcc::view::ClusterRole;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
@@ -41,13 +42,23 @@ async fn wait_for_checkpoint(cx: &Context) -> Result<(), TaskExit> {
     Ok(())
 }
 
+/// A backup of a standby cluster's incomplete copy would restore as if it were whole.
+fn check_complete(cx: &Context) -> Result<(), Status> {
+    if cx.view().role == ClusterRole::Copying {
+        return Err(error::copying());
+    }
+    Ok(())
+}
+
 /// Streams the database file, followed by its SHA-256 as the last message.
 async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     let version = storage_version(cx.query(rpc::Status {}).await?.cluster_version.as_deref());
+    check_complete(&cx)?;
     wait_for_checkpoint(&cx).await?;
     let mut turn = cx.scan_turn(ScanKind::Backup).await?;
     // The checkpoint may be newer than the permissions that admitted the call.
     cx.authorize(Permission::Root)?;
+    check_complete(&cx)?;
     let mut backup = Box::new(Backup {
         root: cx.view().pages,
         file,

@@ -9,6 +9,7 @@ use crate::grpc::Status;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
 use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::rpc;
+use crate::mvcc::view::ClusterRole;
 use crate::net::{Connections, Net};
 use crate::proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -20,6 +21,7 @@ use crate::state::depth::decode;
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::outcome::ApplyResponse;
 use crate::state::quota;
+use crate::state::standby::StandbyError;
 use bytes::Bytes;
 use prost::Message;
 
@@ -134,6 +136,12 @@ fn list(header: ResponseHeader, ids: &[i64]) -> LeaseLeasesResponse {
 pub(super) fn keep_alive(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: LeaseKeepAliveRequest = decode(message).map_err(|error| error::stream_status(&error))?;
     let id = request.id;
+    // The log core would not renew the lease either, but the client would learn the reason only after a timeout.
+    match core.reads.role() {
+        ClusterRole::Open => {}
+        ClusterRole::Fenced => return Err(error::status(&StandbyError::Fenced.into())),
+        ClusterRole::Copying | ClusterRole::Standby => return Err(error::status(&StandbyError::Standby.into())),
+    }
     let Some(state) = core.calls.get_mut(caller) else {
         return Ok(());
     };

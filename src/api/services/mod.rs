@@ -14,6 +14,7 @@ mod lock;
 mod maintenance;
 mod quotas;
 mod reflection;
+mod standby;
 mod wait_queue;
 mod watch;
 

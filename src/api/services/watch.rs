@@ -11,7 +11,7 @@ use crate::auth::{AuthError, Permissions};
 use crate::flow::Flow;
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
-use crate::mvcc::view::View;
+use crate::mvcc::view::{ClusterRole, View};
 use crate::mvcc::watch::{CreateRequest, EventHistoryReadError, WatchOptions};
 use crate::net::Net;
 use crate::pages::{PageAddress, ReadFailure};
@@ -26,6 +26,9 @@ use std::sync::Arc;
 pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let length = message.len();
     let request: WatchRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    if core.reads.role() == ClusterRole::Copying {
+        return Err(error::copying());
+    }
     let refusal;
     let request = match &request.request_union {
         Some(RequestUnion::CreateRequest(create)) => {
@@ -70,6 +73,11 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
 
 fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     let view = core.reads.index.pin().view().clone();
+    if view.role == ClusterRole::Copying {
+        for caller in core.calls.matching(|state| state.method == Method::Watch) {
+            core.fail(net, caller, &error::copying());
+        }
+    }
     cancel_unauthorized(core, net, &view);
     let metrics = &core.metrics;
     let advance = core

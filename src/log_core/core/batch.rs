@@ -200,7 +200,11 @@ impl LogCore {
         if let Ok(ApplyResponse::LeaseRevoke { id, .. }) = outcome.result {
             self.leases.revoked(id, &mut self.replies);
         }
-        if request.prefix_quota.is_some() && outcome.result.is_ok() {
+        let standby = request.standby.as_ref().filter(|standby| standby.append.is_none());
+        if (request.prefix_quota.is_some() || standby.is_some()) && outcome.result.is_ok() {
+            if let Some(change) = standby.and_then(|standby| standby.change.as_ref()) {
+                self.log_standby_change(change);
+            }
             // The page file's format keeps older releases out, and the transport refuses their streams.
             self.checkpoints.request_checkpoint(&self.state);
             self.update_peers();

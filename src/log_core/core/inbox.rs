@@ -85,6 +85,10 @@ impl LogCore {
                 self.replies.send(core, Reply::Status { token, status });
             }
             Request::Quotas { token, query } => self.list_quotas(Waiter { core, token }, query, now),
+            Request::Standby { token, with_accounts } => {
+                let report = Box::new(self.standby_report(with_accounts));
+                self.replies.send(core, Reply::Standby { token, report });
+            }
             Request::Corrupt { description } => self.raise_corrupt(&description, now),
             Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
             Request::Rewrite(corruption) => self.rewrite(corruption),
@@ -194,6 +198,11 @@ impl LogCore {
     }
 
     fn renew_confirmed(&mut self, waiter: Waiter, id: i64, now: Duration) {
+        if self.state.standby().freezes_lease(id, self.state.lessor()) {
+            // The lease lives in another cluster, so it must be neither renewed nor reported as ended (safety rule 49).
+            let (Waiter { core, token }, ttl_s, renewer) = (waiter, None, None);
+            return self.replies.send(core, Reply::Renewed { token, ttl_s, renewer });
+        }
         let (lessor, replies) = (self.state.lessor_mut(), &mut self.replies);
         let request = self.leases.renew(id, waiter, lessor, replies, &mut self.counters, now);
         if let Some(request) = request {
@@ -266,6 +275,7 @@ impl LogCore {
             alarms,
             members: members.iter().cloned().collect(),
             features: self.features.usable(members),
+            role: self.state.standby().role(),
             membership: self.autopilot.status(members),
             cluster_version: members.version().map(str::to_string),
             downgrade: members.downgrade().cloned(),
@@ -319,7 +329,7 @@ impl LogCore {
             return;
         }
         if let TransportEvent::Message(message) = &event
-            && (self.is_excluded_by_quotas(message.from) || self.withholds(message, now))
+            && (self.is_excluded_by_features(message.from) || self.withholds(message, now))
         {
             return;
         }
@@ -380,14 +390,14 @@ impl LogCore {
     /// validation is discarded. Otherwise this member stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let EntryIndexAndTerm { index, term } = received.position;
-        let is_excluded = self.is_excluded_by_quotas(received.message.from);
+        let is_excluded = self.is_excluded_by_features(received.message.from);
         let (is_withheld, repairs) = (self.withholds(&received.message, now), self.is_repaired_by(index));
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = !repairs && (index <= node.commit_index() || node.term_at(index) == Some(term));
         let decision = if self.snapshot_install.is_in_progress() {
             Err("another snapshot is being installed".to_string())
         } else if is_excluded {
-            Err("the sender is not known to enforce this cluster's quotas".to_string())
+            Err("the sender is not known to enforce this cluster's quotas or fences".to_string())
         } else if is_withheld {
             Err("this member waits for a leader of a later term".to_string())
         } else if is_known {

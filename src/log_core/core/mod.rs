@@ -12,12 +12,14 @@
 mod autopilot;
 mod batch;
 mod deltas;
+mod feature_gate;
 mod features;
 mod inbox;
 mod quotas;
 mod repair;
 mod rewrite;
 mod shutdown;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -61,13 +63,15 @@ use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::mvcc::readers::ActiveReadRevisions;
+use crate::mvcc::view::ClusterRole;
 use crate::pages::{FileFormatMigration, PageStore};
 use crate::peers::messages::TransportCommand;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
-use crate::state::features::ClusterFeature;
+use crate::state::features::{ClusterFeature, StoredFeature};
 use deltas::DeltaExpansion;
-use quotas::QuotaGate;
+use feature_gate::FeatureGate;
+use quotas::ScrapedUsage;
 use repair::SelfRepair;
 use rewrite::Rewrites;
 use shutdown::Shutdown;
@@ -105,6 +109,7 @@ pub struct LogCore {
     replies: Replies,
     hints: ProgressHintRelay,
     counters: RaftLoopCounters,
+    scraped_quotas: ScrapedUsage,
 
     // Requests in flight.
     writes: WriteScheduler<ClientProposal>,
@@ -119,7 +124,7 @@ pub struct LogCore {
     leadership: Leadership,
     leader_loss: LeaderLossDetector,
     features: FeatureSupport,
-    quota_gate: QuotaGate,
+    feature_gate: FeatureGate,
     autopilot: AutoMembershipManager,
     connected: ConnectedPeers,
     incoming: RaftMessageValidator,
@@ -168,6 +173,7 @@ impl LogCore {
             replies: Replies::default(),
             hints: ProgressHintRelay::default(),
             counters: RaftLoopCounters::default(),
+            scraped_quotas: ScrapedUsage::default(),
             writes: WriteScheduler::default(),
             watch_pressures: Vec::new(),
             proposals: Proposals::new(&options),
@@ -177,7 +183,7 @@ impl LogCore {
             leadership: Leadership::new(&options, member_id),
             leader_loss: LeaderLossDetector::default(),
             features: FeatureSupport::new(options.features),
-            quota_gate: QuotaGate::default(),
+            feature_gate: FeatureGate::default(),
             autopilot: AutoMembershipManager::new(&options, member_id),
             connected: ConnectedPeers::default(),
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
@@ -268,7 +274,9 @@ impl LogCore {
             self.expire_forwarded(now);
             self.proposals.resend_overdue(self.replica.node(), now);
             self.update_features(now);
-            self.check_quota_support(now);
+            for feature in StoredFeature::ALL {
+                self.check_feature_support(feature, now);
+            }
             self.hints.expire(now);
             self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
             self.checkpoints.track_snapshots(self.replica.node_ref(), now);
@@ -327,6 +335,7 @@ impl LogCore {
         }
         let changed = self.leadership.update_established(node, self.state.applied_term());
         let (is_established, is_sole_voter) = (self.leadership.is_established_leader(), node.is_sole_voter());
+        let may_freeze_leases = self.state.standby().is_active();
         let lessor = self.state.lessor_mut();
         if changed && is_established {
             lessor.promote(now, self.leadership.time_without_leader(is_sole_voter));
@@ -337,7 +346,7 @@ impl LogCore {
         // With several voters, each lease renewal needs a ReadIndex quorum (safety rule 20), so only a sole voter lets
         // request-serving threads renew directly. A new voter can't become leader before this member has voted for it
         // or heard from it, and every loop iteration starts here.
-        lessor.set_delegating(is_established && is_sole_voter);
+        lessor.set_delegating(is_established && is_sole_voter && !may_freeze_leases);
     }
 
     /// Makes the member's own proposals: lease expiry, auto compaction, alarms and publishing attributes.
@@ -350,10 +359,11 @@ impl LogCore {
                 auth_revision: permissions.revision(),
                 ..Default::default()
             });
-            let (lessor, reads) = (self.state.lessor_mut(), &mut self.reads);
-            Leases::expire(lessor, root_header, reads, node, proposals, &mut self.counters, now);
+            let (state, reads) = (&mut self.state, &mut self.reads);
+            Leases::expire(state, root_header, reads, node, proposals, &mut self.counters, now);
         }
-        if let Some(compaction) = self.compaction.begin_if_due(&self.state, is_established, now) {
+        let may_compact = is_established && self.state.standby().role() == ClusterRole::Open;
+        if let Some(compaction) = self.compaction.begin_if_due(&self.state, may_compact, now) {
             proposals.add_leader_only(compaction, now);
         }
         let own = node.id();
@@ -385,7 +395,7 @@ impl LogCore {
         let node = self.replica.node();
         node.set_disk_stalled(is_stalled);
         self.leadership.poll_transfer(node, &mut self.replies, now);
-        self.withhold_quota_entries();
+        self.withhold_feature_entries();
         self.substitute_delta_entries(disk);
         let node = self.replica.node();
         let stored = self.checkpoints.store().root();

@@ -11,11 +11,11 @@ use crate::flow::{Flow, Wait, WatchPressure};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::memory::MemoryUse;
 use crate::mvcc::readers::CompactionGuard;
-use crate::mvcc::view::View;
+use crate::mvcc::view::{ClusterRole, View};
 use crate::mvcc::watch::{ProgressHint, ProgressHintMessage, WatchedPrefixFilter};
 use crate::pages::DefragmentationError;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
-use crate::proto::ringdpb::QuotaStatus;
+use crate::proto::ringdpb::{AccountSet, QuotaStatus, StandbyState};
 use crate::state::features::FeatureSet;
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::members::{DowngradeInfo, Member};
@@ -79,6 +79,8 @@ pub enum Request {
     Status { token: u64 },
     /// List the quotas. Reply: `Quotas`.
     Quotas { token: u64, query: QuotaQuery },
+    /// Report whether the cluster is a standby, and its fences. Reply: `Standby`.
+    Standby { token: u64, with_accounts: bool },
     /// Wait until the published store view contains everything that was committed when this request was made. Reply:
     /// `ReadIndexConfirmed` or `Dropped`.
     ReadIndex { token: u64 },
@@ -234,6 +236,8 @@ pub enum Reply {
     },
     /// The quotas by prefix.
     Quotas { token: u64, report: Box<QuotaReport> },
+    /// Whether the cluster is a standby, and its fences.
+    Standby { token: u64, report: Box<StandbyReport> },
     /// The scrubber's targets; `None` while it must wait.
     ScrubTargets {
         token: u64,
@@ -290,6 +294,7 @@ impl Reply {
             | Reply::MemberChangeChecked { token, .. }
             | Reply::LeaderMoved { token, .. }
             | Reply::Quotas { token, .. }
+            | Reply::Standby { token, .. }
             | Reply::ScrubTargets { token, .. }
             | Reply::Status { token, .. } => Some(*token),
             Reply::Published | Reply::ProgressHints(_) => None,
@@ -409,6 +414,18 @@ pub struct QuotaReport {
     pub unsupported: Vec<u64>,
 }
 
+/// The state of a standby cluster and of fences, and the members' support for it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StandbyReport {
+    pub state: StandbyState,
+    /// The members that are known to support standby clusters.
+    pub supporters: Vec<u64>,
+    /// The members that run etcd or an older ringd.
+    pub unsupported: Vec<u64>,
+    /// The users and roles, if they were requested.
+    pub accounts: Option<AccountSet>,
+}
+
 /// A member's status, for `Maintenance.Status`, the health endpoints and the metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
@@ -444,6 +461,8 @@ pub struct Status {
     pub membership: MembershipStatus,
     /// The cluster features in use.
     pub features: FeatureSet,
+    /// Whether the cluster is open, a standby or fenced.
+    pub role: ClusterRole,
     /// The cluster's version once it is set.
     pub cluster_version: Option<String>,
     /// The current or most recent downgrade.

@@ -116,6 +116,8 @@ rpcs! {
     Status {} -> Box<super::messages::Status> { Status { status } => status }
     /// Lists the quotas.
     Quotas { query: super::messages::QuotaQuery } -> super::messages::QuotaReport { Quotas { report } => *report }
+    /// Reports whether the cluster is a standby, and its fences.
+    Standby { with_accounts: bool } -> super::messages::StandbyReport { Standby { report } => *report }
     /// Waits until the published store view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.

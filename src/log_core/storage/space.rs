@@ -300,7 +300,7 @@ pub fn expected_lack(report: &SpaceReport, state: &State, checkpoints: &Checkpoi
 
 /// The memory used by keys, their revisions and leases.
 pub fn index_bytes(state: &State) -> usize {
-    state.keys().bytes() + state.lessor().len() * LEASE_BYTES + state.quotas().bytes()
+    state.keys().bytes() + state.lessor().len() * LEASE_BYTES + state.quotas().bytes() + state.standby().bytes()
 }
 
 /// Whether the request is a small put into a store that holds only the tombstones of its compact revision. Only a

@@ -6,7 +6,7 @@
 use crate::limits::{WATCH_FILTERED_RECORDS_MAX, WATCH_SKIPPED_BYTES_MAX};
 use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
+use crate::mvcc::view::{ClusterRole, View};
 
 /// Which store updates wake each request-serving thread, and which have been announced.
 pub struct StoreUpdateSubscribers {
@@ -29,6 +29,8 @@ struct ChangesThatWakeAllCores {
     compact_revision: i64,
     auth_revision: Option<u64>,
     root_generation: u64,
+    /// The initial copy of a standby cluster ends all watches.
+    role: ClusterRole,
 }
 
 impl StoreUpdateSubscribers {
@@ -57,6 +59,7 @@ impl StoreUpdateSubscribers {
             compact_revision: view.compact_revision,
             auth_revision: view.permissions.as_ref().map(|permissions| permissions.revision()),
             root_generation: view.pages.generation(),
+            role: view.role,
         });
         let concerns_all = self.global != global;
         self.global = global;

@@ -8,6 +8,7 @@ use super::sync::{Guard, pin};
 use super::tree::KeyIndexTree;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
 use crate::limits::INDEX_FREE_PIECES;
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::proto::interval::RangeEnd;
@@ -257,6 +258,11 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     /// See [`KeyIndexTree::put`].
     pub fn put(&mut self, key: &[u8], revision: Revision, lease: i64, value_length: usize) -> IndexPutResult {
         self.tree.put(key, revision, lease, value_length)
+    }
+
+    /// See [`KeyIndexTree::adopt`].
+    pub fn adopt(&mut self, revision: Revision, record: &KeyValueView<'_>, tombstone: bool) {
+        self.tree.adopt(revision, record, tombstone);
     }
 
     /// See [`KeyIndexTree::delete`].

@@ -15,6 +15,7 @@ use super::node::{INNER_CHILDREN, IndexTreeNode, InnerTreeNode, LEAF_KEYS, LeafT
 use super::read::IndexTreeRoot;
 use super::read::prefetch::ALLOCATION_LINES;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use crate::proto::interval::RangeEnd;
@@ -161,6 +162,11 @@ impl KeyIndexTree {
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
+    /// Whether the tree has any revision of a key, even a deleted one.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.entry(key).is_some()
+    }
+
     /// The revision of a key's newest version and the length of its value; `None` if the key does not exist.
     pub fn live_value(&self, key: &[u8]) -> Option<(Revision, usize)> {
         let entry = self.entry(key)?;
@@ -248,6 +254,28 @@ impl KeyIndexTree {
             lease,
         };
         IndexPutResult { previous, current }
+    }
+
+    /// Starts a key with a record of another store, which has compacted the key's earlier ones.
+    ///
+    /// # Panics
+    /// As [`KeyIndexTree::put`], and if the tree [contains](KeyIndexTree::contains) the key.
+    pub fn adopt(&mut self, revision: Revision, record: &KeyValueView<'_>, tombstone: bool) {
+        self.advance(revision);
+        let origin = CompactedKeyOrigin::of(record.create_revision, record.version, revision.main);
+        let entry = self.new_entry(
+            record.key,
+            revision,
+            tombstone,
+            origin.filter(|_| !tombstone),
+            record.lease,
+        );
+        // SAFETY: the entry is new.
+        unsafe { entry.set_value_length(record.value.len()) };
+        self.insert_entry(entry, !tombstone, revision.main);
+        if !tombstone {
+            self.live_key_bytes += record.key.len();
+        }
     }
 
     /// Records that `key` was deleted at `revision` and returns its last version. Does nothing if the key does not

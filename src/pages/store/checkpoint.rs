@@ -16,7 +16,9 @@ use crate::pages::compression::{CheckpointValueWriter, CompressedValues, Diction
 use crate::pages::failure::{CheckpointAbortReason, CheckpointInputError, FatalStoreError};
 use crate::pages::free::{FreeSpace, PageReclaimCursor, PagesFreedByCommit};
 use crate::pages::merged_read::MergedPageRead;
-use crate::pages::meta::{FORMAT_3_KEY, FORMAT_COMPRESSED, FORMAT_QUOTAS, MetaPageContents};
+use crate::pages::meta::{
+    FORMAT_3_KEY, FORMAT_4_KEY, FORMAT_COMPRESSED, FORMAT_QUOTAS, FORMAT_STANDBY, MetaPageContents,
+};
 use crate::pages::migration::FileFormatMigration;
 use crate::pages::output::{CheckpointPageWriter, QueuedPageWrite};
 use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
@@ -152,6 +154,13 @@ enum CheckpointPhase {
     },
 }
 
+/// The lowest format that has these keys of the `Meta` tree; 0 if every format does.
+fn format_of_keys(meta: &TreeUpdates) -> u32 {
+    let formats = [(FORMAT_4_KEY, FORMAT_STANDBY), (FORMAT_3_KEY, FORMAT_QUOTAS)];
+    let newest = formats.into_iter().find(|(key, _)| meta.contains_key(*key));
+    newest.map_or(0, |(_, format)| format)
+}
+
 /// A running checkpoint.
 pub(in crate::pages) struct Checkpoint {
     pub(super) out: CheckpointPageWriter,
@@ -159,8 +168,8 @@ pub(in crate::pages) struct Checkpoint {
     trees: [TreeRef; TREE_COUNT],
     rewriter: BTreeRewriter,
     updates: BTreeMap<TreeId, TreeUpdates>,
-    /// Whether the checkpoint stores or deletes [`FORMAT_3_KEY`].
-    has_format_3_key: bool,
+    /// The lowest format that has the keys which the checkpoint stores or deletes.
+    format_min: u32,
     fields: StateMachineMetadata,
     now_ms: u64,
     reclaims_only: bool,
@@ -335,7 +344,7 @@ impl PageStore {
         let changes = PendingTreeChanges::records(cut.deletes, cut.records);
         let meta = cut.trees.get(&TreeId::Meta);
         self.activity = StoreActivity::Checkpoint(Box::new(Checkpoint {
-            has_format_3_key: meta.is_some_and(|meta| meta.contains_key(FORMAT_3_KEY)),
+            format_min: meta.map_or(0, format_of_keys),
             out,
             phase: CheckpointPhase::Reclaim { live, cursor },
             trees,
@@ -515,10 +524,7 @@ impl PageStore {
     }
 
     fn format_after(&self, checkpoint: &Checkpoint) -> u32 {
-        let format = match checkpoint.has_format_3_key {
-            true => FORMAT_QUOTAS,
-            false => self.format,
-        };
+        let format = self.format.max(checkpoint.format_min);
         match checkpoint.out.values.has_encoded {
             true => format.max(FORMAT_COMPRESSED),
             false => format,

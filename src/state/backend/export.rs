@@ -260,7 +260,9 @@ impl EtcdDbExporter {
             names::ALARM => tree(TreeId::Alarms, |_, _| true),
             names::AUTH_ROLES => tree(TreeId::Roles, |_, _| true),
             names::AUTH_USERS => tree(TreeId::Users, |_, _| true),
-            names::CLUSTER => tree(TreeId::Meta, |key, _| key.starts_with(names::QUOTA_GROWTH)),
+            names::CLUSTER => tree(TreeId::Meta, |key, _| {
+                key.starts_with(names::QUOTA_GROWTH) || key == names::STANDBY || key.starts_with(names::STANDBY_PART)
+            }),
             names::KEY => UnexportedBucketRows::Records(KeyVersionScan::new(RecordId::ZERO), marker),
             names::LEASE => tree(TreeId::Leases, |_, _| true),
             names::MEMBERS => tree(TreeId::Members, |_, value| value != names::REMOVED),

@@ -22,8 +22,9 @@ use crate::pages::{
     CheckpointAbortReason, CheckpointInput, FatalStoreError, KeyVersionToStore, Options, PageStore, RecordId, Records,
     StateMachineMetadata, TreeId, TreeUpdates,
 };
-use crate::state::members::{Member, QuotaSupport, parse_version};
+use crate::state::members::{Member, RecordedSupport, parse_version};
 use crate::state::prefix_quotas::{decode_growth, decode_quotas};
+use crate::state::standby::decode_standby;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -151,6 +152,10 @@ struct ImportedStoreMetadata {
     quotas: Option<Bytes>,
     /// Whether the members' records show that the quotas are in force. etcd keeps their row, but not that mark.
     enforces_quotas: bool,
+    /// The stored state of a standby cluster or of fences, and the revision that a standby has reached.
+    standby: Option<(Bytes, i64)>,
+    /// Like `enforces_quotas`, for that state.
+    enforces_standby: bool,
 }
 
 /// The imported MVCC records and metadata that are buffered until the next checkpoint writes them.
@@ -337,7 +342,7 @@ impl PageFileBuilder {
         (self.metadata.index, self.metadata.term) = (index, term);
         (self.metadata.membership, self.metadata.replaces_membership) = (membership, true);
         for row in rows {
-            self.metadata.enforces_quotas |= has_quotas(&row);
+            self.metadata.note_features(&row);
             self.batch.put(TreeId::Members, &row);
         }
         Ok(())
@@ -411,7 +416,7 @@ impl PageFileBuilder {
         let meta = self.batch.trees.entry(TreeId::Meta).or_default();
         meta.insert(names::QUOTAS.to_vec(), Some(quotas));
         for member in self.metadata.new_members.take().unwrap_or_default() {
-            let quotas = Some(QuotaSupport::Unknown);
+            let quotas = Some(RecordedSupport::Unknown);
             self.batch
                 .put(TreeId::Members, &Row::Member(Member { quotas, ..member }));
         }
@@ -438,6 +443,9 @@ impl PageFileBuilder {
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
         self.bump_revision()?;
         let has_quotas = self.keep_quotas();
+        if let Some((state, _)) = self.metadata.kept_standby() {
+            self.batch.insert(TreeId::Meta, names::STANDBY, state);
+        }
         if let Some(marker) = self.metadata.decoder.marker {
             let (bytes, length) = marker.to_bytes(false);
             let meta = self.batch.trees.entry(TreeId::Meta).or_default();
@@ -488,8 +496,10 @@ impl PageFileBuilder {
     fn fields(&self) -> StateMachineMetadata {
         let metadata = &self.metadata;
         let compact_revision = metadata.scheduled.max(metadata.finished).unwrap_or(-1);
+        // The revision of a standby cluster for some prefixes is usually above that of its last record.
+        let reached = metadata.kept_standby().map_or(1, |(_, revision)| *revision);
         StateMachineMetadata {
-            revision: metadata.decoder.last.main.max(compact_revision).max(1),
+            revision: metadata.decoder.last.main.max(compact_revision).max(reached),
             compact_revision,
             applied_index: metadata.index,
             term: metadata.term,
@@ -550,6 +560,17 @@ impl EtcdDbImportBatch {
             }
             return Ok(());
         }
+        if bucket == names::CLUSTER && key == names::STANDBY {
+            let revision = decode_standby(value)?.source.map_or(1, |source| source.revision);
+            metadata.standby = Some((Bytes::copy_from_slice(value), revision));
+            return Ok(());
+        }
+        if bucket == names::CLUSTER && key.starts_with(names::STANDBY_PART) && key.len() <= KEY_MAX_BYTES {
+            if metadata.new_members.is_none() {
+                self.insert(TreeId::Meta, key, value);
+            }
+            return Ok(());
+        }
         let Some(row) = Row::decode(bucket, key, value)? else {
             metadata.skip(bucket, key);
             return Ok(());
@@ -581,7 +602,7 @@ impl ImportedStoreMetadata {
             Row::Member(_) | Row::RemovedMember(_) | Row::ConsistentIndex(_) | Row::Term(_) | Row::ConfState(_)
         );
         if self.new_members.is_some() || !self.replaces_membership {
-            self.enforces_quotas |= has_quotas(&row);
+            self.note_features(&row);
         }
         if self.replaces_membership && describes_old_cluster {
             return Ok(None);
@@ -620,6 +641,19 @@ impl ImportedStoreMetadata {
                 _ => return Ok(None),
             },
         }))
+    }
+
+    /// Notes the features that a member's record shows to be in force.
+    fn note_features(&mut self, row: &Row) {
+        if let Row::Member(member) = row {
+            self.enforces_quotas |= member.quotas.is_some();
+            self.enforces_standby |= member.standby_cluster.is_some();
+        }
+    }
+
+    /// The state of a standby cluster or of fences, if the store keeps it. A restored backup is an open cluster.
+    fn kept_standby(&self) -> Option<&(Bytes, i64)> {
+        (self.standby.as_ref()).filter(|_| self.enforces_standby && self.new_members.is_none())
     }
 
     fn skip(&mut self, bucket: &[u8], key: &[u8]) {
@@ -675,10 +709,6 @@ impl KeyBucketDecoder {
             value: Bytes::copy_from_slice(fields.value),
         }))
     }
-}
-
-fn has_quotas(row: &Row) -> bool {
-    matches!(row, Row::Member(member) if member.quotas.is_some())
 }
 
 fn membership(conf_state: &ConfState) -> Result<Bytes, &'static str> {

@@ -57,5 +57,11 @@ pub const QUOTAS: &[u8] = crate::pages::FORMAT_3_KEY;
 pub const QUOTA_GROWTH: &[u8] = b"ringdQuotas/";
 /// Not one of etcd's: the key in the page store's `Meta` tree for the index at which the last quota was deleted.
 pub const QUOTAS_ENDED: &[u8] = b"ringdQuotasEnded";
+/// Not one of etcd's: the key in the `cluster` bucket that stores the state of a standby cluster and of fences.
+pub const STANDBY: &[u8] = crate::pages::FORMAT_4_KEY;
+/// Not one of etcd's: with a number appended, the keys in the `cluster` bucket that store the parts of a large batch.
+pub const STANDBY_PART: &[u8] = b"ringdStandby/";
+/// Not one of etcd's: the key in the page store's `Meta` tree for the index at which that state was last in use.
+pub const STANDBY_ENDED: &[u8] = b"ringdStandbyEnded";
 /// The value of every ID in the `members_removed` bucket.
 pub const REMOVED: &[u8] = b"removed";

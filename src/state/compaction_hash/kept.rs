@@ -1,6 +1,6 @@
 //! A bitmap of the records that a compaction keeps, which saves an index lookup for most of them.
 
-use crate::limits::COMPACTION_BITMAP_REVISIONS_PER_KEY;
+use crate::limits::{COMPACTION_BITMAP_REVISIONS_MAX, COMPACTION_BITMAP_REVISIONS_PER_KEY};
 use crate::mvcc::revision::Revision;
 
 /// One bit for the first record of each recent main revision. Older revisions are left out to bound its size.
@@ -14,6 +14,7 @@ impl KeptRevisions {
     pub fn new(previous: i64, revision: i64, keys: u64) -> KeptRevisions {
         let older = keys.saturating_mul(COMPACTION_BITMAP_REVISIONS_PER_KEY);
         let first_main = previous.saturating_sub_unsigned(older).max(0);
+        let first_main = first_main.max(revision - COMPACTION_BITMAP_REVISIONS_MAX);
         let words = vec![0; (revision - first_main) as usize / 64 + 1];
         KeptRevisions { first_main, words }
     }

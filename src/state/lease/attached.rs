@@ -4,6 +4,7 @@
 
 use crate::limits::LEASE_KEYS_IN_LIST;
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 /// The keys attached to a lease, in order.
 #[derive(Debug)]
@@ -57,6 +58,15 @@ impl AttachedKeys {
                 }
             }
         }
+    }
+
+    /// The first key that is not below `start`.
+    pub fn first_from(&self, start: &[u8]) -> Option<&[u8]> {
+        let first = match self {
+            AttachedKeys::Few(list) => list.get(list.partition_point(|key| key[..] < *start)),
+            AttachedKeys::Many(tree) => tree.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).next(),
+        };
+        first.map(|key| &key[..])
     }
 
     pub fn len(&self) -> usize {

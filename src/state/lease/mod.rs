@@ -197,6 +197,35 @@ impl Lessor {
         Ok(ttl_s)
     }
 
+    /// Grants a lease of a standby cluster's source, or changes its TTL. The ID and the TTL must be valid.
+    pub(crate) fn set_ttl(&mut self, id: i64, ttl_s: i64, now: Duration) {
+        let Some(lease) = self.leases.get_mut(&id) else {
+            let granted = self.grant(id, ttl_s, now);
+            return debug_assert!(granted.is_ok(), "the lease was verified");
+        };
+        lease.reclaim();
+        (lease.ttl_s, lease.remaining_ttl_s, lease.delegation) = (ttl_s.max(self.config.min_ttl_s), 0, None);
+        self.changed.insert(id);
+    }
+
+    /// Whether a lease has a key with this prefix.
+    pub(crate) fn has_key_under(&self, id: i64, prefix: &[u8]) -> bool {
+        let first = self.leases.get(&id).and_then(|lease| lease.keys.first_from(prefix));
+        first.is_some_and(|key| key.starts_with(prefix))
+    }
+
+    /// The lowest ID of a lease that has both keys that are selected and keys that are not.
+    pub(crate) fn lowest_divided_by(&self, is_selected: impl Fn(&[u8]) -> bool) -> Option<i64> {
+        let is_divided = |lease: &Lease| {
+            let mut selected = lease.keys.iter().map(&is_selected);
+            selected
+                .next()
+                .is_some_and(|first| selected.any(|other| other != first))
+        };
+        let divided = self.leases.iter().filter(|(_, lease)| is_divided(lease));
+        divided.map(|(id, _)| *id).min()
+    }
+
     /// Whether there is such a lease, expired or not.
     pub fn contains(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
@@ -489,7 +518,8 @@ impl Lessor {
         changed.into_iter().map(stored).collect()
     }
 
-    fn refresh(&mut self, id: i64, now: Duration) {
+    /// Gives a lease its TTL from `now` on.
+    pub(crate) fn refresh(&mut self, id: i64, now: Duration) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
         };

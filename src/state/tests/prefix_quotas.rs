@@ -6,7 +6,7 @@ use crate::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTAS_MAX};
 use crate::proto::etcdserverpb::{Compare, InternalRaftRequest, PutRequest, request_op::Request};
 use crate::proto::ringdpb::Quota;
 use crate::state::StateError;
-use crate::state::members::{self, QuotaSupport};
+use crate::state::members::{self, RecordedSupport};
 use crate::state::prefix_quotas::{self, QuotaChangeError, QuotaLimit};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -217,10 +217,10 @@ fn first_quota_needs_every_member_and_later_members_start_unknown() {
     add(&mut member, 3);
     assert_eq!(
         support(&member)[1..],
-        [QuotaSupport::Confirmed, QuotaSupport::Unknown].map(Some)
+        [RecordedSupport::Confirmed, RecordedSupport::Unknown].map(Some)
     );
     member.apply_raw(&prefix_quotas::entry(None, vec![3])).result.unwrap();
-    assert_eq!(support(&member), [Some(QuotaSupport::Confirmed); 3]);
+    assert_eq!(support(&member), [Some(RecordedSupport::Confirmed); 3]);
     member.set_quota("/a", 0, 0);
     member.checkpoint();
     member.restart();

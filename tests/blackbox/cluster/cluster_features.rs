@@ -48,7 +48,7 @@ fn feature_is_stored_and_reported() {
         let output = Command::new(RINGCTL).args(arguments).output().expect("ringctl runs");
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"))
     };
-    assert!(status("json")[0].contains(r#""ClusterFeatures":["failover","quotas","deltas"]"#));
+    assert!(status("json")[0].contains(r#""ClusterFeatures":["failover","quotas","deltas","standby-cluster"]"#));
     assert!(status("table")[0].contains("failover") && status("fields")[0].contains("[failover"));
     let [line, note] = status("simple");
     assert!(

@@ -14,7 +14,7 @@ use ringd::mvcc::revision::Revision;
 use ringd::pages::{StateMachineMetadata, TreeId};
 use ringd::proto::etcdserverpb::{AlarmMember, AlarmType};
 use ringd::state::backend::{Row, decode_marker, fixed_rows, names};
-use ringd::state::members::{Member, QuotaSupport};
+use ringd::state::members::{Member, RecordedSupport};
 use std::error::Error;
 use std::io::Write;
 
@@ -41,7 +41,7 @@ impl<'f> Backup<'f> {
         if rows[&TreeId::Meta].contains_key(names::QUOTAS) {
             let member = Member {
                 id: replay.state.members().iter().next().map_or(1, |member| member.id),
-                quotas: Some(QuotaSupport::Unknown),
+                quotas: Some(RecordedSupport::Unknown),
                 ..replay.state.members().iter().next().cloned().unwrap_or_default()
             };
             let (_, key, value) = Row::Member(member).encode();

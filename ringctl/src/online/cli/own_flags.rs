@@ -27,10 +27,12 @@ const S3_FLAGS: &[&str] = &["s3-endpoint", "s3-platform-credentials"];
 const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("history", "identity", &["from"]),
     ("history", "timeline", &["from"]),
+    ("replicate", "dest-password", &["dest-user"]),
     ("revert", "etcd-prefix", &["namespace"]),
     ("revert", "identity", &["from"]),
     ("revert", "stage-pause", &["namespace"]),
     ("revert", "timeline", &["from"]),
+    ("switchover", "dest-password", &["dest-user"]),
     ("usage", "quota-backend-bytes", &["data-dir", "file"]),
 ];
 
@@ -113,7 +115,9 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
         _ if scanned.has("hex") => format!("{command} does not support --hex"),
         ("revert", "yaml") if scanned.has("dry-run") => return Ok(()),
         ("revert", "yaml") => "--write-out=yaml needs --dry-run".to_string(),
-        ("revert" | "backup run" | "member replace", format) if format != "simple" => {
+        ("revert" | "backup run" | "member replace" | "replicate" | "switchover" | "promote", format)
+            if format != "simple" =>
+        {
             format!("{command} does not support --write-out={format}")
         }
         ("backup restore", "table") => "backup restore does not support --write-out=table".to_string(),
@@ -139,6 +143,7 @@ fn warn_of_connection_flags(command: &str, path: &CommandPath, scanned: &Scanned
             "command-timeout" if command == "usage" => continue,
             _ if is_offline => "the cluster is not contacted",
             "command-timeout" | "dial-timeout" if command == "backup run" => "the backup has its own timeouts",
+            "command-timeout" if matches!(command, "replicate" | "switchover" | "promote") => "it has its own timeouts",
             "password" if !is_set("user") => "--user is not set",
             "user" | "password" if is_set("auth-jwt-token") => "--auth-jwt-token is set",
             "discovery-srv-name" | "insecure-discovery" if !is_set("discovery-srv") => "--discovery-srv is not set",

@@ -1,7 +1,7 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, history, quota, revert, top, usage};
+use super::{backup, history, quota, revert, standby, top, usage};
 use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, Printer};
@@ -33,6 +33,23 @@ pub enum RingdOnlyCommand {
     /// Shows the changes and asks first. A key that is written in the meantime is left as it is.
     #[command(override_usage = "(--prefix <prefix> --to-revision <revision> | --namespace <name>)")]
     Revert(revert::Revert),
+    /// Makes an empty cluster a standby of this one, and keeps it equal, with the same revisions
+    ///
+    /// The source at --endpoints may be ringd or etcd. The command runs until it is stopped or the destination is
+    /// opened, retries if either cluster fails, and continues where an earlier one has stopped.
+    #[command(override_usage = "(--to <endpoints> | --status)")]
+    Replicate(standby::Replicate),
+    /// Moves the writes from this cluster to its standby cluster, without losing any
+    ///
+    /// Compares the clusters, fences the source, waits for its last writes, and opens the destination. If it is
+    /// interrupted, run it again, or with --undo.
+    #[command(override_usage = "--to <endpoints>")]
+    Switchover(standby::SwitchoverArgs),
+    /// Opens a standby cluster whose source is lost, or a fenced cluster whose destination is
+    ///
+    /// Raises the revision and compacts the history, so that every client lists its keys again. To promote a learner,
+    /// use `member promote`.
+    Promote(standby::Promote),
 }
 
 impl RingdOnlyCommand {
@@ -44,6 +61,9 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Backup(command) => command.run(invocation).await,
             RingdOnlyCommand::History(command) => command.run(invocation).await,
             RingdOnlyCommand::Revert(command) => command.run(invocation).await,
+            RingdOnlyCommand::Replicate(command) => command.run(invocation).await,
+            RingdOnlyCommand::Switchover(command) => command.run(invocation).await,
+            RingdOnlyCommand::Promote(command) => command.run(invocation).await,
         }
     }
 }

@@ -17,6 +17,7 @@ mod replace;
 mod revert;
 mod role;
 mod snapshot;
+mod standby;
 mod top;
 mod txn;
 mod usage;

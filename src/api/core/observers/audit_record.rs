@@ -269,8 +269,30 @@ pub(super) fn administrative_fields(method: Method, message: &Bytes) -> Option<A
             [("prefix", text(quota.prefix))].into_iter().chain(limits).collect()
         }
         Method::QuotaDelete => vec![("prefix", text(decoded::<ringdpb::QuotaDeleteRequest>(message)?.prefix))],
+        Method::StandbyChange | Method::StandbyAppend => standby_fields(method, message)?,
         _ => auth_fields(method, message)?,
     })
+}
+
+fn standby_fields(method: Method, message: &Bytes) -> Option<AuditFields> {
+    use AuditLogFieldValue::{Id, Number, Word};
+    let number = |number: u64| Number(number.try_into().unwrap_or(i64::MAX));
+    if method == Method::StandbyAppend {
+        let append: ringdpb::StandbyAppendRequest = decoded(message)?;
+        return Some(vec![
+            ("epoch", number(append.epoch)),
+            ("sequence", number(append.sequence)),
+            ("bytes", number(append.changes.len() as u64)),
+        ]);
+    }
+    let change: ringdpb::StandbyChangeRequest = decoded(message)?;
+    let mut fields = vec![
+        ("action", Word(change.action().as_str_name())),
+        ("cluster", Id(change.cluster_id)),
+    ];
+    fields.extend((!change.prefixes.is_empty()).then(|| ("prefixes", text(change.prefixes.join(&b',')))));
+    fields.extend((change.bump != 0).then_some(("bump", Number(change.bump))));
+    Some(fields)
 }
 
 fn auth_fields(method: Method, message: &Bytes) -> Option<AuditFields> {

@@ -24,6 +24,7 @@ use crate::log_core::counters::LeaderChangeCause;
 use crate::log_core::mailbox::messages::{QuotaReport, Status};
 use crate::metrics::MetricType::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
+use crate::mvcc::view::ClusterRole;
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
 use crate::state::features::ClusterFeature;
@@ -130,6 +131,14 @@ fn put_failover(text: &mut MetricsText, status: &Status) {
     );
     for feature in ClusterFeature::ALL {
         text.series(&[("name", feature.name())], flag(status.features.contains(feature)));
+    }
+    text.family(
+        "ringd_cluster_role",
+        Gauge,
+        "Whether the cluster is open, a standby or fenced. 1 for its role, 0 for the others.",
+    );
+    for role in ClusterRole::ALL {
+        text.series(&[("role", role.name())], flag(status.role == role));
     }
     text.family(
         "ringd_leader_changes_total",

@@ -117,6 +117,7 @@ impl TestStore {
         View {
             permissions: None,
             marker: None,
+            role: Default::default(),
             revision: self.revision,
             compact_revision: self.compact_revision,
             applied_index: 0,

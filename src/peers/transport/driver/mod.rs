@@ -41,7 +41,7 @@ use crate::http::http1::{Connection, Request};
 use crate::limits::transport as limits;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::reactor::serve::{self as core, SocketStream};
-use crate::state::features::FeatureSet;
+use crate::state::features::{FeatureSet, StoredFeature};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use std::cell::{Cell, RefCell};
@@ -121,8 +121,8 @@ struct TransportState {
     /// Senders that are not yet known as members but can be sent messages (etcd's "remotes").
     remotes: RefCell<BTreeMap<u64, Rc<Peer>>>,
     removed: RefCell<BTreeSet<u64>>,
-    /// Whether streams are refused to peers that do not advertise quotas.
-    requires_quotas: Cell<bool>,
+    /// The features without which peers are refused their streams.
+    required_features: Cell<[Option<StoredFeature>; StoredFeature::ALL.len()]>,
     /// Holds incoming requests until the members are known.
     startup: StartupGate,
     /// Incoming connections.
@@ -268,7 +268,7 @@ impl Transport {
                 served: Rc::default(),
                 fetches: Rc::default(),
                 body_bytes: Cell::new(0),
-                requires_quotas: Cell::new(false),
+                required_features: Cell::default(),
                 last_warnings: RefCell::default(),
                 warning_window: Cell::new(None),
                 removed_by: RefCell::default(),
@@ -379,9 +379,10 @@ impl Transport {
         self.inner.member(id).or_else(learned)
     }
 
-    /// Sets whether peers that cannot enforce quotas are refused their streams, which gives them the reason.
-    pub fn require_quotas(&self, is_required: bool) {
-        self.inner.requires_quotas.set(is_required);
+    /// Sets the features without which peers are refused their streams, which gives them the reason.
+    pub fn require_features(&self, is_required: impl Fn(StoredFeature) -> bool) {
+        let required = StoredFeature::ALL.map(|feature| is_required(feature).then_some(feature));
+        self.inner.required_features.set(required);
     }
 
     /// Sets the members (which may include this one) with their peer URLs, and the removed IDs. Closes the connections

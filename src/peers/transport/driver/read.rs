@@ -73,11 +73,12 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
     let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
     let header = |name: &str| head.get(&name.to_ascii_lowercase());
     if head.status == 404 && header(field::VERSION).is_some() {
-        // The peer does not know this member yet. It is sent nothing to learn it from unless it supports quotas, and
-        // would refuse any append with a delta entry.
+        // The peer does not know this member yet. It is sent nothing to learn it from unless it has the features in
+        // use, and would refuse any append with a delta entry.
         let names = header(field::ACCEPTS).unwrap_or_default().split(',').map(str::trim);
         let features = FeatureSet::from_names(names);
-        if peer.inner.requires_quotas.get() || !features.contains(ClusterFeature::Deltas) {
+        let is_any_required = peer.inner.required_features.get().iter().any(Option::is_some);
+        if is_any_required || !features.contains(ClusterFeature::Deltas) {
             peer.inner.sink.supports(peer.id, features);
         }
     }

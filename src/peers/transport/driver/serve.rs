@@ -16,7 +16,7 @@ use crate::peers::transport::native::PROBE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::{validate, wire};
 use crate::reactor::serve::SocketStream;
-use crate::state::features::{ClusterFeature, FeatureSet};
+use crate::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use raft::eraftpb::{Message, MessageType};
 use std::cell::Cell;
 use std::io;
@@ -338,14 +338,20 @@ fn admit_stream(
         return Err(ShortHttpResponse::error(412, "to field mismatch"));
     }
     let features = FeatureSet::from_names(accepted(request));
-    if inner.requires_quotas.get() && !features.contains(ClusterFeature::Quotas) {
+    let mut required = inner.required_features.get().into_iter().flatten();
+    if let Some(lacking) = required.find(|feature| !features.contains((*feature).into())) {
         inner.sink.supports(id, features);
-        let text = "this cluster has quotas; run a ringd that enforces them, or delete them";
-        return refuse(
-            412,
-            text,
-            "rejected stream from remote peer because it cannot enforce quotas",
-        );
+        let (text, message) = match lacking {
+            StoredFeature::Quotas => (
+                "this cluster has quotas; run a ringd that enforces them, or delete them",
+                "rejected stream from remote peer because it cannot enforce quotas",
+            ),
+            StoredFeature::Standby => (
+                "this cluster is a standby or fenced; run a ringd that knows that, or open it",
+                "rejected stream from remote peer because it does not know standby clusters",
+            ),
+        };
+        return refuse(412, text, message);
     }
     Ok((channel, peer))
 }

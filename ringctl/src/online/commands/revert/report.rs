@@ -44,7 +44,7 @@ impl Reporter {
             return Ok(false);
         }
         if !self.is_confirmed {
-            confirm().await?;
+            terminal::confirm("Apply these changes?").await?;
         }
         Ok(true)
     }
@@ -123,18 +123,6 @@ impl PlanReport<'_> {
             )
         });
         lines
-    }
-}
-
-async fn confirm() -> Result {
-    terminal::write("Apply these changes? [y/N] ")?;
-    let line = tokio::task::spawn_blocking(terminal::read_line_blocking).await;
-    let line = line.ok().and_then(|line| line.ok()).unwrap_or_default();
-    match &line.trim_ascii().to_ascii_lowercase()[..] {
-        b"y" | b"yes" => Ok(()),
-        _ => Err(Failure::error(
-            "not confirmed, so nothing was changed; --yes skips the question",
-        )),
     }
 }
 

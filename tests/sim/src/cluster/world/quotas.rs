@@ -54,7 +54,7 @@ impl SimulatedCluster {
         let core = self.members.get_mut(&id).and_then(|member| member.core.as_mut());
         let core = core.expect("the member is up");
         if self.canary == InjectedClusterBug::OpenQuotaGate {
-            core.inject_open_quota_gate();
+            core.inject_open_feature_gate();
         }
         let (quotas, applied) = (core.state().quotas(), core.state().applied_index());
         if id == self.plan.older_member {

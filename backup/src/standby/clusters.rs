@@ -1,0 +1,97 @@
+//! The two clusters, and the calls that read and change their roles.
+
+use crate::limits::STANDBY_CALL_TIMEOUT;
+use crate::{Error, Result};
+use ringd_client::proto::admin::{
+    Fence, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
+};
+use ringd_client::{Client, Code, Reason};
+use std::path::PathBuf;
+
+pub struct Clusters {
+    pub source: Client,
+    pub destination: Client,
+    /// The directory for the temporary copy of the source's database.
+    pub spool_directory: PathBuf,
+}
+
+/// Whether a ringd cluster is a standby, and its fences.
+#[derive(Clone, Debug)]
+pub struct RoleStatus {
+    pub cluster_id: u64,
+    pub revision: i64,
+    pub state: StandbyState,
+    /// Whether a member runs etcd or an older ringd.
+    pub is_mixed: bool,
+    pub max_batch_bytes: usize,
+}
+
+impl RoleStatus {
+    /// Returns `None` if the member is etcd or an older ringd.
+    pub(super) async fn read_if_supported(client: &Client) -> Result<Option<RoleStatus>> {
+        let response = match client
+            .with_timeout(STANDBY_CALL_TIMEOUT)
+            .call(StandbyStatusRequest {})
+            .await
+        {
+            Err(error) if error.code() == Code::Unimplemented => return Ok(None),
+            response => response?,
+        };
+        let header = response.header.unwrap_or_default();
+        Ok(Some(RoleStatus {
+            cluster_id: header.cluster_id,
+            revision: header.revision,
+            state: response.state.unwrap_or_default(),
+            is_mixed: !response.unsupported_members.is_empty(),
+            max_batch_bytes: usize::try_from(response.max_batch_bytes).unwrap_or(usize::MAX),
+        }))
+    }
+
+    pub async fn read(client: &Client) -> Result<RoleStatus> {
+        let unsupported = || {
+            let endpoints = client.endpoints().join(",");
+            Error::Refused(format!(
+                "{endpoints} is etcd or an older ringd, which cannot be a standby cluster"
+            ))
+        };
+        RoleStatus::read_if_supported(client).await?.ok_or_else(unsupported)
+    }
+
+    pub fn fence_for(&self, destination_id: u64) -> Option<&Fence> {
+        let mut fences = self.state.fences.iter();
+        fences.find(|fence| fence.destination_id == destination_id)
+    }
+}
+
+/// Changes a cluster's role. Another epoch than the request's is [`Error::Displaced`].
+pub async fn change(client: &Client, request: StandbyChangeRequest) -> Result<StandbyChangeResponse> {
+    let result = client.with_timeout(STANDBY_CALL_TIMEOUT).call(request).await;
+    result.map_err(|error| match error.reason() {
+        Some(Reason::StandbyEpochChanged) => Error::Displaced,
+        _ => error.into(),
+    })
+}
+
+/// Whether the same call may succeed later without the operator's help.
+pub fn is_transient(error: &Error) -> bool {
+    use ringd_client::Error::{OutcomeUnknown, Unavailable};
+    matches!(error, Error::Client(Unavailable(_) | OutcomeUnknown(_)))
+}
+
+/// Says which cluster has refused the credentials, since the user has given two sets.
+pub fn explain_destination(error: Error) -> Error {
+    let is_denied = |error: &ringd_client::Error| {
+        use Reason::{AuthFailed, PermissionDenied, UserEmpty, UserNotFound};
+        matches!(
+            error.reason(),
+            Some(AuthFailed | PermissionDenied | UserEmpty | UserNotFound)
+        )
+    };
+    match error {
+        Error::Client(error) if is_denied(&error) => Error::Refused(format!(
+            "the destination refuses the credentials ({error}); a standby cluster has the users of its source, and \
+             needs one with the root role"
+        )),
+        error => error,
+    }
+}

@@ -1,0 +1,124 @@
+//! The flags and texts that the commands for standby clusters share.
+
+use crate::online::cli::CommandContext;
+use crate::online::connect::{Connector, Credentials, TlsFlags};
+use crate::online::failure::{Failure, Result};
+use clap::ArgAction;
+use ringd::limits::standby::STANDBY_NUMBER_MAX;
+use ringd::proto::keys::printable;
+use ringd::state::standby::normalize_prefixes;
+use ringd_backup::standby::Clusters;
+use ringd_client::Bytes;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+/// The default of `--bump-revision`: two days of 5 000 writes a second.
+pub const BUMP_DEFAULT: i64 = 1_000_000_000;
+
+#[derive(clap::Args)]
+pub struct DestinationFlags {
+    /// Endpoints of the destination cluster, separated by commas; --endpoints names the source
+    #[arg(long)]
+    pub to: Option<String>,
+    /// Like --cert, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_cert: String,
+    /// Like --key, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_key: String,
+    /// Like --cacert, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_cacert: String,
+    /// Like --insecure-transport, for the destination cluster
+    #[arg(long, default_value = "true", action = ArgAction::Set)]
+    dest_insecure_transport: bool,
+    /// Like --user, for the destination cluster; by default the source's user, which a standby cluster has too
+    #[arg(long, default_value = "")]
+    dest_user: String,
+    /// Like --password, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_password: String,
+    /// Directory with space for a temporary copy of the source's database; by default TMPDIR or /var/tmp
+    #[arg(long)]
+    spool_dir: Option<PathBuf>,
+}
+
+impl DestinationFlags {
+    /// Creates the clients, which connect when they are first used.
+    pub fn clusters(&self, invocation: &CommandContext) -> Result<Clusters> {
+        let listed = self.to.iter().flat_map(|list| list.split(','));
+        let endpoints = Vec::from_iter(listed.map(str::trim).filter(|one| !one.is_empty()).map(String::from));
+        if endpoints.is_empty() {
+            return Err(Failure::bad_arguments(
+                "--to must name the endpoints of the destination cluster",
+            ));
+        }
+        let (source, _) = invocation.connector()?;
+        let destination = Connector {
+            globals: invocation.globals.clone(),
+            endpoints,
+            tls: TlsFlags {
+                cert: self.dest_cert.clone(),
+                key: self.dest_key.clone(),
+                cacert: self.dest_cacert.clone(),
+                is_required: !self.dest_insecure_transport,
+                ..TlsFlags::default()
+            },
+            credentials: match self.dest_user.as_str() {
+                "" => source.credentials.clone(),
+                user => Credentials::from_flags(user, &self.dest_password, "Destination Password: ")?,
+            },
+        };
+        // /tmp is often in memory.
+        let temporary = || std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
+        Ok(Clusters {
+            source: source.connect_lazily()?,
+            destination: destination.connect_lazily()?,
+            spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
+        })
+    }
+}
+
+/// The values of `--prefix`, as a cluster stores them.
+pub fn prefixes(values: &[OsString]) -> Result<Vec<Bytes>> {
+    let prefixes = Vec::from_iter(values.iter().map(|prefix| Bytes::from(prefix.clone().into_vec())));
+    normalize_prefixes(&prefixes).map_err(|error| Failure::bad_arguments(format!("--prefix: {error}")))
+}
+
+/// Fails if `--prefix` is given and differs from the prefixes of the standby cluster.
+pub fn check_prefixes(given: &[Bytes], actual: &[Bytes]) -> Result {
+    if given.is_empty() || given == actual {
+        return Ok(());
+    }
+    let message = format!(
+        "--prefix must be omitted or name all that is replicated: {}",
+        describe(actual)
+    );
+    Err(Failure::bad_arguments(message))
+}
+
+pub fn describe(prefixes: &[Bytes]) -> String {
+    let quoted = Vec::from_iter(prefixes.iter().map(|prefix| format!("\"{}\"", printable(prefix))));
+    match prefixes {
+        [] => "all keys".to_string(),
+        _ => format!("the keys under {}", quoted.join(", ")),
+    }
+}
+
+/// The value of `--bump-revision`, or `default`.
+pub fn bump(value: Option<i64>, default: i64) -> Result<i64> {
+    match value {
+        None => Ok(default),
+        Some(bump) if (1..=STANDBY_NUMBER_MAX / 2).contains(&bump) => Ok(bump),
+        Some(bump) => Err(Failure::bad_arguments(format!(
+            "invalid --bump-revision {bump}: it must be from 1 to {}",
+            STANDBY_NUMBER_MAX / 2
+        ))),
+    }
+}
+
+pub fn check_no_operands(invocation: &CommandContext, command: &str) -> Result {
+    let [] = (invocation.operands).exactly(&format!("{command} takes only flags"))?;
+    Ok(())
+}

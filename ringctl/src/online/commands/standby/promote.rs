@@ -1,0 +1,80 @@
+//! `promote`.
+
+use super::flags::{self, BUMP_DEFAULT, describe};
+use crate::online::cli::CommandContext;
+use crate::online::failure::{Failure, Result};
+use crate::online::terminal;
+use ringd_backup::standby::{self, RoleStatus};
+use ringd_client::{Bytes, Client};
+use std::ffi::OsString;
+
+#[derive(clap::Args)]
+pub struct Promote {
+    /// On a source: remove the fence of these prefixes. On a standby: fail unless they are the replicated ones
+    #[arg(long)]
+    prefix: Vec<OsString>,
+    /// Add this to the revision; it must exceed the writes that the other cluster may have taken (default 1000000000)
+    #[arg(long)]
+    bump_revision: Option<i64>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Promote {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
+        flags::check_no_operands(invocation, "promote")?;
+        let (prefixes, bump) = (
+            flags::prefixes(&self.prefix)?,
+            flags::bump(self.bump_revision, BUMP_DEFAULT)?,
+        );
+        let (client, _) = invocation.connect().await?;
+        let status = RoleStatus::read(&client).await?;
+        let whole_fence = status.state.fences.iter().find(|fence| fence.prefixes.is_empty());
+        let other_id = match (&status.state.source, whole_fence) {
+            (Some(source), _) => flags::check_prefixes(&prefixes, &source.prefixes).map(|()| source.cluster_id)?,
+            _ if !prefixes.is_empty() => return self.unfence(&client, &status, &prefixes).await,
+            (None, Some(fence)) => fence.destination_id,
+            (None, None) => {
+                return Err(Failure::error(
+                    "the cluster is open: neither a standby nor fenced as a whole",
+                ));
+            }
+        };
+        if !self.yes {
+            let question = format!(
+                "This does not stop cluster {other_id:x} from accepting writes, and those after revision {} are not \
+                 here. Open this cluster?",
+                status.revision
+            );
+            terminal::confirm(&question).await?;
+        }
+        let last = standby::promote(&client, status.state.epoch, bump).await?;
+        terminal::write_line(format!(
+            "The cluster is open. Its last revision was {last}; it continues at {}, where it is compacted",
+            last + bump
+        ))
+    }
+
+    async fn unfence(&self, client: &Client, status: &RoleStatus, prefixes: &[Bytes]) -> Result {
+        let keys = describe(prefixes);
+        let Some(fence) = status.state.fences.iter().find(|fence| fence.prefixes == prefixes) else {
+            let message = format!("no fence has exactly {keys}; `ringctl replicate --status` lists the fences");
+            return Err(Failure::error(message));
+        };
+        if self.bump_revision.is_some() {
+            return Err(Failure::bad_arguments(
+                "--bump-revision does not apply to the fence of a prefix",
+            ));
+        }
+        if !self.yes {
+            let id = fence.destination_id;
+            terminal::confirm(&format!(
+                "Accept writes to {keys} here again, although cluster {id:x} may too?"
+            ))
+            .await?;
+        }
+        standby::unfence(client, status.state.epoch, fence.destination_id).await?;
+        terminal::write_line(format!("The cluster accepts writes to {keys} again"))
+    }
+}

@@ -1,0 +1,68 @@
+//! `replicate`.
+
+use super::flags::{self, DestinationFlags, describe};
+use crate::online::cli::CommandContext;
+use crate::online::failure::{Failure, Result};
+use crate::online::terminal::{self, StopSignals};
+use ringd_backup::standby::{self, RoleStatus};
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use tracing_subscriber::filter::LevelFilter;
+
+#[derive(clap::Args)]
+pub struct Replicate {
+    #[command(flatten)]
+    destination: DestinationFlags,
+    /// Copy only the keys with this prefix; can be repeated
+    #[arg(long)]
+    prefix: Vec<OsString>,
+    /// IP:PORT on which to serve /metrics
+    #[arg(long)]
+    listen_metrics: Option<SocketAddr>,
+    /// Only print whether the cluster at --endpoints is a standby, and its fences
+    #[arg(long)]
+    status: bool,
+}
+
+impl Replicate {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
+        flags::check_no_operands(invocation, "replicate")?;
+        if self.status {
+            if self.destination.to.is_some() || !self.prefix.is_empty() || self.listen_metrics.is_some() {
+                return Err(Failure::bad_arguments("--status takes only the global flags"));
+            }
+            let (client, _) = invocation.connect().await?;
+            return print_status(&RoleStatus::read(&client).await?);
+        }
+        let prefixes = flags::prefixes(&self.prefix)?;
+        let clusters = self.destination.clusters(invocation)?;
+        // Installing the logger fails only if --debug has already installed one.
+        let log = tracing_subscriber::fmt().with_max_level(LevelFilter::INFO);
+        let _ = log.with_target(false).with_writer(std::io::stderr).try_init();
+        let mut signals = StopSignals::install()?;
+        tokio::select! {
+            biased;
+            () = signals.received() => Ok(()),
+            result = standby::replicate(&clusters, &prefixes, self.listen_metrics) => Ok(result?),
+        }
+    }
+}
+
+fn print_status(status: &RoleStatus) -> Result {
+    let (id, revision) = (status.cluster_id, status.revision);
+    let is_fenced = status.state.fences.iter().any(|fence| fence.prefixes.is_empty());
+    let role = match &status.state.source {
+        Some(source) => {
+            let phase = if source.is_copying { ", in its initial copy" } else { "" };
+            let (source_id, keys) = (source.cluster_id, describe(&source.prefixes));
+            format!("a standby of cluster {source_id:x} for {keys}{phase}")
+        }
+        None if is_fenced => "fenced".to_string(),
+        None => "open".to_string(),
+    };
+    terminal::write_line(format!("Cluster {id:x} is {role}, at revision {revision}"))?;
+    status.state.fences.iter().try_for_each(|fence| {
+        let (keys, id, revision) = (describe(&fence.prefixes), fence.destination_id, fence.revision);
+        terminal::write_line(format!("Fenced at revision {revision} for cluster {id:x}: {keys}"))
+    })
+}

@@ -1,0 +1,124 @@
+//! `switchover`.
+
+use super::flags::{self, BUMP_DEFAULT, DestinationFlags, describe};
+use crate::online::cli::CommandContext;
+use crate::online::failure::{Failure, Result};
+use crate::online::terminal;
+use ringd_backup::standby::{FenceKind, Switchover, SwitchoverStep};
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::time::Duration;
+use tracing_subscriber::filter::LevelFilter;
+
+const ALARM_NOTE: &str = "The source is etcd or an older ringd, so a CORRUPT alarm stands in for the fence. It fails \
+    the members' health checks, and `alarm disarm` removes it: stop the source once its clients have moved, and do not \
+    change its users meanwhile.";
+const NO_FENCE: &str = "the source is etcd or an older ringd, which cannot refuse the writes to a prefix; stop every \
+    client that writes these keys, pass --writers-stopped, and start them only against the destination";
+
+#[derive(clap::Args)]
+pub struct SwitchoverArgs {
+    #[command(flatten)]
+    destination: DestinationFlags,
+    /// Fail unless these are the replicated prefixes; can be repeated
+    #[arg(long)]
+    prefix: Vec<OsString>,
+    /// Add this to the destination's revision; by default 1000000000 with prefixes, and otherwise nothing
+    #[arg(long)]
+    bump_revision: Option<i64>,
+    /// How long to wait for a cluster once the source is fenced, before the switchover is undone
+    #[arg(long, default_value = "30s")]
+    fence_timeout: String,
+    /// Confirm that no client writes the prefixes, if the source is etcd
+    #[arg(long)]
+    writers_stopped: bool,
+    /// Let the source accept writes again after a switchover that was interrupted
+    #[arg(long)]
+    undo: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+impl SwitchoverArgs {
+    pub async fn run(&self, invocation: &CommandContext) -> Result {
+        flags::check_no_operands(invocation, "switchover")?;
+        let (prefixes, limit) = (flags::prefixes(&self.prefix)?, self.limit()?);
+        let bump = flags::bump(self.bump_revision, 0)?;
+        let clusters = self.destination.clusters(invocation)?;
+        let log = tracing_subscriber::fmt().with_max_level(LevelFilter::WARN);
+        let _ = log.with_target(false).with_writer(std::io::stderr).try_init();
+        let switchover = Switchover::inspect(&clusters).await?;
+        flags::check_prefixes(&prefixes, &switchover.prefixes)?;
+        if self.undo {
+            switchover.undo(limit).await?;
+            return terminal::write_line("The source accepts writes, and the destination is still its standby");
+        }
+        if switchover.is_finished {
+            return terminal::write_line("The switchover is already finished: the destination is open");
+        }
+        match switchover.fence_kind {
+            FenceKind::None if !self.writers_stopped => return Err(Failure::error(NO_FENCE)),
+            FenceKind::Alarm => terminal::write_line(ALARM_NOTE)?,
+            FenceKind::None | FenceKind::Fence => {}
+        }
+        if !self.yes {
+            let (from, to) = (
+                clusters.source.endpoints().join(","),
+                clusters.destination.endpoints().join(","),
+            );
+            let keys = describe(&switchover.prefixes);
+            terminal::confirm(&format!("Move the writes to {keys} from {from} to {to}?")).await?;
+        }
+        // The source goes on with its other keys, so clients of the prefixes see its revision rise until they move.
+        let bump = if bump == 0 && !switchover.prefixes.is_empty() {
+            BUMP_DEFAULT
+        } else {
+            bump
+        };
+        switch(&switchover, bump, limit).await
+    }
+
+    fn limit(&self) -> Result<Duration> {
+        let limit = ringd_backup::parse_duration(&self.fence_timeout).ok();
+        let text = &self.fence_timeout;
+        let invalid = || Failure::bad_arguments(format!("invalid --fence-timeout {text:?}: it must be from 1s to 1d"));
+        (limit.filter(|limit| (1..=24 * 60 * 60).contains(&limit.as_secs()))).ok_or_else(invalid)
+    }
+}
+
+async fn switch(switchover: &Switchover<'_>, bump: i64, limit: Duration) -> Result {
+    let may_be_fenced = Cell::new(switchover.is_fenced);
+    let report = |step| {
+        let line = match step {
+            SwitchoverStep::CatchingUp => "Comparing the keys and catching up".to_string(),
+            SwitchoverStep::Verified { hashed_revision } => {
+                may_be_fenced.set(true);
+                let hashed = hashed_revision.map(|revision| format!(", and so is HashKV at revision {revision}"));
+                format!("The keys are equal{}", hashed.unwrap_or_default())
+            }
+            SwitchoverStep::Fenced { revision } => format!("The source's writes end at revision {revision}"),
+        };
+        // A closed pipe must not stop a switchover between the fence and its end.
+        let _ = terminal::write_line(line);
+    };
+    let error = match switchover.run(bump, limit, report).await {
+        Ok(outcome) => {
+            let (revision, pause) = (outcome.revision, outcome.pause.as_secs_f64());
+            return terminal::write_line(format!(
+                "The destination is open at revision {revision}; writes were refused for {pause:.3} s"
+            ));
+        }
+        Err(error) => Failure::from(error).message,
+    };
+    if !may_be_fenced.get() {
+        return Err(Failure::error(format!("{error}; the source was not fenced")));
+    }
+    Err(Failure::error(match switchover.undo(limit).await {
+        Ok(()) => format!("{error}; the switchover was undone, and the source accepts writes"),
+        Err(cause) => format!(
+            "{error}; undoing it failed too ({cause}), so the source may be fenced; run this command again, with or \
+             without --undo"
+        ),
+    }))
+}

@@ -1,0 +1,78 @@
+//! The calls of `ringdpb.Admin` behind `ringctl replicate`, `switchover` and `promote`.
+
+use crate::api::core::Context;
+use crate::api::error;
+use crate::api::method::Permission;
+use crate::grpc::Status;
+use crate::limits::standby::{
+    STANDBY_BATCH_BYTES, STANDBY_BATCH_OVERHEAD_BYTES, STANDBY_ORDER_POLL, STANDBY_ORDER_WAIT,
+};
+use crate::log_core::mailbox::messages::StandbyReport;
+use crate::log_core::mailbox::rpc;
+use crate::proto::ringdpb::{
+    AccountsExportRequest, AccountsExportResponse, StandbyAppendRequest, StandbyAppendResponse, StandbyChangeRequest,
+    StandbyChangeResponse, StandbyStatusRequest, StandbyStatusResponse,
+};
+use crate::reactor::serve;
+use crate::state::outcome::ApplyResponse;
+use crate::state::standby::{self, StandbyError};
+use std::time::Instant;
+
+/// A linearizable read of the log core's report.
+async fn report(cx: &Context, with_accounts: bool) -> Result<StandbyReport, Status> {
+    cx.confirm_permission().await?;
+    cx.query(rpc::Standby { with_accounts }).await
+}
+
+pub(super) async fn status(cx: &Context, _: StandbyStatusRequest) -> Result<StandbyStatusResponse, Status> {
+    let report = report(cx, false).await?;
+    let max_request_bytes = cx.connections.with(|core, _| core.settings.max_request_bytes);
+    let fitting = max_request_bytes.saturating_sub(STANDBY_BATCH_OVERHEAD_BYTES);
+    Ok(StandbyStatusResponse {
+        header: Some(cx.header()),
+        state: Some(report.state),
+        unsupported_members: report.unsupported,
+        max_batch_bytes: fitting.min(STANDBY_BATCH_BYTES) as u64,
+    })
+}
+
+pub(super) async fn export_accounts(cx: &Context, _: AccountsExportRequest) -> Result<AccountsExportResponse, Status> {
+    let accounts = report(cx, true).await?.accounts;
+    // The accounts may be newer than the permissions that admitted the call.
+    cx.authorize(Permission::Root)?;
+    let header = Some(cx.header());
+    Ok(AccountsExportResponse { header, accounts })
+}
+
+pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Result<StandbyChangeResponse, Status> {
+    let report = report(cx, false).await?;
+    // Apply refuses this too, but cannot tell such a member from one that is down.
+    if let Some(id) = report.unsupported.first().filter(|_| report.state.epoch == 0) {
+        return Err(error::status(&StandbyError::Unsupported(*id).into()));
+    }
+    let entry = standby::change_entry(Some(request), report.supporters);
+    match cx.propose_confirmed(entry, 0).await? {
+        (header, ApplyResponse::Standby { epoch }) => Ok(StandbyChangeResponse {
+            header: Some(header),
+            epoch,
+        }),
+        (_, other) => unreachable!("expected an epoch, got {other:?}"),
+    }
+}
+
+/// Proposes a batch. The calls of one connection may complete their requests in any order, so a batch waits for the one
+/// before it. That only saves retries: apply enforces the order.
+pub(super) async fn append(cx: &Context, request: StandbyAppendRequest) -> Result<StandbyAppendResponse, Status> {
+    cx.confirm_permission().await?;
+    let (previous, started_at) = ((request.epoch, request.sequence.wrapping_sub(1)), Instant::now());
+    let is_next = || cx.connections.with(|core, _| core.last_standby_batch == previous);
+    while request.is_pipelined && !is_next() && started_at.elapsed() < STANDBY_ORDER_WAIT {
+        serve::sleep(STANDBY_ORDER_POLL).await;
+    }
+    (cx.connections).with(|core, _| core.last_standby_batch = (request.epoch, request.sequence));
+    let quota_bytes = request.changes.len();
+    let (header, _) = cx
+        .propose_confirmed(standby::append_entry(request), quota_bytes)
+        .await?;
+    Ok(StandbyAppendResponse { header: Some(header) })
+}

@@ -1,0 +1,155 @@
+//! Keeps members from applying entries that depend on a stored feature which they lack: the quotas by prefix, or the
+//! state of a standby cluster and of fences (safety rule 36).
+//!
+//! A member's program is unknown when it is added. So while such a feature is in use, no raft message is exchanged with
+//! a member until it has advertised the feature. The leader then confirms it in the log, so that members that restart
+//! need not wait for that again. After the last use, a member without support gets a snapshot in place of the entries
+//! up to that one: it would accept the writes among them that were refused.
+
+use super::LogCore;
+use crate::limits::FEATURE_REPAIR_TICKS;
+use crate::state::features::{ClusterFeature, StoredFeature};
+use crate::state::members::RecordedSupport;
+use crate::state::{prefix_quotas, standby};
+use raft::eraftpb::MessageType;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The member-local state of the checks on peers.
+#[derive(Default)]
+pub(super) struct FeatureGate {
+    /// For each stored feature: when the peers are checked next.
+    next_check: [Duration; StoredFeature::ALL.len()],
+    /// For each stored feature: the members whose exclusion was logged.
+    reported: [BTreeSet<u64>; StoredFeature::ALL.len()],
+    /// An injected bug for canary tests: every member is sent everything.
+    is_open: bool,
+}
+
+impl LogCore {
+    /// Injects a bug for canary tests.
+    pub fn inject_open_feature_gate(&mut self) {
+        self.feature_gate.is_open = true;
+    }
+
+    /// Whether a peer has advertised a feature, or else is confirmed in the log.
+    fn is_supported_by(&self, id: u64, feature: StoredFeature) -> bool {
+        let member = self.state.members().get(id);
+        let is_confirmed = || member.is_some_and(|member| member.support(feature) == Some(RecordedSupport::Confirmed));
+        let advertised = self.features.supports(id, feature.into());
+        self.feature_gate.is_open || advertised.unwrap_or_else(is_confirmed)
+    }
+
+    /// Whether raft messages to and from a peer are dropped. One that is not a member yet is ahead of this member,
+    /// which must be able to catch up from it.
+    pub(super) fn is_excluded_by_features(&self, id: u64) -> bool {
+        let excludes = |feature| {
+            self.state.is_using(feature) && self.state.members().get(id).is_some() && !self.is_supported_by(id, feature)
+        };
+        StoredFeature::ALL.into_iter().any(excludes)
+    }
+
+    /// The last index up to which a member would apply entries wrongly, because of features that are no longer in use.
+    fn last_unreadable_index(&self, id: u64) -> u64 {
+        let lacking = (StoredFeature::ALL.into_iter()).filter(|feature| !self.is_supported_by(id, *feature));
+        lacking.map(|feature| self.state.ended_at(feature)).max().unwrap_or(0)
+    }
+
+    /// Removes from raft's outgoing messages whatever their receivers would apply wrongly.
+    pub(super) fn withhold_feature_entries(&mut self) {
+        let was_used = |feature| self.state.is_using(feature) || self.state.ended_at(feature) > 0;
+        if !StoredFeature::ALL.into_iter().any(was_used) {
+            return;
+        }
+        let stored_index = self.checkpoints.store().root().fields().applied_index;
+        let mut needed_index = 0;
+        for mut message in self.replica.node().take_messages() {
+            let (kind, ended_at) = (message.get_msg_type(), self.last_unreadable_index(message.to));
+            let is_withheld = match kind {
+                MessageType::MsgAppend => message.index < ended_at,
+                MessageType::MsgSnapshot => stored_index < ended_at,
+                _ => false,
+            };
+            if is_withheld {
+                needed_index = needed_index.max(ended_at);
+            }
+            if self.is_excluded_by_features(message.to) || is_withheld && kind == MessageType::MsgSnapshot {
+                if kind == MessageType::MsgSnapshot {
+                    self.replica.node().snapshot_sent(message.to, false);
+                }
+                continue;
+            }
+            if is_withheld {
+                // The response to the empty append still tells raft where the member's log ends.
+                (message.entries, message.commit) = (Default::default(), 0);
+            }
+            self.replica.node().send(message);
+        }
+        if needed_index > stored_index {
+            self.checkpoints.request_checkpoint(&self.state);
+        } else if needed_index > 0 {
+            self.replica.node().release_to(needed_index);
+        }
+    }
+
+    /// The members that are known to support a feature at this moment.
+    ///
+    /// A switchover must be possible while a member is down, so for standby clusters it suffices that the log has the
+    /// feature on. A member that returns with an older program is then kept out.
+    pub(super) fn supporters(&self, feature: StoredFeature) -> Vec<u64> {
+        let (own, name) = (self.member_id(), ClusterFeature::from(feature));
+        let is_on = feature == StoredFeature::Standby && self.uses(name);
+        let supports = |id: &u64| match *id == own {
+            true => self.features.has(name),
+            false => is_on || self.features.supports(*id, name) == Some(true) && self.connected.is_connected(*id),
+        };
+        let ids = self.state.members().iter().map(|member| member.id);
+        ids.filter(supports).collect()
+    }
+
+    /// The members that have connected without advertising a feature.
+    pub(super) fn members_without(&self, feature: StoredFeature) -> Vec<u64> {
+        let ids = self.state.members().iter().map(|member| member.id);
+        let lacks = |id: &u64| self.features.supports(*id, feature.into()) == Some(false);
+        ids.filter(lacks).collect()
+    }
+
+    /// Logs the members that are kept out and, on the leader, confirms those that have advertised a feature in use.
+    pub(super) fn check_feature_support(&mut self, feature: StoredFeature, now: Duration) {
+        if !self.state.is_using(feature) || now < self.feature_gate.next_check[feature as usize] {
+            return;
+        }
+        let unsupported = BTreeSet::from_iter(self.members_without(feature));
+        for id in unsupported.difference(&self.feature_gate.reported[feature as usize]) {
+            log_exclusion(*id, feature);
+        }
+        self.feature_gate.reported[feature as usize] = unsupported;
+        let supporters = self.supporters(feature);
+        let mut known = supporters.iter().filter_map(|id| self.state.members().get(*id));
+        let is_any_new = known.any(|member| member.support(feature) != Some(RecordedSupport::Confirmed));
+        if is_any_new && self.leadership.is_established_leader() && !self.shutdown.has_begun() {
+            let entry = match feature {
+                StoredFeature::Quotas => prefix_quotas::entry(None, supporters),
+                StoredFeature::Standby => standby::change_entry(None, supporters),
+            };
+            self.proposals.add_leader_only(entry, now);
+            self.feature_gate.next_check[feature as usize] = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
+        }
+    }
+}
+
+fn log_exclusion(id: u64, feature: StoredFeature) {
+    let member = format!("{id:x}");
+    match feature {
+        StoredFeature::Quotas => tracing::error!(
+            member,
+            "refusing a member that runs etcd or an older ringd, which cannot enforce this cluster's quotas; run this \
+             release of ringd there, remove the member, or delete all quotas (`ringctl quota delete`)"
+        ),
+        StoredFeature::Standby => tracing::error!(
+            member,
+            "refusing a member that runs etcd or an older ringd, which would accept writes in this standby or fenced \
+             cluster; run this release of ringd there, remove the member, or open the cluster (`ringctl promote`)"
+        ),
+    }
+}

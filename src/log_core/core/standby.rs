@@ -1,0 +1,32 @@
+//! Reports the state of a standby cluster and of fences, and logs its changes.
+
+use super::LogCore;
+use crate::log_core::mailbox::messages::StandbyReport;
+use crate::proto::ringdpb::StandbyChangeRequest;
+use crate::state::features::StoredFeature;
+
+impl LogCore {
+    /// Injects a bug for canary tests: this member refuses no write.
+    pub fn inject_ignored_fences(&mut self) {
+        self.state.ignore_fences();
+    }
+
+    pub fn standby_report(&self, with_accounts: bool) -> StandbyReport {
+        StandbyReport {
+            state: self.state.standby().state().clone(),
+            supporters: self.supporters(StoredFeature::Standby),
+            unsupported: self.members_without(StoredFeature::Standby),
+            accounts: with_accounts.then(|| self.state.accounts().export()),
+        }
+    }
+
+    pub(super) fn log_standby_change(&self, change: &StandbyChangeRequest) {
+        tracing::info!(
+            action = change.action().as_str_name(),
+            "other-cluster-id" = format_args!("{:x}", change.cluster_id),
+            role = self.state.standby().role().name(),
+            revision = self.state.readable().revision,
+            "applied a change of the cluster's role or fences"
+        );
+    }
+}

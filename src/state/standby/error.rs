@@ -1,0 +1,35 @@
+//! The errors of standby clusters and fences.
+
+/// Why a cluster refused a request because of its role, or a request that concerns the role. Clients match on the
+/// first five texts.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StandbyError {
+    #[error("etcdserver: cluster is a standby and refuses writes; write to its source")]
+    Standby,
+    #[error("etcdserver: cluster is fenced and refuses this write; write to the destination of the switchover")]
+    Fenced,
+    #[error("etcdserver: standby cluster has not finished its initial copy")]
+    Copying,
+    #[error("etcdserver: standby epoch has changed")]
+    Epoch,
+    #[error("etcdserver: standby batch is out of order")]
+    Order,
+    #[error("the cluster is neither empty nor fenced for this source, so it cannot become a standby cluster")]
+    NotEmpty,
+    #[error("the cluster is not a standby cluster")]
+    NotStandby,
+    #[error("the cluster is the standby of cluster {0:x}, or has other prefixes")]
+    OtherSource(u64),
+    #[error("these keys are already fenced for cluster {0:x}")]
+    OtherDestination(u64),
+    #[error("lease {0:x} has keys both inside and outside the prefixes, but can be kept alive in only one cluster")]
+    SharedLease(i64),
+    #[error("the standby cluster's revision or the checksum of its records is not the expected one")]
+    Differs,
+    #[error("member {0:x} runs etcd or an older ringd, which knows no standby clusters; upgrade or remove it first")]
+    Unsupported(u64),
+    #[error("member {0:x} is not connected, so it may not know standby clusters; start or remove it first")]
+    Unconfirmed(u64),
+    #[error("invalid standby request: {0}")]
+    Invalid(&'static str),
+}

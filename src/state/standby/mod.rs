@@ -1,0 +1,193 @@
+//! The replicated state of a standby cluster and of fences (safety rules 49 to 51).
+//!
+//! A *standby cluster* follows a source: a replicator appends batches of the source's changes, and apply refuses every
+//! other write. A *fence* makes a source refuse the writes to all keys, or to some prefixes, for one destination.
+//!
+//! Each change of this state is conditional on the *epoch*, which is the log index of the previous change. Batches name
+//! the epoch too, so a change displaces the replicator and voids whatever else is in flight. A cluster that has neither
+//! a source nor a fence is in the default state, epoch included: a member that has run as etcd in between must agree.
+
+mod check;
+mod error;
+mod fence;
+mod stored;
+
+pub(super) use check::ChangesCheck;
+pub use error::StandbyError;
+pub use fence::{covers, normalize_prefixes};
+pub use stored::decode_standby;
+
+use crate::io::crc::crc32c_append;
+use crate::limits::standby::{STANDBY_CHANGES_BYTES_MAX, STANDBY_PARTS_MAX, STANDBY_PREFIXES_MAX};
+use crate::mvcc::record::KeyValueView;
+use crate::mvcc::view::ClusterRole;
+use crate::proto::etcdserverpb::{InternalRaftRequest, InternalStandbyRequest, LeaseCheckpointRequest};
+use crate::proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource, StandbyState};
+use bytes::Bytes;
+
+/// The log entry of a change. Without a change it only names `supporters`.
+pub fn change_entry(change: Option<StandbyChangeRequest>, supporters: Vec<u64>) -> InternalRaftRequest {
+    entry(InternalStandbyRequest {
+        change,
+        supporters,
+        append: None,
+    })
+}
+
+/// The log entry of a replicator's batch.
+pub fn append_entry(append: StandbyAppendRequest) -> InternalRaftRequest {
+    entry(InternalStandbyRequest {
+        append: Some(append),
+        ..Default::default()
+    })
+}
+
+/// Like the entry of a quota, it has an empty lease checkpoint, which is all that etcd and older releases see.
+fn entry(request: InternalStandbyRequest) -> InternalRaftRequest {
+    InternalRaftRequest {
+        lease_checkpoint: Some(LeaseCheckpointRequest::default()),
+        standby: Some(Box::new(request)),
+        ..Default::default()
+    }
+}
+
+/// Continues the running checksum of a standby cluster's records with one more. A deletion has version 0.
+pub fn extend_digest(digest: u32, sub: u32, record: &KeyValueView<'_>) -> u32 {
+    let numbers = [
+        record.mod_revision,
+        sub.into(),
+        record.create_revision,
+        record.version,
+        record.lease,
+        record.key.len() as i64,
+        record.value.len() as i64,
+    ];
+    let numbers = numbers.map(i64::to_le_bytes);
+    let parts = [numbers.as_flattened(), record.key, record.value];
+    parts.into_iter().fold(digest, crc32c_append)
+}
+
+/// A cluster's source, if it is a standby cluster, and its fences.
+#[derive(Debug, Default)]
+pub struct StandbyTracker {
+    state: StandbyState,
+    /// The parts of changes that did not fit in one batch, until the last one arrives.
+    parts: Vec<Bytes>,
+    part_bytes: usize,
+    /// The index of the last entry that left the cluster in the default state; 0 if there was none.
+    ended_at: u64,
+    has_changed: bool,
+    /// How many parts the page file has, and how many of those are still among `parts`.
+    stored_parts: usize,
+    unchanged_parts: usize,
+    /// An injected bug for canary tests: no write is refused.
+    pub(crate) ignores_fences: bool,
+}
+
+impl StandbyTracker {
+    pub fn state(&self) -> &StandbyState {
+        &self.state
+    }
+
+    /// Whether the cluster has a source or a fence.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.state.epoch != 0
+    }
+
+    /// The last index whose entry only a member that knows standby clusters applies correctly, once it is not active.
+    pub fn ended_at(&self) -> u64 {
+        self.ended_at
+    }
+
+    /// The memory of the parts that wait for their last one.
+    pub fn bytes(&self) -> usize {
+        self.part_bytes
+    }
+
+    pub fn role(&self) -> ClusterRole {
+        match &self.state.source {
+            Some(source) if source.is_copying => ClusterRole::Copying,
+            Some(_) => ClusterRole::Standby,
+            None if self.whole_fence().is_some() => ClusterRole::Fenced,
+            None => ClusterRole::Open,
+        }
+    }
+
+    /// The fence of all keys, if there is one.
+    pub(super) fn whole_fence(&self) -> Option<&Fence> {
+        self.state.fences.iter().find(|fence| fence.prefixes.is_empty())
+    }
+
+    pub(super) fn source_mut(&mut self) -> Option<&mut StandbySource> {
+        self.has_changed = true;
+        self.state.source.as_mut()
+    }
+
+    /// Makes this a standby cluster, or ends that. Either replaces a fence of all keys.
+    pub(super) fn set_source(&mut self, source: Option<StandbySource>) {
+        self.state.source = source;
+        self.state.fences.retain(|fence| !fence.prefixes.is_empty());
+    }
+
+    /// Adds a fence, or replaces that of its destination.
+    pub(super) fn set_fence(&mut self, fence: Fence) -> Result<(), StandbyError> {
+        let others = || (self.state.fences.iter()).filter(|other| other.destination_id != fence.destination_id);
+        // A fence of all keys may follow fences of prefixes: it moves the rest.
+        let overlaps = |other: &&Fence| {
+            let is_below = |one: &Fence, other: &Fence| one.prefixes.iter().any(|key| covers(&other.prefixes, key));
+            other.prefixes.is_empty()
+                || !fence.prefixes.is_empty() && (is_below(&fence, other) || is_below(other, &fence))
+        };
+        if let Some(other) = others().find(overlaps) {
+            return Err(StandbyError::OtherDestination(other.destination_id));
+        }
+        if others().map(|other| other.prefixes.len()).sum::<usize>() + fence.prefixes.len() > STANDBY_PREFIXES_MAX {
+            return Err(StandbyError::Invalid("too many prefixes are fenced"));
+        }
+        self.remove_fence(fence.destination_id);
+        self.state.fences.push(fence);
+        Ok(())
+    }
+
+    pub(super) fn remove_fence(&mut self, destination_id: u64) {
+        self.state.fences.retain(|fence| fence.destination_id != destination_id);
+    }
+
+    /// Concludes the change at `index`: starts a new epoch, in which no batch has been applied.
+    pub(super) fn conclude_change(&mut self, index: u64) {
+        let is_active = self.state.source.is_some() || !self.state.fences.is_empty();
+        if self.is_active() && !is_active {
+            self.ended_at = index;
+        }
+        self.has_changed |= self.is_active() || is_active;
+        self.state.epoch = if is_active { index } else { 0 };
+        self.state.source.iter_mut().for_each(|source| source.sequence = 0);
+        self.clear_parts();
+    }
+
+    /// Keeps a part of changes that the next batch continues.
+    pub(super) fn add_part(&mut self, part: &[u8]) -> Result<(), StandbyError> {
+        if self.parts.len() >= STANDBY_PARTS_MAX || self.part_bytes + part.len() > STANDBY_CHANGES_BYTES_MAX {
+            return Err(StandbyError::Invalid("the changes are too large"));
+        }
+        // Copied, because the entry may be a slice of a much larger buffer.
+        self.parts.push(Bytes::copy_from_slice(part));
+        self.part_bytes += part.len();
+        Ok(())
+    }
+
+    /// The changes that end with `last`.
+    pub(super) fn joined_with(&self, last: &Bytes) -> Bytes {
+        if self.parts.is_empty() {
+            return last.clone();
+        }
+        let mut joined = Vec::with_capacity(self.part_bytes + last.len());
+        (self.parts.iter().chain([last])).for_each(|part| joined.extend_from_slice(part));
+        joined.into()
+    }
+
+    pub(super) fn clear_parts(&mut self) {
+        (self.parts, self.part_bytes, self.unchanged_parts) = (Vec::new(), 0, 0);
+    }
+}
