@@ -36,7 +36,8 @@ def package(
     """An `ar` archive of its format's version, what the package says of itself, and its files."""
     files = {f"usr/bin/{name}": (content, 0o755) for name, content in programs.items()}
     files["usr/lib/systemd/system/ringd.service"] = ((HERE / "ringd.service").read_bytes(), 0o644)
-    files["usr/lib/systemd/system/ringd-backup.service"] = ((HERE / "ringd-backup.service").read_bytes(), 0o644)
+    for unit in ("ringd-backup.service", "ringd-replicate.service"):
+        files[f"usr/lib/systemd/system/{unit}"] = ((HERE / unit).read_bytes(), 0o644)
     files["etc/default/ringd"] = ((HERE / "ringd.default").read_bytes(), 0o644)
     for name, content in documents.items():
         inside = "copyright" if name == "LICENSE" else PurePosixPath(name).name

@@ -26,13 +26,15 @@ import sys
 import time
 
 from . import apiserver, everyday, grpc, leader_faults, neighbours, network, objects, publish, replica, report
-from . import scenarios, tables
+from . import scenarios, standby_cluster, tables
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
 from .runs import Comparison, Settings, TemporaryDirectory, probe
 from .server import ONE_CORE
 
+# The scenarios that print a table of their own.
+ALONE = {replica.NAME: replica, standby_cluster.NAME: standby_cluster}
 FORMS = {
     # Seconds of a run, rounds, and the most seconds to wait for quiet before a run.
     "quick": (0.3, 1, 0.5),
@@ -57,6 +59,7 @@ def parse():
     epilog += "".join(f"\n{stage.name}: {listed(stage.scenarios)}" for stage in scenarios.STAGES)
     epilog += f"\n{scenarios.FAILOVER_NAME}: kills of the leader of three members, a part of {scenarios.CLUSTER.name}"
     epilog += f"\n{replica.NAME}: the leader's CPU with watchers on it and on a read-only replica; runs only alone"
+    epilog += f"\n{standby_cluster.NAME}: the lag of a standby cluster, and a switchover's pause; runs only alone"
     epilog += "\nsweeps: " + ", ".join(f"{each.name}-sweep" for each in scenarios.SWEEPS)
     parser = argparse.ArgumentParser(
         prog="scripts/compare.sh",
@@ -106,12 +109,13 @@ def parse():
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
-    names |= {replica.NAME, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
+    names |= {*ALONE, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
     names |= everyday.NAMES | neighbours.NAMES
     if arguments.no_etcd and (arguments.etcd or not set(arguments.only or [""]) <= everyday.NAMES | neighbours.NAMES):
         parser.error("--no-etcd needs --only with workloads of everyday or neighbours, and excludes --etcd")
-    if replica.NAME in arguments.only and (len(arguments.only) > 1 or arguments.tls):
-        parser.error(f"--only {replica.NAME} prints a table of its own: run it alone, and without --tls")
+    for name in ALONE.keys() & arguments.only:
+        if len(arguments.only) > 1 or arguments.tls:
+            parser.error(f"--only {name} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
         if name not in names:
             parser.error(f"there is no scenario {name!r}; there are {', '.join(sorted(names))}")
@@ -284,10 +288,10 @@ def compare(arguments):
     work = TARGET / "tmp"
     prepare(work, settings.form)
     ringd, loader, latency = build(arguments)
-    if replica.NAME in arguments.only:
+    for name in ALONE.keys() & arguments.only:
         network.enter_namespace()
         with TemporaryDirectory(work) as directory:
-            return replica.run(arguments, ringd, loader, directory)
+            return ALONE[name].run(arguments, ringd, loader, directory)
     others = references(arguments)
     apiserver_bench = build_apiserver_bench(arguments, settings)
     output = results_folder("compare", arguments.output)

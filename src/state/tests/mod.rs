@@ -8,4 +8,5 @@ mod random;
 mod requests;
 mod rules_kv;
 mod rules_store;
+mod standby;
 mod users;

@@ -16,13 +16,21 @@ use std::collections::BTreeSet;
 
 const KEYS: [&str; 7] = ["a", "ab", "b", "c", "d", "\0", "z\u{7f}"];
 
-struct RequestGenerator {
+pub struct RequestGenerator {
     random: ChaCha8Rng,
-    revision: i64,
-    compact_revision: i64,
+    pub revision: i64,
+    pub compact_revision: i64,
 }
 
 impl RequestGenerator {
+    pub fn new(seed: u64) -> RequestGenerator {
+        RequestGenerator {
+            random: ChaCha8Rng::seed_from_u64(seed),
+            revision: 1,
+            compact_revision: -1,
+        }
+    }
+
     fn chance(&mut self, percent: u32) -> bool {
         self.random.random_ratio(percent, 100)
     }
@@ -181,7 +189,7 @@ impl RequestGenerator {
         txn
     }
 
-    fn request(&mut self) -> InternalRaftRequest {
+    pub fn request(&mut self) -> InternalRaftRequest {
         let empty = InternalRaftRequest::default();
         match self.random.random_range(0..100) {
             0..=24 => InternalRaftRequest {
@@ -250,14 +258,8 @@ struct MemberAndModel {
 
 impl MemberAndModel {
     fn new(seed: u64) -> MemberAndModel {
-        let random = ChaCha8Rng::seed_from_u64(seed);
-        let generator = RequestGenerator {
-            random,
-            revision: 1,
-            compact_revision: -1,
-        };
         MemberAndModel {
-            generator,
+            generator: RequestGenerator::new(seed),
             member: Member::new(),
             model: ReferenceKvStore::new(),
             log: Vec::new(),

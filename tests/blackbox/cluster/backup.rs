@@ -5,7 +5,7 @@ mod clock;
 mod damage;
 mod encryption;
 mod faults;
-mod harness;
+pub mod harness;
 mod history;
 mod replaced;
 mod revert;

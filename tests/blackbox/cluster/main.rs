@@ -50,6 +50,7 @@ mod replace;
 mod replace_endpoints;
 mod restarts;
 mod snapshots;
+mod standby_cluster;
 mod tls;
 mod unfit_members;
 mod upgrade_rollback;

@@ -106,6 +106,12 @@ fn run_page(page: &str, headings: &[&str], before: &[&str], after: &[&str], expe
 }
 
 #[test]
+fn standby_cluster_page_switches_over() {
+    let expected = &["The destination is open at revision 2", "is fenced, at revision 2"];
+    run_page("docs/standby-cluster.md", &[], &[MEMBER], &[], expected);
+}
+
+#[test]
 fn readme_commands_succeed() {
     let expected = &["good day", "hello", "\"health\":\"true\""];
     run_page("README.md", &[], &[MEMBER], &[], expected);

@@ -1,6 +1,6 @@
 // Package recovery deletes namespaces on a real control plane, and brings them back with ringctl while the controllers
-// run. It needs kube-apiserver, kube-controller-manager and kubectl in the directory KUBERNETES_BINARIES, and is
-// skipped without that variable.
+// run. It also moves a control plane's store to a standby cluster. It needs kube-apiserver, kube-controller-manager and
+// kubectl in the directory KUBERNETES_BINARIES, and is skipped without that variable.
 package recovery
 
 import (
@@ -56,29 +56,43 @@ type controlPlane struct {
 	directory string
 	// endpoint is the address of the ringd member.
 	endpoint string
+	// address and token are the apiserver's.
+	address, token string
 }
 
 func startControlPlane(t *testing.T) *controlPlane {
+	p := newControlPlane(t)
+	p.startAPIServer("--etcd-servers=http://" + p.endpoint)
+	return p
+}
+
+// newControlPlane starts only the store.
+func newControlPlane(t *testing.T) *controlPlane {
 	binaries := os.Getenv("KUBERNETES_BINARIES")
 	if binaries == "" {
 		t.Skip("KUBERNETES_BINARIES is not set; scripts/soak recovery runs this test")
 	}
 	p := &controlPlane{t: t, binaries: binaries, directory: t.TempDir(), endpoint: cluster.Start(t, 1)[0].Address}
-	address, token := cluster.FreeAddresses(t, 1)[0], rand.Text()
-	host, port, err := net.SplitHostPort(address)
-	require.NoError(t, err)
-	p.write("kubeconfig", fmt.Sprintf(kubeconfig, address, token))
-	p.write("tokens", token+",admin,admin,system:masters\n")
+	p.address, p.token = cluster.FreeAddresses(t, 1)[0], rand.Text()
+	p.write("kubeconfig", fmt.Sprintf(kubeconfig, p.address, p.token))
+	p.write("tokens", p.token+",admin,admin,system:masters\n")
 	p.write("encryption", encryptionConfig)
 	p.write("signing.key", newSigningKey(t))
-	p.start(p.command("kube-apiserver",
-		"--etcd-servers=http://"+p.endpoint, "--cert-dir=.", "--bind-address="+host, "--secure-port="+port,
+	return p
+}
+
+func (p *controlPlane) startAPIServer(storeFlags ...string) *exec.Cmd {
+	host, port, err := net.SplitHostPort(p.address)
+	require.NoError(p.t, err)
+	command := p.command("kube-apiserver", append(storeFlags,
+		"--cert-dir=.", "--bind-address="+host, "--secure-port="+port,
 		"--advertise-address="+host, "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16",
 		"--token-auth-file=tokens", "--authorization-mode=RBAC", "--encryption-provider-config=encryption",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=signing.key",
-		"--service-account-signing-key-file=signing.key"))
+		"--service-account-signing-key-file=signing.key")...)
+	p.start(command)
 	p.waitUntil("the apiserver is ready", func() bool { return p.succeeds("get", "--raw=/readyz") })
-	return p
+	return command
 }
 
 func (p *controlPlane) startControllers() {

@@ -2,9 +2,11 @@
 //!
 //! It keeps the entire history and scans it. It shares no logic with the code under test, only the `Revision` type.
 
+pub mod fence;
 pub mod quotas;
 
 use crc32c::crc32c_append;
+use fence::ModelFence;
 use prost::Message;
 use quotas::{QuotaModel, ValueLengths};
 use ringd::mvcc::revision::Revision;
@@ -160,6 +162,7 @@ pub struct ReferenceKvStore {
     alarms: BTreeSet<u64>,
     bytes: u64,
     quotas: QuotaModel,
+    pub fence: Option<ModelFence>,
 }
 
 impl Default for ReferenceKvStore {
@@ -174,6 +177,7 @@ impl Default for ReferenceKvStore {
             alarms: BTreeSet::new(),
             bytes: 0,
             quotas: QuotaModel::default(),
+            fence: None,
         }
     }
 }
@@ -319,7 +323,7 @@ impl ReferenceKvStore {
         let main = self.revision + 1;
         let (mut sub, mut found) = (0, Vec::new());
         let (is_ok, detail, previous) = match op {
-            _ if self.is_full() && op.uses_quota() => (false, 0, None),
+            _ if self.is_fenced(op) || self.is_full() && op.uses_quota() => (false, 0, None),
             Op::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => (false, 0, None),
             Op::Put(_) if !self.admit(std::slice::from_ref(op)) => (false, 0, None),
             Op::Put(put) => {

@@ -9,7 +9,8 @@ use ringd::log_core::core::RepairBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_corruption, run_with_deltas, run_with_native_snapshots, run_with_quotas, run_with_small_index,
+    run_with_corruption, run_with_deltas, run_with_fences, run_with_native_snapshots, run_with_quotas,
+    run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -96,6 +97,16 @@ const QUOTAS: SimulationSuite = SimulationSuite {
         seeds_max: 100,
         // In these seeds, a member that cannot enforce quotas catches up after their deletion.
         first: &[11, 23],
+    },
+};
+const FENCES: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_fences",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(5),
+        seeds_min: 8,
+        seeds_max: 100,
+        first: &[],
     },
 };
 const DELTAS: SimulationSuite = SimulationSuite {
@@ -219,6 +230,30 @@ fn cluster_invariants_hold_with_quotas() {
                 report.checks_after_quotas
             }),
         ]);
+}
+
+#[test]
+fn cluster_invariants_hold_with_fences() {
+    FENCES
+        .run(|seed| run_with_fences(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("writes refused by a fence", |report| report.fence_refusals),
+            ("crashes", |report| report.crashes),
+            ("leases expired", |report| report.expired),
+            ("snapshots installed", |report| report.installed),
+        ]);
+}
+
+#[test]
+fn member_that_ignores_a_fence_is_detected() {
+    let run = |seed| run_with_fences(seed, InjectedClusterBug::IgnoredFence);
+    driver::assert_detected(
+        "IgnoredFence",
+        0..CANARY_SEEDS,
+        &["passed the fence", "expected", "model"],
+        run,
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use super::alarms::index_growth_max;
 use crate::deltas::request_in;
+use crate::model::fence::ModelFence;
 use crate::model::{ExpectedResponse, Op, ReferenceKvStore, TxnCompareCondition};
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,7 +13,8 @@ use raft::eraftpb::{ConfChange, Entry};
 use ringd::consensus::convert::kind;
 use ringd::proto::delta::DeltaEntry;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
-use ringd::proto::etcdserverpb::{AlarmRequest, InternalQuotaRequest, InternalRaftRequest};
+use ringd::proto::etcdserverpb::{AlarmRequest, InternalQuotaRequest, InternalRaftRequest, InternalStandbyRequest};
+use ringd::proto::ringdpb::standby_change_request::Action;
 use ringd::state::members::Members;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +59,8 @@ pub struct AppliedLog {
     removed: BTreeSet<u64>,
     /// The index of the first entry that left the cluster without quotas.
     ended_quotas_at: Option<u64>,
+    /// The clients' requests that a fence has refused.
+    pub fence_refusals: u64,
     /// Delta entries with a base, and those of them whose compare failed.
     pub delta_entries: u64,
     pub failed_deltas: u64,
@@ -149,6 +153,24 @@ impl AppliedLog {
         }
     }
 
+    fn change_fence(&mut self, standby: &InternalStandbyRequest) {
+        let epoch = self.model.fence.as_ref().map_or(0, |fence| fence.epoch);
+        let is_supported = epoch != 0 || self.members.iter().all(|id| standby.supporters.contains(id));
+        match standby
+            .change
+            .as_ref()
+            .filter(|change| is_supported && change.epoch == epoch)
+        {
+            Some(change) if change.action() == Action::Fence => {
+                let prefix = String::from_utf8_lossy(&change.prefixes.concat()).into_owned();
+                let epoch = self.applied();
+                self.model.set_fence(ModelFence { prefix, epoch });
+            }
+            Some(_) => self.model.fence = None,
+            None => {}
+        }
+    }
+
     /// Checks and records an entry that a member has applied.
     pub fn record_applied(&mut self, entry: &Entry) -> Result<Option<LeaseEvent>, String> {
         let index = entry.index;
@@ -219,6 +241,7 @@ impl AppliedLog {
                 .prefix_quota
                 .iter()
                 .for_each(|change| self.change_quotas(change));
+            request.standby.iter().for_each(|standby| self.change_fence(standby));
             if let Some(alarm) = &request.alarm {
                 let member = alarm.member_id;
                 self.model.apply(&match alarm.action == AlarmAction::Activate as i32 {
@@ -237,7 +260,9 @@ impl AppliedLog {
             let answer = self.model.apply(&Op::Revoke { id: revoke.id });
             return Ok(answer.is_ok.then_some(event));
         };
-        if self.model.is_full() && op.uses_quota() {
+        if self.model.is_fenced(op) {
+            self.fence_refusals += 1;
+        } else if self.model.is_full() && op.uses_quota() {
             self.over_quota.insert(id);
         }
         let answer = self.model.apply(op);

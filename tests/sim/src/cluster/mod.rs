@@ -31,8 +31,8 @@ use ringd::log_core::core::RepairBug;
 use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
 use world::SimulatedCluster;
 pub use world::{
-    run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_native_snapshots,
-    run_with_quotas, run_with_small_index,
+    run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_fences,
+    run_with_native_snapshots, run_with_quotas, run_with_small_index,
 };
 
 /// A deliberately injected bug that the checks must detect.
@@ -80,6 +80,8 @@ pub enum InjectedClusterBug {
     EarlyDisarm,
     /// Injected bug: a member that cannot enforce quotas is sent entries and snapshots like any other.
     OpenQuotaGate,
+    /// Injected bug: one member applies the writes that a fence refuses.
+    IgnoredFence,
     /// Injected bug: a delta entry is made against another value than the key had.
     OtherDeltaBase,
     /// Injected bug: the transport delivers delta entries to a member that cannot read them.
@@ -198,6 +200,8 @@ pub struct ClusterRunStats {
     pub quota_refusals: u64,
     /// Checks of a member that cannot enforce quotas, after it has caught up past their deletion.
     pub checks_after_quotas: u64,
+    /// Writes that a fence refused.
+    pub fence_refusals: u64,
     /// Delta entries with a base that were committed, and those of them whose compare failed.
     pub delta_entries: u64,
     pub failed_deltas: u64,

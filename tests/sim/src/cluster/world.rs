@@ -6,7 +6,8 @@ pub(super) mod clients;
 mod corruption;
 mod deltas;
 mod failover;
-pub(super) mod finish;
+pub(super) mod fences;
+mod finish;
 mod native;
 pub(super) mod nemesis;
 mod quotas;
@@ -83,6 +84,8 @@ pub struct SimulatedCluster {
     disarms_all_alarms: bool,
     /// When the operator next changes a quota; `None` in a run without quotas.
     next_quota_change_us: Option<u64>,
+    /// When the operator next sets or removes a fence; `None` in a run without fences.
+    next_fence_change_us: Option<u64>,
     pub(super) report: ClusterRunStats,
 }
 
@@ -156,6 +159,13 @@ pub fn run_with_quotas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterR
     run_world(seed, world)
 }
 
+/// Runs a seed in which the operator sets and removes the fence of a switchover.
+pub fn run_with_fences(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults);
+    (world.next_fence_change_us, world.plan.older_member) = (Some(0), 0);
+    run_world(seed, world)
+}
+
 /// Runs a seed in which members often need a native snapshot.
 pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     run_world(
@@ -208,6 +218,7 @@ fn summarize(
     let mut report = world.report;
     report.entries = world.ledger.applied();
     report.quota_refusals = world.ledger.model().quotas().refusals;
+    report.fence_refusals = world.ledger.fence_refusals;
     (report.delta_entries, report.failed_deltas) = (world.ledger.delta_entries, world.ledger.failed_deltas);
     report.expanded_deltas = world.ledger.expanded_deltas;
     report.leaders = world.leaders.len() as u64;
@@ -293,6 +304,7 @@ impl SimulatedCluster {
             alarm_proposals: Vec::new(),
             disarms_all_alarms: seed % 4 == 3,
             next_quota_change_us: None,
+            next_fence_change_us: None,
             report: ClusterRunStats {
                 initial_members: count,
                 ..ClusterRunStats::default()
@@ -395,6 +407,7 @@ impl SimulatedCluster {
     fn check_startup(&mut self, id: u64) -> Result<(), String> {
         self.observe(id)?;
         self.check_quotas(id)?;
+        self.check_fence(id)?;
         self.check_alarms_at_startup(id)?;
         let member = &self.members[&id];
         let core = member.core.as_ref().expect("the member is up");
@@ -443,6 +456,7 @@ impl SimulatedCluster {
         self.advance_transfers()?;
         self.clients_act()?;
         self.change_quotas();
+        self.change_fence();
         let due: Vec<u64> = self
             .members
             .values()
@@ -693,7 +707,11 @@ impl SimulatedCluster {
         let has_applied = !digest.is_empty();
         digest.into_iter().for_each(|value| self.note(value));
         expired.into_iter().for_each(|id| self.record_expiry(id));
-        if has_applied { self.check_quotas(id) } else { Ok(()) }
+        if has_applied {
+            self.check_quotas(id)?;
+            self.check_fence(id)?;
+        }
+        Ok(())
     }
 }
 

@@ -23,6 +23,7 @@ impl SimulatedCluster {
         })?;
         self.is_load_running = false;
         self.await_autopilot()?;
+        self.wait("the fence is removed", |world| world.ledger.model().fence.is_none())?;
         self.wait("all members have applied everything", SimulatedCluster::is_quiescent)?;
         self.await_lease_expiry()?;
         self.wait("all members have applied everything", SimulatedCluster::is_quiescent)?;
@@ -142,6 +143,7 @@ impl SimulatedCluster {
     fn check_members(&mut self) -> Result<(), String> {
         for id in self.current() {
             self.check_quotas(id)?;
+            self.check_fence(id)?;
             let member = self.members.get_mut(&id).expect("the member is up");
             let core = member.core.as_ref().expect("the member is up");
             let now = member.clock.at(self.now_us);

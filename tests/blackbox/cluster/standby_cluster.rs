@@ -1,0 +1,8 @@
+//! Standby clusters: `ringctl replicate`, `switchover` and `promote`, with ringd and etcd as the source.
+
+mod faults;
+mod harness;
+mod members;
+mod prefixes;
+mod replicate;
+mod switchover;

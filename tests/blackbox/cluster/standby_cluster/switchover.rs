@@ -1,0 +1,151 @@
+//! `ringctl switchover`: finished, interrupted, undone and reversed.
+
+use super::harness::*;
+use crate::support::block_on;
+use crate::support::server::{Program, Server};
+use ringd_client::proto::admin::StandbyChangeRequest;
+use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::{DeleteRangeRequest, LeaseKeepAliveRequest, WatchCreateRequest};
+use ringd_client::{Client, Reason};
+
+/// The revisions of the first `count` events under `prefix`, from `start_revision` on.
+pub fn watched(server: &Server, prefix: &str, start_revision: i64, count: usize) -> Vec<i64> {
+    block_on(async {
+        let client = Client::connect([server.address()]).await.unwrap();
+        let request = WatchCreateRequest::prefix(prefix).with_start_revision(start_revision);
+        let (mut watcher, mut revisions) = (client.watch(request).await.unwrap(), Vec::new());
+        while revisions.len() < count {
+            let events = watcher.next().await.unwrap().unwrap().events;
+            revisions.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+        }
+        revisions
+    })
+}
+
+#[test]
+fn switchover_moves_writes_watches_and_leases_and_can_be_reversed() {
+    let (mut first, second) = pair(Program::Ringd);
+    let replicator = Replicator::synced(&first, &second, "");
+    grant(&first, 7, 1000);
+    let seen = put_leased(&first, "key", "seen", 7);
+    assert_fails(switchover(&first, &second, ""), &["not confirmed"]);
+    Replicator::start(&second, &first, "").assert_exits(1, "the source is the standby of the destination");
+    let missed = put(&first, "key", "missed");
+    let report = assert_succeeds(switchover(&first, &second, "--yes")).out;
+    assert!(
+        report.contains("so is HashKV") && report.contains("open at revision 3"),
+        "{report}"
+    );
+    replicator.assert_exits(0, "has been opened");
+    first.kill();
+    first.restart();
+    assert_eq!(refusal(&first, "key"), Some(Reason::Fenced));
+    assert_eq!(
+        try_call(&first, LeaseKeepAliveRequest { id: 7 }).err(),
+        Some(Some(Reason::Fenced))
+    );
+    assert_eq!(call(&second, LeaseKeepAliveRequest { id: 7 }).ttl, 1000);
+    let later = put(&second, "key", "later");
+    assert_eq!(watched(&second, "key", seen + 1, 2), [missed, later]);
+    assert!(
+        assert_succeeds(switchover(&first, &second, "--yes"))
+            .out
+            .contains("already finished")
+    );
+    assert_fails(switchover(&first, &second, "--undo"), &["cannot be undone"]);
+    assert!(control(&first, "replicate --status").contains("is fenced, at revision 3"));
+
+    let _replicator = Replicator::synced(&second, &first, "");
+    assert_succeeds(switchover(&second, &first, "--yes"));
+    assert_converges(&second, &first);
+    assert_eq!(
+        (refusal(&first, "key"), refusal(&second, "key")),
+        (None, Some(Reason::Fenced))
+    );
+}
+
+#[test]
+fn rule_51_switchover_that_died_after_any_step_is_undone_or_finished() {
+    for has_fenced in [false, true] {
+        let (source, destination) = pair(Program::Ringd);
+        drop(Replicator::synced(&source, &destination, ""));
+        let interrupt = || {
+            put(&source, "acknowledged", "");
+            change(&destination, Action::Follow, &source);
+            if has_fenced {
+                change(&source, Action::Fence, &destination);
+                assert_eq!(refusal(&source, "key"), Some(Reason::Fenced));
+            }
+        };
+        interrupt();
+        let in_flight = StandbyChangeRequest {
+            action: Action::Open.into(),
+            epoch: state(&destination).epoch,
+            ..Default::default()
+        };
+        assert_succeeds(switchover(&source, &destination, "--undo"));
+        assert_eq!(
+            try_call(&destination, in_flight).err(),
+            Some(Some(Reason::StandbyEpochChanged))
+        );
+        let refusals = || (refusal(&source, "key"), refusal(&destination, "key"));
+        assert_eq!(refusals(), (None, Some(Reason::StandbyCluster)));
+
+        interrupt();
+        let in_flight = StandbyChangeRequest {
+            action: Action::Unfence.into(),
+            epoch: state(&source).epoch,
+            cluster_id: cluster_id(&destination),
+            ..Default::default()
+        };
+        assert_succeeds(switchover(&source, &destination, "--yes"));
+        assert_eq!(
+            try_call(&source, in_flight).err(),
+            Some(Some(Reason::StandbyEpochChanged))
+        );
+        assert_converges(&source, &destination);
+        assert_eq!(refusals(), (Some(Reason::Fenced), None));
+    }
+}
+
+#[test]
+fn fenced_source_whose_destination_is_lost_is_promoted() {
+    let (source, mut destination) = pair(Program::Ringd);
+    change(&source, Action::Fence, &destination);
+    destination.kill();
+    assert_succeeds(run(&source, "promote --yes --bump-revision=50"));
+    assert_eq!(put(&source, "key", ""), 52);
+}
+
+#[test]
+fn etcd_is_fenced_by_an_alarm_that_survives_its_restart() {
+    for program in [Program::Reference, Program::Etcd351] {
+        let (mut source, destination) = pair(program);
+        drop(Replicator::synced(&source, &destination, ""));
+        grant(&source, 7, 1000);
+        put_leased(&source, "key", "", 7);
+        let alarm = ringd_client::proto::AlarmRequest {
+            action: ringd_client::proto::alarm_request::AlarmAction::Activate.into(),
+            member_id: cluster_id(&destination),
+            alarm: ringd_client::proto::AlarmType::Corrupt.into(),
+        };
+        call(&source, alarm);
+        assert_succeeds(switchover(&source, &destination, "--undo"));
+        assert_eq!(refusal(&source, "after the undo"), None);
+
+        let report = assert_succeeds(switchover(&source, &destination, "--yes")).out;
+        assert!(
+            report.contains("CORRUPT alarm") && report.contains("so is HashKV"),
+            "{report}"
+        );
+        assert_converges(&source, &destination);
+        source.kill();
+        source.spawn().unwrap();
+        assert_eq!(refusal(&source, "key"), Some(Reason::Corrupt));
+        assert_eq!(
+            try_call(&source, DeleteRangeRequest::key("key")).err(),
+            Some(Some(Reason::Corrupt))
+        );
+        assert_eq!(refusal(&destination, "key"), None);
+    }
+}
