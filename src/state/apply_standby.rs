@@ -114,8 +114,11 @@ impl State {
             return Err(StandbyError::Differs);
         }
         // With prefixes the last record can be far below the revision, which only a bump's marker would then preserve.
-        if change.bump != 0 || !source.prefixes.is_empty() {
+        if !source.prefixes.is_empty() {
             self.bump(change.bump)?;
+        } else if change.bump != 0 {
+            // The old source could not follow this cluster, since no watch reports a marker.
+            return Err(StandbyError::Invalid("only a standby with prefixes opens with a bump"));
         }
         self.standby.set_source(None);
         Ok(())

@@ -336,6 +336,10 @@ impl<'a> Replicator<'a> {
         if revision <= previous {
             return Err(Error::Cluster(format!("the watch sent revision {revision} after {previous}")).into());
         }
+        if revision > previous + 1 {
+            let reason = format!("the source's revision was bumped from {previous} to {revision}");
+            return Err(Interruption::Diverged(reason));
+        }
         let numbered = changes.into_iter().zip(0..);
         let copied = numbered.filter(|(change, _)| covers(&self.initial.prefixes, &change.pair.key));
         let records = copied.map(|(Change { is_delete, pair }, sub)| {

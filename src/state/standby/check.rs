@@ -48,7 +48,10 @@ impl ChangesCheck {
             "the initial copy is already complete",
         )?;
         let is_new = !has_marker && (source.revision + 1..=revision).contains(&changes.bump_marker);
-        require(changes.bump_marker == 0 || is_new, "the bump marker is out of place")?;
+        require(
+            changes.bump_marker == 0 || is_new && source.prefixes.is_empty(),
+            "the bump marker is out of place",
+        )?;
         let mut leases = changes.leases.iter();
         require(
             leases.all(|lease| lease.id != 0 && (0..=MAX_TTL_S).contains(&lease.ttl)),

@@ -315,6 +315,11 @@ fn rule_51_role_changes_need_the_epoch_the_right_state_and_all_members() {
     let digest = member.source().digest;
     assert_eq!(member.change(open(4, digest)), refused(StandbyError::Differs));
     assert_eq!(member.change(open(3, 0)), refused(StandbyError::Differs));
+    let bumped = StandbyChangeRequest {
+        bump: 1,
+        ..open(3, digest)
+    };
+    assert!(member.change(bumped).is_err());
     member.change(open(3, digest)).unwrap();
     assert_eq!(member.put(put("a", "")).unwrap().header.unwrap().revision, 4);
 

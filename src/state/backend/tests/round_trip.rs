@@ -2,8 +2,11 @@
 
 use super::*;
 use crate::proto::authpb;
+use crate::proto::ringdpb::{StandbySource, StandbyState};
+use crate::state::members::RecordedSupport;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use prost::Message;
 
 fn fields() -> StateMachineMetadata {
     StateMachineMetadata {
@@ -283,4 +286,44 @@ fn a_large_file_is_imported_in_batches() {
     assert_eq!((steps, imported.records), (2, 500));
     let again = PageStore::open(&mut disk, Path::new(IMPORTED), options()).unwrap();
     assert!(everything(&mut disk, &again) == everything(&mut disk, &store));
+}
+
+/// A snapshot between members keeps the state. Without members that enforce it, the store is that of an open cluster.
+#[test]
+fn standby_state_is_imported_only_with_members_that_enforce_it() {
+    let state = StandbyState {
+        epoch: 12,
+        source: Some(StandbySource {
+            prefixes: vec!["k".into()],
+            revision: 9,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let part = [names::STANDBY_PART, &[0; 4]].concat();
+    for support in [Some(RecordedSupport::Confirmed), None] {
+        let member = Row::Member(Member {
+            id: 8_000,
+            standby_cluster: support,
+            ..Default::default()
+        });
+        let (_, key, value) = member.encode();
+        let mut rows = rows();
+        rows.push((TreeId::Members, key, value));
+        rows.push((TreeId::Meta, names::STANDBY.to_vec(), state.encode_to_vec()));
+        rows.push((TreeId::Meta, part.clone(), b"part".to_vec()));
+        let mut disk = MemoryDisk::new();
+        let store = store(&mut disk, vec![live(5, 0, b"k", vec![])], &rows, fields());
+        let file = exported(&mut disk, &store, 10).unwrap();
+        put_file(&mut disk, DATABASE, &file);
+        imported(&mut disk).unwrap();
+        let again = PageStore::open(&mut disk, Path::new(IMPORTED), options()).unwrap();
+        let (found, fields) = everything(&mut disk, &again);
+        if support.is_some() {
+            assert_eq!((found, fields), everything(&mut disk, &store));
+        } else {
+            assert_eq!(fields.revision, 5);
+            assert!(!found.iter().any(|row| row.starts_with("Meta ringdStandby ")));
+        }
+    }
 }

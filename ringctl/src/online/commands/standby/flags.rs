@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
 /// The default of `--bump-revision`: two days of 5 000 writes a second.
-pub const BUMP_DEFAULT: i64 = 1_000_000_000;
+const BUMP_DEFAULT: i64 = 1_000_000_000;
 
 #[derive(clap::Args)]
 pub struct DestinationFlags {
@@ -106,10 +106,10 @@ pub fn describe(prefixes: &[Bytes]) -> String {
     }
 }
 
-/// The value of `--bump-revision`, or `default`.
-pub fn bump(value: Option<i64>, default: i64) -> Result<i64> {
+/// The value of `--bump-revision`, or its default.
+pub fn bump(value: Option<i64>) -> Result<i64> {
     match value {
-        None => Ok(default),
+        None => Ok(BUMP_DEFAULT),
         Some(bump) if (1..=STANDBY_NUMBER_MAX / 2).contains(&bump) => Ok(bump),
         Some(bump) => Err(Failure::bad_arguments(format!(
             "invalid --bump-revision {bump}: it must be from 1 to {}",

@@ -1,6 +1,6 @@
 //! `promote`.
 
-use super::flags::{self, BUMP_DEFAULT, describe};
+use super::flags::{self, describe};
 use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
@@ -24,10 +24,7 @@ pub struct Promote {
 impl Promote {
     pub async fn run(&self, invocation: &CommandContext) -> Result {
         flags::check_no_operands(invocation, "promote")?;
-        let (prefixes, bump) = (
-            flags::prefixes(&self.prefix)?,
-            flags::bump(self.bump_revision, BUMP_DEFAULT)?,
-        );
+        let (prefixes, bump) = (flags::prefixes(&self.prefix)?, flags::bump(self.bump_revision)?);
         let (client, _) = invocation.connect().await?;
         let status = RoleStatus::read(&client).await?;
         let whole_fence = status.state.fences.iter().find(|fence| fence.prefixes.is_empty());

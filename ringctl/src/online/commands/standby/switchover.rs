@@ -1,6 +1,6 @@
 //! `switchover`.
 
-use super::flags::{self, BUMP_DEFAULT, DestinationFlags, describe};
+use super::flags::{self, DestinationFlags, describe};
 use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
@@ -23,7 +23,7 @@ pub struct SwitchoverArgs {
     /// Fail unless these are the replicated prefixes; can be repeated
     #[arg(long)]
     prefix: Vec<OsString>,
-    /// Add this to the destination's revision; by default 1000000000 with prefixes, and otherwise nothing
+    /// With prefixes, add this to the destination's revision; by default 1000000000
     #[arg(long)]
     bump_revision: Option<i64>,
     /// How long to wait for a cluster once the source is fenced, before the switchover is undone
@@ -44,12 +44,17 @@ impl SwitchoverArgs {
     pub async fn run(&self, invocation: &CommandContext) -> Result {
         flags::check_no_operands(invocation, "switchover")?;
         let (prefixes, limit) = (flags::prefixes(&self.prefix)?, self.limit()?);
-        let bump = flags::bump(self.bump_revision, 0)?;
+        let bump = flags::bump(self.bump_revision)?;
         let clusters = self.destination.clusters(invocation)?;
         let log = tracing_subscriber::fmt().with_max_level(LevelFilter::WARN);
         let _ = log.with_target(false).with_writer(std::io::stderr).try_init();
         let switchover = Switchover::inspect(&clusters).await?;
         flags::check_prefixes(&prefixes, &switchover.prefixes)?;
+        if self.bump_revision.is_some() && switchover.prefixes.is_empty() && !switchover.is_finished {
+            return Err(Failure::bad_arguments(
+                "--bump-revision applies only to a standby for prefixes",
+            ));
+        }
         if self.undo {
             switchover.undo(limit).await?;
             return terminal::write_line("The source accepts writes, and the destination is still its standby");
@@ -71,11 +76,7 @@ impl SwitchoverArgs {
             terminal::confirm(&format!("Move the writes to {keys} from {from} to {to}?")).await?;
         }
         // The source goes on with its other keys, so clients of the prefixes see its revision rise until they move.
-        let bump = if bump == 0 && !switchover.prefixes.is_empty() {
-            BUMP_DEFAULT
-        } else {
-            bump
-        };
+        let bump = if switchover.prefixes.is_empty() { 0 } else { bump };
         switch(&switchover, bump, limit).await
     }
 
