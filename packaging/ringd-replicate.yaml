@@ -1,5 +1,5 @@
-# Replicates a ringd or etcd cluster to a standby cluster; see docs/standby-cluster.md. Run it near the destination, and
-# delete it after a switchover. Set the image and the endpoints, and create the secrets first:
+# Replicates a ringd or etcd cluster to a standby cluster; see docs/standby-cluster.md. Delete it after a switchover.
+# Set the image and the endpoints, and create the secrets first:
 #
 #   kubectl create secret generic ringd-source --from-file=ca.crt --from-file=client.crt --from-file=client.key
 #   kubectl create secret generic ringd-destination --from-file=ca.crt --from-file=client.crt --from-file=client.key

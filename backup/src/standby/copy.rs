@@ -151,8 +151,7 @@ impl SnapshotHistory {
             changes.revision = revision.main;
             let is_kept = revision.main > self.compact_revision || self.kept.get(fields.key) == Some(&revision);
             if Some(revision) == self.marker {
-                // A standby for prefixes needs its only marker for the bump that opens it.
-                changes.bump_marker = if self.prefixes.is_empty() { revision.main } else { 0 };
+                changes.bump_marker = revision.main;
             } else if is_kept && !fields.key.is_empty() && covers(&self.prefixes, fields.key) {
                 changes.records.push(ReplicatedRecord {
                     key: row.value.slice_ref(fields.key),

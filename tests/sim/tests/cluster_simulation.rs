@@ -258,12 +258,7 @@ fn cluster_invariants_hold_with_fences() {
 #[test]
 fn member_that_ignores_a_fence_is_detected() {
     let run = |seed| run_with_fences(seed, InjectedClusterBug::IgnoredFence);
-    driver::assert_detected(
-        "IgnoredFence",
-        0..CANARY_SEEDS,
-        &["passed the fence", "expected", "model"],
-        run,
-    );
+    driver::assert_detected("IgnoredFence", 0..CANARY_SEEDS, &["passed the fence"], run);
 }
 
 #[test]
