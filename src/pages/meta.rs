@@ -28,8 +28,8 @@ pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
 pub(super) const FORMAT_STANDBY: u32 = 4;
 /// The key of the state of a standby cluster and of fences. It keeps older releases out for the same reasons.
 pub const FORMAT_4_KEY: &[u8] = b"ringdStandby";
-/// A meta page stores its format plus this many times the WAL's version, if that is above 1. So an older release names a
-/// format in its refusal, and does not go on to take the WAL for corrupt.
+/// A meta page stores its format plus this many times the WAL's version, if that is above 1. So an older release names
+/// a format in its refusal, and does not go on to take the WAL for corrupt.
 const FORMATS_PER_WAL_VERSION: u32 = 100;
 /// The newest WAL version that this release reads.
 const WAL_VERSION_MAX: u32 = 2;

@@ -203,8 +203,8 @@ impl State {
         }
     }
 
-    /// Returns at most `max` leases that had expired at `expired_at`, for which the leader proposes revocations. A frozen
-    /// lease gets its TTL again instead.
+    /// Returns at most `max` leases that had expired at `expired_at`, for which the leader proposes revocations. A
+    /// frozen lease gets its TTL again instead.
     pub fn expired_leases(&mut self, expired_at: Duration, max: usize) -> Vec<i64> {
         let mut expired = self.lessor.expired(expired_at, max);
         expired.retain(|id| {

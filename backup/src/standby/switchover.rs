@@ -1,8 +1,8 @@
 //! Moves the writes from a source to its standby cluster, undoes an unfinished move, and promotes (safety rule 51).
 //!
 //! A switchover takes the destination's epoch, *then* fences the source, and opens the destination in that epoch. An
-//! undo reads the source's epoch, *then* takes the destination's, and removes the fence in the epoch that it read. So of
-//! any two that run at once, or whose calls arrive late, one fails before both clusters accept writes.
+//! undo reads the source's epoch, *then* takes the destination's, and removes the fence in the epoch that it read. So
+//! of any two that run at once, or whose calls arrive late, one fails before both clusters accept writes.
 
 use super::clusters::{Clusters, RoleStatus, change, explain_destination, is_transient};
 use super::replicator::{Replicator, identify};

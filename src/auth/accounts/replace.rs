@@ -52,8 +52,8 @@ impl Accounts {
 
     /// Replaces all users and roles with a set that has passed [`validate_set`].
     ///
-    /// The auth revision is the source's, so that its JWTs are valid here, unless that would not advance it. Tokens that
-    /// were issued here stay valid only for users whose passwords stay.
+    /// The auth revision is the source's, so that its JWTs are valid here, unless that would not advance it. Tokens
+    /// that were issued here stay valid only for users whose passwords stay.
     pub fn replace(&mut self, set: &AccountSet) {
         let mut users = by_name(&set.users, |user: &User| &user.name[..]);
         let roles = by_name(&set.roles, |role: &Role| &role.name[..]);

@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::support::block_on;
+use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::server::{Program, Server};
 use ringd_client::proto::admin::StandbyChangeRequest;
 use ringd_client::proto::admin::standby_change_request::Action;
@@ -148,4 +149,30 @@ fn etcd_is_fenced_by_an_alarm_that_survives_its_restart() {
         );
         assert_eq!(refusal(&destination, "key"), None);
     }
+}
+
+#[test]
+fn each_cluster_has_its_own_tls_flags() {
+    let [(source, source_tls), (destination, destination_tls)] = ["source", "destination"].map(|name| {
+        let authority = CertificateAuthority::new(name);
+        let files = TlsFiles::of(&authority, &authority.certify("member"));
+        (start(Program::Ringd, name, &as_args(&files.for_clients())), files)
+    });
+    let tls = |files: &TlsFiles, prefix: &str| {
+        let flags = [("cacert", "ca.crt"), ("cert", "server.crt"), ("key", "server.key")];
+        let flags = flags.map(|(flag, file)| format!("--{prefix}{flag}={}", files.path(file).display()));
+        flags.join(" ")
+    };
+    let flags = format!("{} {}", tls(&source_tls, ""), tls(&destination_tls, "dest-"));
+    assert_succeeds(run(&source, &format!("put key secret {}", tls(&source_tls, ""))));
+    let _replicator = Replicator::synced(&source, &destination, &flags);
+    let bumped = switchover(&source, &destination, &format!("--yes --bump-revision=5 {flags}"));
+    assert!(
+        bumped.error.contains("only to a standby for prefixes"),
+        "{}",
+        bumped.error
+    );
+    assert_succeeds(switchover(&source, &destination, &format!("--yes {flags}")));
+    let found = assert_succeeds(run(&destination, &format!("get key {}", tls(&destination_tls, ""))));
+    assert_eq!(found.out, "key\nsecret\n");
 }

@@ -10,7 +10,7 @@ const PREFIXES: [&str; 4] = ["", "", "key000", "key001"];
 const INTERVAL_MAX_US: u64 = 2_500_000;
 
 impl SimulatedCluster {
-    /// Sets or removes the fence when that is due, in the epoch that some member knows. After the load, only removes it.
+    /// Sets or removes the fence when due, in the epoch that some member knows. After the load, only removes it.
     pub(super) fn change_fence(&mut self) {
         if self.next_fence_change_us.is_none_or(|due_us| self.now_us < due_us) {
             return;
