@@ -9,12 +9,14 @@ use crate::limits::backup::{
     API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_JSON_PART_BYTES, API_SNAPSHOT_PART_BYTES, BACKUP_YIELD_AFTER,
 };
 use crate::log_core::mailbox::rpc;
+use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::view::ClusterRole;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
 use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::reactor::serve::{self, Either, PageFileReader};
+use crate::state::backend::EtcdDbExporter;
 use crate::state::depth::decode;
 use crate::state::version::storage_version;
 use aws_lc_rs::digest::{self, SHA256};
@@ -56,11 +58,13 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     check_complete(&cx)?;
     wait_for_checkpoint(&cx).await?;
     let mut turn = cx.scan_turn(ScanKind::Backup).await?;
+    let (root, removed) = *cx.query(rpc::NewestCheckpoint {}).await?;
     // The checkpoint may be newer than the permissions that admitted the call.
     cx.authorize(Permission::Root)?;
     check_complete(&cx)?;
     let mut backup = Box::new(Backup {
-        root: cx.view().pages,
+        root,
+        removed,
         file,
         version,
         sent: 0,
@@ -88,6 +92,8 @@ async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
 /// client as long as it has worked, so the repeated work at most doubles its duration.
 struct Backup {
     root: Root,
+    /// The compacted records that `root` still holds.
+    removed: RemovedRecords,
     file: PageFileReader,
     version: String,
     sent: u64,
@@ -101,8 +107,8 @@ impl Backup {
         let cache_bytes = cx
             .connections
             .with(|core, _| core.settings.read_memory.backup_cache_bytes());
-        let (root, file) = (self.root.clone(), self.file.clone());
-        let mut source = SnapshotSender::new(root, file, cache_bytes, API_SNAPSHOT_BYTES_PER_SECOND);
+        let export = EtcdDbExporter::new(self.root.clone(), self.removed.clone());
+        let mut source = SnapshotSender::new(export, self.file.clone(), cache_bytes, API_SNAPSHOT_BYTES_PER_SECOND);
         let part_bytes = if cx.caller.is_in_process() {
             API_SNAPSHOT_JSON_PART_BYTES
         } else {

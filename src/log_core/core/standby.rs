@@ -1,7 +1,7 @@
 //! Reports the state of a standby cluster and of fences, and logs its changes.
 
 use super::LogCore;
-use crate::log_core::mailbox::messages::StandbyReport;
+use crate::log_core::mailbox::messages::{Reply, StandbyReport};
 use crate::proto::ringdpb::StandbyChangeRequest;
 use crate::state::features::StoredFeature;
 
@@ -9,6 +9,11 @@ impl LogCore {
     /// Injects a bug for canary tests: this member refuses no write.
     pub fn inject_ignored_fences(&mut self) {
         self.state.ignore_fences();
+    }
+
+    pub(super) fn reply_with_standby(&mut self, core: usize, token: u64, with_accounts: bool) {
+        let report = Box::new(self.standby_report(with_accounts));
+        self.replies.send(core, Reply::Standby { token, report });
     }
 
     pub fn standby_report(&self, with_accounts: bool) -> StandbyReport {
