@@ -24,6 +24,10 @@ pub(super) const FORMAT_QUOTAS: u32 = 3;
 /// The key of the quotas by prefix. Older releases would ignore it and replay the WAL wrongly, so they must not open
 /// the file. That outlasts the quotas: the WAL keeps the refused writes, and a new member would be sent them.
 pub const FORMAT_3_KEY: &[u8] = b"ringdQuotas";
+/// Format 3 once a checkpoint has stored or deleted [`FORMAT_4_KEY`] in the `Meta` tree.
+pub(super) const FORMAT_STANDBY: u32 = 4;
+/// The key of the state of a standby cluster and of fences. It keeps older releases out for the same reasons.
+pub const FORMAT_4_KEY: &[u8] = b"ringdStandby";
 /// A meta page stores its format plus this many times the WAL's version, if that is above 1. So an older release
 /// names a format in its refusal, and does not go on to take the WAL for corrupt.
 const FORMATS_PER_WAL_VERSION: u32 = 100;
@@ -113,9 +117,9 @@ impl MetaPageContents {
         }
         let stored = take_u32(bytes).ok_or_else(short)?;
         let (format, wal_version) = (stored % FORMATS_PER_WAL_VERSION, stored / FORMATS_PER_WAL_VERSION);
-        if !(FORMAT_PLAIN..=FORMAT_QUOTAS).contains(&format) || !matches!(wal_version, 0 | WAL_VERSION_MAX) {
+        if !(FORMAT_PLAIN..=FORMAT_STANDBY).contains(&format) || !matches!(wal_version, 0 | WAL_VERSION_MAX) {
             return Err(format!(
-                "{OTHER_FORMAT} {stored}, this program reads formats {FORMAT_PLAIN} to {FORMAT_QUOTAS}, also with WAL \
+                "{OTHER_FORMAT} {stored}, this program reads formats {FORMAT_PLAIN} to {FORMAT_STANDBY}, also with WAL \
                  version {WAL_VERSION_MAX}"
             ));
         }
