@@ -17,7 +17,6 @@ const TEST_ONLY: &[&str] = &[
     "peers::transport::driver::served_connections",
     "reactor::mailbox::pop_lane",
     "reactor::socket::from_host",
-    "state::lease::is_primary",
     "state::plan::decide_read_only",
 ];
 
