@@ -88,6 +88,8 @@ pub const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub const STANDBY_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a batch takes longer, it is sent to the next endpoint.
 pub const STANDBY_APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A replicator exits once the source has refused its credentials this often in a row.
+pub const SOURCE_DENIALS_MAX: u32 = 5;
 /// A spare replicator takes over after the destination has had no batch for this long.
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
 /// How often a switchover tries to get hashes with the same compact revision, and how long each may take.

@@ -5,6 +5,7 @@ use crate::{Error, Result};
 use ringd_client::proto::admin::{
     Fence, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
 };
+use ringd_client::proto::{AlarmType, MemberListRequest};
 use ringd_client::{Client, Code, Reason};
 use std::path::PathBuf;
 
@@ -63,6 +64,18 @@ impl RoleStatus {
     }
 }
 
+/// The destinations for which CORRUPT alarms fence a cluster. Such an alarm names a cluster ID in place of a member.
+pub async fn alarm_fences(client: &Client) -> Result<Vec<u64>> {
+    let client = client.with_timeout(STANDBY_CALL_TIMEOUT);
+    let mut alarms = client.maintenance().alarms().await?.alarms;
+    alarms.retain(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id != 0);
+    if !alarms.is_empty() {
+        let members = client.call(MemberListRequest::default()).await?.members;
+        alarms.retain(|alarm| members.iter().all(|member| member.id != alarm.member_id));
+    }
+    Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
+}
+
 /// Changes a cluster's role. Another epoch than the request's is [`Error::Displaced`].
 pub async fn change(client: &Client, request: StandbyChangeRequest) -> Result<StandbyChangeResponse> {
     let result = client.with_timeout(STANDBY_CALL_TIMEOUT).call(request).await;
@@ -78,15 +91,17 @@ pub fn is_transient(error: &Error) -> bool {
     matches!(error, Error::Client(Unavailable(_) | OutcomeUnknown(_)))
 }
 
+/// Whether a cluster has refused the credentials, or their user's request.
+pub fn is_denied(error: &ringd_client::Error) -> bool {
+    use Reason::{AuthFailed, PermissionDenied, UserEmpty, UserNotFound};
+    matches!(
+        error.reason(),
+        Some(AuthFailed | PermissionDenied | UserEmpty | UserNotFound)
+    )
+}
+
 /// Says which cluster has refused the credentials, since the user has given two sets.
 pub fn explain_destination(error: Error) -> Error {
-    let is_denied = |error: &ringd_client::Error| {
-        use Reason::{AuthFailed, PermissionDenied, UserEmpty, UserNotFound};
-        matches!(
-            error.reason(),
-            Some(AuthFailed | PermissionDenied | UserEmpty | UserNotFound)
-        )
-    };
     match error {
         Error::Client(error) if is_denied(&error) => Error::Refused(format!(
             "the destination refuses the credentials ({error}); a standby cluster has the users of its source, and \

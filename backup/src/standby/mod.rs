@@ -13,7 +13,7 @@ mod replicator;
 mod sender;
 mod switchover;
 
-pub use clusters::{Clusters, RoleStatus};
+pub use clusters::{Clusters, RoleStatus, alarm_fences};
 pub use switchover::{FenceKind, Switchover, SwitchoverOutcome, SwitchoverStep, promote, unfence};
 
 use crate::limits::{RECONNECT_DELAY, STANDBY_POLL_INTERVAL, TAKEOVER_DELAY};
@@ -50,7 +50,7 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
         };
         metrics.following.set(0);
         match error {
-            Error::Displaced if !wait_as_spare(clusters).await => {
+            Error::Displaced if !wait_as_spare(clusters, metrics.revision.get()).await? => {
                 info!("the destination has been opened, so replication ends");
                 return Ok(());
             }
@@ -67,20 +67,27 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
 }
 
 /// Waits while another process replicates, which a switchover does too. Returns true when that process has been silent
-/// for long enough to take over, and false once the destination is open.
-async fn wait_as_spare(clusters: &Clusters) -> bool {
+/// for long enough to take over, and false once the destination is open. It has reached the revision `reached`.
+async fn wait_as_spare(clusters: &Clusters, mut reached: i64) -> Result<bool> {
     info!("another process has taken over the destination; waiting in case it stops");
     let (mut progress, mut since) = (None, Instant::now());
     loop {
         match RoleStatus::read(&clusters.destination).await {
             Ok(status) => {
                 let Some(source) = &status.state.source else {
-                    return false;
+                    return match status.revision < reached {
+                        true => Err(Error::Refused(format!(
+                            "the destination has lost its data: it is open at revision {}, and had reached {reached}",
+                            status.revision
+                        ))),
+                        false => Ok(false),
+                    };
                 };
+                reached = source.revision;
                 if progress.replace((status.state.epoch, source.sequence)) != progress {
                     since = Instant::now();
                 } else if since.elapsed() >= TAKEOVER_DELAY {
-                    return true;
+                    return Ok(true);
                 }
             }
             // The other process cannot reach the destination either.

@@ -1,6 +1,6 @@
 //! Follows one member of the source at a time, and queues its changes for the destination.
 
-use super::clusters::{Clusters, RoleStatus, change, explain_destination};
+use super::clusters::{Clusters, RoleStatus, change, explain_destination, is_denied};
 use super::copy::{SnapshotHistory, SnapshotMetadata};
 use super::leases::LeaseTracker;
 use super::metrics::ReplicationMetrics;
@@ -8,8 +8,8 @@ use super::outbox::Outbox;
 use super::sender::Sender;
 use crate::format::{BackedUpAuthStatus, BackupPosition};
 use crate::limits::{
-    CALL_TIMEOUT, LEASE_LOOKUPS_REMOTE, OUTBOX_BYTES, POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT,
-    STANDBY_BATCH_BYTES_MIN, STANDBY_CALL_TIMEOUT, STANDBY_POLL_INTERVAL,
+    CALL_TIMEOUT, LEASE_LOOKUPS_REMOTE, OUTBOX_BYTES, POLL_INTERVAL, RECONNECT_DELAY, SOURCE_DENIALS_MAX,
+    STALL_TIMEOUT, STANDBY_BATCH_BYTES_MIN, STANDBY_CALL_TIMEOUT, STANDBY_POLL_INTERVAL,
 };
 use crate::run::backlog::Backlog;
 use crate::run::cluster::{Database, Member};
@@ -66,7 +66,8 @@ pub async fn identify(client: &Client) -> Result<(u64, i64)> {
 }
 
 /// Fails if making `destination` the standby of the source would harm either.
-async fn check_new_standby(clusters: &Clusters, source_id: u64, destination: &RoleStatus) -> Result<()> {
+async fn check_new_standby(clusters: &Clusters, destination: &RoleStatus) -> Result<()> {
+    let (source_id, source_revision) = identify(&clusters.source).await?;
     let refuse = |reason: &str| Err(Error::Refused(reason.to_string()));
     if source_id == destination.cluster_id {
         return refuse(
@@ -78,6 +79,11 @@ async fn check_new_standby(clusters: &Clusters, source_id: u64, destination: &Ro
     let followed = source.and_then(|source| source.state.source);
     if followed.is_some_and(|followed| followed.cluster_id == destination.cluster_id) {
         return refuse("the source is the standby of the destination; finish or undo the switchover first");
+    }
+    if destination.fence_for(source_id).is_some() && source_revision < destination.revision {
+        return refuse(
+            "the source has lost revisions that the destination has; to use the destination again, promote it",
+        );
     }
     let is_protected = async |client: &Client| {
         let status = client
@@ -113,7 +119,7 @@ impl<'a> Replicator<'a> {
         };
         let before = read().await?;
         match &before.state.source {
-            None if may_begin => check_new_standby(clusters, source_id, &before).await?,
+            None if may_begin => check_new_standby(clusters, &before).await?,
             None => return Err(Error::Displaced),
             Some(source) if source.cluster_id != source_id => {
                 let old = source.cluster_id;
@@ -173,13 +179,25 @@ impl<'a> Replicator<'a> {
 
     async fn follow(&self) -> Error {
         let (metrics, mut failures) = (&self.outbox.metrics, FailureLog::default());
+        let mut denials = 0;
         for endpoint in self.clusters.source.endpoints().iter().cycle() {
             let Err(interruption) = self.follow_member(endpoint).await;
+            denials = match &interruption {
+                Interruption::Failed(Error::Client(error)) if is_denied(error) => denials + 1,
+                _ => 0,
+            };
             metrics.following.set(0);
             metrics.source_errors.add(1);
             match interruption {
                 Interruption::Diverged(reason) => return Error::Diverged(reason),
                 Interruption::Failed(error @ Error::Diverged(_)) => return error,
+                // The standby would keep users that the source no longer has, unnoticed.
+                Interruption::Failed(error) if denials == SOURCE_DENIALS_MAX => {
+                    return Error::Refused(format!(
+                        "the source refuses the credentials ({error}); replication needs a user with the root role, \
+                         and until it resumes the standby keeps its present users"
+                    ));
+                }
                 Interruption::Failed(error) if failures.is_due() => {
                     warn!(%error, endpoint, "failed to follow the source; trying its endpoints in turn");
                 }

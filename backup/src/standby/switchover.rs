@@ -4,11 +4,12 @@
 //! undo reads the source's epoch, *then* takes the destination's, and removes the fence in the epoch that it read. So
 //! of any two that run at once, or whose calls arrive late, one fails before both clusters accept writes.
 
-use super::clusters::{Clusters, RoleStatus, change, explain_destination, is_transient};
+use super::clusters::{Clusters, RoleStatus, alarm_fences, change, explain_destination, is_transient};
 use super::replicator::{Replicator, identify};
 use crate::limits::{HASH_ATTEMPTS, HASH_TIMEOUT, RECONNECT_DELAY, STANDBY_CALL_TIMEOUT};
 use crate::{Error, Result};
 use bytes::Bytes;
+use ringd::state::standby::covers;
 use ringd_client::proto::admin::StandbyChangeRequest;
 use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::alarm_request::AlarmAction;
@@ -61,6 +62,8 @@ pub struct Switchover<'a> {
     pub is_fenced: bool,
     /// Whether that attempt has also opened the destination.
     pub is_finished: bool,
+    /// Another destination, for which the source is fenced as a whole.
+    pub other_destination: Option<u64>,
 }
 
 /// Repeats a step that reads an epoch and changes it, while it fails in a way that may pass.
@@ -74,10 +77,14 @@ async fn persist<T>(limit: Duration, step: impl AsyncFn() -> Result<T>) -> Resul
     }
 }
 
+fn already_fenced(destination_id: u64) -> Error {
+    Error::Refused(format!("the source is already fenced for cluster {destination_id:x}"))
+}
+
 impl<'a> Switchover<'a> {
     /// Reads both clusters' roles, and changes nothing.
     pub async fn inspect(clusters: &'a Clusters) -> Result<Switchover<'a>> {
-        let (source_id, _) = identify(&clusters.source).await?;
+        let (source_id, source_revision) = identify(&clusters.source).await?;
         let destination = RoleStatus::read(&clusters.destination)
             .await
             .map_err(explain_destination)?;
@@ -86,23 +93,31 @@ impl<'a> Switchover<'a> {
         let fence = source
             .as_ref()
             .and_then(|source| source.fence_for(destination.cluster_id));
+        // A source keeps its alarm when it is upgraded to a release that has fences.
+        let alarms = alarm_fences(&clusters.source).await?;
+        let has_alarm = fence.is_none() && alarms.contains(&destination.cluster_id);
+        let fences = source.iter().flat_map(|source| &source.state.fences);
+        let whole = fences.filter(|fence| fence.prefixes.is_empty());
+        let mut destinations = whole.map(|fence| fence.destination_id).chain(alarms);
         let mut switchover = Switchover {
             clusters,
             source_id,
             destination_id: destination.cluster_id,
             prefixes: fence.map(|fence| fence.prefixes.clone()).unwrap_or_default(),
             fence_kind: FenceKind::Fence,
-            is_fenced: fence.is_some(),
+            is_fenced: fence.is_some() || has_alarm,
             is_finished: destination.state.source.is_none(),
+            other_destination: destinations.find(|id| *id != destination.cluster_id),
         };
-        if source.is_none() {
-            let alarms = clusters.source.with_timeout(STANDBY_CALL_TIMEOUT);
-            let alarms = alarms.maintenance().alarms().await?.alarms;
-            switchover.is_fenced = alarms.iter().any(|alarm| alarm.member_id == destination.cluster_id);
-        }
+        let fenced_revision = fence.map_or(source_revision, |fence| fence.revision);
         let refuse = |reason: &str| Err(Error::Refused(reason.to_string()));
         match destination.state.source {
-            None if switchover.is_fenced && fence.is_none_or(|fence| destination.revision >= fence.revision) => {}
+            None if switchover.is_fenced && destination.revision >= fenced_revision => {}
+            None if switchover.is_fenced => {
+                return refuse(
+                    "the source is fenced for the destination, which has lost its data; do not move clients",
+                );
+            }
             Some(followed) if followed.cluster_id == source_id && !followed.is_copying => {
                 switchover.prefixes = followed.prefixes;
             }
@@ -111,7 +126,7 @@ impl<'a> Switchover<'a> {
             }
             _ => return refuse("the destination is not a standby of this source; run `ringctl replicate` first"),
         }
-        if source.is_none() {
+        if source.is_none() || has_alarm {
             let has_all_keys = switchover.prefixes.is_empty();
             switchover.fence_kind = if has_all_keys {
                 FenceKind::Alarm
@@ -125,6 +140,7 @@ impl<'a> Switchover<'a> {
     /// Runs the switchover, or finishes one. `bump` is added to the destination's revision. The source refuses writes
     /// for at most about `limit`, after which this fails; the caller should then [undo](Self::undo) it.
     pub async fn run(&self, bump: i64, limit: Duration, report: impl Fn(SwitchoverStep)) -> Result<SwitchoverOutcome> {
+        persist(limit, async || self.check_preconditions().await).await?;
         let attach = async || Replicator::attach(self.clusters, &self.prefixes, false, Arc::default()).await;
         let replicator = persist(limit, attach).await?;
         let drain = async {
@@ -166,6 +182,47 @@ impl<'a> Switchover<'a> {
         })
     }
 
+    /// Fails, before the replicator is displaced, if the switchover is bound to.
+    async fn check_preconditions(&self) -> Result<()> {
+        if let Some(id) = self.other_destination {
+            return Err(already_fenced(id));
+        }
+        if self.fence_kind == FenceKind::Fence {
+            self.check_fences(&RoleStatus::read(&self.clusters.source).await?)?;
+        }
+        let destination = self.clusters.destination.with_timeout(STANDBY_CALL_TIMEOUT);
+        let alarms = destination.maintenance().alarms().await;
+        match alarms
+            .map_err(|error| explain_destination(error.into()))?
+            .alarms
+            .first()
+        {
+            Some(alarm) => Err(Error::Refused(format!(
+                "the destination has a {} alarm, and applies nothing",
+                alarm.alarm().as_str_name()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The destination has no fences, so it must not take over keys that have moved to a third cluster.
+    fn check_fences(&self, source: &RoleStatus) -> Result<()> {
+        let overlaps = |theirs: &[Bytes]| {
+            let is_below = |one: &[Bytes], other: &[Bytes]| one.iter().any(|prefix| covers(other, prefix));
+            theirs.is_empty() || is_below(theirs, &self.prefixes) || is_below(&self.prefixes, theirs)
+        };
+        let mut others = (source.state.fences.iter()).filter(|fence| fence.destination_id != self.destination_id);
+        match others.find(|fence| overlaps(&fence.prefixes)) {
+            Some(fence) if fence.prefixes.is_empty() => Err(already_fenced(fence.destination_id)),
+            Some(fence) => Err(Error::Refused(format!(
+                "some of these keys are already fenced for cluster {:x}, and the destination would accept writes to \
+                 them too; once no client uses them here, remove that fence with `ringctl promote --prefix`",
+                fence.destination_id
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Compares the whole history, while the source still takes writes. Returns `None` if that is not possible: with
     /// prefixes, or if a compaction interferes every time. The replicator has compared the keys in any case.
     async fn compare_hashes(&self, replicator: &Replicator<'_>) -> Result<Option<i64>> {
@@ -194,9 +251,11 @@ impl<'a> Switchover<'a> {
         let source = &self.clusters.source;
         match self.fence_kind {
             FenceKind::Fence => loop {
+                let status = RoleStatus::read(source).await?;
+                self.check_fences(&status)?;
                 let fence = StandbyChangeRequest {
                     action: Action::Fence.into(),
-                    epoch: RoleStatus::read(source).await?.state.epoch,
+                    epoch: status.state.epoch,
                     cluster_id: self.destination_id,
                     prefixes: self.prefixes.clone(),
                     ..Default::default()
@@ -207,7 +266,13 @@ impl<'a> Switchover<'a> {
                     response => return Ok(response?.header.unwrap_or_default().revision),
                 }
             },
-            FenceKind::Alarm => self.set_alarm(AlarmAction::Activate).await?,
+            FenceKind::Alarm => {
+                // Of two switchovers to different destinations, at least one sees the other's alarm.
+                self.set_alarm(AlarmAction::Activate).await?;
+                if let Some(id) = (alarm_fences(source).await?.into_iter()).find(|id| *id != self.destination_id) {
+                    return Err(already_fenced(id));
+                }
+            }
             FenceKind::None => {}
         }
         Ok(identify(source).await?.1)
@@ -226,11 +291,12 @@ impl<'a> Switchover<'a> {
 
     /// Opens the destination, and returns its revision.
     async fn open(&self, request: StandbyChangeRequest) -> Result<i64> {
+        let revision = request.revision;
         match change(&self.clusters.destination, request).await {
             Err(Error::Displaced) => {
                 // An earlier attempt of this call may have succeeded.
                 let status = RoleStatus::read(&self.clusters.destination).await?;
-                let is_open = status.state.source.is_none();
+                let is_open = status.state.source.is_none() && status.revision >= revision;
                 is_open.then_some(status.revision).ok_or(Error::Displaced)
             }
             response => Ok(response?.header.unwrap_or_default().revision),

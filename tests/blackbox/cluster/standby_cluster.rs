@@ -4,5 +4,6 @@ mod faults;
 mod harness;
 mod members;
 mod prefixes;
+mod refusals;
 mod replicate;
 mod switchover;

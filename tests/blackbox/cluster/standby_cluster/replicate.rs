@@ -183,7 +183,7 @@ fn restored_replaced_or_compacted_source_is_never_spliced() {
     Replicator::start(&copy, &destination, "").assert_exits(1, "revision 4 differs");
     assert_fails(
         switchover(&copy, &destination, "--yes"),
-        &["revision 4 differs", "was not fenced"],
+        &["revision 4 differs", "has not fenced the source"],
     );
     Replicator::start(&original, &destination, "").assert_exits(1, "the source's cluster ID is");
     compact(&source, write(&source, "missed")[1]);

@@ -32,6 +32,11 @@ impl Promote {
             (Some(source), _) => flags::check_prefixes(&prefixes, &source.prefixes).map(|()| source.cluster_id)?,
             _ if !prefixes.is_empty() => return self.unfence(&client, &status, &prefixes).await,
             (None, Some(fence)) => fence.destination_id,
+            (None, None) if !standby::alarm_fences(&client).await?.is_empty() => {
+                return Err(Failure::error(
+                    "the cluster is fenced by an alarm; `alarm disarm` opens it",
+                ));
+            }
             (None, None) => {
                 return Err(Failure::error(
                     "the cluster is open: neither a standby nor fenced as a whole",

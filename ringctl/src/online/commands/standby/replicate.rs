@@ -32,7 +32,10 @@ impl Replicate {
                 return Err(Failure::bad_arguments("--status takes only the global flags"));
             }
             let (client, _) = invocation.connect().await?;
-            return print_status(&RoleStatus::read(&client).await?);
+            return print_status(
+                &RoleStatus::read(&client).await?,
+                &standby::alarm_fences(&client).await?,
+            );
         }
         let prefixes = flags::prefixes(&self.prefix)?;
         let clusters = self.destination.clusters(invocation)?;
@@ -48,7 +51,7 @@ impl Replicate {
     }
 }
 
-fn print_status(status: &RoleStatus) -> Result {
+fn print_status(status: &RoleStatus, alarm_fences: &[u64]) -> Result {
     let (id, revision) = (status.cluster_id, status.revision);
     let is_fenced = status.state.fences.iter().any(|fence| fence.prefixes.is_empty());
     let role = match &status.state.source {
@@ -57,10 +60,15 @@ fn print_status(status: &RoleStatus) -> Result {
             let (source_id, keys) = (source.cluster_id, describe(&source.prefixes));
             format!("a standby of cluster {source_id:x} for {keys}{phase}")
         }
-        None if is_fenced => "fenced".to_string(),
+        None if is_fenced || !alarm_fences.is_empty() => "fenced".to_string(),
         None => "open".to_string(),
     };
     terminal::write_line(format!("Cluster {id:x} is {role}, at revision {revision}"))?;
+    for id in alarm_fences {
+        terminal::write_line(format!(
+            "Fenced for cluster {id:x} by an alarm, which `alarm disarm` removes"
+        ))?;
+    }
     status.state.fences.iter().try_for_each(|fence| {
         let (keys, id, revision) = (describe(&fence.prefixes), fence.destination_id, fence.revision);
         terminal::write_line(format!("Fenced at revision {revision} for cluster {id:x}: {keys}"))

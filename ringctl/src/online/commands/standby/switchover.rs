@@ -57,7 +57,10 @@ impl SwitchoverArgs {
         }
         if self.undo {
             switchover.undo(limit).await?;
-            return terminal::write_line("The source accepts writes, and the destination is still its standby");
+            return terminal::write_line(match switchover.other_destination {
+                Some(id) => format!("The source stays fenced for cluster {id:x}; the destination is still its standby"),
+                None => "The source accepts writes, and the destination is still its standby".to_string(),
+            });
         }
         if switchover.is_finished {
             return terminal::write_line("The switchover is already finished: the destination is open");
@@ -113,10 +116,12 @@ async fn switch(switchover: &Switchover<'_>, bump: i64, limit: Duration) -> Resu
         Err(error) => Failure::from(error).message,
     };
     if !may_be_fenced.get() {
-        return Err(Failure::error(format!("{error}; the source was not fenced")));
+        return Err(Failure::error(format!(
+            "{error}; this switchover has not fenced the source"
+        )));
     }
     Err(Failure::error(match switchover.undo(limit).await {
-        Ok(()) => format!("{error}; the switchover was undone, and the source accepts writes"),
+        Ok(()) => format!("{error}; the switchover was undone, and its fence removed"),
         Err(cause) => format!(
             "{error}; undoing it failed too ({cause}), so the source may be fenced; run this command again, with or \
              without --undo"
