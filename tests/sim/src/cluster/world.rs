@@ -112,6 +112,10 @@ enum Scenario {
 }
 
 impl Scenario {
+    fn may_start_alone(self) -> bool {
+        !matches!(self, Scenario::Failovers | Scenario::Corruption | Scenario::Rewrites)
+    }
+
     fn adjust(self, plan: &mut ClusterConfig, seed: u64) {
         match self {
             Scenario::Failovers => plan.use_server_defaults(),
@@ -279,12 +283,11 @@ impl SimulatedCluster {
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Some runs start as a single-node cluster that others join.
-        let is_alone = seed % 8 == 5
-            && !matches!(
-                scenario,
-                Scenario::Failovers | Scenario::Corruption | Scenario::Rewrites
-            );
-        let count = if is_alone { 1 } else { drawn };
+        let count = if seed % 8 == 5 && scenario.may_start_alone() {
+            1
+        } else {
+            drawn
+        };
         scenario.adjust(&mut plan, seed);
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
             seed,
@@ -292,10 +295,8 @@ impl SimulatedCluster {
             drops_learner_first: canary == InjectedClusterBug::VoterFirst,
         });
         let founders: Vec<u64> = (1..=count).collect();
-        let members = founders
-            .iter()
-            .map(|id| (*id, Member::new(*id, &founders, &plan, &mut random)))
-            .collect();
+        let member = |id: &u64| (*id, Member::new(*id, &founders, &plan, &mut random));
+        let members = founders.iter().map(member).collect();
         let pauses_us = [20_000, 100_000, 400_000];
         SimulatedCluster {
             canary,
