@@ -218,6 +218,8 @@ impl<'a> Replicator<'a> {
         let client = self.clusters.source.with_endpoint(endpoint)?;
         let client = client.with_require_leader(true).with_timeout(CALL_TIMEOUT);
         let member = GrpcConnection::new(client.clone(), self.clusters.spool_directory.clone());
+        // A watch reports refused credentials only as a text.
+        identify(&client).await?;
         // As in the backup, this idle watch shows that every response comes from the process that gave the proof.
         let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
         let follow = async {
