@@ -283,11 +283,8 @@ impl SimulatedCluster {
         };
         let drawn = if random.below(3) == 0 { 5 } else { 3 };
         // Some runs start as a single-node cluster that others join.
-        let count = if seed % 8 == 5 && scenario.may_start_alone() {
-            1
-        } else {
-            drawn
-        };
+        let is_alone = seed % 8 == 5 && scenario.may_start_alone();
+        let count = if is_alone { 1 } else { drawn };
         scenario.adjust(&mut plan, seed);
         plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
             seed,
