@@ -224,7 +224,9 @@ impl SimulatedCluster {
             } = scrub(&member.disk, &targets)?;
             let is_recovering = core.is_repairing() || core.node().lost_term().is_some();
             // The scrubber reads no snapshot that is arriving, and no segment that is being removed or recycled.
-            let has_unread_files = member.is_receiving || segments(member).len() > read.len();
+            // Under load some always are, and they matter only while the member may crash.
+            let has_unread_segments = self.now_us < self.nemesis.ends_us && segments(member).len() > read.len();
+            let has_unread_files = member.is_receiving || has_unread_segments;
             member.is_tainted = !findings.is_empty() || is_recovering || has_unread_files;
             self.report.scrubber_findings += findings.len() as u64;
             member.requests.extend(findings);
