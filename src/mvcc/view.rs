@@ -6,7 +6,7 @@ use crate::auth::Permissions;
 use crate::pages::Root;
 use std::sync::Arc;
 
-/// What a cluster serves to its clients.
+/// The role of a cluster, which decides the requests that it serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClusterRole {
     /// Reads and writes, apart from the writes to fenced prefixes.

@@ -19,7 +19,7 @@ use ringd_client::proto::admin::{AccountSet, ReplicatedChanges, ReplicatedRecord
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What a snapshot has apart from its history.
+/// The contents of a snapshot, apart from its history.
 pub struct SnapshotMetadata {
     pub accounts: AccountSet,
     /// The ID and the TTL of each lease.

@@ -38,7 +38,7 @@ impl DeltaExpansion {
     }
 }
 
-/// What a member that cannot read delta entries gets in place of one.
+/// The replacement for a delta entry, for a member that cannot read it.
 enum DeltaSubstitute {
     Entry(Bytes),
     /// Nothing for now; raft sends the entry again.

@@ -34,7 +34,7 @@ impl PeerStreamEncoder {
     }
 }
 
-/// What the reader of a stream has advertised in its request.
+/// The extensions that the reader of a stream has advertised in its request.
 #[derive(Clone, Copy)]
 pub(super) struct StreamExtensions {
     pub progress_hints: bool,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const WRITERS: usize = 4;
 
-/// What one writer knows of its increments, each of which also puts a key of its own.
+/// The outcomes of one writer's increments, each of which also puts a key of its own.
 #[derive(Default)]
 struct Increments {
     /// The key and the revision of those that were acknowledged.

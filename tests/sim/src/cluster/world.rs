@@ -88,7 +88,7 @@ pub struct SimulatedCluster {
     next_quota_change_us: Option<u64>,
     /// When the operator next sets or removes a fence; `None` in a run without fences.
     next_fence_change_us: Option<u64>,
-    /// By member, what its scrubber and its rewrites of the WAL have done; `None` in a run that provokes none.
+    /// By member, the progress of its scrubs and rewrites; `None` in a run that provokes none.
     rewrites: Option<BTreeMap<u64, RewriteObserver>>,
     pub(super) report: ClusterRunStats,
 }

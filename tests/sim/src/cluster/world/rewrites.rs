@@ -12,7 +12,7 @@ const SCRUB_STEP_US: u64 = 100_000;
 /// A recycling takes fewer loop iterations than this.
 const RECYCLING_TURNS: u64 = 8;
 
-/// What one log core has done so far.
+/// The progress of one log core's scrubs and rewrites.
 #[derive(Default)]
 pub(super) struct RewriteObserver {
     lifetime: u64,
