@@ -22,6 +22,7 @@ pub mod conversion;
 pub mod flow;
 pub mod grpc;
 pub mod http;
+pub mod injected_bug;
 pub mod io;
 pub mod limits;
 #[cfg(not(fuzzing))]

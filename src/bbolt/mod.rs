@@ -6,6 +6,7 @@
 
 mod error;
 mod format;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod reader;
 mod source;

@@ -19,6 +19,7 @@ mod tests;
 
 use super::position::EntryIndexAndTerm;
 use super::storage::{LogStorage, RetainedEntries};
+use crate::injected_bug::is_injected;
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
@@ -81,15 +82,6 @@ pub struct ReadIndex {
     pub index: u64,
 }
 
-/// A bug to inject, for canary tests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailoverBug {
-    /// A follower that finds the leader's process gone starts an election without a pre-vote.
-    SkipsPreVote,
-    /// A leader counts the receipts of a follower with a stalled disk as acknowledgements.
-    CountsReceipts,
-}
-
 /// A batch that was returned by `next_batch` and is not persisted yet.
 struct UnpersistedReady {
     /// The number of the batch's raft-rs `Ready`.
@@ -135,9 +127,6 @@ pub struct Node {
     lost_term: Option<u64>,
     /// The seed for election timeouts in a simulation.
     timeout_seed: Option<u64>,
-    /// An injected bug for canary tests: send messages before their state is persisted.
-    sends_early: bool,
-    bug: Option<FailoverBug>,
 }
 
 impl Node {
@@ -180,8 +169,6 @@ impl Node {
             unfit: Vec::new(),
             lost_term: None,
             timeout_seed: None,
-            sends_early: false,
-            bug: None,
         })
     }
 
@@ -445,7 +432,7 @@ impl Node {
             .for_each(|message| self.fix_append_prev_index(message));
         let is_leader = self.is_leader();
         let (mut immediate, after_persist): (Vec<_>, Vec<_>) = messages.into_iter().partition(|message| {
-            self.sends_early
+            is_injected!(SendsBeforePersist)
                 || may_send_before_persist(message, term_is_persisted, is_leader)
                 || self.is_disk_stalled && stalled_disk::promises_nothing(message)
         });
@@ -664,16 +651,6 @@ impl Node {
         } else {
             String::new()
         }
-    }
-
-    /// Injects a bug for canary tests: messages are sent without waiting for persistence.
-    pub fn set_sends_early(&mut self, early: bool) {
-        self.sends_early = early;
-    }
-
-    /// Injects a bug for canary tests.
-    pub fn inject_failover_bug(&mut self, bug: FailoverBug) {
-        self.bug = Some(bug);
     }
 
     /// An entry of the log that is held in memory.

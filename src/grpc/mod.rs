@@ -4,6 +4,7 @@
 //! knows the wire protocol and grpc-go's error texts for protocol violations, and nothing of the services.
 
 mod connection;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod gzip;
 mod message;

@@ -12,6 +12,7 @@ pub mod connection;
 pub mod date;
 mod flow;
 pub mod frame;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 pub mod headers;
 pub mod hpack;

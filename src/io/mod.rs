@@ -2,7 +2,7 @@
 //!
 //! `wal` and `pages` are driven through [`disk::Disk`]: an operation is submitted with a token, and a completion with
 //! the same token arrives later. Nothing here blocks unless documented, and nothing knows what is stored. The real
-//! implementations are in `reactor`; `memory` and `faulty` are for tests and the simulator.
+//! implementations are in `reactor`; `memory` is for tools and tests, and `faulty` needs the feature `testing`.
 //! `file_system` provides disks to blocking, multi-threaded jobs.
 //! `crc` and `ordered_slab` are utilities for the modules above.
 
@@ -10,8 +10,10 @@ pub mod buffer;
 pub mod corruption;
 pub mod crc;
 pub mod disk;
+#[cfg(any(test, feature = "testing"))]
 pub mod faulty;
 pub mod file_system;
+#[cfg(any(test, feature = "testing"))]
 pub mod medium;
 pub mod memory;
 pub mod ordered_slab;

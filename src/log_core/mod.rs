@@ -21,6 +21,5 @@ pub mod scrub;
 mod storage;
 
 pub use apply::loader::stored_bytes;
-pub use membership::autopilot::{AutoMembershipAction, MembershipSafetyRule};
-pub use replication::bound_proposals::BoundProposalBug;
+pub use membership::autopilot::AutoMembershipAction;
 pub use storage::repair::RepairAllowance;

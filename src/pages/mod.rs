@@ -14,6 +14,7 @@ mod compression;
 mod defragmentation;
 mod failure;
 mod free;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod leaf_cursor;
 mod merged_read;

@@ -232,6 +232,7 @@ fn check_guard(delta: &DeltaEntry<'_>, entry: &Bytes) -> Result<(), DeltaError> 
 }
 
 /// Fuzz target. The input is a length byte, a base of eight times that length, and an entry.
+#[cfg(any(test, feature = "testing"))]
 pub fn fuzz(input: &[u8]) {
     let Some((base, data)) =
         (input.split_first()).and_then(|(length, rest)| rest.split_at_checked(8 * *length as usize))

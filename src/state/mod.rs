@@ -182,11 +182,6 @@ impl State {
         &self.standby
     }
 
-    /// Injects a bug for canary tests.
-    pub(crate) fn ignore_fences(&mut self) {
-        self.standby.ignores_fences = true;
-    }
-
     /// Whether the state depends on a feature.
     pub fn is_using(&self, feature: StoredFeature) -> bool {
         match feature {

@@ -87,6 +87,7 @@ impl Options {
 }
 
 /// Fuzz target: reads arbitrary bytes as a segment. It must not panic or allocate out of proportion to the input.
+#[cfg(any(test, feature = "testing"))]
 pub fn fuzz(bytes: &[u8]) {
     let scanned = segment::scan(bytes, 0, None, |_, kind, data| {
         recovery::decode_payload(kind, data).map(|_| ())

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 /// The library's top-level modules. Each may use only those listed before it.
 const LAYERS: &[&str] = &[
     "limits",
+    "injected_bug",
     "config",
     "proto",
     "metrics",

@@ -7,7 +7,8 @@
 //!
 //! No member campaigns earlier than raft allows, and the rules for voting and winning are unchanged.
 
-use super::{FailoverBug, Node};
+use super::Node;
+use crate::injected_bug::is_injected;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
@@ -54,7 +55,7 @@ impl Node {
     /// Makes a follower grant pre-votes at once, like etcd's `ForgetLeader`. Returns false without the pre-vote phase,
     /// since one member's campaign would then depose a healthy leader.
     pub fn forget_leader(&mut self) -> bool {
-        if self.bug == Some(FailoverBug::SkipsPreVote) && self.may_campaign() {
+        if is_injected!(SkipsPreVote) && self.may_campaign() {
             self.step(Message {
                 msg_type: MessageType::MsgTimeoutNow as i32,
                 term: self.term(),

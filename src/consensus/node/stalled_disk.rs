@@ -7,7 +7,8 @@
 //! `MsgHeartbeatResp` whose `index` is that of the acknowledgement it holds back. A receipt only opens the leader's
 //! send window, and never counts toward a quorum.
 
-use super::{FailoverBug, Node};
+use super::Node;
+use crate::injected_bug::is_injected;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 
@@ -69,7 +70,7 @@ impl Node {
 
     /// On a leader: sends a follower the entries after those that it has received.
     pub(super) fn on_receipt(&mut self, mut receipt: Message) {
-        if self.bug == Some(FailoverBug::CountsReceipts) {
+        if is_injected!(CountsReceipts) {
             receipt.set_msg_type(MessageType::MsgAppendResponse);
             return self.step(receipt);
         }

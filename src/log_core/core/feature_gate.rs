@@ -7,6 +7,7 @@
 //! up to that one: it would accept the writes among them that were refused.
 
 use super::LogCore;
+use crate::injected_bug::is_injected;
 use crate::limits::FEATURE_REPAIR_TICKS;
 use crate::state::features::{ClusterFeature, StoredFeature};
 use crate::state::members::RecordedSupport;
@@ -22,22 +23,15 @@ pub(super) struct FeatureGate {
     next_check: [Duration; StoredFeature::ALL.len()],
     /// For each stored feature: the members whose exclusion was logged.
     reported: [BTreeSet<u64>; StoredFeature::ALL.len()],
-    /// An injected bug for canary tests: every member is sent everything.
-    is_open: bool,
 }
 
 impl LogCore {
-    /// Injects a bug for canary tests.
-    pub fn inject_open_feature_gate(&mut self) {
-        self.feature_gate.is_open = true;
-    }
-
     /// Whether a peer has advertised a feature, or else is confirmed in the log.
     fn is_supported_by(&self, id: u64, feature: StoredFeature) -> bool {
         let member = self.state.members().get(id);
         let is_confirmed = || member.is_some_and(|member| member.support(feature) == Some(RecordedSupport::Confirmed));
         let advertised = self.features.supports(id, feature.into());
-        self.feature_gate.is_open || advertised.unwrap_or_else(is_confirmed)
+        is_injected!(OpensFeatureGate) || advertised.unwrap_or_else(is_confirmed)
     }
 
     /// Whether raft messages to and from a peer are dropped. One that is not a member yet is ahead of this member,

@@ -39,7 +39,6 @@ use super::membership::autopilot::AutoMembershipManager;
 use super::membership::changes::MemberChanges;
 use super::membership::features::FeatureSupport;
 use super::membership::removal::SelfRemovalTracker;
-use super::replication::bound_proposals::BoundProposalBug;
 use super::replication::connectivity::ConnectedPeers;
 use super::replication::incoming::RaftMessageValidator;
 use super::replication::leader_loss::LeaderLossDetector;
@@ -80,7 +79,6 @@ use std::time::Duration;
 
 pub use super::fatal::{FatalError, RepairRestart};
 pub use super::options::Options;
-pub use repair::RepairBug;
 pub use shutdown::PostSnapshotState;
 
 /// The single writer: it drives raft and the WAL, applies committed entries and writes checkpoints.
@@ -538,11 +536,6 @@ impl LogCore {
 
 /// Accessors for the raft loop's components and status.
 impl LogCore {
-    /// Injects a bug for canary tests.
-    pub fn inject_bound_proposal_bug(&mut self, bug: BoundProposalBug) {
-        self.incoming.bound.bug = Some(bug);
-    }
-
     /// The state machine, for setting up readers and for tests.
     pub fn state(&self) -> &State {
         &self.state

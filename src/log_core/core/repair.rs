@@ -1,6 +1,7 @@
 //! Drives the repair of a corrupt page file, and the recovery of lost entries. See `docs/repair.md`.
 
 use super::{FatalError, LogCore};
+use crate::injected_bug::is_injected;
 use crate::limits::repair::{HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL};
 use crate::log_core::fatal::RepairRestart;
 use crate::log_core::options::Options;
@@ -10,21 +11,6 @@ use crate::peers::messages::{RepairFailure, SnapshotInstallDecision};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
-
-/// A bug to inject, for canary tests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RepairBug {
-    /// A member that has lost entries takes part in elections.
-    VotesWithLostLog,
-    /// A member that has lost entries responds to the leader of the term in which it had them.
-    FollowsOldLeader,
-    /// A repair takes a snapshot that is older than the state that the member has served.
-    TakesOlderSnapshot,
-    /// A corrupt WAL segment is removed before a checkpoint has its entries.
-    RetiresEarly,
-    /// The only WAL segment is recycled before a checkpoint has its entries.
-    RecyclesEarly,
-}
 
 /// This member's means of repair.
 pub(super) struct SelfRepair {
@@ -38,7 +24,6 @@ pub(super) struct SelfRepair {
     restart: Option<RepairRestart>,
     /// When to log next that a member with lost entries has no leader.
     report_at: Duration,
-    pub bug: Option<RepairBug>,
 }
 
 impl SelfRepair {
@@ -51,7 +36,6 @@ impl SelfRepair {
             new_term: NewTermRequests::new(options.election_timeout),
             restart: None,
             report_at: LOST_ENTRIES_REPORT_INTERVAL,
-            bug: None,
         }
     }
 
@@ -111,11 +95,6 @@ impl LogCore {
     /// Whether this member's page file is corrupt, and is to be replaced by a peer's.
     pub fn is_repairing(&self) -> bool {
         self.repair.running.is_some()
-    }
-
-    /// Injects a bug for canary tests.
-    pub fn inject_repair_bug(&mut self, bug: RepairBug) {
-        self.repair.bug = Some(bug);
     }
 
     /// Handles corruption of the page file. The reports of all readers, on every core, end here.
@@ -213,7 +192,7 @@ impl LogCore {
             }
             RepairPhase::Draining { since } if pending == 0 || now >= since + timeout => {
                 // Serve cores tell the views of two stores apart by their applied index (safety rule 39).
-                let is_any = self.repair.bug == Some(RepairBug::TakesOlderSnapshot);
+                let is_any = is_injected!(TakesOlderSnapshot);
                 repair.index_min = if is_any { 0 } else { self.state.applied_index() + 1 };
                 repair.phase = RepairPhase::Waiting { until: now };
             }
@@ -306,9 +285,9 @@ impl LogCore {
             return false;
         };
         if matches!(message.msg_type(), MsgRequestVote | MsgRequestPreVote) {
-            return is_silent || self.repair.bug != Some(RepairBug::VotesWithLostLog);
+            return is_silent || !is_injected!(VotesWithLostLog);
         }
-        let is_later = message.term > term || !is_silent && self.repair.bug == Some(RepairBug::FollowsOldLeader);
+        let is_later = message.term > term || !is_silent && is_injected!(FollowsOldLeader);
         if is_later && !is_silent {
             return false;
         }

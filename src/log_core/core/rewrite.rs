@@ -1,9 +1,10 @@
 //! Replaces parts of this member's files from its memory: corrupt WAL segments, meta pages and free lists, and the only
 //! WAL segment on a full disk. All of them take checkpoints until both meta pages are new enough (safety rule 6).
 
-use super::{LogCore, RepairBug};
+use super::LogCore;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::snapshot_record;
+use crate::injected_bug::is_injected;
 use crate::io::disk::Disk;
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
@@ -90,7 +91,7 @@ impl LogCore {
         if !self.rewrites.is_retiring_segment {
             return false;
         }
-        let is_early = self.repair.bug == Some(RepairBug::RetiresEarly);
+        let is_early = is_injected!(RetiresEarly);
         match self.replica.wal().poll_retirement() {
             RetirementProgress::Writing => {}
             RetirementProgress::NeedsEntry(index) if self.pages().log_needed_after() < index && !is_early => {
@@ -116,7 +117,7 @@ impl LogCore {
         if applied_index != self.replica.node_ref().persisted_index() || !self.replica.wal_ref().is_blocked() {
             return false;
         }
-        let is_early = self.repair.bug == Some(RepairBug::RecyclesEarly);
+        let is_early = is_injected!(RecyclesEarly);
         if self.pages().log_needed_after() < applied_index && !is_early {
             return true;
         }

@@ -6,11 +6,6 @@ use crate::proto::ringdpb::StandbyChangeRequest;
 use crate::state::features::StoredFeature;
 
 impl LogCore {
-    /// Injects a bug for canary tests: this member refuses no write.
-    pub fn inject_ignored_fences(&mut self) {
-        self.state.ignore_fences();
-    }
-
     pub(super) fn reply_with_standby(&mut self, core: usize, token: u64, with_accounts: bool) {
         let report = Box::new(self.standby_report(with_accounts));
         self.replies.send(core, Reply::Standby { token, report });

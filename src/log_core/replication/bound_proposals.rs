@@ -7,6 +7,7 @@
 //! number in its entry's `index`. `reject_hint` is the lowest number that the sender still waits for.
 
 use crate::consensus::node::Node;
+use crate::injected_bug::is_injected;
 use crate::limits::{BOUND_PROPOSAL_GAPS_MAX, BOUND_PROPOSAL_SENDERS_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -61,29 +62,19 @@ impl SeenSequences {
     }
 }
 
-/// A bug to inject, for canary tests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BoundProposalBug {
-    /// A member passes on, and a leader appends, proposals that are bound to another term.
-    IgnoresTerm,
-    /// A leader appends repeated proposals.
-    IgnoresSequence,
-}
-
 /// On a leader: the bound proposals that it has appended in its term.
 #[derive(Default)]
 pub struct BoundProposalFilter {
     term: u64,
     /// By member ID and process, the oldest first.
     senders: VecDeque<((u64, Bytes), SeenSequences)>,
-    pub bug: Option<BoundProposalBug>,
 }
 
 impl BoundProposalFilter {
     /// Appends the new proposals of a valid message if this member leads in its term, and otherwise drops it.
     pub fn append(&mut self, mut message: Message, node: &mut Node) {
         if !node.is_leader() || node.term() != message.commit_term {
-            if self.bug == Some(BoundProposalBug::IgnoresTerm) {
+            if is_injected!(IgnoresTerm) {
                 node.step(message);
             }
             return;
@@ -91,7 +82,7 @@ impl BoundProposalFilter {
         if std::mem::replace(&mut self.term, node.term()) != node.term() {
             self.senders.clear();
         }
-        let ignores_sequence = self.bug == Some(BoundProposalBug::IgnoresSequence);
+        let ignores_sequence = is_injected!(IgnoresSequence);
         let seen = self.seen_from(&message);
         seen.raise(message.reject_hint);
         message

@@ -8,6 +8,7 @@ mod arbitrary;
 pub mod codec;
 pub mod counters;
 mod driver;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 pub mod identity;
 pub mod native;

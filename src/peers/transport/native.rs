@@ -161,6 +161,7 @@ impl NativeMessage for PageStreamHead {
 }
 
 /// A fuzz target: whatever decodes as a message survives a round trip.
+#[cfg(any(test, feature = "testing"))]
 pub fn fuzz(bytes: &[u8]) {
     fn round_trip<M: NativeMessage + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
         if let Ok(message) = M::decode(bytes) {

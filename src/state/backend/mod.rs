@@ -9,6 +9,7 @@
 //! and `meta` buckets.
 
 mod export;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod import;
 pub mod names;

@@ -3,6 +3,7 @@
 use super::StandbyTracker;
 use super::error::StandbyError;
 use crate::auth;
+use crate::injected_bug::is_injected;
 use crate::limits::standby::{STANDBY_PREFIX_BYTES_MAX, STANDBY_PREFIXES_MAX};
 use crate::mvcc::view::ClusterRole;
 use crate::proto::etcdserverpb::{
@@ -46,7 +47,7 @@ impl StandbyTracker {
             || (request.lease_revoke.as_ref()).is_some_and(|revoke| self.freezes_lease(revoke.id, lessor))
             || role != ClusterRole::Open && is_global();
         match role {
-            _ if !is_refused || self.ignores_fences => Ok(()),
+            _ if !is_refused || is_injected!(IgnoresFences) => Ok(()),
             ClusterRole::Copying | ClusterRole::Standby => Err(StandbyError::Standby),
             ClusterRole::Fenced | ClusterRole::Open => Err(StandbyError::Fenced),
         }

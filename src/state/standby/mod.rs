@@ -80,8 +80,6 @@ pub struct StandbyTracker {
     /// How many parts the page file has, and how many of those are still among `parts`.
     stored_parts: usize,
     unchanged_parts: usize,
-    /// An injected bug for canary tests: no write is refused.
-    pub(crate) ignores_fences: bool,
 }
 
 impl StandbyTracker {

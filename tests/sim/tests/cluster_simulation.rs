@@ -4,9 +4,7 @@
 //! By default this runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` selects a number of seeds or a
 //! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
 
-use ringd::consensus::node::FailoverBug;
-use ringd::log_core::core::RepairBug;
-use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
+use ringd::injected_bug::ServerBug;
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
     run_with_corruption, run_with_deltas, run_with_fences, run_with_native_snapshots, run_with_quotas,
@@ -257,8 +255,8 @@ fn cluster_invariants_hold_with_fences() {
 
 #[test]
 fn member_that_ignores_a_fence_is_detected() {
-    let run = |seed| run_with_fences(seed, InjectedClusterBug::IgnoredFence);
-    driver::assert_detected("IgnoredFence", 0..CANARY_SEEDS, &["passed the fence"], run);
+    let run = |seed| run_with_fences(seed, InjectedClusterBug::Server(ServerBug::IgnoresFences));
+    driver::assert_detected("IgnoresFences", 0..CANARY_SEEDS, &["passed the fence"], run);
 }
 
 #[test]
@@ -318,8 +316,8 @@ fn older_member_that_gets_no_substitute_for_a_delta_entry_is_detected() {
 
 #[test]
 fn sending_quotas_to_an_older_member_is_detected() {
-    let run = |seed| run_with_quotas(seed, InjectedClusterBug::OpenQuotaGate);
-    driver::assert_detected("OpenQuotaGate", 5..5 + CANARY_SEEDS, &["cannot enforce"], run);
+    let run = |seed| run_with_quotas(seed, InjectedClusterBug::Server(ServerBug::OpensFeatureGate));
+    driver::assert_detected("OpensFeatureGate", 5..5 + CANARY_SEEDS, &["cannot enforce"], run);
 }
 
 #[test]
@@ -349,13 +347,13 @@ fn assert_repair_bug_is_detected(bug: InjectedClusterBug, first_seed: u64, expec
 #[test]
 fn vote_with_a_lost_log_is_detected() {
     let expected = ["a different one", "both lead", "no member applied"];
-    assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::VotesWithLostLog), 0, &expected);
+    assert_repair_bug_is_detected(InjectedClusterBug::Server(ServerBug::VotesWithLostLog), 0, &expected);
 }
 
 #[test]
 fn following_the_old_leader_with_a_lost_log_is_detected() {
     let expected = ["has lost entries", "until all members are repaired"];
-    assert_repair_bug_is_detected(InjectedClusterBug::Repair(RepairBug::FollowsOldLeader), 0, &expected);
+    assert_repair_bug_is_detected(InjectedClusterBug::Server(ServerBug::FollowsOldLeader), 0, &expected);
 }
 
 #[test]
@@ -375,7 +373,7 @@ fn forgotten_term_is_detected() {
 #[test]
 fn repair_from_an_older_snapshot_is_detected() {
     assert_repair_bug_is_detected(
-        InjectedClusterBug::Repair(RepairBug::TakesOlderSnapshot),
+        InjectedClusterBug::Server(ServerBug::TakesOlderSnapshot),
         0,
         &["went back"],
     );
@@ -407,7 +405,7 @@ fn scrubber_that_confirms_against_old_targets_is_detected() {
 #[test]
 fn segment_retired_before_its_checkpoint_is_detected() {
     assert_detected_with_rewrites(
-        InjectedClusterBug::Repair(RepairBug::RetiresEarly),
+        InjectedClusterBug::Server(ServerBug::RetiresEarly),
         "a segment is missing",
     );
 }
@@ -415,7 +413,7 @@ fn segment_retired_before_its_checkpoint_is_detected() {
 #[test]
 fn segment_recycled_before_its_checkpoint_is_detected() {
     assert_detected_with_rewrites(
-        InjectedClusterBug::Repair(RepairBug::RecyclesEarly),
+        InjectedClusterBug::Server(ServerBug::RecyclesEarly),
         "older than the WAL",
     );
 }
@@ -482,7 +480,7 @@ fn assert_detected_as(canary: InjectedClusterBug, from: u64, expected: &[&str]) 
 #[test]
 fn sending_before_persisting_is_detected() {
     assert_detected_as(
-        InjectedClusterBug::SendBeforePersist,
+        InjectedClusterBug::Server(ServerBug::SendsBeforePersist),
         1,
         &["not linearizable", "both lead", "was applied"],
     );
@@ -490,26 +488,26 @@ fn sending_before_persisting_is_detected() {
 
 #[test]
 fn appending_a_proposal_of_another_term_is_detected() {
-    let canary = InjectedClusterBug::BoundProposals(BoundProposalBug::IgnoresTerm);
+    let canary = InjectedClusterBug::Server(ServerBug::IgnoresTerm);
     assert_detected_as(canary, 23, &["applied twice"]);
 }
 
 #[test]
 fn appending_a_repeated_proposal_is_detected() {
-    let canary = InjectedClusterBug::BoundProposals(BoundProposalBug::IgnoresSequence);
+    let canary = InjectedClusterBug::Server(ServerBug::IgnoresSequence);
     assert_detected_as(canary, 1, &["applied twice"]);
 }
 
 #[test]
 fn election_on_one_members_word_is_detected() {
-    let run = |seed| run_failovers(seed, InjectedClusterBug::Failover(FailoverBug::SkipsPreVote));
+    let run = |seed| run_failovers(seed, InjectedClusterBug::Server(ServerBug::SkipsPreVote));
     // The first fault of this seed is the false report.
     driver::assert_detected("SkipsPreVote", 6..6 + CANARY_SEEDS, &["caused an election"], run);
 }
 
 #[test]
 fn counting_receipts_toward_a_quorum_is_detected() {
-    let run = |seed| run_failovers(seed, InjectedClusterBug::Failover(FailoverBug::CountsReceipts));
+    let run = |seed| run_failovers(seed, InjectedClusterBug::Server(ServerBug::CountsReceipts));
     driver::assert_detected("CountsReceipts", 5..5 + CANARY_SEEDS, &["not durable on a quorum"], run);
 }
 
@@ -599,7 +597,7 @@ fn assert_detected_with_autopilot(canary: InjectedClusterBug, from: u64, expecte
 #[test]
 fn promotion_of_a_lagging_learner_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Lag),
+        InjectedClusterBug::Server(ServerBug::IgnoresLag),
         42,
         &["the learner lags", "PromoteStandby"],
     );
@@ -608,7 +606,7 @@ fn promotion_of_a_lagging_learner_is_detected() {
 #[test]
 fn automatic_change_without_a_quorum_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Quorum),
+        InjectedClusterBug::Server(ServerBug::IgnoresQuorum),
         3,
         &["there is no quorum"],
     );
@@ -617,7 +615,7 @@ fn automatic_change_without_a_quorum_is_detected() {
 #[test]
 fn promotion_of_a_learner_with_a_role_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Role),
+        InjectedClusterBug::Server(ServerBug::IgnoresRole),
         1,
         &["the learner has a role"],
     );
@@ -626,7 +624,7 @@ fn promotion_of_a_learner_with_a_role_is_detected() {
 #[test]
 fn replacement_before_the_delay_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Delay),
+        InjectedClusterBug::Server(ServerBug::IgnoresDelay),
         1,
         &["within the standby's delay"],
     );
@@ -635,7 +633,7 @@ fn replacement_before_the_delay_is_detected() {
 #[test]
 fn promotion_before_removal_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Order),
+        InjectedClusterBug::Server(ServerBug::IgnoresOrder),
         1,
         &["lowers the fault tolerance"],
     );
@@ -644,7 +642,7 @@ fn promotion_before_removal_is_detected() {
 #[test]
 fn action_before_the_stable_time_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Stability),
+        InjectedClusterBug::Server(ServerBug::IgnoresStability),
         2,
         &["for the stable time"],
     );
@@ -653,7 +651,7 @@ fn action_before_the_stable_time_is_detected() {
 #[test]
 fn choice_of_a_member_with_an_alarm_is_detected() {
     assert_detected_with_autopilot(
-        InjectedClusterBug::Without(MembershipSafetyRule::Fitness),
+        InjectedClusterBug::Server(ServerBug::IgnoresFitness),
         1,
         &["an alarm names the member"],
     );

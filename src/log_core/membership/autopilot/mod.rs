@@ -19,10 +19,11 @@ mod setbacks;
 #[cfg(test)]
 mod tests;
 
-pub use plan::{AutoMembershipAction, MembershipSafetyRule};
+pub use plan::AutoMembershipAction;
 
 use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
+use crate::injected_bug::is_injected;
 use crate::log_core::mailbox::profile::{
     AutoMembershipFlags, AutoPromoteRemoveCounts, MemberRole, MembershipStatus, SpaceReport,
 };
@@ -54,8 +55,6 @@ pub struct AutoMembershipManager {
     notices: LoggedMembershipNotices,
     counts: AutoPromoteRemoveCounts,
     last_action: Option<AutoMembershipAction>,
-    /// The safety rule to skip: an injected bug for canary tests.
-    disabled: Option<MembershipSafetyRule>,
 }
 
 impl AutoMembershipManager {
@@ -72,7 +71,6 @@ impl AutoMembershipManager {
             notices: LoggedMembershipNotices::default(),
             counts: AutoPromoteRemoveCounts::default(),
             last_action: None,
-            disabled: None,
         }
     }
 
@@ -114,7 +112,7 @@ impl AutoMembershipManager {
         self.profiles.insert(profile, members, now);
         // A member at the edge of its quota has space now and then. It must keep it for the stable time.
         if let Some(observations) = self.observations.as_mut().filter(|_| profile.is_unfit())
-            && self.disabled != Some(MembershipSafetyRule::Fitness)
+            && !is_injected!(IgnoresFitness)
         {
             observations.interrupt(profile.id);
         }
@@ -170,7 +168,6 @@ impl AutoMembershipManager {
             profiles: &self.profiles,
             observations: &observations,
             setbacks: &self.setbacks,
-            disabled: self.disabled,
             now,
         };
         let (planned, obstacle) = planner.plan();
@@ -186,7 +183,7 @@ impl AutoMembershipManager {
             if !is_confirmed && !node.is_sole_voter() {
                 reads.request_round();
             }
-            is_confirmed || self.disabled == Some(MembershipSafetyRule::Quorum)
+            is_confirmed || is_injected!(IgnoresQuorum)
         });
         if let Some(action) = confirmed {
             planner.log(action);
@@ -203,9 +200,9 @@ impl AutoMembershipManager {
             return None;
         }
         let mut observations = current.unwrap_or_else(|| PeerHealthTracker::new(node, self.election_timeout, now));
-        let max_lag = Some(self.config.max_lag).filter(|_| self.disabled != Some(MembershipSafetyRule::Lag));
+        let max_lag = Some(self.config.max_lag).filter(|_| !is_injected!(IgnoresLag));
         observations.sample(node, members, max_lag, now);
-        if !observations.has_quorum(members, now) && self.disabled != Some(MembershipSafetyRule::Quorum) {
+        if !observations.has_quorum(members, now) && !is_injected!(IgnoresQuorum) {
             observations.restart_silence(now);
         }
         Some(observations)
@@ -238,10 +235,5 @@ impl AutoMembershipManager {
     /// The automatic membership change or leadership transfer that was started since the last call, for simulations.
     pub fn take_last_action(&mut self) -> Option<AutoMembershipAction> {
         self.last_action.take()
-    }
-
-    /// Injects a bug for canary tests: this safeguard is skipped.
-    pub fn disable_safeguard(&mut self, safeguard: MembershipSafetyRule) {
-        self.disabled = Some(safeguard);
     }
 }

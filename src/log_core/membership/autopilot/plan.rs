@@ -10,6 +10,7 @@ use super::profiles::MembershipFlagsByMember;
 use super::setbacks::LeadershipBackoff;
 use crate::config::membership::{LearnerRole, MembershipConfig};
 use crate::consensus::node::quorum;
+use crate::injected_bug::is_injected;
 use crate::log_core::mailbox::profile::AutoMembershipFlags;
 use crate::state::alarm::Alarms;
 use crate::state::members::{Member, Members};
@@ -42,26 +43,6 @@ impl AutoMembershipAction {
     }
 }
 
-/// A safety rule of automatic membership changes that canary tests disable, to show that the simulation detects its
-/// absence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MembershipSafetyRule {
-    /// A lagging member is neither promoted nor made the leader.
-    Lag,
-    /// No automatic membership change is made without a confirmed quorum.
-    Quorum,
-    /// Automatic promotion skips learners that have a `--learner-role`.
-    Role,
-    /// An unreachable voter is replaced only after the `--standby-delay` of the learner that replaces it.
-    Delay,
-    /// When a voter is replaced, it is removed before the standby learner is promoted.
-    Order,
-    /// A member must stay caught up for a minimum time before it is promoted or made the leader.
-    Stability,
-    /// A member that an alarm names, or that is out of space, is neither promoted nor made the leader.
-    Fitness,
-}
-
 /// Why an automatic membership change that is due cannot be made: a log message, and the member that it is about.
 pub(super) type AutopilotObstacle = (&'static str, u64);
 
@@ -88,7 +69,6 @@ pub(super) struct MembershipChangePlanner<'a> {
     pub profiles: &'a MembershipFlagsByMember,
     pub observations: &'a PeerHealthTracker,
     pub setbacks: &'a LeadershipBackoff,
-    pub disabled: Option<MembershipSafetyRule>,
     pub now: Duration,
 }
 
@@ -124,7 +104,7 @@ impl MembershipChangePlanner<'_> {
     }
 
     fn is_unfit(&self, id: u64) -> bool {
-        self.profiles.is_unfit(id, self.alarms) && self.disabled != Some(MembershipSafetyRule::Fitness)
+        self.profiles.is_unfit(id, self.alarms) && !is_injected!(IgnoresFitness)
     }
 
     /// The first unfit member for which `is_wanted` holds, to name it in an obstacle.
@@ -146,17 +126,17 @@ impl MembershipChangePlanner<'_> {
     }
 
     fn learners(&self, role: Option<LearnerRole>) -> impl Iterator<Item = CaughtUpPeer<'_>> {
-        let ignores_roles = role.is_none() && self.disabled == Some(MembershipSafetyRule::Role);
+        let ignores_roles = role.is_none() && is_injected!(IgnoresRole);
         let learners = self.members.iter().filter(|member| member.is_learner);
         let candidates = learners.filter_map(|member| self.candidate(member));
         candidates.filter(move |candidate| candidate.profile.learner_role == role || ignores_roles)
     }
 
     fn stable_time(&self) -> Duration {
-        match self.disabled {
-            Some(MembershipSafetyRule::Stability) => Duration::ZERO,
-            _ => self.config.stable_time,
+        if is_injected!(IgnoresStability) {
+            return Duration::ZERO;
         }
+        self.config.stable_time
     }
 
     fn is_stable(&self, candidate: &CaughtUpPeer<'_>) -> bool {
@@ -180,8 +160,7 @@ impl MembershipChangePlanner<'_> {
             return Ok(None);
         };
         let is_due = |standby: &AutoMembershipFlags| {
-            silence >= Duration::from_millis(standby.standby_delay_ms)
-                || self.disabled == Some(MembershipSafetyRule::Delay)
+            silence >= Duration::from_millis(standby.standby_delay_ms) || is_injected!(IgnoresDelay)
         };
         if self.observations.is_responsive(voter, self.now) {
             return Ok(None);
@@ -189,10 +168,10 @@ impl MembershipChangePlanner<'_> {
         match standbys().find(|standby| self.is_stable(standby) && is_due(standby.profile)) {
             Some(standby) => {
                 let standby = standby.profile.id;
-                Ok(Some(match self.disabled {
-                    Some(MembershipSafetyRule::Order) => AutoMembershipAction::PromoteStandby { standby, voter },
-                    _ => AutoMembershipAction::RemoveVoter { voter, standby },
-                }))
+                if is_injected!(IgnoresOrder) {
+                    return Ok(Some(AutoMembershipAction::PromoteStandby { standby, voter }));
+                }
+                Ok(Some(AutoMembershipAction::RemoveVoter { voter, standby }))
             }
             None => {
                 let learners = self.members.iter().filter(|member| member.is_learner);

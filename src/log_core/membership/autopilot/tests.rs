@@ -80,7 +80,6 @@ impl Situation {
             profiles: &profiles,
             observations: &PeerHealthTracker::of(1, &[2, 3, 4, 5], self.silent, NOW),
             setbacks: &LeadershipBackoff::default(),
-            disabled: None,
             now: NOW,
         };
         let (action, obstacle) = planner.plan();

@@ -26,9 +26,7 @@ mod roles;
 mod world;
 
 pub use super::report::SimulationFailure;
-use ringd::consensus::node::FailoverBug;
-use ringd::log_core::core::RepairBug;
-use ringd::log_core::{BoundProposalBug, MembershipSafetyRule};
+use ringd::injected_bug::ServerBug;
 use world::SimulatedCluster;
 pub use world::{
     run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_fences,
@@ -40,8 +38,6 @@ pub use world::{
 pub enum InjectedClusterBug {
     /// No bug is injected: the simulation must succeed.
     None,
-    /// Injected bug: raft messages are sent before the state that they depend on is persisted.
-    SendBeforePersist,
     /// Injected bug: disks acknowledge syncs without performing them.
     SyncsLie,
     /// Injected bug: linearizable reads skip ReadIndex.
@@ -64,12 +60,8 @@ pub enum InjectedClusterBug {
     SourcesIdentity,
     /// Injected bug: a follower may send a checkpoint that is older than the leader's offer.
     StaleSnapshotSource,
-    /// Injected bug: automatic membership changes skip one of their safety rules.
-    Without(MembershipSafetyRule),
-    /// Injected bug: a leader can append a bound proposal a second time.
-    BoundProposals(BoundProposalBug),
-    /// Injected bug: an early election, or a member with a stalled disk, breaks its safety rule.
-    Failover(FailoverBug),
+    /// Injected bug: the server's own code breaks a safety rule.
+    Server(ServerBug),
     /// Injected bug: linearizable reads skip ReadIndex on read-only replicas.
     StaleReplicaRead,
     /// Injected bug: `--add-members-as-learners` has no effect.
@@ -78,18 +70,12 @@ pub enum InjectedClusterBug {
     EarlyAlarm,
     /// Injected bug: a member disarms NOSPACE while its key index is still full.
     EarlyDisarm,
-    /// Injected bug: a member that cannot enforce quotas is sent entries and snapshots like any other.
-    OpenQuotaGate,
-    /// Injected bug: one member applies the writes that a fence refuses.
-    IgnoredFence,
     /// Injected bug: a delta entry is made against another value than the key had.
     OtherDeltaBase,
     /// Injected bug: the transport delivers delta entries to a member that cannot read them.
     DeltasToAnyMember,
     /// Injected bug: the leader never learns that a member cannot read delta entries, and so substitutes nothing.
     NoDeltaSubstitutes,
-    /// Injected bug: a repair breaks one of its safety rules.
-    Repair(RepairBug),
     /// Injected bug: a member with a corrupt WAL takes a term that is too low for the last one in which it took part.
     ForgottenTerm,
     /// Injected bug: a member drops its log when a snapshot repairs its page file.

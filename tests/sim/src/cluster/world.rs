@@ -34,6 +34,7 @@ use nemesis::FaultSchedule;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 use rewrites::RewriteObserver;
+use ringd::injected_bug::{self, ServerBug};
 use ringd::io::medium::SeededRng;
 use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::MemberChange;
@@ -257,6 +258,10 @@ impl SimulatedCluster {
         swarm: Option<SeedDerivedConfig>,
         scenario: Scenario,
     ) -> SimulatedCluster {
+        injected_bug::inject(match canary {
+            InjectedClusterBug::Server(bug) => Some(bug),
+            _ => None,
+        });
         let mut random = SeededRng::new(seed);
         let mut profile = WorkloadProfile::draw(&mut random);
         profile.keys = profile.keys.min(30);
@@ -397,23 +402,10 @@ impl SimulatedCluster {
             }
             Err(error) => return Err(format!("member {id} failed to start: {error}")),
         }
-        let early = self.canary == InjectedClusterBug::SendBeforePersist;
+        let early = self.canary == InjectedClusterBug::Server(ServerBug::SendsBeforePersist);
         member.disk.set_syncs_lie(self.canary == InjectedClusterBug::SyncsLie);
         let core = member.core.as_mut().expect("the member is up");
-        core.node().set_sends_early(early);
-        if let InjectedClusterBug::BoundProposals(bug) = self.canary {
-            core.inject_bound_proposal_bug(bug);
-        }
-        if let InjectedClusterBug::Failover(bug) = self.canary {
-            core.node().inject_failover_bug(bug);
-        }
-        if let InjectedClusterBug::Repair(bug) = self.canary {
-            core.inject_repair_bug(bug);
-        }
         self.report.starts_without_state += u64::from(core.is_repairing());
-        if let InjectedClusterBug::Without(safeguard) = self.canary {
-            core.autopilot().disable_safeguard(safeguard);
-        }
         if early && id > 1 {
             // A slow disk lengthens the time between sending a raft message and persisting its state.
             member.disk.set_delay_us(100_000..600_000);

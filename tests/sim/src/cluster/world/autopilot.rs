@@ -8,8 +8,9 @@ use crate::cluster::roles::LEARNERS_MAX;
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::model::Op;
 use ringd::config::membership::LearnerRole;
+use ringd::injected_bug::ServerBug;
+use ringd::log_core::AutoMembershipAction;
 use ringd::log_core::mailbox::messages::{MemberChange, Request};
-use ringd::log_core::{AutoMembershipAction, MembershipSafetyRule};
 use ringd::state::members::Member as MemberRecord;
 
 const MEMBERS_MAX: usize = 8;
@@ -58,7 +59,7 @@ impl SimulatedCluster {
     pub(in crate::cluster) fn holds_alarms(&self) -> bool {
         let has_alarms = self.plan.roles.is_some_and(|roles| match self.canary {
             InjectedClusterBug::None => roles.seed % 3 == 1,
-            canary => canary == InjectedClusterBug::Without(MembershipSafetyRule::Fitness),
+            canary => canary == InjectedClusterBug::Server(ServerBug::IgnoresFitness),
         });
         has_alarms && self.now_us < self.nemesis.ends_us && self.now_us % ALARM_PERIOD_US < ALARM_PERIOD_US / 2
     }
@@ -108,8 +109,8 @@ impl SimulatedCluster {
         };
         let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_learner);
         let fault = match self.canary {
-            InjectedClusterBug::Without(MembershipSafetyRule::Quorum) => 0,
-            InjectedClusterBug::Without(MembershipSafetyRule::Order) => 3,
+            InjectedClusterBug::Server(ServerBug::IgnoresQuorum) => 0,
+            InjectedClusterBug::Server(ServerBug::IgnoresOrder) => 3,
             _ => self.random.below(5),
         };
         match fault {

@@ -1,6 +1,6 @@
 //! The simulated operator's fences, and their checks. The model decides which writes they refuse.
 
-use crate::cluster::{InjectedClusterBug, SimulatedCluster};
+use crate::cluster::SimulatedCluster;
 use ringd::proto::ringdpb::StandbyChangeRequest;
 use ringd::proto::ringdpb::standby_change_request::Action;
 use ringd::state::standby;
@@ -44,9 +44,6 @@ impl SimulatedCluster {
         }
         let core = self.members.get_mut(&id).and_then(|member| member.core.as_mut());
         let core = core.expect("the member is up");
-        if self.canary == InjectedClusterBug::IgnoredFence && id == 1 {
-            core.inject_ignored_fences();
-        }
         // An entry that is applied in several steps has the applied index from its first.
         if core.state().applied_index() != self.ledger.applied() || core.node().is_apply_behind() {
             return Ok(());

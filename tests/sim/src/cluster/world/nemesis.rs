@@ -3,6 +3,7 @@
 use crate::cluster::network::NetworkConditions;
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::load::SHORT_LEASES;
+use ringd::injected_bug::ServerBug;
 use ringd::io::faulty::DiskFaultRule;
 use ringd::io::medium::SeededRng;
 use ringd::peers::messages::TransportEvent;
@@ -214,7 +215,7 @@ impl SimulatedCluster {
     }
 
     fn crash_members(&mut self) {
-        let all = self.one_in(6) || self.canary == InjectedClusterBug::SendBeforePersist;
+        let all = self.one_in(6) || self.canary == InjectedClusterBug::Server(ServerBug::SendsBeforePersist);
         let Some(one) = self.pick_member() else { return };
         let ids: Vec<u64> = if all { self.up().collect() } else { vec![one] };
         ids.into_iter().for_each(|id| self.crash(id));

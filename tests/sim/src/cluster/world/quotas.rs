@@ -1,6 +1,6 @@
 //! The simulated operator's quotas by prefix, and their checks. The model decides which writes they refuse.
 
-use crate::cluster::{InjectedClusterBug, SimulatedCluster};
+use crate::cluster::SimulatedCluster;
 use crate::model::quotas::usage;
 use ringd::proto::ringdpb::Quota;
 use ringd::state::prefix_quotas;
@@ -53,9 +53,6 @@ impl SimulatedCluster {
         }
         let core = self.members.get_mut(&id).and_then(|member| member.core.as_mut());
         let core = core.expect("the member is up");
-        if self.canary == InjectedClusterBug::OpenQuotaGate {
-            core.inject_open_feature_gate();
-        }
         let (quotas, applied) = (core.state().quotas(), core.state().applied_index());
         if id == self.plan.older_member {
             self.report.checks_after_quotas += u64::from(self.ledger.ended_quotas_at().is_some_and(|at| at <= applied));

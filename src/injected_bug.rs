@@ -1,0 +1,86 @@
+//! Bugs that tests inject, to show that their checks detect them. Without the feature `testing`, [`is_injected`] is the
+//! constant `false`, and nothing else of this module exists.
+
+/// Whether the named [`ServerBug`] is injected into the calling thread.
+#[cfg(feature = "testing")]
+macro_rules! is_injected {
+    ($bug:ident) => {
+        $crate::injected_bug::injected() == Some($crate::injected_bug::ServerBug::$bug)
+    };
+}
+
+#[cfg(not(feature = "testing"))]
+macro_rules! is_injected {
+    ($bug:ident) => {
+        cfg!(feature = "testing")
+    };
+}
+
+pub(crate) use is_injected;
+
+/// A broken safety rule.
+#[cfg(feature = "testing")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerBug {
+    /// Linearizable reads skip ReadIndex.
+    StaleReads,
+    /// Raft messages are sent before the state that they depend on is persisted.
+    SendsBeforePersist,
+    /// A follower that finds the leader's process gone starts an election without a pre-vote.
+    SkipsPreVote,
+    /// A leader counts the receipts of a follower with a stalled disk as acknowledgements.
+    CountsReceipts,
+    /// A member passes on, and a leader appends, proposals that are bound to another term.
+    IgnoresTerm,
+    /// A leader appends repeated proposals.
+    IgnoresSequence,
+    /// A member that lacks a cluster feature is sent entries and snapshots like any other.
+    OpensFeatureGate,
+    /// A member applies the writes that a fence refuses.
+    IgnoresFences,
+    /// A member that has lost entries takes part in elections.
+    VotesWithLostLog,
+    /// A member that has lost entries responds to the leader of the term in which it had them.
+    FollowsOldLeader,
+    /// A repair takes a snapshot that is older than the state that the member has served.
+    TakesOlderSnapshot,
+    /// A corrupt WAL segment is removed before a checkpoint has its entries.
+    RetiresEarly,
+    /// The only WAL segment is recycled before a checkpoint has its entries.
+    RecyclesEarly,
+    /// The autopilot promotes a lagging member, or makes it the leader.
+    IgnoresLag,
+    /// The autopilot acts without a confirmed quorum.
+    IgnoresQuorum,
+    /// The autopilot promotes learners that have a `--learner-role`.
+    IgnoresRole,
+    /// The autopilot replaces an unreachable voter before the `--standby-delay` has passed.
+    IgnoresDelay,
+    /// The autopilot promotes a standby before it removes the voter.
+    IgnoresOrder,
+    /// The autopilot does not wait until a member has stayed caught up.
+    IgnoresStability,
+    /// The autopilot promotes a member that an alarm names or that is out of space, or makes it the leader.
+    IgnoresFitness,
+}
+
+#[cfg(feature = "testing")]
+thread_local! {
+    /// Per thread, because simulations run in parallel. The environment variable is for tests of server processes. A
+    /// release build ignores it, even if it got the feature by being built together with the tests.
+    static INJECTED: std::cell::Cell<Option<ServerBug>> = {
+        let is_set = std::env::var_os("RINGD_INJECTED_BUG").is_some_and(|name| name == "stale-reads");
+        std::cell::Cell::new((cfg!(debug_assertions) && is_set).then_some(ServerBug::StaleReads))
+    };
+}
+
+/// Replaces the bug of the calling thread.
+#[cfg(feature = "testing")]
+pub fn inject(bug: Option<ServerBug>) {
+    INJECTED.set(bug);
+}
+
+#[cfg(feature = "testing")]
+pub(crate) fn injected() -> Option<ServerBug> {
+    INJECTED.get()
+}
