@@ -20,7 +20,7 @@ const BOXED: [&str; 10] = [
     "standby",
 ];
 
-/// The field number with which `state::depth` overwrites fields of the wrong wire type. No message may use it.
+/// The field number with which `proto::depth` overwrites fields of the wrong wire type. No message may use it.
 const UNUSED_FIELD: i32 = 15;
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -13,8 +13,6 @@
 pub mod api;
 pub mod auth;
 pub mod bbolt;
-#[cfg(not(fuzzing))]
-mod client;
 pub mod config;
 pub mod consensus;
 #[cfg(not(fuzzing))]

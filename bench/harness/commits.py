@@ -1,4 +1,4 @@
-"""Compares two commits by the criterion benches of benches/hot: both are built, each in a temporary git worktree, then
+"""Compares two commits by the criterion benches of bench/micro: both are built, each in a temporary git worktree, then
 their benches run in turn, A B, B A, and so on, and the ratios are printed.
 
 A ratio is B's time over A's; a bench counts as slower or faster when every round says so and their median by more

@@ -6,12 +6,13 @@
 use bytes::Bytes;
 use prost::Message;
 use ringd::peers::transport;
+use ringd::proto::depth;
 use ringd::proto::json;
 use ringd::proto::plain::{self, FastDecodableMessage};
 use ringd::proto::schema::HasSchema;
 use ringd::proto::{etcdserverpb as pb, health};
 use ringd::state::backend;
-use ringd::state::depth;
+use ringd::state::entry::decode_entry;
 use ringd::state::{StateError, validate};
 use ringd::{bbolt, grpc, http, pages, wal};
 use std::fmt::Debug;
@@ -134,8 +135,8 @@ fn requests(input: &[u8]) {
         6 => {
             plain_is_prosts::<pb::InternalRaftRequest>(&bytes);
             let (mut request, mut again) = Default::default();
-            if depth::decode_entry(&bytes, &mut request).is_ok() {
-                assert_eq!(depth::decode_entry(&request.encode_to_vec().into(), &mut again), Ok(()));
+            if decode_entry(&bytes, &mut request).is_ok() {
+                assert_eq!(decode_entry(&request.encode_to_vec().into(), &mut again), Ok(()));
                 assert_eq!(again, request);
             }
         }

@@ -50,7 +50,7 @@ fn inner_header(revision: i64) -> Option<ResponseHeader> {
     })
 }
 
-/// The encoded `KeyValue` for one key of a range; `None` if it has to be read from the database file first.
+/// The encoded `KeyValue` for one key of a range; `None` if it has to be read from the page file first.
 pub fn row_bytes<'r>(
     row: &RangeResultKey,
     projection: ResponseFieldSelection,

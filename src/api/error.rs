@@ -5,6 +5,7 @@
 use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::RequestDropReason;
+use crate::proto::depth::DecodeError;
 use crate::state::StateError;
 use crate::state::prefix_quotas::QuotaChangeError;
 use crate::state::standby::StandbyError;
@@ -54,7 +55,7 @@ pub fn status(error: &StateError) -> Status {
         StateError::Access(error) => access_code(*error),
         StateError::LeaseNotFound => Code::NotFound,
         StateError::LeaseExists => Code::FailedPrecondition,
-        StateError::NestedTooDeep { .. } | StateError::Malformed { .. } => {
+        StateError::Decode(_) => {
             return Status::unreadable_request(decode_error_text(error).unwrap_or_default());
         }
         StateError::NotPrimary
@@ -102,13 +103,13 @@ pub fn stream_status(error: &StateError) -> Status {
 /// The text of Go's protobuf library for a decoding error. More detail would make it differ from etcd's.
 fn decode_error_text(error: &StateError) -> Option<&'static str> {
     match error {
-        StateError::NestedTooDeep { .. } => Some("proto: exceeded maximum recursion depth"),
-        StateError::Malformed { .. } => Some("proto: cannot parse invalid wire-format data"),
+        StateError::Decode(DecodeError::NestedTooDeep { .. }) => Some("proto: exceeded maximum recursion depth"),
+        StateError::Decode(DecodeError::Malformed { .. }) => Some("proto: cannot parse invalid wire-format data"),
         _ => None,
     }
 }
 
-/// The status for a request that the raft thread dropped.
+/// The status for a request that the log core dropped.
 pub fn dropped(reason: RequestDropReason) -> Status {
     match reason {
         RequestDropReason::NoLeader => Status::new(Code::Unavailable, "etcdserver: leader changed"),
@@ -242,7 +243,7 @@ mod tests {
             (StateError::LeaseTtlTooLarge, 11, "etcdserver: too large lease TTL"),
             (StateError::Corrupt, 15, "etcdserver: corrupt cluster"),
             (
-                StateError::NestedTooDeep { limit: 10_000 },
+                StateError::Decode(DecodeError::NestedTooDeep { limit: 10_000 }),
                 13,
                 "grpc: error unmarshalling request: proto: exceeded maximum recursion depth",
             ),

@@ -1,6 +1,6 @@
 //! The client-facing API: gRPC services, plain HTTP endpoints, and etcd's error table.
 //!
-//! * `core`: the state that the services share on one serving thread, and the dispatch of calls.
+//! * `core`: the state that the services share on one serve core, and the dispatch of calls.
 //! * `method`: the table of gRPC methods and their handlers.
 //! * `services`: the handlers, one file per gRPC service.
 //! * `read`, `encode`: the read path, and the encoding of responses.

@@ -1,6 +1,6 @@
 //! Runs the [scrubber](crate::log_core::scrub) as background work of one serve core.
 
-use crate::api::core::store::MvccStoreHandle;
+use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, query};
 use crate::limits::scrub::{SCRUB_BYTES_PER_SECOND, SCRUB_FIRST_DELAY, SCRUB_READ_COST_MIN, SCRUB_RESTART_DELAY};
 use crate::log_core::mailbox::messages::Request;
@@ -84,7 +84,7 @@ impl Pass<'_> {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             self.metrics.duration_ms.set(took.as_millis() as u64);
             self.metrics.completed_at_ms.set(now.as_millis() as u64);
-            tracing::info!(?took, "scrubbed the database file and the WAL");
+            tracing::info!(?took, "scrubbed the page file and the WAL");
         }
         Some(Ok(()))
     }

@@ -1,6 +1,6 @@
 //! Role-based access control (RBAC): users, roles, permissions and simple tokens.
 //!
-//! [`Accounts`] is replicated state, changed only by apply. Serving threads use [`Permissions`], an immutable snapshot
+//! [`Accounts`] is replicated state, changed only by apply. Serve cores use [`Permissions`], an immutable snapshot
 //! that is published together with the data that it guards. A [`Principal`] is a user, or an anonymous caller, as of
 //! one such snapshot.
 

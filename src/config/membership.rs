@@ -16,7 +16,7 @@ pub enum LearnerRole {
     ReadOnly,
 }
 
-/// The validated automatic-membership flags.
+/// The validated membership flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MembershipConfig {
     /// `--add-members-as-learners`.
@@ -36,7 +36,7 @@ pub struct MembershipConfig {
 }
 
 impl MembershipConfig {
-    /// Parses the automatic-membership flags. The error lists every conflict between them.
+    /// Parses the membership flags. The error lists every conflict between them.
     pub(super) fn from_raw(raw: &RawConfig) -> Result<MembershipConfig, ConfigError> {
         let learner_role = match raw.get("learner-role") {
             "none" => None,

@@ -5,9 +5,9 @@ use super::ConfigError;
 /// How WAL writes reach the disk (`--wal-writer`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalWriteMode {
-    /// `ring`: one write with RWF_DSYNC on the raft thread's io_uring.
+    /// `ring`: one write with RWF_DSYNC on the log core's io_uring.
     Ring,
-    /// `ring-linked`: a write and an fdatasync, linked, on the raft thread's io_uring.
+    /// `ring-linked`: a write and an fdatasync, linked, on the log core's io_uring.
     RingLinked,
     /// `ring-helper`: durable writes block a helper thread, all other WAL I/O uses io_uring.
     RingHelper,

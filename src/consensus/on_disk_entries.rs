@@ -2,7 +2,7 @@
 //!
 //! These entries serve lagging followers. When raft-rs requests one, it gets `LogTemporarilyUnavailable`; `read_back`
 //! reads a range from the WAL, and raft-rs retries. Only the terms, which rarely change, and the range read last are
-//! kept in memory. A lookup costs O(log t) for t terms. Owned by the raft thread.
+//! kept in memory. A lookup costs O(log t) for t terms. Owned by the log core.
 
 use super::position::EntryIndexAndTerm;
 use raft::eraftpb::Entry;

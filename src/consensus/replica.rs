@@ -27,7 +27,7 @@ use std::time::Duration;
 pub use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, snapshot_record};
 
 /// A raft node and its WAL.
-pub struct RaftNodeWithWal {
+pub struct Replica {
     identity: Identity,
     node: Node,
     wal: wal::Writer,
@@ -46,7 +46,7 @@ pub struct RaftNodeWithWal {
     recovery_bytes: usize,
 }
 
-impl RaftNodeWithWal {
+impl Replica {
     /// Recovers the WAL in `directory`, or creates it with `initial_members` as the voters of a new cluster (empty when
     /// joining one). Everything recovered is synced again before this returns.
     pub fn start<D: Disk>(
@@ -55,7 +55,7 @@ impl RaftNodeWithWal {
         options: ReplicaOptions,
         applied: &AppliedState,
         initial_members: &[InitialMember],
-    ) -> Result<(RaftNodeWithWal, Option<wal::TailRepair>), ReplicaError> {
+    ) -> Result<(Replica, Option<wal::TailRepair>), ReplicaError> {
         let after = applied.position.index;
         let recovered = recover(disk, directory, &options, applied)?;
         let recovery_bytes = recovered.as_ref().map_or(0, |recovered| recovered.peak_bytes);
@@ -98,7 +98,7 @@ impl RaftNodeWithWal {
         };
         let node = Node::new(node_options, storage)?;
         Ok((
-            RaftNodeWithWal {
+            Replica {
                 identity,
                 node,
                 wal,
@@ -355,10 +355,10 @@ mod tests {
     }
 
     /// Starts a replica and makes it leader. Also returns the entries committed on the way.
-    fn start(disk: &mut impl Disk, applied: &AppliedState) -> (RaftNodeWithWal, Vec<(u64, Bytes)>) {
+    fn start(disk: &mut impl Disk, applied: &AppliedState) -> (Replica, Vec<(u64, Bytes)>) {
         let directory = Path::new("/data/member/wal");
         let (mut replica, _) =
-            RaftNodeWithWal::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
+            Replica::start(disk, directory, options(Some(IDENTITY)), applied, &initial_members()).unwrap();
         settle(&mut replica, disk);
         // raft-rs does not campaign while a committed membership change is unapplied.
         let mut found = committed(&mut replica);
@@ -368,11 +368,11 @@ mod tests {
         (replica, found)
     }
 
-    fn settle(replica: &mut RaftNodeWithWal, disk: &mut impl Disk) {
+    fn settle(replica: &mut Replica, disk: &mut impl Disk) {
         settle_at(replica, disk, Duration::ZERO);
     }
 
-    fn settle_at(replica: &mut RaftNodeWithWal, disk: &mut impl Disk, now: Duration) {
+    fn settle_at(replica: &mut Replica, disk: &mut impl Disk, now: Duration) {
         let mut completions = Vec::new();
         replica.pump(disk, now);
         while replica.wal().in_flight() > 0 {
@@ -384,7 +384,7 @@ mod tests {
         }
     }
 
-    fn committed(replica: &mut RaftNodeWithWal) -> Vec<(u64, Bytes)> {
+    fn committed(replica: &mut Replica) -> Vec<(u64, Bytes)> {
         let entries: Vec<_> = std::iter::from_fn(|| replica.node().next_committed()).collect();
         if let Some(last) = entries.last() {
             replica.node().applied(last.index);
@@ -483,12 +483,12 @@ mod tests {
                 owner: Some(owner),
             };
             let directory = Path::new("/data/member/wal");
-            let started = RaftNodeWithWal::start(&mut disk, directory, options(None), &applied, &[]);
+            let started = Replica::start(&mut disk, directory, options(None), &applied, &[]);
             started.err().expect("another log").to_string()
         };
         for (index, term) in [(1, term + 1), (3, term + 1), (3, term - 1)] {
             let error = refused(index, term, IDENTITY);
-            assert!(error.contains("does not match the database file"), "{error}");
+            assert!(error.contains("does not match the page file"), "{error}");
         }
         let other = Identity {
             member_id: 0x8,
@@ -496,7 +496,7 @@ mod tests {
         };
         assert_eq!(
             refused(3, term, other),
-            "the WAL belongs to member 7 of cluster c, but the database file to member 8 of cluster c; set --wal-dir \
+            "the WAL belongs to member 7 of cluster c, but the page file to member 8 of cluster c; set --wal-dir \
              to this database's WAL"
         );
     }
@@ -523,7 +523,7 @@ mod tests {
         let mut disk = disk();
         let directory = Path::new("/data/member/wal");
         let begin = |disk: &mut MemoryDisk, identity| {
-            RaftNodeWithWal::start(
+            Replica::start(
                 disk,
                 directory,
                 options(identity),

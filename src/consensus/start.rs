@@ -105,7 +105,7 @@ pub enum ReplicaError {
     },
     /// The WAL belongs to another member.
     #[error(
-        "the WAL belongs to member {:x} of cluster {:x}, but the database file to member {:x} of cluster {:x}; set \
+        "the WAL belongs to member {:x} of cluster {:x}, but the page file to member {:x} of cluster {:x}; set \
          --wal-dir to this database's WAL",
         found.member_id, found.cluster_id, owner.member_id, owner.cluster_id
     )]
@@ -117,7 +117,7 @@ pub enum ReplicaError {
     },
     /// The WAL's entries contradict the page store's applied index and term.
     #[error(
-        "the WAL does not match the database file: it has entry {found} of term {found_term}, but the database \
+        "the WAL does not match the page file: it has entry {found} of term {found_term}, but the database \
          file holds entry {applied} of term {applied_term}; check that --wal-dir is this member's"
     )]
     WalMismatch {
@@ -132,7 +132,7 @@ pub enum ReplicaError {
     },
     /// A snapshot has replaced the WAL's entries, and the page store lacks it.
     #[error(
-        "the database file is older than the WAL: it holds entry {applied}, but the WAL continues a snapshot of entry \
+        "the page file is older than the WAL: it holds entry {applied}, but the WAL continues a snapshot of entry \
          {after}; {}",
         WAL_REMEDY
     )]
@@ -144,7 +144,7 @@ pub enum ReplicaError {
     },
     /// The WAL ends before the page store's applied index.
     #[error(
-        "the end of the WAL is missing: it ends at entry {last}, but the database file holds entry {applied}; {}",
+        "the end of the WAL is missing: it ends at entry {last}, but the page file holds entry {applied}; {}",
         WAL_REMEDY
     )]
     WalTooShort {

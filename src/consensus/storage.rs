@@ -3,7 +3,7 @@
 //! Every entry here is also in the WAL or in a batch being written to it; the WAL is the durable copy and this is the
 //! readable one. Checkpointed entries leave memory, except those retained for slightly lagging followers. A follower
 //! that lags further gets entries from the WAL (`on_disk_entries`), and beyond that a snapshot. Reads cost O(1) per
-//! entry. Owned by the raft thread.
+//! entry. Owned by the log core.
 
 use super::on_disk_entries::OnDiskEntries;
 use super::position::EntryIndexAndTerm;

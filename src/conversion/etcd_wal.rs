@@ -8,7 +8,8 @@ use crate::auth;
 use crate::bbolt::FileByteSource;
 use crate::limits::WAL_SEGMENT_BYTES;
 use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::{depth, legacy};
+use crate::state::entry::decode_entry;
+use crate::state::legacy;
 use crate::wal::offline::{SegmentEnd, SegmentReader};
 use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot, WalRecordPayload};
 use bytes::Bytes;
@@ -277,7 +278,7 @@ fn check_entry(entry: &Entry) -> Result<(), String> {
         return Err(format!("writes to the v2 store, {}", legacy::V2_REMEDY));
     }
     let mut request = InternalRaftRequest::default();
-    depth::decode_entry(&entry.data, &mut request).map_err(|error| {
+    decode_entry(&entry.data, &mut request).map_err(|error| {
         format!(
             "is not a v3 request: {error}. The likely cause is a user or role name that is not UTF-8: start etcd, \
              delete that user or role, and stop etcd with SIGTERM"

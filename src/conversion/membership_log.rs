@@ -14,7 +14,7 @@ use crate::consensus::convert::kind;
 use crate::limits::conversion::MEMBERSHIP_CANDIDATES_MAX;
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::proto::membershippb::ClusterMemberAttrSetRequest;
-use crate::state::depth::decode_entry;
+use crate::state::entry::decode_entry;
 use crate::state::legacy::V2Store;
 use crate::state::members::Member;
 use crate::wal::{ConfState, Entry};

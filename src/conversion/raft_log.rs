@@ -9,7 +9,7 @@ use super::error::{ConversionError, failed};
 use crate::io::buffer::ALIGNMENT;
 use crate::limits::WAL_SEGMENT_BYTES;
 use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::depth::decode_entry;
+use crate::state::entry::decode_entry;
 use crate::state::version::MinorVersion;
 use crate::wal::offline::SegmentWriter;
 use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot};

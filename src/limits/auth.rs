@@ -8,13 +8,13 @@ pub const SIMPLE_TOKEN_TTL: Duration = Duration::from_secs(300);
 pub const JWT_TTL: Duration = Duration::from_secs(300);
 /// bcrypt ignores the bytes of a password beyond this length.
 pub const PASSWORD_MAX_BYTES: usize = 72;
-/// Logins that may wait for password hashing, per serving thread.
+/// Logins that may wait for password hashing, per serve core.
 pub const LOGINS_WAITING_MAX: usize = 20_000;
 /// Verified passwords that are cached, so that a repeated login skips bcrypt.
 pub const PASSWORD_CACHE_ENTRIES: usize = 1024;
-/// Entries in each serving thread's cache of credentials by token.
+/// Entries in each serve core's cache of credentials by token.
 pub const CREDENTIAL_CACHE_ENTRIES: usize = 256;
-/// Verified JWTs that each serving thread caches.
+/// Verified JWTs that each serve core caches.
 pub const JWT_CACHE_ENTRIES: usize = 4096;
 /// How often the JWT key files are checked for changes.
 pub const JWT_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,9 +18,9 @@ const _: () = assert!(USAGE_PREFIXES_MAX * (PREFIX_BYTES_MAX + 192) <= super::ba
 pub const LOAD_MEASUREMENTS_MAX: usize = 8;
 pub const LOAD_DURATION_MIN: Duration = Duration::from_millis(100);
 pub const LOAD_DURATION_MAX: Duration = Duration::from_secs(60);
-/// How often a load measurement checks whether all serving threads have reported.
+/// How often a load measurement checks whether all serve cores have reported.
 pub const LOAD_POLL: Duration = Duration::from_millis(20);
-/// Key prefixes or clients that a load measurement tracks at once, per serving thread and in its response.
+/// Key prefixes or clients that a load measurement tracks at once, per serve core and in its response.
 pub const LOAD_ROWS_MAX: usize = 512;
 /// Maximum lagging watches that a load measurement reports.
 pub const LOAD_WATCHES_MAX: usize = 32;
@@ -37,7 +37,7 @@ pub const UNSAMPLED_LATENCY: Duration = Duration::from_millis(100);
 pub const METRICS_PREFIXES_MAX: usize = 256;
 pub const METRICS_PATTERNS_MAX: usize = 32;
 
-/// Audit records that wait to be written: their number per serving thread, and their size over all threads.
+/// Audit records that wait to be written: their number per serve core, and their size over all threads.
 pub const AUDIT_MAILBOX: usize = 1 << 16;
 pub const AUDIT_QUEUE_BYTES: usize = 16 << 20;
 /// How often the audit log's writer thread drains its mailboxes, and the size at which it writes a batch of lines.

@@ -33,8 +33,8 @@ pub use watch::*;
 pub const STALL_REPORT: std::time::Duration = std::time::Duration::from_millis(100);
 /// Rate limit for stall warnings. Further stalls are only counted.
 pub const STALL_REPORTS_PER_SECOND: u64 = 10;
-/// The most CPU cores used without `--cores` or `--cpus`. The single raft thread limits the writes, and each further
-/// serving thread gets a smaller share of the memory for caches and connections.
+/// The most CPU cores used without `--cores` or `--cpus`. The single log core limits the writes, and each further
+/// serve core gets a smaller share of the memory for caches and connections.
 pub const CORES_DEFAULT_MAX: usize = 16;
 /// The largest `--cores` that may exceed the number of CPUs. Each core has its own thread, io_uring and buffers.
 pub const CORES_UNPINNED_MAX: usize = 64;
@@ -107,7 +107,7 @@ pub const PROPOSAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs
 
 // Limits of the event loops that serve client connections.
 
-/// Submission queue entries of each serving thread's io_uring. Usually enough for one loop iteration.
+/// Submission queue entries of each serve core's io_uring. Usually enough for one loop iteration.
 pub const SERVE_RING_ENTRIES: u32 = 1024;
 /// Maximum events returned by one `epoll_wait`.
 pub const SERVE_EVENTS: usize = 1024;
@@ -116,9 +116,9 @@ pub const READ_THREADS: usize = 8;
 pub const READS_PER_THREAD: usize = 2;
 /// Rounds of runnable tasks (which may wake each other) that the async executor runs before it polls for I/O.
 pub const SERVE_ROUNDS: usize = 8;
-/// Interval of the timer that detects a stall of a serving thread's event loop.
+/// Interval of the timer that detects a stall of a serve core's event loop.
 pub const SERVE_HEARTBEAT: std::time::Duration = std::time::Duration::from_millis(250);
-/// Size of a serving thread's receive buffer, and so the maximum size of one socket read.
+/// Size of a serve core's receive buffer, and so the maximum size of one socket read.
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
@@ -128,11 +128,11 @@ pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
 pub const WRITE_PARTS: usize = 512;
 /// A write starts in the log core's own thread only this soon after the last write to its file has completed.
 pub const DISK_INLINE_WRITE_GAP_MAX: std::time::Duration = std::time::Duration::from_millis(10);
-/// Reads of the database file that each serving thread may have in flight.
+/// Reads of the page file that each serve core may have in flight.
 pub const PAGE_READS_IN_FLIGHT: usize = 64;
 /// Length of the kernel's queue of connections not yet accepted.
 pub const ACCEPT_BACKLOG: i32 = 4096;
-/// Accepted connections that may be queued for one serving thread.
+/// Accepted connections that may be queued for one serve core.
 pub const ACCEPTED_QUEUE: usize = 1024;
 /// File descriptors that client connections may not use; at most 1/[`DESCRIPTORS_RESERVED_DIVISOR`] of the limit. WAL
 /// segments, the page file, snapshots and peer connections need them. Incoming peer connections may use half.
@@ -165,7 +165,7 @@ pub const MAX_TXN_LEVELS: usize = 256;
 
 /// Keys that one step of a key index scan visits before it returns a key to resume from: under 1 ms of work.
 pub const INDEX_SLICE_ENTRIES: usize = 4096;
-/// Maximum size of the raft thread's hash table of index entries, which suffices for two million keys.
+/// Maximum size of the log core's hash table of index entries, which suffices for two million keys.
 pub const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 /// Unused key index allocations freed (about 50 µs) after each batch of applied entries, unless the batch retired more.
 pub const INDEX_FREE_PIECES: usize = 1024;
@@ -282,9 +282,9 @@ const _: () = assert!(LEASE_EXPIRIES_PER_SECOND < LEASE_REVOKE_RATE_PER_SECOND);
 
 /// Bytes of recent records in one block of the in-memory event window; a larger record has a block of its own.
 pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
-/// The in-memory window of recent events keeps its dropped blocks for reuse, up to 1/N of its memory limit.
+/// The event window keeps its dropped blocks for reuse, up to 1/N of its memory limit.
 pub const WINDOW_SPARE_PART: usize = 16;
-/// Minimum number of record headers allocated for one block of the in-memory window of recent events.
+/// Minimum number of record headers allocated for one block of the event window.
 pub const WINDOW_BLOCK_RECORDS_MIN: usize = 512;
 /// Initial estimate of the record size, which sizes the first block's header table in the in-memory event window.
 pub const WINDOW_RECORD_BYTES_MIN: usize = 64;
@@ -306,7 +306,7 @@ pub const JSON_SHOWN_BYTES: usize = 128;
 pub const NET_TICK: std::time::Duration = std::time::Duration::from_millis(250);
 /// Protocol events dispatched for one connection before it yields to the other connections.
 pub const NET_EVENTS_PER_TURN: usize = 1024;
-/// Bytes of partially received requests per serving thread, regardless of the memory budget.
+/// Bytes of partially received requests per serve core, regardless of the memory budget.
 pub const NET_UNFINISHED_BYTES_MAX: usize = 128 << 20;
 /// Bytes compressed or decompressed that count as one event towards a connection's [`NET_EVENTS_PER_TURN`].
 pub const NET_COMPRESSED_BYTES_PER_EVENT: usize = 2048;
@@ -318,13 +318,13 @@ pub const NET_FLUSH_BYTES: usize = 1 << 20;
 pub const NET_WAKE: usize = 64;
 /// While response memory is over budget, connections that are stalled for this long are closed.
 pub const NET_SHED_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
-/// Buffered bytes per serving thread that count as a burst. After a burst, free memory is returned to the OS.
+/// Buffered bytes per serve core that count as a burst. After a burst, free memory is returned to the OS.
 pub const NET_BURST_BYTES: usize = 16 << 20;
-/// Bytes received by a serving thread after which free memory is returned to the OS: even cancelled calls allocate.
+/// Bytes received by a serve core after which free memory is returned to the OS: even cancelled calls allocate.
 pub const NET_BURST_RECEIVED_BYTES: u64 = 1 << 20;
 /// Largest output buffer kept by an idle connection.
 pub const NET_SPARE_BYTES: usize = 16 * 1024;
-/// In-process gRPC calls that each serving thread may have in flight on behalf of clients.
+/// In-process gRPC calls that each serve core may have in flight on behalf of clients.
 pub const NET_LOCAL_CALLS: usize = 16_384;
 /// How long a finished connection waits for the peer to close.
 pub const NET_LINGER: std::time::Duration = std::time::Duration::from_secs(1);
@@ -382,7 +382,7 @@ pub const LEASE_BYTES: usize = 256;
 pub const LOADER_READS: u64 = 64;
 /// MVCC records scanned ahead while values are loaded to apply a raft entry, so that page reads can be batched.
 pub const LOADER_AHEAD_RECORDS: usize = 256;
-/// MVCC records written or fetched in one step of applying entries, before the raft thread turns to other work.
+/// MVCC records written or fetched in one step of applying entries, before the log core turns to other work.
 pub const APPLY_SLICE_RECORDS: usize = 1000;
 /// Record bytes written or fetched after which one step of applying entries ends.
 pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
@@ -448,30 +448,30 @@ pub const IMPORT_SKIPPED_MAX: usize = 16;
 
 // Limits of client request handling (`api`).
 
-/// The index of the queue for client requests in a mailbox from a serving thread to the raft thread.
+/// The index of the queue for client requests in a mailbox from a serve core to the log core.
 pub const API_MAILBOX_LANE: usize = 0;
 /// Bytes of each request retained for the slow-request log line. Usually covers its keys.
 pub const API_REQUEST_PREFIX_BYTES: usize = 192;
-/// Rate limit for slow-request log lines, per serving thread.
+/// Rate limit for slow-request log lines, per serve core.
 pub const API_SLOW_LINES_PER_SECOND: u32 = 10;
-/// Requests per serving thread that await a reply from the raft thread.
+/// Requests per serve core that await a reply from the log core.
 pub const API_WAITING: usize = 65_536;
-/// A serving thread reuses the allocations of a transaction that has at most this many compares and operations.
+/// A serve core reuses the allocations of a transaction that has at most this many compares and operations.
 pub const SPARE_TXN_OPERATIONS_MAX: usize = 16;
 /// Size of the buffer that consecutive proposals share. One allocation per proposal would cost more, because another
 /// thread frees it.
 pub const API_PROPOSALS_BYTES: usize = 32 << 10;
 /// Streams with `require-leader` are closed after this many election timeouts without a leader. Same as etcd.
 pub const LEADERLESS_ELECTIONS: u32 = 3;
-/// The raft thread times out requests itself and reports why. A request handler waits this much longer for that reply.
+/// The log core times out requests itself and reports why. A request handler waits this much longer for that reply.
 pub const API_LOG_CORE_GRACE: std::time::Duration = std::time::Duration::from_millis(500);
-/// Requests per serving thread that are being forwarded to the leader.
+/// Requests per serve core that are being forwarded to the leader.
 pub const API_FORWARDS: usize = 16_384;
 /// Bytes of the proposals among the [`API_WAITING`] requests.
 pub const API_WAITING_BYTES: usize = 64 << 20;
 /// Unanswered keep-alives per stream above which no more are read (backpressure).
 pub const API_KEEP_ALIVES: usize = 1024;
-/// Leases that each serving thread can renew without a round trip to the raft thread, at about 70 bytes each.
+/// Leases that each serve core can renew without a round trip to the log core, at about 70 bytes each.
 pub const API_RENEWERS: usize = 65_536;
 /// How long a call of etcd's Go client waits for a member that has a leader and is catching up, before it is refused.
 /// The client tries 100 times, so with a single endpoint it still waits for longer than the request timeout.
@@ -502,7 +502,7 @@ pub const API_SMALL_LOADS: usize = 8;
 pub const API_SLICE_ROWS: usize = 1000;
 /// Key-values that a long range fetches from the index at a time.
 pub const API_WALK_ROWS: usize = 128;
-/// Paginated lists whose remaining key count a serving thread remembers, and the most bytes of their range's bounds.
+/// Paginated lists whose remaining key count a serve core remembers, and the most bytes of their range's bounds.
 pub const API_LIST_REMAINDERS: usize = 64;
 pub const API_LIST_REMAINDER_KEY_BYTES: usize = 2048;
 /// Read-aheads for one batch of a long range: enough for inner nodes, leaves and values. A small cache would repeat
@@ -526,15 +526,15 @@ pub const API_STREAM_ROWS_MIN: usize = 10;
 
 // Limits of the server's mailboxes, snapshots, memory budget and shutdown.
 
-/// Capacity of the request queue from each serving thread to the raft thread. Must be a power of two.
+/// Capacity of the request queue from each serve core to the log core. Must be a power of two.
 pub const REQUEST_MAILBOX: usize = 8192;
-/// Capacity of the reply queue from the raft thread to each serving thread. Must be a power of two.
+/// Capacity of the reply queue from the log core to each serve core. Must be a power of two.
 pub const REPLY_MAILBOX: usize = 32_768;
-/// Capacity of the queue that notifies a serving thread of newly applied changes. One unread notification is enough.
+/// Capacity of the queue that notifies a serve core of newly applied changes. One unread notification is enough.
 pub const PUBLISHED_MAILBOX: usize = 2;
-/// The index of the queue for replies in a mailbox from the raft thread to a serving thread.
+/// The index of the queue for replies in a mailbox from the log core to a serve core.
 pub const REPLY_LANE: usize = 0;
-/// The index of the queue in a serving thread's mailbox that announces a new read snapshot of the store.
+/// The index of the queue in a serve core's mailbox that announces a new read snapshot of the store.
 pub const PUBLISHED_LANE: usize = 1;
 /// Capacity of the queue of progress hints to a serve core; more are dropped.
 pub const PROGRESS_HINT_MAILBOX: usize = 256;
@@ -577,7 +577,7 @@ pub const SNAPSHOT_REMOVE_BYTES: u64 = 32 << 20;
 pub const SNAPSHOT_REMOVE_PAUSES: u32 = 2;
 /// Maximum pause between two steps of truncating a received snapshot file to remove it.
 pub const SNAPSHOT_REMOVE_PAUSE_MAX: std::time::Duration = std::time::Duration::from_millis(300);
-/// How long to wait for the raft thread to accept or reject a received snapshot, and how often to poll.
+/// How long to wait for the log core to accept or reject a received snapshot, and how often to poll.
 pub const SNAPSHOT_ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(5);
 /// How long startup waits for an address or a directory lock that is in use, and how often it retries. A killed process
@@ -592,17 +592,17 @@ pub const MEMBER_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_
 pub const MEMBER_LIST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// Maximum size of a peer's member list response, in bytes.
 pub const MEMBER_LIST_BYTES_MAX: u64 = 4 << 20;
-/// Requests that the raft thread dequeues from one sender per loop iteration.
+/// Requests that the log core dequeues from one sender per loop iteration.
 pub const LOG_REQUESTS_PER_TURN: usize = 4096;
-/// Maximum connections per serving thread.
+/// Maximum connections per serve core.
 pub const CONNECTIONS_PER_CORE: usize = 50_000;
 /// Minimum value of `--memory-budget`.
 pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
-/// Maximum size of the in-memory window of recent events, regardless of the memory budget. Older records are served
+/// Maximum size of the event window, regardless of the memory budget. Older records are served
 /// from the page caches. With a window four times as large, gets after many writes use 20% less CPU, but a million
 /// small keys use twice the memory.
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
-/// Maximum total size of the serving threads' page caches, unless the quota is larger.
+/// Maximum total size of the serve cores' page caches, unless the quota is larger.
 pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;
 /// Minimum total size of the page caches, or half of the memory budget's share for pages if that is less.
 pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
@@ -638,7 +638,7 @@ pub const PIN_OLD_BYTES_MAX: u64 = 1 << 30;
 
 // Limits of metrics.
 
-/// Distinct client API versions that each serving thread counts.
+/// Distinct client API versions that each serve core counts.
 pub const METRICS_CLIENT_VERSIONS: usize = 16;
 
 // Version monitoring and corruption checks.
@@ -650,7 +650,7 @@ pub const VERSION_MONITOR_POLL_INTERVAL: std::time::Duration = std::time::Durati
 pub const CORRUPT_ALARM_RETRY_ELECTIONS: u32 = 2;
 /// Election timeouts for which a member keeps running after apply has needed a corrupt page: enough for one retry.
 pub const CORRUPT_EXIT_ELECTIONS: u32 = CORRUPT_ALARM_RETRY_ELECTIONS + 1;
-/// Concurrent hash computations for peers, per serving thread.
+/// Concurrent hash computations for peers, per serve core.
 pub const PEER_HASHES_MAX: usize = 4;
 /// Compaction hashes retained. Same as etcd.
 pub const COMPACTION_HASHES_KEPT: usize = 10;

@@ -3,7 +3,7 @@
 use super::client::UNARY_REQUEST_BYTES_MAX;
 use std::time::Duration;
 
-/// Tracing spans queued per serving thread, and the interval at which they are exported.
+/// Tracing spans queued per serve core, and the interval at which they are exported.
 pub const SPANS_MAILBOX: usize = 2048;
 pub const SPANS_LANE: usize = 0;
 pub const SPANS_INTERVAL: Duration = Duration::from_secs(1);

@@ -69,7 +69,7 @@ pub const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const RAFT_RESPONSE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum response body of peer requests outside the raft endpoints. Must fit a lease with many keys.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
-/// Concurrent peer requests per serving thread, each on its own connection. Also the size of the idle connection pool.
+/// Concurrent peer requests per serve core, each on its own connection. Also the size of the idle connection pool.
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
 /// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! The raft thread's counters for the metrics. Other threads get a copy in the `Status` reply.
+//! The log core's counters for the metrics. Other threads get a copy in the `Status` reply.
 
 use crate::consensus::group_commit::{WalGroupCommitStats, disk_times};
 use crate::metrics::{Histogram, exponential};
@@ -35,7 +35,7 @@ impl LeaderChangeCause {
     }
 }
 
-/// The raft thread's metrics counters, as totals since the process started.
+/// The log core's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RaftLoopCounters {
     /// Leader changes seen.

@@ -1,4 +1,4 @@
-//! Errors that stop the raft loop.
+//! Errors that stop the log core.
 
 use crate::consensus::start::ReplicaError;
 use crate::io::corruption::REMEDY;
@@ -17,7 +17,7 @@ pub enum FatalError {
     /// A stored key-value that an entry depends on can't be loaded.
     #[error(transparent)]
     Load(#[from] PageFileLoadError),
-    /// A snapshot has replaced this member's state. The caller must start a new raft loop and pass it this one's
+    /// A snapshot has replaced this member's state. The caller must start a new log core and pass it this one's
     /// [`PostSnapshotState`](super::core::PostSnapshotState).
     #[error("installed a raft snapshot; reloading the raft state and the store from it")]
     Installed,
@@ -60,10 +60,10 @@ pub enum RepairRestart {
 #[derive(Debug, thiserror::Error)]
 pub enum PageFileLoadError {
     /// A page is corrupt.
-    #[error("failed to load a key-value from the database file: {0}; {remedy}", remedy = REMEDY)]
+    #[error("failed to load a key-value from the page file: {0}; {remedy}", remedy = REMEDY)]
     Corrupt(crate::pages::Corrupt),
     /// A page can't be read.
-    #[error("failed to read the database file at byte offset {offset}: {source}")]
+    #[error("failed to read the page file at byte offset {offset}: {source}")]
     Disk {
         /// The page's byte offset.
         offset: u64,
@@ -71,7 +71,7 @@ pub enum PageFileLoadError {
         source: crate::io::disk::DiskError,
     },
     /// The key index refers to a revision that the page store does not have.
-    #[error("the key-value at {0:?} is in the key index but missing from the database file")]
+    #[error("the key-value at {0:?} is in the key index but missing from the page file")]
     Missing(Revision),
     /// A delta entry does not expand to the value that its checksum describes.
     #[error(
@@ -80,7 +80,7 @@ pub enum PageFileLoadError {
     )]
     OtherBase { index: u64, base: Revision },
     /// The checkpoint that was being read was released for page reuse during the read.
-    #[error("failed to read the database file: the pages of its newest commit were released for reuse during the read")]
+    #[error("failed to read the page file: the pages of its newest commit were released for reuse during the read")]
     Expired,
 }
 

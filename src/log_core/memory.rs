@@ -12,10 +12,10 @@ pub const BUDGET_PARTS: u64 = 32;
 /// How many of the `BUDGET_PARTS` go to the index and leases.
 pub const INDEX_PARTS: u64 = 7;
 
-/// The raft thread's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
+/// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
-    /// The size of the in-memory window of recent events after a checkpoint. Until the next checkpoint it may grow by
+    /// The size of the event window after a checkpoint. Until the next checkpoint it may grow by
     /// the changes not yet checkpointed.
     pub window: usize,
     /// Bytes not yet checkpointed that trigger a checkpoint.
@@ -93,7 +93,7 @@ impl Default for MemoryLimits {
 /// The current memory usage of the raft log, the state machine and their caches, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// The in-memory window of recent events, including the changes not yet checkpointed.
+    /// The event window, including the changes not yet checkpointed.
     pub window: usize,
     /// Bytes of applied entries that no durable checkpoint contains.
     pub unstored: u64,
@@ -103,7 +103,7 @@ pub struct MemoryUse {
     pub proposals: usize,
     /// Bytes of the key index and the leases.
     pub index: usize,
-    /// The raft thread's two page caches: for the key-values that apply and compaction read, and for checkpoints.
+    /// The log core's two page caches: for the key-values that apply and compaction read, and for checkpoints.
     pub cache: CacheUsage,
     /// The shared page cache (resident set), which all threads read.
     pub resident: CacheUsage,

@@ -3,7 +3,7 @@
 //!
 //! [`core::LogCore`] owns one value of each part and runs them in a loop; `boot` builds it at startup. The folders of
 //! parts depend on each other in one direction only: `membership` on `replication`, `replication` and `apply` on
-//! `storage`, and all of them on `mailbox`, the interface to the request-serving threads. Everything is sans-IO, so the
+//! `storage`, and all of them on `mailbox`, the interface to the serve cores. Everything is sans-IO, so the
 //! simulator runs the production code.
 
 mod apply;
@@ -21,5 +21,5 @@ pub mod scrub;
 mod storage;
 
 pub use apply::loader::stored_bytes;
-pub use membership::autopilot::AutoMembershipAction;
+pub use membership::autopilot::AutopilotAction;
 pub use storage::repair::RepairAllowance;

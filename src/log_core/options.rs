@@ -1,4 +1,4 @@
-//! The raft loop's configuration.
+//! The log core's configuration.
 
 use super::memory::MemoryLimits;
 use crate::config::membership::MembershipConfig;
@@ -8,7 +8,7 @@ use crate::limits::PROPOSAL_TIMEOUT;
 use crate::state::features::FeatureSet;
 use std::time::Duration;
 
-/// Options of the raft loop, fixed at startup.
+/// Options of the log core, fixed at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Length of a raft tick.
@@ -31,7 +31,7 @@ pub struct Options {
     pub catchup_entries: u64,
     /// Bytes of data at which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
-    /// The raft thread's shares of the memory budget.
+    /// The log core's shares of the memory budget.
     pub memory: MemoryLimits,
     /// The TTL of auth tokens, counted from their last use.
     pub simple_token_ttl: Duration,

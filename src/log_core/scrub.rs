@@ -59,7 +59,7 @@ impl Scrubber {
                 return ScrubStep::Read { path, ranges };
             }
             Some(PageScrubStep::CorruptMetadata(problem)) => {
-                let description = format!("database file {}: {problem}", targets.page_file.display());
+                let description = format!("page file {}: {problem}", targets.page_file.display());
                 return ScrubStep::Rewritable(RewritableCorruption::PageFileMetadata { description });
             }
             Some(PageScrubStep::Corrupt(corrupt)) => return ScrubStep::CorruptPage(corrupt),

@@ -1,8 +1,8 @@
 //! The metrics registry and the Prometheus text format.
 //!
 //! Counting needs no lock and no atomic read-modify-write. A cell has one writing thread; any thread may read it and
-//! sees a recent value. The raft thread keeps its metrics in plain [`Histogram`]s and numbers, which it returns in
-//! replies. The serving threads keep theirs in a shared [`Registry`], so that any of them can serve a scrape. Metric
+//! sees a recent value. The log core keeps its metrics in plain [`Histogram`]s and numbers, which it returns in
+//! replies. The serve cores keep theirs in a shared [`Registry`], so that any of them can serve a scrape. Metric
 //! names and descriptions are defined in `api`.
 
 mod cell;

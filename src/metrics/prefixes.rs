@@ -1,6 +1,6 @@
 //! Request counters by key prefix, for `--metrics-prefixes`.
 //!
-//! The label values are shared by all serving threads, so their number is bounded for the member. They are never
+//! The label values are shared by all serve cores, so their number is bounded for the member. They are never
 //! released: a counter that vanished and returned would break Prometheus' rates.
 
 use super::cell::Cell;
@@ -13,7 +13,7 @@ pub const PREFIX_METHODS: [&str; 5] = ["Range", "RangeStream", "Put", "DeleteRan
 /// The index of the counters for keys that match no prefix pattern or whose prefix has no label of its own.
 const OTHER: usize = METRICS_PREFIXES_MAX;
 
-/// One serving thread's counters for one key prefix and method.
+/// One serve core's counters for one key prefix and method.
 #[derive(Debug, Default)]
 pub struct KeyPrefixCounters {
     /// Completed calls.
@@ -28,12 +28,12 @@ pub struct KeyPrefixCounters {
 
 type MethodCounters = [KeyPrefixCounters; PREFIX_METHODS.len()];
 
-/// The key prefixes that have a metric label, and every serving thread's request counters for them.
+/// The key prefixes that have a metric label, and every serve core's request counters for them.
 #[derive(Debug)]
 pub struct KeyPrefixMetrics {
     patterns: Vec<String>,
     labels: Box<[OnceLock<Box<[u8]>>]>,
-    /// The request counters, indexed by serving thread and then by key prefix.
+    /// The request counters, indexed by serve core and then by key prefix.
     cores: Box<[Box<[MethodCounters]>]>,
 }
 
@@ -76,7 +76,7 @@ impl KeyPrefixMetrics {
     }
 }
 
-/// One serving thread's handle to the shared per-prefix request counters, [`KeyPrefixMetrics`].
+/// One serve core's handle to the shared per-prefix request counters, [`KeyPrefixMetrics`].
 pub struct PerCoreKeyPrefixMetrics {
     shared: Arc<KeyPrefixMetrics>,
     core: usize,
@@ -87,7 +87,7 @@ pub struct PerCoreKeyPrefixMetrics {
 }
 
 impl PerCoreKeyPrefixMetrics {
-    /// Creates the handle through which serving thread number `core` updates its per-prefix counters.
+    /// Creates the handle through which serve core number `core` updates its per-prefix counters.
     pub fn new(shared: Arc<KeyPrefixMetrics>, core: usize) -> PerCoreKeyPrefixMetrics {
         PerCoreKeyPrefixMetrics {
             shared,

@@ -1,4 +1,4 @@
-//! The metrics of the serve cores (the client-facing threads). Each writes only its own, and can read those of all.
+//! The metrics of the serve cores. Each writes only its own, and can read those of all.
 
 use super::cell::Cell;
 use super::clients::ClientVersions;
@@ -98,7 +98,7 @@ pub struct MemoryBudgetGauges {
     pub limit: Cell,
 }
 
-/// The metrics of one serving thread, aligned to avoid false sharing.
+/// The metrics of one serve core, aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct CoreMetrics {
@@ -112,7 +112,7 @@ pub struct CoreMetrics {
     pub ranges: Cell,
     /// Read-only transactions with more than one operation.
     pub read_txns: Cell,
-    /// Lease renewals that this thread handled itself, without a request to the raft thread.
+    /// Lease renewals that this thread handled itself, without a request to the log core.
     pub leases_renewed: Cell,
     /// Durations of failed and of successful Range requests.
     pub range_times: [SharedHistogram; 2],
@@ -239,14 +239,14 @@ impl CoreMetrics {
     }
 }
 
-/// The metrics of all serving threads.
+/// The metrics of all serve cores.
 #[derive(Debug)]
 pub struct Registry {
     cores: Box<[CoreMetrics]>,
 }
 
 impl Registry {
-    /// Creates a registry for `cores` serving threads and these numbers of methods and health checks. `extensive` is
+    /// Creates a registry for `cores` serve cores and these numbers of methods and health checks. `extensive` is
     /// `--metrics=extensive`.
     pub fn new(cores: usize, methods: usize, checks: usize, extensive: bool) -> Registry {
         Registry {
@@ -256,7 +256,7 @@ impl Registry {
         }
     }
 
-    /// The metrics of serving thread `number`, which only that thread may write.
+    /// The metrics of serve core `number`, which only that thread may write.
     ///
     /// # Panics
     /// If there is no such thread.
@@ -264,12 +264,12 @@ impl Registry {
         &self.cores[number]
     }
 
-    /// The metrics of every serving thread.
+    /// The metrics of every serve core.
     pub fn cores(&self) -> impl Iterator<Item = &CoreMetrics> {
         self.cores.iter()
     }
 
-    /// The sum of one counter or gauge over all serving threads.
+    /// The sum of one counter or gauge over all serve cores.
     pub fn sum<'a>(&'a self, cell: impl Fn(&'a CoreMetrics) -> &'a Cell) -> u64 {
         self.cores().map(|core| cell(core).get()).sum()
     }

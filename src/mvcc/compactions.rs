@@ -1,6 +1,6 @@
 //! The recent compactions and their hashes, shared between threads.
 //!
-//! Apply records each compaction, so that it can be hashed before it removes anything. One serving thread computes the
+//! Apply records each compaction, so that it can be hashed before it removes anything. One serve core computes the
 //! hash and records it, after which any thread can serve HashKV for that compacted revision. As in etcd, only the last
 //! few are kept, and only in memory.
 
@@ -27,7 +27,7 @@ pub struct KvHash {
     pub revision: i64,
 }
 
-/// The last compactions, which apply records, and their hashes, which one serving thread computes.
+/// The last compactions, which apply records, and their hashes, which one serve core computes.
 #[derive(Debug, Default)]
 pub struct CompactionHistory {
     applied: SingleWriterRing<2>,

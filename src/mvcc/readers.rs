@@ -1,7 +1,7 @@
 //! Tracks the revisions that in-flight reads and responses still need, so that compaction does not remove them.
 //!
 //! A read that yields resumes in a newer state of the store, from which a compaction may have pruned what it needs. So
-//! each serving thread publishes the lowest revision among its running reads, and a compaction starts removing only
+//! each serve core publishes the lowest revision among its running reads, and a compaction starts removing only
 //! when all of them are high enough (safety rule 10). Each thread writes one word, which compaction reads.
 //!
 //! The response to a write is built from the index after apply, later and on another thread. That thread cannot
@@ -12,7 +12,7 @@ use super::compactions::CompactionHistory;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The lowest revision that in-flight reads need, for each serving thread.
+/// The lowest revision that in-flight reads need, for each serve core.
 #[derive(Clone, Debug)]
 pub struct ActiveReadRevisions {
     lowest: Arc<[AtomicI64]>,
@@ -20,7 +20,7 @@ pub struct ActiveReadRevisions {
 }
 
 impl ActiveReadRevisions {
-    /// Starts with no read on any of the `cores` serving threads.
+    /// Starts with no read on any of the `cores` serve cores.
     pub fn new(cores: usize) -> ActiveReadRevisions {
         ActiveReadRevisions {
             lowest: (0..cores).map(|_| AtomicI64::new(i64::MAX)).collect(),

@@ -1,6 +1,6 @@
 //! The records that compactions have removed from the index, and that are still to be deleted from the page file.
 //!
-//! One compaction can remove millions, in key order. Sorting or copying them all at once would stall the raft thread
+//! One compaction can remove millions, in key order. Sorting or copying them all at once would stall the log core
 //! for hundreds of milliseconds, so they are kept in buckets by revision, which clones share and which are sorted only
 //! when they are read.
 

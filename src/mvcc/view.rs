@@ -1,7 +1,7 @@
 //! The store view: a consistent snapshot of the store, published after every batch of applied raft entries.
 
 use super::revision::Revision;
-use super::window::RecentEventsSnapshot;
+use super::window::EventWindowSnapshot;
 use crate::auth::Permissions;
 use crate::pages::Root;
 use std::sync::Arc;
@@ -52,8 +52,8 @@ pub struct View {
     /// Whether this member is the only voter, in which case a linearizable read needs no ReadIndex.
     pub sole_voter: bool,
     /// The event window, which holds the newest part of the history.
-    pub window: RecentEventsSnapshot,
-    /// The history up to the last checkpoint, in the page file. Overlaps the recent events that are in memory.
+    pub window: EventWindowSnapshot,
+    /// The history up to the last checkpoint, in the page file. Overlaps the event window.
     pub pages: Root,
     /// The users' permissions; `None` while authentication is disabled.
     pub permissions: Option<Arc<Permissions>>,

@@ -18,7 +18,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The connections and the request handler of one serving thread. Clones share the same state.
+/// The connections and the request handler of one serve core. Clones share the same state.
 pub struct Connections<H: RequestHandler> {
     shared: Rc<SharedConnectionState<H>>,
 }

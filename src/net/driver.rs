@@ -30,7 +30,7 @@ pub(super) enum SocketFlushOutcome {
     Closed,
 }
 
-/// One serving thread's connections and their request handler.
+/// One serve core's connections and their request handler.
 pub(super) struct ConnectionDriver<H> {
     pub(super) handler: H,
     pub(super) net: Net,

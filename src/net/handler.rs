@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::net::Shutdown;
 use std::time::Duration;
 
-/// Handles the requests of one serving thread. Every method is called on that thread and must not block. Responses are
+/// Handles the requests of one serve core. Every method is called on that thread and must not block. Responses are
 /// sent through the [`Net`] argument, immediately or from any later method call, until the gRPC call is finished or
 /// [`cancelled`](Self::cancelled).
 pub trait RequestHandler: 'static {

@@ -4,7 +4,7 @@ use crate::grpc::CallId;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-/// Identifies a connection among those of one serving thread. Keys are not reused while the thread runs.
+/// Identifies a connection among those of one serve core. Keys are not reused while the thread runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionKey {
     pub(super) slot: u32,
@@ -18,7 +18,7 @@ impl ConnectionKey {
     }
 }
 
-/// Identifies a gRPC call among those of one serving thread. Identifiers are not reused.
+/// Identifies a gRPC call among those of one serve core. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Call {
     /// The connection that the call, or its parent request, arrived on.
@@ -42,7 +42,7 @@ pub(super) enum GrpcCallLocator {
     Local(InProcessCallId),
 }
 
-/// Identifies an in-process gRPC call among those of one serving thread.
+/// Identifies an in-process gRPC call among those of one serve core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct InProcessCallId {
     pub(super) slot: u32,
@@ -74,7 +74,7 @@ impl OriginatingClientRequest {
     }
 }
 
-/// Identifies a plain HTTP request and its response within one serving thread. Identifiers are not reused.
+/// Identifies a plain HTTP request and its response within one serve core. Identifiers are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HttpExchangeId {
     /// The connection that the request arrived on.

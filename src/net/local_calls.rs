@@ -25,7 +25,7 @@ pub enum InProcessResponsePart {
     End(Status),
 }
 
-/// The in-process gRPC calls of one serving thread.
+/// The in-process gRPC calls of one serve core.
 #[derive(Default)]
 pub(super) struct InProcessGrpcCalls {
     calls: Slab<InProcessCallState>,

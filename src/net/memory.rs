@@ -1,4 +1,4 @@
-//! Memory accounting and backpressure for one serving thread's connections. The thread has two shares of the memory
+//! Memory accounting and backpressure for one serve core's connections. The thread has two shares of the memory
 //! budget: one for unsent responses and one for partially received requests.
 //!
 //! Memory for a response part that takes a while to produce is reserved first, so that producers that start together do

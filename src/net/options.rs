@@ -5,7 +5,7 @@ use crate::http;
 use crate::tls::Acceptor;
 use std::sync::Arc;
 
-/// The settings and limits for one serving thread's connections.
+/// The settings and limits for one serve core's connections.
 #[derive(Clone, Debug)]
 pub struct ConnectionOptions {
     /// The HTTP/2 settings.
@@ -14,7 +14,7 @@ pub struct ConnectionOptions {
     pub grpc: Arc<grpc::Config>,
     /// Longest body of an HTTP/1.1 request, in bytes.
     pub max_body: u64,
-    /// Maximum number of connections per serving thread; further ones are closed immediately.
+    /// Maximum number of connections per serve core; further ones are closed immediately.
     pub connections: usize,
     /// Limit on the unsent response bytes of all connections together.
     pub response_bytes_max: usize,

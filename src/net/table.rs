@@ -1,4 +1,4 @@
-//! One serving thread's connection table, and the API for sending responses.
+//! One serve core's connection table, and the API for sending responses.
 
 mod exchanges;
 
@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The connection and traffic counters of one serving thread since startup.
+/// The connection and traffic counters of one serve core since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrafficStatistics {
     /// Connections open now.
@@ -33,7 +33,7 @@ pub struct TrafficStatistics {
     pub sends: u64,
 }
 
-/// The connections of one serving thread. Output is buffered, and flushed at the end of each event loop iteration.
+/// The connections of one serve core. Output is buffered, and flushed at the end of each event loop iteration.
 pub struct Net {
     pub(super) connections: Slab<Connection>,
     pub(super) dirty: Vec<usize>,

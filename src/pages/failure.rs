@@ -11,7 +11,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum FatalStoreError {
     /// A disk operation failed during startup, or its failure leaves the state of the file unknown.
-    #[error("database file: disk error while {doing}: {source}")]
+    #[error("page file: disk error while {doing}: {source}")]
     Disk {
         /// The operation that failed.
         doing: &'static str,
@@ -19,10 +19,7 @@ pub enum FatalStoreError {
         source: DiskError,
     },
     /// Neither meta page can be trusted.
-    #[error(
-        "database file {path}: meta page {page} at byte offset {offset}: {reason}; {}",
-        REMEDY
-    )]
+    #[error("page file {path}: meta page {page} at byte offset {offset}: {reason}; {}", REMEDY)]
     Meta {
         /// The path of the page file.
         path: PathBuf,
@@ -34,7 +31,7 @@ pub enum FatalStoreError {
         reason: String,
     },
     /// A page needed at startup is corrupt.
-    #[error("database file {path}: {source}; {}", REMEDY)]
+    #[error("page file {path}: {source}; {}", REMEDY)]
     Corrupt {
         /// The path of the page file.
         path: PathBuf,
@@ -43,7 +40,7 @@ pub enum FatalStoreError {
     },
     /// The file ends before its last used page.
     #[error(
-        "database file {path} is truncated: it has {length} bytes, but its newest commit needs at least {needed}; {}",
+        "page file {path} is truncated: it has {length} bytes, but its newest commit needs at least {needed}; {}",
         REMEDY
     )]
     Truncated {
@@ -55,7 +52,7 @@ pub enum FatalStoreError {
         needed: u64,
     },
     /// The store was used after a failure.
-    #[error("the database file is unusable after an earlier fatal error")]
+    #[error("the page file is unusable after an earlier fatal error")]
     Dead,
 }
 
@@ -77,9 +74,7 @@ pub enum CheckpointAbortReason {
     #[error("not enough space for a database checkpoint: {0}")]
     DiskFull(DiskError),
     /// The file would grow beyond its limit, or would use the disk space that is reserved for urgent checkpoints.
-    #[error(
-        "not enough space for a database checkpoint: the database file has reached its limit of {limit_bytes} bytes"
-    )]
+    #[error("not enough space for a database checkpoint: the page file has reached its limit of {limit_bytes} bytes")]
     Limit {
         /// The file size limit in bytes.
         limit_bytes: u64,

@@ -288,7 +288,7 @@ impl PageStore {
             unplaced_pages: 0,
             keeps_free_pages: false,
             defragmentation: None,
-            warnings: Vec::from_iter(note.map(|note| format!("database file {}: {note}", path.display()))),
+            warnings: Vec::from_iter(note.map(|note| format!("page file {}: {note}", path.display()))),
         };
         store.publish(0);
         store.update_sizes();

@@ -1,4 +1,4 @@
-//! Runs the peer transport on a client-facing thread, and connects it to the raft thread through mailboxes.
+//! Runs the peer transport on a serve core, and connects it to the log core through mailboxes.
 
 mod native;
 mod repair;
@@ -27,15 +27,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The peer transport's ends of the mailboxes (cross-thread queues) that connect it to the raft thread.
+/// The peer transport's ends of the mailboxes (cross-thread queues) that connect it to the log core.
 pub struct TransportMailboxEnds {
-    /// Sends transport events to the raft thread.
+    /// Sends transport events to the log core.
     pub events: Sender<TransportEvent, 1>,
-    /// Receives commands from the raft thread.
+    /// Receives commands from the log core.
     pub commands: Receiver<TransportCommand, 1>,
 }
 
-/// The running peer transport and its link to the raft thread.
+/// The running peer transport and its link to the log core.
 pub struct RaftTransportBridge {
     transport: Transport,
     commands: Receiver<TransportCommand, 1>,
@@ -44,10 +44,10 @@ pub struct RaftTransportBridge {
     page_file: PathBuf,
 }
 
-/// Delivers transport events to the raft thread, and tracks the snapshot being received.
+/// Delivers transport events to the log core, and tracks the snapshot being received.
 struct LogCoreLink {
     events: RefCell<Sender<TransportEvent, 1>>,
-    /// Events for the raft thread that must not be dropped and did not fit into its queue. At most a few per peer.
+    /// Events for the log core that must not be dropped and did not fit into its queue. At most a few per peer.
     backlog: RefCell<VecDeque<TransportEvent>>,
     /// The directory for received snapshots.
     directory: PathBuf,
@@ -61,32 +61,32 @@ struct LogCoreLink {
     decision: RefCell<Option<Result<SnapshotInstallDecision, String>>>,
 }
 
-/// The progress of asking the raft thread whether to install a received snapshot.
+/// The progress of asking the log core whether to install a received snapshot.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum SnapshotInstallWaitState {
-    /// No received snapshot is waiting for the raft thread to decide whether to install it.
+    /// No received snapshot is waiting for the log core to decide whether to install it.
     #[default]
     Idle,
-    /// The snapshot receiver is waiting for the raft thread to decide whether to install the snapshot.
+    /// The snapshot receiver is waiting for the log core to decide whether to install the snapshot.
     Pending,
-    /// The snapshot receiver timed out waiting for the raft thread's install decision. No other snapshot is accepted
+    /// The snapshot receiver timed out waiting for the log core's install decision. No other snapshot is accepted
     /// until that late decision arrives, because it would be mistaken for the decision about the new snapshot.
     TimedOut,
 }
 
 impl LogCoreLink {
-    /// Sends an event to the raft thread unless its queue is full. Returns whether the event was sent.
+    /// Sends an event to the log core unless its queue is full. Returns whether the event was sent.
     fn try_send(&self, event: TransportEvent) -> bool {
         self.flush_backlog() && self.events.borrow_mut().send(PEER_LANE, event).is_ok()
     }
 
-    /// Sends an event to the raft thread now, or as soon as its queue has capacity.
+    /// Sends an event to the log core now, or as soon as its queue has capacity.
     fn send(&self, event: TransportEvent) {
         self.backlog.borrow_mut().push_back(event);
         self.flush_backlog();
     }
 
-    /// Sends backlogged events to the raft thread. Returns whether the backlog is now empty.
+    /// Sends backlogged events to the log core. Returns whether the backlog is now empty.
     fn flush_backlog(&self) -> bool {
         let mut backlog = self.backlog.borrow_mut();
         while let Some(event) = backlog.pop_front() {
@@ -149,16 +149,16 @@ impl LogCoreLink {
                 }
             };
         }
-        // No other snapshot is accepted until this one is deleted and the raft thread's late decision has arrived.
+        // No other snapshot is accepted until this one is deleted and the log core's late decision has arrived.
         snapshots::discard(self.directory.clone()).await;
         match self.decision.take() {
             Some(decision) => self.reject_late_decision(&decision),
             None => self.decision_state.set(SnapshotInstallWaitState::TimedOut),
         }
-        Err("timed out waiting for the raft thread to accept the snapshot".to_string())
+        Err("timed out waiting for the log core to accept the snapshot".to_string())
     }
 
-    /// Handles the raft thread's decision on whether to install a received snapshot.
+    /// Handles the log core's decision on whether to install a received snapshot.
     fn decided(&self, decision: Result<SnapshotInstallDecision, String>) {
         if self.decision_state.replace(SnapshotInstallWaitState::Idle) == SnapshotInstallWaitState::Pending {
             *self.decision.borrow_mut() = Some(decision);
@@ -177,7 +177,7 @@ impl LogCoreLink {
     }
 }
 
-/// The [`PeerMessageSink`] that forwards the transport's incoming messages and delivery reports to the raft thread.
+/// The [`PeerMessageSink`] that forwards the transport's incoming messages and delivery reports to the log core.
 struct LogCoreSink(Rc<LogCoreLink>, Rc<NativeSnapshots>);
 
 impl PeerMessageSink for LogCoreSink {
@@ -269,12 +269,12 @@ impl RaftTransportBridge {
         &self.transport
     }
 
-    /// Whether commands from the raft thread are waiting.
+    /// Whether commands from the log core are waiting.
     pub fn has_commands(&mut self) -> bool {
         !self.commands.is_empty()
     }
 
-    /// Executes the commands that the raft thread has queued for the peer transport.
+    /// Executes the commands that the log core has queued for the peer transport.
     pub fn work(&mut self) {
         self.link.flush_backlog();
         while let Some(command) = self.commands.pop() {
@@ -320,7 +320,7 @@ impl RaftTransportBridge {
                     followers,
                 ),
                 Err(error) => {
-                    tracing::warn!("failed to open the database file to send a snapshot: {error}");
+                    tracing::warn!("failed to open the page file to send a snapshot: {error}");
                     link.send(TransportEvent::SnapshotSent {
                         id: message.to,
                         received: false,

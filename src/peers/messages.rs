@@ -1,4 +1,4 @@
-//! Messages between the peer transport and the raft thread.
+//! Messages between the peer transport and the log core.
 
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::mvcc::removed::RemovedRecords;
@@ -8,7 +8,7 @@ use crate::state::features::FeatureSet;
 use crate::state::members::Member;
 use raft::eraftpb::Message;
 
-/// A received snapshot, imported into a durable database file named
+/// A received snapshot, imported into a durable page file named
 /// [`RECEIVED_FILE`](super::snapshot_receiver::RECEIVED_FILE).
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
@@ -56,28 +56,28 @@ pub enum RepairFailure {
     Other(String),
 }
 
-/// The raft thread's decision on whether to install a received snapshot.
+/// The log core's decision on whether to install a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotInstallDecision {
-    /// The member already has the snapshot's state, so the received database file is discarded.
+    /// The member already has the snapshot's state, so the received page file is discarded.
     AlreadyApplied,
-    /// Durably rename the received database file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE), and
-    /// report the result to the raft thread.
+    /// Durably rename the received page file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE), and
+    /// report the result to the log core.
     Install,
 }
 
-/// The result of renaming a received snapshot's database file to the name from which startup installs it.
+/// The result of renaming a received snapshot's page file to the name from which startup installs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotStagingResult {
-    /// The received snapshot's database file was durably renamed for installation.
+    /// The received snapshot's page file was durably renamed for installation.
     Staged,
-    /// The received snapshot's database file was not renamed for installation, so the member keeps its state.
+    /// The received snapshot's page file was not renamed for installation, so the member keeps its state.
     Failed(String),
-    /// The rename of the received snapshot's database file may or may not be durable; only the next startup can tell.
+    /// The rename of the received snapshot's page file may or may not be durable; only the next startup can tell.
     Uncertain(String),
 }
 
-/// Events from the peer transport to the raft thread.
+/// Events from the peer transport to the log core.
 #[derive(Debug)]
 pub enum TransportEvent {
     /// A raft message from a peer.
@@ -107,9 +107,9 @@ pub enum TransportEvent {
     Gone(u64),
     /// A snapshot has started to arrive and will need disk space.
     SnapshotStarted,
-    /// A snapshot was received and imported into a database file in ringd's format.
+    /// A snapshot was received and imported into a page file.
     Snapshot(ReceivedSnapshot),
-    /// The result of renaming a received snapshot's database file after the raft thread decided to install it.
+    /// The result of renaming a received snapshot's page file after the log core decided to install it.
     SnapshotStaged(SnapshotStagingResult),
     /// A [`RepairRequest`] has brought a snapshot with the entries up to `index`. It needs a decision like any other.
     RepairFetched {
@@ -128,7 +128,7 @@ pub enum TransportEvent {
     },
 }
 
-/// Commands from the raft thread to the peer transport.
+/// Commands from the log core to the peer transport.
 #[derive(Debug)]
 pub enum TransportCommand {
     /// Raft messages that are ready to send.
@@ -148,7 +148,7 @@ pub enum TransportCommand {
     Repair(RepairRequest),
     /// The reply to [`TransportEvent::CheckpointWanted`].
     Checkpoint(CheckpointReport),
-    /// The raft thread's decision on whether to install the most recently received snapshot.
+    /// The log core's decision on whether to install the most recently received snapshot.
     SnapshotDecided(Result<SnapshotInstallDecision, String>),
     /// Updates the cluster membership.
     Members {

@@ -1,4 +1,4 @@
-//! The disk side of receiving a snapshot: write it to a file, import it into a page file (ringd's database file), and
+//! The disk side of receiving a snapshot: write it to a file, import it into a page file, and
 //! rename that for installation.
 //!
 //! These functions block, so they run on background threads with their own `Disk`. Until the page file is renamed to
@@ -18,9 +18,9 @@ use raft::eraftpb::{Message, Snapshot};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// A complete, durable database file built from a snapshot. Startup replaces the member's database file with it.
+/// A complete, durable page file built from a snapshot. Startup replaces the member's page file with it.
 pub const INSTALLING_FILE: &str = "db.ringd.installing";
-/// The database file being built from a received snapshot. Startup deletes it.
+/// The page file being built from a received snapshot. Startup deletes it.
 pub const RECEIVED_FILE: &str = "db.ringd.received";
 /// The snapshot as received, in etcd's database format. Startup deletes it.
 pub const SNAPSHOT_FILE: &str = "snapshot.received";
@@ -85,7 +85,7 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Imports the complete snapshot into a durable database file in ringd's format, named [`RECEIVED_FILE`]. Also
+    /// Imports the complete snapshot into a durable page file, named [`RECEIVED_FILE`]. Also
     /// returns the snapshot's size in bytes.
     pub fn finish<D: Disk>(
         mut self,
@@ -190,7 +190,7 @@ pub fn stage<D: Disk>(disk: &mut D, directory: &Path) -> SnapshotStagingResult {
 
 /// Deletes [`RECEIVED_FILE`].
 pub fn discard<D: Disk>(disk: &mut D, directory: &Path) {
-    // An error is ignored: the next startup deletes a leftover database file of a received snapshot.
+    // An error is ignored: the next startup deletes a leftover page file of a received snapshot.
     let _ = remove(disk, directory, RECEIVED_FILE);
 }
 

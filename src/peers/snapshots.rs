@@ -1,9 +1,9 @@
-//! Sends and receives raft snapshots, on the client-facing thread that also runs the peer transport.
+//! Sends and receives raft snapshots, on the serve core that also runs the peer transport.
 //!
 //! The sender exports a pinned version of the store in etcd's database format, rate-limited and in short steps so that
 //! the thread keeps serving clients. The receiver accepts such a database from ringd or etcd. Blocking threads write it
-//! to a file, import it into a page file (ringd's database file) and sync that (`peers::snapshot_receiver`); only then
-//! is the raft thread notified (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the
+//! to a file, import it into a page file and sync that (`peers::snapshot_receiver`); only then
+//! is the log core notified (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the
 //! snapshot's size.
 
 use crate::io::buffer::AlignedBuffer;
@@ -215,7 +215,7 @@ impl SnapshotSource for SnapshotSender {
     }
 }
 
-/// Receives a snapshot into `directory` and imports it into a durable database file. Also returns its size in bytes.
+/// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
 pub async fn receive(
     directory: PathBuf,
     compression: CompressionOptions,
@@ -259,7 +259,7 @@ pub async fn receive(
     });
     let (received, bytes) = finished.await?;
     let index = received.position.index;
-    tracing::info!(index, bytes, took = ?started.elapsed(), "imported received snapshot into a database file");
+    tracing::info!(index, bytes, took = ?started.elapsed(), "imported received snapshot into a page file");
     Ok((received, bytes))
 }
 

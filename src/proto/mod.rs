@@ -2,11 +2,12 @@
 //!
 //! The sources in `proto/` are ringd's own, with the packages, names and numbers of etcd's API. Every `bytes` field is
 //! a [`bytes::Bytes`], so a message decoded from a `Bytes` shares its memory. prost is built without its recursion
-//! limit, so requests must be decoded through `state::depth`, which bounds their depth.
+//! limit, so requests must be decoded through `proto::depth`, which bounds their depth.
 
 #![allow(missing_docs, clippy::doc_lazy_continuation, clippy::large_enum_variant)]
 
 pub mod delta;
+pub mod depth;
 pub mod files;
 pub mod interval;
 pub mod json;

@@ -2,7 +2,7 @@
 //!
 //! A message is *plain* if all its fields are known and have the right wire type, no singular message field is
 //! repeated, and no transaction is nested. For a plain message the result equals prost's. Anything else returns `None`
-//! and is left to `state::depth` to decode or reject. Nothing here recurses.
+//! and is left to `proto::depth` to decode or reject. Nothing here recurses.
 
 use super::etcdserverpb::compare::TargetUnion;
 use super::etcdserverpb::request_op::Request;

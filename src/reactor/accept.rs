@@ -1,4 +1,4 @@
-//! The acceptor: one thread accepts from all listeners and hands each connection to the least loaded serving thread.
+//! The acceptor: one thread accepts from all listeners and hands each connection to the least loaded serve core.
 //!
 //! Some file descriptors are reserved. Failing to open the next WAL segment is fatal, so a flood of client connections
 //! must neither cause that nor lock out peers.
@@ -26,19 +26,19 @@ pub struct AcceptedConnection {
     pub listener: usize,
 }
 
-/// Which serving thread gets a listener's connections.
+/// Which serve core gets a listener's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionPlacement {
-    /// The least loaded serving thread.
+    /// The least loaded serve core.
     LeastLoaded,
-    /// The first serving thread, regardless of load. For peer connections, which share state.
+    /// The first serve core, regardless of load. For peer connections, which share state.
     FirstCore,
 }
 
-/// The end of the queue from which a serving thread takes its accepted connections.
+/// The end of the queue from which a serve core takes its accepted connections.
 pub type AcceptedReceiver = mailbox::Receiver<AcceptedConnection, 1>;
 
-/// A serve core (a client-facing thread) to which the acceptor sends connections.
+/// A serve core to which the acceptor sends connections.
 pub struct ConnectionTargetCore {
     clock: ThreadCpuClock,
     sender: mailbox::Sender<AcceptedConnection, 1>,
@@ -46,7 +46,7 @@ pub struct ConnectionTargetCore {
     load: CoreLoadEstimate,
 }
 
-/// The load estimate of a serving thread.
+/// The load estimate of a serve core.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct CoreLoadEstimate {
     /// Recent CPU utilization, between 0 and 1.
@@ -222,7 +222,7 @@ fn wait(
     }
 }
 
-/// Updates each serving thread's utilization, as a moving average in which the new sample has half the weight.
+/// Updates each serve core's utilization, as a moving average in which the new sample has half the weight.
 fn sample(targets: &mut [ConnectionTargetCore], interval: Duration) {
     for target in targets {
         let cpu_time = target.clock.cpu_time();
@@ -258,7 +258,7 @@ fn accept_from(
                     listener: index,
                 };
                 if !hand_over(accepted, targets) && warnings.is_due(Instant::now()) {
-                    tracing::warn!("rejected a connection: the queues of all request-serving threads are full");
+                    tracing::warn!("rejected a connection: the queues of all serve cores are full");
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -327,7 +327,7 @@ fn hand_over(mut connection: AcceptedConnection, targets: &mut [ConnectionTarget
     false
 }
 
-/// The indexes of the serving threads, from least to most loaded.
+/// The indexes of the serve cores, from least to most loaded.
 fn by_load(loads: &[CoreLoadEstimate]) -> Vec<usize> {
     let step = |load: &CoreLoadEstimate| {
         let expected = load.busy + f64::from(load.assigned) * LOAD_PER_CONNECTION;

@@ -50,12 +50,12 @@ impl ThreadActivity {
     }
 }
 
-/// The metrics of a message queue between a serving thread and another thread.
+/// The metrics of a message queue between a serve core and another thread.
 #[derive(Clone, Debug)]
 pub struct MailboxGauge {
     /// The mailbox's name in metrics.
     pub name: &'static str,
-    /// The name of the serving thread.
+    /// The name of the serve core.
     pub core: String,
     /// The mailbox's occupancy.
     pub gauge: MailboxStatsProbe,
@@ -68,6 +68,6 @@ pub struct ThreadStats {
     pub serve: Vec<(String, ThreadActivity)>,
     /// The activity of the log core, the thread that runs raft and writes the WAL.
     pub log: ThreadActivity,
-    /// The message queues between the serving threads and other threads.
+    /// The message queues between the serve cores and other threads.
     pub mailboxes: Vec<MailboxGauge>,
 }

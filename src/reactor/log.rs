@@ -76,7 +76,7 @@ impl Disk for DiskIoDriver {
     }
 }
 
-/// The event loop of the log core (the raft thread). Bound to the thread that created it.
+/// The event loop of the log core. Bound to the thread that created it.
 pub struct LogReactor {
     disk: DiskIoDriver,
     turn_began: Instant,
@@ -132,7 +132,7 @@ impl LogReactor {
     /// Ends a loop iteration and returns its duration. Logs a stall if it took too long.
     pub fn end_turn(&mut self) -> Duration {
         let took = self.turn_began.elapsed();
-        stall::report(took, &"an event loop iteration of the raft thread");
+        stall::report(took, &"an event loop iteration of the log core");
         took
     }
 

@@ -1,6 +1,6 @@
 //! The runtime: event loops, CPU pinning, mailboxes, timers, sockets, blocking threads, and the real disks behind `io`.
 //!
-//! The log core (the raft thread) runs a plain loop over [`log::LogReactor`]; each serve core (a client-facing thread)
+//! The log core runs a plain loop over [`log::LogReactor`]; each serve core
 //! runs the executor of [`serve`]. Threads communicate only through [`mailbox`]es.
 
 mod doorbell;

@@ -1,4 +1,4 @@
-//! Assigns the available CPUs to the log core (the raft thread) and the serve cores (the client-facing threads).
+//! Assigns the available CPUs to the log core and the serve cores.
 //!
 //! The available CPUs are those in `--cpus`, or else those in the affinity mask (so `taskset` and cpusets are
 //! respected), limited in number by the cgroup's CPU quota. Each core is pinned to one CPU if the operator named the
@@ -88,7 +88,7 @@ pub struct ThreadPlacement {
     pub cpus: CpuSet,
 }
 
-/// The names and CPU affinities of the raft thread and of all serving threads.
+/// The names and CPU affinities of the log core and of all serve cores.
 #[derive(Clone, Debug)]
 pub struct ThreadPlacements {
     /// The log core: the thread that runs raft, writes the WAL and applies entries.
@@ -99,7 +99,7 @@ pub struct ThreadPlacements {
 }
 
 impl ThreadPlacements {
-    /// All CPUs assigned to the raft thread and the serving threads.
+    /// All CPUs assigned to the log core and the serve cores.
     pub fn cpus(&self) -> CpuSet {
         let roles = std::iter::once(&self.log).chain(&self.serve);
         let cpus: Vec<usize> = roles.flat_map(|role| role.cpus.cpus()).collect();
@@ -142,7 +142,7 @@ pub enum InvalidCpuFlagsError {
 /// The CPUs available to this process.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AvailableCpus {
-    /// The CPUs of the affinity mask or of `--cpus`, not empty. The first is for the raft thread.
+    /// The CPUs of the affinity mask or of `--cpus`, not empty. The first is for the log core.
     pub cpus: Vec<usize>,
     /// The cgroup's CPU quota in CPU seconds per second, if there is one.
     pub quota: Option<f64>,
@@ -184,7 +184,7 @@ impl AvailableCpus {
     }
 }
 
-/// Assigns CPUs: the first to the raft thread and the rest to serving threads. With one CPU, both share it. They remain
+/// Assigns CPUs: the first to the log core and the rest to serve cores. With one CPU, both share it. They remain
 /// two threads even then, since under load there is only one context switch per several hundred calls.
 pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadPlacements, InvalidCpuFlagsError> {
     let usable = available.cpus.len();

@@ -54,15 +54,15 @@ pub enum ReactorStartError {
     /// io_uring setup failed for another reason.
     #[error("failed to set up io_uring: {0}")]
     Setup(io::Error),
-    /// The async executor of a request-serving thread could not be created.
-    #[error("failed to start a request-serving thread: {0}")]
+    /// The async executor of a serve core could not be created.
+    #[error("failed to start a serve core: {0}")]
     Executor(String),
     /// Another system error, such as a lack of threads, descriptors or memory.
     #[error("failed to start the I/O event loop: {0}")]
     System(#[from] io::Error),
 }
 
-/// Chooses the I/O driver for the raft thread and `serve_cores` serving threads, and raises resource limits to their
+/// Chooses the I/O driver for the log core and `serve_cores` serve cores, and raises resource limits to their
 /// hard limits. If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads
 /// start.
 pub fn choose(requested: Option<IoBackendKind>, serve_cores: usize) -> Result<IoBackendKind, ReactorStartError> {

@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// The audit log's writer thread. It exits after the request-serving threads, once it has written their last records.
+/// The audit log's writer thread. It exits after the serve cores, once it has written their last records.
 pub struct AuditLog {
     thread: JoinHandle<()>,
     /// The counters for `/metrics`.
@@ -29,7 +29,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file, starts the writer thread, and returns one audit log handle per request-serving thread.
+    /// Opens the file, starts the writer thread, and returns one audit log handle per serve core.
     pub fn start(config: &AuditConfig, cores: &[Doorbell]) -> io::Result<(AuditLog, Vec<Auditor>)> {
         // Renaming a device, a pipe or a link such as /dev/stdout would not rotate anything.
         let is_special = fs::symlink_metadata(&config.path).is_ok_and(|metadata| !metadata.is_file());

@@ -4,7 +4,6 @@
 //! peers: before bootstrapping, to check that it has not run before; when joining, to learn its own ID.
 
 use super::{ServerError, discovery};
-use crate::client::get::get;
 use crate::config::Config;
 use crate::config::cluster::{Discovery, has_log};
 use crate::config::urls::{NetAddress, Resolve, are_same_member, uses_tls};
@@ -13,6 +12,7 @@ use crate::limits::client::JOIN_TIMEOUT;
 use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT};
 use crate::reactor::lookup::dns::Resolver;
 use crate::reactor::lookup::retry_unresolved;
+use crate::server::blocking::get::get;
 use crate::state::identity::{cluster_id, member_id};
 use crate::state::members::{Member, initial_members};
 use crate::state::version;

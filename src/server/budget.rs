@@ -16,9 +16,9 @@ use crate::reactor::cgroup;
 pub struct MemoryBudget {
     /// The whole memory budget, in bytes.
     pub total: u64,
-    /// The raft thread's memory limits: recent events, changes not yet checkpointed, caches, index and proposals.
+    /// The log core's memory limits: event window, changes not yet checkpointed, caches, index and proposals.
     pub log_core: MemoryLimits,
-    /// The page caches of all request-serving threads.
+    /// The page caches of all serve cores.
     pub page_caches: usize,
     /// The shared page cache (resident set), which all threads read.
     pub resident_pages: usize,
@@ -74,14 +74,14 @@ impl MemoryBudget {
             // Uncheckpointed changes are held twice, as entries and as events, so they take 6/32 of the memory budget.
             unstored_max: unstored,
             pending_max: share(1).max(message).min(PROPOSALS_PENDING_BYTES_MAX.max(message)),
-            // The raft thread has two page caches of this size, which together take 1/32 of the memory budget.
+            // The log core has two page caches of this size, which together take 1/32 of the memory budget.
             cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
             index_max: share(INDEX_PARTS),
         };
         let watch_keys = share(1) / 2;
-        // Of the budget's 32 parts, page caching gets 2.5, plus whatever recent events and uncheckpointed changes leave
-        // of their 13. Each request-serving thread has its own cache, so without the cap at the backend quota many
-        // threads would cache the store many times over.
+        // Of the budget's 32 parts, page caching gets 2.5, plus whatever the event window and uncheckpointed changes
+        // leave of their 13. Each serve core has its own cache, so without the cap at the backend quota many threads
+        // would cache the store many times over.
         let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
         let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
         // The shared page cache serves most reads. Per-thread caches matter only once the store outgrows it.
@@ -181,7 +181,7 @@ mod tests {
             (budget.page_caches >> 20, budget.resident_pages >> 20)
         };
         assert_eq!(mebibytes(256 << 20, Some(2 << 30)), (10, 7));
-        // 6144 MiB, less watch keys (192), recent events (96) and uncheckpointed changes (512).
+        // 6144 MiB, less watch keys (192), event window (96) and uncheckpointed changes (512).
         assert_eq!(mebibytes(12 << 30, Some(2 << 30)), (1336, 3340));
         assert_eq!(mebibytes(12 << 30, None), (1024, 3652));
     }

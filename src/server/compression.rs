@@ -1,4 +1,4 @@
-//! The thread that compresses a checkpoint's values, so that the raft thread only copies the result.
+//! The thread that compresses a checkpoint's values, so that the log core only copies the result.
 
 use crate::limits::{COMPRESS_YIELD_BYTES, COMPRESS_YIELD_TIME_MAX};
 use crate::pages::{CompressedValues, CompressionJob};

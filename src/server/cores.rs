@@ -1,4 +1,4 @@
-//! Starts the serve cores (the threads that serve client requests), connects them to the raft thread, and runs their
+//! Starts the serve cores, connects them to the log core, and runs their
 //! main tasks.
 
 use super::MainThreadEvent;
@@ -15,8 +15,8 @@ use super::thread_stats;
 use crate::api::auth::jwt::{self, KeyFiles};
 use crate::api::core::observers::audit::Auditor;
 use crate::api::core::observers::load::LoadMeasurementRequest;
-use crate::api::core::spans::Tracer;
-use crate::api::core::store::MvccStoreHandle;
+use crate::api::core::observers::spans::Tracer;
+use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
 use crate::api::read::memory::ReadMemoryBudget;
@@ -51,29 +51,29 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// A handle for stopping a request-serving thread.
+/// A handle for stopping a serve core.
 pub struct ServeCoreStopHandle {
     flag: Arc<AtomicBool>,
     doorbell: Doorbell,
 }
 
 impl ServeCoreStopHandle {
-    /// Signals the request-serving thread to stop, without waiting for it.
+    /// Signals the serve core to stop, without waiting for it.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
         self.doorbell.ring();
     }
 }
 
-/// The running request-serving threads and their connections to other threads.
+/// The running serve cores and their connections to other threads.
 pub struct ServeCores {
-    /// The request-serving threads.
+    /// The serve cores.
     pub serving: Vec<ServeCore>,
-    /// The queues through which the acceptor hands new connections to the request-serving threads.
+    /// The queues through which the acceptor hands new connections to the serve cores.
     pub targets: Vec<ConnectionTargetCore>,
-    /// The raft thread's ends of its message queues.
+    /// The log core's ends of its message queues.
     pub ports: LogCoreMailboxes,
-    /// One stop handle per request-serving thread.
+    /// One stop handle per serve core.
     pub stops: Vec<ServeCoreStopHandle>,
     /// Wakes the acceptor thread.
     pub acceptor_doorbell: Doorbell,
@@ -83,12 +83,12 @@ pub struct ServeCores {
     pub audit_log: Option<AuditLog>,
 }
 
-/// The index of the request-serving thread that also runs the peer transport.
+/// The index of the serve core that also runs the peer transport.
 const PEER_CORE: usize = 0;
 /// The capacities of the queues from the log core to a serve core.
 const REPLY_LANES: [usize; 3] = [REPLY_MAILBOX, PUBLISHED_MAILBOX, PROGRESS_HINT_MAILBOX];
 
-/// Everything that one request-serving thread needs to start.
+/// Everything that one serve core needs to start.
 struct ServeCoreStartupInputs {
     number: usize,
     settings: ApiServerSettings,
@@ -115,14 +115,14 @@ struct ServeCoreStartupInputs {
     accepted: mpsc::Receiver<(crate::reactor::accept::AcceptedReceiver, Doorbell)>,
 }
 
-/// A request-serving thread's queue of load measurement requests, and its handle to the audit log.
+/// A serve core's queue of load measurement requests, and its handle to the audit log.
 type ObserverPorts = (mpsc::Receiver<LoadMeasurementRequest>, Option<Auditor>);
 
 fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
     Doorbell::new(name).map_err(system("create a doorbell"))
 }
 
-/// Creates the message queues between the raft thread and the peer transport, whose thread `doorbell` wakes.
+/// Creates the message queues between the log core and the peer transport, whose thread `doorbell` wakes.
 fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTransportMailboxes, TransportMailboxEnds) {
     let (event_sender, events) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
     let (command_sender, commands) = mailbox([PEER_MAILBOX], doorbell, log_doorbell);
@@ -151,7 +151,7 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
 }
 
 impl ServeCores {
-    /// Starts all request-serving threads. They are idle until the acceptor hands them connections.
+    /// Starts all serve cores. They are idle until the acceptor hands them connections.
     pub fn start(
         server: &Server<'_>,
         log_doorbell: &Doorbell,
@@ -230,7 +230,7 @@ impl ServeCores {
         Ok(cores)
     }
 
-    /// Starts the audit log and creates the queues for load measurements. Returns each request-serving thread's
+    /// Starts the audit log and creates the queues for load measurements. Returns each serve core's
     /// handles.
     fn start_observers(
         &mut self,
@@ -269,7 +269,7 @@ impl ServeCores {
     }
 }
 
-/// Stops the request-serving threads and waits for them to exit.
+/// Stops the serve cores and waits for them to exit.
 pub fn stop(stops: &[ServeCoreStopHandle], serving: Vec<ServeCore>) {
     stops.iter().for_each(ServeCoreStopHandle::stop);
     for core in serving {
@@ -289,7 +289,7 @@ fn corruption_checks(config: &Config) -> CorruptionChecks {
 }
 
 impl ServeCoreStartupInputs {
-    /// The main task of a request-serving thread.
+    /// The main task of a serve core.
     async fn serve(self) {
         serve::set_background_budget(self.settings.background.clone());
         let pages = PageReader::new(PageFileReader::new(self.store.file()), self.cache_bytes);
@@ -396,7 +396,7 @@ async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
     }
 }
 
-/// Dispatches the raft thread's replies until this thread is asked to stop, then shuts down its connections.
+/// Dispatches the log core's replies until this thread is asked to stop, then shuts down its connections.
 async fn dispatch_replies(
     connections: &net::Connections<ApiCore>,
     (mut replies, mut waiter): (Receiver<Reply, 3>, DoorbellWaiter),

@@ -1,7 +1,6 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::client::unary::{CallError, CallTimeouts, call};
 use crate::config::Config;
 use crate::config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
 use crate::config::urls::{self, Url};
@@ -12,6 +11,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::KeyValue;
 use crate::reactor::lookup;
 use crate::reactor::lookup::dns::{Resolver, SrvRecord};
+use crate::server::blocking::unary::{CallError, CallTimeouts, call};
 use crate::tls::TlsContext;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Runs the log core (raft, WAL, apply and checkpoints) on its thread: each iteration drains the message queues,
-//! advances the raft loop, sends its output and waits.
+//! advances the log core, sends its output and waits.
 //!
 //! After a snapshot from the leader is installed, a new `LogCore` starts from it and takes over from the old one.
 //! Clients and peers only see a pause.
@@ -7,7 +7,7 @@
 use super::compression::CompressionThread;
 use super::repairs::{self, RepairHistory};
 use super::{MainThreadEvent, ServerError};
-use crate::api::core::store::MvccStoreHandle;
+use crate::api::core::reads::store::MvccStoreHandle;
 use crate::consensus::replica::Identity;
 use crate::flow::BackgroundBudget;
 use crate::io::disk::{Disk, DiskError};
@@ -35,18 +35,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// The raft thread's ends of its message queues to one request-serving thread.
+/// The log core's ends of its message queues to one serve core.
 pub struct ServeCoreMailboxes {
-    /// Requests from the request-serving thread.
+    /// Requests from the serve core.
     pub requests: Receiver<Request, 1>,
-    /// Replies, and notifications of store updates, to the request-serving thread.
+    /// Replies, and notifications of store updates, to the serve core.
     pub replies: Sender<Reply, 3>,
     /// One reserved reply slot per pending request.
     pub reservations: Vec<ReservedMailboxSlot>,
 }
 
 impl ServeCoreMailboxes {
-    /// Wraps the queues to one request-serving thread, with no pending requests.
+    /// Wraps the queues to one serve core, with no pending requests.
     pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 3>) -> ServeCoreMailboxes {
         ServeCoreMailboxes {
             requests,
@@ -56,7 +56,7 @@ impl ServeCoreMailboxes {
     }
 }
 
-/// The raft thread's ends of its message queues to the peer transport.
+/// The log core's ends of its message queues to the peer transport.
 pub struct PeerTransportMailboxes {
     /// Messages and events from the transport.
     pub events: Receiver<TransportEvent, 1>,
@@ -66,9 +66,9 @@ pub struct PeerTransportMailboxes {
     pub backlog: Vec<TransportCommand>,
 }
 
-/// All message queues of the raft thread.
+/// All message queues of the log core.
 pub struct LogCoreMailboxes {
-    /// The message queues to each request-serving thread.
+    /// The message queues to each serve core.
     pub cores: Vec<ServeCoreMailboxes>,
     /// The mailboxes to the peer transport.
     pub peers: PeerTransportMailboxes,
@@ -76,7 +76,7 @@ pub struct LogCoreMailboxes {
     pub compression: Option<CompressionThread>,
 }
 
-/// The parameters of the raft thread.
+/// The parameters of the log core.
 pub struct LogThread {
     /// The thread's name and CPUs.
     pub role: roles::ThreadPlacement,
@@ -90,7 +90,7 @@ pub struct LogThread {
     pub boot: BootOptions,
     /// The repairs that limit further ones.
     pub repairs: RepairHistory,
-    /// Lets other threads wake the raft thread.
+    /// Lets other threads wake the log core.
     pub doorbell: Doorbell,
     /// Shutdown signals.
     pub shutdown: Arc<Shutdown>,
@@ -98,12 +98,12 @@ pub struct LogThread {
     pub ready: Option<mpsc::Sender<MainThreadEvent>>,
 }
 
-/// Shuts the raft thread down in two steps: transfer leadership while the transport still runs, then stop.
+/// Shuts the log core down in two steps: transfer leadership while the transport still runs, then stop.
 #[derive(Default)]
 pub struct Shutdown {
     /// Set to request a leadership transfer.
     transfer: AtomicBool,
-    /// Set by the raft thread when the leadership transfer has completed or was abandoned.
+    /// Set by the log core when the leadership transfer has completed or was abandoned.
     transfer_done: AtomicBool,
     /// Set to request that the thread exits.
     stop: AtomicBool,
@@ -132,7 +132,7 @@ impl Shutdown {
     }
 }
 
-/// The handles that the request-serving threads need from the raft thread once its startup is complete.
+/// The handles that the serve cores need from the log core once its startup is complete.
 pub struct LogCoreHandles {
     /// Cluster and member ID.
     pub identity: Identity,
@@ -142,19 +142,19 @@ pub struct LogCoreHandles {
     pub raft_status: Arc<SharedRaftStatus>,
     /// The budget for background work.
     pub background: BackgroundBudget,
-    /// The origin of the raft thread's clock.
+    /// The origin of the log core's clock.
     pub began: Instant,
     /// The cluster's members, as known locally.
     pub members: Vec<members::Member>,
-    /// Activity counters of the raft thread.
+    /// Activity counters of the log core.
     pub activity: ThreadActivity,
 }
 
-/// The result of the raft thread's startup.
+/// The result of the log core's startup.
 pub type StartupResult = Result<LogCoreHandles, BootError>;
 
 impl LogThread {
-    /// Runs the raft thread until it exits. Reports the result of startup on `started`, then waits to receive its
+    /// Runs the log core until it exits. Reports the result of startup on `started`, then waits to receive its
     /// message queues on `ports`.
     pub fn run(
         mut self,
@@ -213,11 +213,11 @@ impl LogThread {
             send_replies(&mut core, &mut ports.cores);
             send_to_peers(&mut core, &mut ports.peers);
             let handoff = core.into_handoff();
-            // Close the files and finish all writes before the restarted raft loop opens them.
+            // Close the files and finish all writes before the restarted log core opens them.
             drop(reactor);
             self.boot.prepare_restart(was_repairing);
             if was_repairing {
-                tracing::info!("repaired the database file from a peer");
+                tracing::info!("repaired the page file from a peer");
                 self.repairs.record(repairs::unix_time());
             }
             let next;
@@ -239,11 +239,11 @@ impl LogThread {
             return None;
         }
         let thread = CompressionThread::start(self.boot_cpus.clone(), self.doorbell.clone());
-        let warn = |error: &_| tracing::warn!("failed to spawn the compression thread; using the raft thread: {error}");
+        let warn = |error: &_| tracing::warn!("failed to spawn the compression thread; using the log core: {error}");
         thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
     }
 
-    /// Starts the raft loop with a new I/O reactor and disk.
+    /// Starts the log core with a new I/O reactor and disk.
     fn start(&mut self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
         self.boot_cpus.pin_this_thread();
         self.boot.repair.allowance = self.repairs.allowance(repairs::unix_time(), began.elapsed());
@@ -253,7 +253,7 @@ impl LogThread {
         reactor.pin(&self.role.cpus);
         core.set_wal_buffer(huge_page::buffer());
         if self.boot_cpus.cpus().len() == 1 {
-            // Otherwise the disk would be idle until the serving thread on this CPU has used up its time slice.
+            // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice.
             time_slice::set(time_slice::SHORTEST);
         }
         Ok((reactor, core, store))
@@ -404,7 +404,7 @@ fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now
     !port.events.is_empty()
 }
 
-/// Sends the raft loop's output to the peer transport. If its queue is full, raft messages are dropped, which raft
+/// Sends the log core's output to the peer transport. If its queue is full, raft messages are dropped, which raft
 /// tolerates, and so are progress hints. Other commands, such as membership updates, are retried.
 fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
     let mut dropped = Vec::new();

@@ -1,11 +1,12 @@
 //! Startup and shutdown: reads the configuration, assigns CPUs and connects all parts.
 //!
 //! Startup order: determine the available resources, bind the sockets (so that a port conflict is found before anything
-//! is written), import etcd's data if there is any, lock the data directory, start the raft thread, start the
-//! request-serving threads, and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
+//! is written), import etcd's data if there is any, lock the data directory, start the log core, start the
+//! serve cores, and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
 
 mod audit_log;
 mod audit_refusals;
+mod blocking;
 mod bootstrap;
 pub mod budget;
 mod compression;
@@ -146,7 +147,7 @@ pub enum ServerError {
     /// The data directory could not be opened or recovered.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// The raft thread hit a fatal error, or the member was removed.
+    /// The log core hit a fatal error, or the member was removed.
     #[error(transparent)]
     Fatal(#[from] FatalError),
     /// The member has stopped for a repair, and its process must start again.
@@ -175,7 +176,7 @@ enum MainThreadEvent {
     Signal,
     /// There is a leader, and the cluster knows this member.
     Ready,
-    /// The raft thread exited.
+    /// The log core exited.
     Log(Result<(), ServerError>),
     /// The bootstrap mode has been determined.
     Bootstrap(Result<MemberBootstrapPlan, ServerError>),
@@ -202,12 +203,12 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     }
     logging::log_resources(&roles, &budget);
     let security = TlsContexts::open(config)?;
-    // Each request-serving thread loads the JWT keys itself. Validate them here, before any files are created.
+    // Each serve core loads the JWT keys itself. Validate them here, before any files are created.
     jwt::open(&config.auth.tokens)?;
     let listeners = listen(config)?;
     let (events, event_receiver) = mpsc::channel();
     watch_signals(termination, events.clone())?;
-    // Until the raft and request-serving threads start, signals are the only events.
+    // Until the raft and serve cores start, signals are the only events.
     if etcd_directory::prepare(config, &budget, || event_receiver.try_recv().is_ok())?.is_break() {
         return Ok(());
     }
@@ -265,7 +266,7 @@ struct Server<'a> {
 }
 
 impl Server<'_> {
-    /// Builds the parameters of the raft thread.
+    /// Builds the parameters of the log core.
     fn log_thread(
         &self,
         bootstrap: MemberBootstrapPlan,
@@ -324,7 +325,7 @@ impl Server<'_> {
                 drop(started_sender);
                 let _ = events.send(MainThreadEvent::Log(result));
             })
-            .map_err(system("start the raft thread"))?;
+            .map_err(system("start the log core"))?;
         let member = match started.recv() {
             Ok(member) => member?,
             Err(_) => return exit_result(self.event_receiver.recv()),
@@ -404,7 +405,7 @@ fn exit_result(event: Result<MainThreadEvent, mpsc::RecvError>) -> Result<(), Se
     match event {
         Ok(MainThreadEvent::Log(result)) => result,
         Ok(MainThreadEvent::InitialCheck(result)) => result.map_err(ServerError::Inconsistent),
-        // A second signal: exit without waiting for the raft thread.
+        // A second signal: exit without waiting for the log core.
         Ok(MainThreadEvent::Signal | MainThreadEvent::Bootstrap(_) | MainThreadEvent::Ready) | Err(_) => Ok(()),
     }
 }

@@ -1,10 +1,9 @@
 //! Exports spans to an OpenTelemetry collector (OTLP over gRPC), on a thread of its own so that no request blocks.
 //!
-//! The thread drains the request-serving threads' span queues once a second. While the collector is slow or
+//! The thread drains the serve cores' span queues once a second. While the collector is slow or
 //! unreachable, spans that do not fit are dropped, and their number is logged periodically.
 
-use crate::api::core::spans::{Span, SpanContext, Tracer};
-use crate::client::unary::{CallError, CallTimeouts, call};
+use crate::api::core::observers::spans::{Span, SpanContext, Tracer};
 use crate::config::distributed_tracing::DistributedTracing;
 use crate::grpc::Code;
 use crate::limits::spans::{
@@ -14,6 +13,7 @@ use crate::limits::spans::{
 use crate::proto::otlp::{self, KeyValue, Value};
 use crate::reactor::Doorbell;
 use crate::reactor::mailbox::{MailboxStatsProbe, Receiver, mailbox};
+use crate::server::blocking::unary::{CallError, CallTimeouts, call};
 use prost::Message;
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -46,11 +46,11 @@ const TIMEOUTS: CallTimeouts = CallTimeouts {
     request: SPANS_REQUEST,
 };
 
-/// The span exporter thread. It exits after the request-serving threads, once it has sent their last tracing spans.
+/// The span exporter thread. It exits after the serve cores, once it has sent their last tracing spans.
 pub struct TraceSpanExporter(Option<JoinHandle<()>>);
 
 impl TraceSpanExporter {
-    /// Starts the exporter thread if tracing is enabled, and returns one tracer per request-serving thread.
+    /// Starts the exporter thread if tracing is enabled, and returns one tracer per serve core.
     pub fn start(
         tracing: Option<&DistributedTracing>,
         cores: &[Doorbell],

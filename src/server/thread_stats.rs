@@ -5,7 +5,7 @@ use crate::reactor::accept::ConnectionTargetCore;
 use crate::reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
 use crate::reactor::serve::ServeCore;
 
-/// Collects the statistics handles of all threads, and of the message queues to the raft thread (`ports`) and from the
+/// Collects the statistics handles of all threads, and of the message queues to the log core (`ports`) and from the
 /// acceptor (`targets`).
 pub fn collect(
     serving: &[ServeCore],
@@ -27,7 +27,7 @@ pub fn collect(
         add(name, "requests", port.requests.gauge());
         add(name, "answers", port.replies.gauge());
     }
-    // The peer transport runs on the first request-serving thread.
+    // The peer transport runs on the first serve core.
     if let Some((name, _)) = serve.first() {
         add(name, "from-peers", ports.peers.events.gauge());
         add(name, "to-peers", ports.peers.commands.gauge());

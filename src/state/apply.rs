@@ -3,7 +3,7 @@
 use crate::auth::AuthError;
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::RecentEventsSnapshot;
+use crate::mvcc::window::EventWindowSnapshot;
 use crate::proto::etcdserverpb::{
     AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     TxnRequest,
@@ -53,7 +53,7 @@ pub enum ApplyProgress {
 
 /// Looks up records in the in-memory event window first, then among those that the caller fetched.
 struct CachedOrFetchedKeyValues<'a, R> {
-    window: &'a RecentEventsSnapshot,
+    window: &'a EventWindowSnapshot,
     fetched: &'a R,
 }
 

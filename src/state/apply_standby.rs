@@ -3,11 +3,11 @@
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::ClusterRole;
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest, InternalStandbyRequest};
 use crate::proto::ringdpb::standby_change_request::Action;
 use crate::proto::ringdpb::{Fence, ReplicatedChanges, StandbyAppendRequest, StandbyChangeRequest, StandbySource};
 use crate::state::State;
-use crate::state::depth::decode;
 use crate::state::error::StateError;
 use crate::state::features::StoredFeature;
 use crate::state::run::replicated::PendingChanges;

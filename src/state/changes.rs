@@ -11,7 +11,7 @@ use crate::mvcc::index::{self, IndexRebuildBatch, IndexWriter, KeyIndexTree, NEW
 use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::mvcc::window::{RecentEventsSnapshot, RecentEventsWriter};
+use crate::mvcc::window::{EventWindow, EventWindowSnapshot};
 use crate::pages::{Root, TreeId};
 use crate::proto::etcdserverpb::AlarmMember;
 use crate::proto::leasepb;
@@ -53,7 +53,7 @@ pub struct CheckpointChanges {
     /// The term of the last applied entry.
     pub applied_term: u64,
     /// The in-memory event window. Its records after the last checkpoint are new.
-    pub window: RecentEventsSnapshot,
+    pub window: EventWindowSnapshot,
     /// Changes to the metadata trees (leases, members and so on) since the last [`State::take_changes`].
     pub updates: Vec<MetadataTreeUpdate>,
     /// Records that compaction removed since the last [`State::take_changes`].
@@ -141,14 +141,14 @@ pub enum RestoreError {
     #[error(transparent)]
     Record(#[from] index::RestoreError),
     /// An invalid key-value pair.
-    #[error("B+tree {tree:?} of the database file has {reason} under key {}; {}", key.escape_ascii(), REMEDY)]
+    #[error("B+tree {tree:?} of the page file has {reason} under key {}; {}", key.escape_ascii(), REMEDY)]
     Pair {
         tree: TreeId,
         key: Vec<u8>,
         reason: &'static str,
     },
     /// A revision outside the valid range.
-    #[error("the key-value at {0:?} in the database file has an out-of-range revision; {remedy}", remedy = REMEDY)]
+    #[error("the key-value at {0:?} in the page file has an out-of-range revision; {remedy}", remedy = REMEDY)]
     Revision(Revision),
 }
 
@@ -271,7 +271,7 @@ impl StateRestorer {
         let stored = fields.revision.max(self.keys.last_revision().main);
         let revision = stored.max(compaction.compact_revision()).max(1);
         let (applied_index, applied_term) = (fields.applied_index, fields.term);
-        let window = RecentEventsWriter::new(revision);
+        let window = EventWindow::new(revision);
         let view = View {
             sole_voter: false,
             revision,

@@ -20,7 +20,7 @@ use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUn
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest};
 use crate::proto::wire::{put_varint, take_bytes};
-use crate::state::depth;
+use crate::state::entry::decode_entry;
 use bytes::{Bytes, BytesMut};
 use std::ops::Range;
 
@@ -219,7 +219,7 @@ impl DeltaDecoder {
 /// Checks that only a put which requires the base uses the value of `entry`.
 fn check_guard(delta: &DeltaEntry<'_>, entry: &Bytes) -> Result<(), DeltaError> {
     let mut request = InternalRaftRequest::default();
-    depth::decode_entry(entry, &mut request).map_err(|_| DeltaError::Malformed)?;
+    decode_entry(entry, &mut request).map_err(|_| DeltaError::Malformed)?;
     let claimed = GuardedPut {
         key: delta.key.clone(),
         value: delta.value(),

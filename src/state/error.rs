@@ -5,6 +5,7 @@
 
 use crate::auth::AuthError;
 use crate::mvcc::revision::Revision;
+use crate::proto::depth::DecodeError;
 use crate::state::prefix_quotas::{QuotaChangeError, QuotaExceeded};
 use crate::state::standby::StandbyError;
 
@@ -74,19 +75,9 @@ pub enum StateError {
     /// This member is not the leader, so it does not know lease deadlines.
     #[error("not a primary lessor")]
     NotPrimary,
-    /// The message is nested deeper than can be decoded.
-    #[error("message is nested more than {limit} levels deep; send a flatter one")]
-    NestedTooDeep {
-        /// The maximum nesting depth.
-        limit: usize,
-    },
     /// The bytes are not a valid protobuf message.
-    #[error("malformed protobuf message at byte {offset}: {reason}")]
-    Malformed {
-        /// Byte offset from the start of the message.
-        offset: usize,
-        reason: &'static str,
-    },
+    #[error(transparent)]
+    Decode(DecodeError),
     /// A log entry with no request in it.
     #[error("raft log entry {index} holds no request")]
     EmptyRequest {
@@ -102,4 +93,13 @@ pub enum StateError {
     /// The caller of `apply` did not provide a key-value that `required_records` asked for.
     #[error("the key-value at {0:?}, which a request needs, was not loaded before apply")]
     MissingRecord(Revision),
+}
+
+impl From<DecodeError> for StateError {
+    fn from(error: DecodeError) -> StateError {
+        match error {
+            DecodeError::TooManyOperations => StateError::TooManyOperations,
+            error => StateError::Decode(error),
+        }
+    }
 }

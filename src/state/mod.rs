@@ -6,7 +6,7 @@
 //! fetches the `required_records`) and no member-local state, so the same entries produce the same state on every
 //! member.
 //!
-//! The request-serving threads share the rest of this module: `validate` and `depth` check and decode requests;
+//! The serve cores share the rest of this module: `validate` and `depth` check and decode requests;
 //! `range`, `plan` and `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend`
 //! exports the store as an etcd database file and imports one. `delta` compresses entries and expands them before
 //! apply, and `replay` applies them offline.
@@ -23,7 +23,7 @@ mod compaction;
 pub mod compaction_hash;
 pub mod compare;
 pub mod delta;
-pub mod depth;
+pub mod entry;
 pub mod error;
 pub mod features;
 pub mod hash;
@@ -55,7 +55,7 @@ use crate::auth::{Accounts, AuthError};
 use crate::mvcc::index::{IndexWriter, KeyIndexTree, SharedKeyIndex};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::mvcc::window::RecentEventsWriter;
+use crate::mvcc::window::EventWindow;
 use crate::pages::Root;
 use alarm::Alarms;
 use compaction::Compaction;
@@ -72,7 +72,7 @@ use std::time::Duration;
 /// The replicated state machine: all state that applying log entries changes.
 pub struct State {
     index: IndexWriter<View>,
-    window: RecentEventsWriter,
+    window: EventWindow,
     /// The newest main revision; 1 in a new store.
     revision: i64,
     /// The bump marker. An import sets it, or a standby cluster.
@@ -120,12 +120,12 @@ impl State {
     }
 
     /// The in-memory event window's writer, for trimming it.
-    pub fn window_mut(&mut self) -> &mut RecentEventsWriter {
+    pub fn window_mut(&mut self) -> &mut EventWindow {
         &mut self.window
     }
 
     /// The in-memory event window's writer.
-    pub fn window(&self) -> &RecentEventsWriter {
+    pub fn window(&self) -> &EventWindow {
         &self.window
     }
 

@@ -142,7 +142,7 @@ pub struct TxnOutcome {
     /// Whether the compares held, so that the success branch was taken.
     pub succeeded: bool,
     /// The result of each operation of the branch taken. Kubernetes' single operation is inline, because memory that
-    /// the raft thread allocates and a serving thread frees costs both of them cache misses.
+    /// the log core allocates and a serve core frees costs both of them cache misses.
     pub operations: SmallVec<[TxnOperationOutcome; 1]>,
 }
 

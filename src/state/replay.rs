@@ -8,7 +8,8 @@ use crate::pages::{RecordId, StoredKeyVersion};
 use crate::proto::delta::{DeltaEntry, is_delta};
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::delta::{DeltaDecoder, DeltaError, find_base};
-use crate::state::{ApplyProgress, CommittedEntry, State, depth};
+use crate::state::entry::decode_entry;
+use crate::state::{ApplyProgress, CommittedEntry, State};
 use crate::wal::Entry;
 use bytes::Bytes;
 use raft::eraftpb::EntryType;
@@ -31,7 +32,7 @@ pub fn apply(state: &mut State, entry: &Entry, read: &mut RecordReader<'_>) -> R
     }
     let data = expand(state, &entry.data, read)?;
     let mut request = InternalRaftRequest::default();
-    depth::decode_entry(&data, &mut request)?;
+    decode_entry(&data, &mut request)?;
     let (required, mut fetched) = (state.required_records(&request), HashMap::new());
     if !required.is_empty() {
         let placeholders = state.placeholders(&request);

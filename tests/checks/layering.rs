@@ -29,7 +29,6 @@ const LAYERS: &[&str] = &[
     "log_core",
     "conversion",
     "api",
-    "client",
     "server",
 ];
 
@@ -70,7 +69,7 @@ const EXEMPT: &[(&str, &[&str])] = &[
 /// The only files that may create stream sockets: for the event loops, for blocking clients, and for listeners.
 const SOCKET_FILES: &[&str] = &[
     "src/reactor/serve/stream.rs",
-    "src/client/connection.rs",
+    "src/server/blocking/connection.rs",
     "src/reactor/socket.rs",
 ];
 

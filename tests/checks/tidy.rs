@@ -32,7 +32,7 @@ fn problems(source: &RustSourceFile) -> Vec<String> {
 
 #[test]
 fn sources_are_tidy() {
-    let mut sources = rust_files(&["src", "ringctl", "bench", "benches", "fuzz/src", "tests", "proto"]);
+    let mut sources = rust_files(&["src", "ringctl", "bench", "fuzz/src", "tests", "proto"]);
     sources.extend(rust_files(&["backup/src", "client/src", "client/examples"]));
     assert_none(sources.iter().flat_map(problems));
 }

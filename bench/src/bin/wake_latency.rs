@@ -1,5 +1,4 @@
-//! Round-trip latency of the message queues between a serve core (a client-facing thread) and the log core (the raft
-//! thread), with both sleeping between messages.
+//! Round-trip latency of the message queues between a serve core and the log core, with both sleeping between messages.
 //!
 //! `wake_latency [ROUNDS] [DISTANCE]`: pins both to the first CPU and the CPU `DISTANCE` after it, and prints p50, p90
 //! and p99 in microseconds and the CPU time per round trip.

@@ -233,7 +233,7 @@ fn pair(kind: &SignatureScheme, key: &PrivateKeyDer<'_>) -> Result<SigningKey, K
     }
 }
 
-/// Issues and verifies JWTs. Each serving thread has its own provider.
+/// Issues and verifies JWTs. Each serve core has its own provider.
 pub(in crate::api) struct JwtProvider {
     ttl: Duration,
     keys: RefCell<Arc<JwtKeys>>,

@@ -14,7 +14,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 /// The error text of Go's bcrypt for a password that is too long.
 const TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
 
-/// One serving thread's bcrypt hasher and cache of verified passwords. Its methods are slow and must run on a worker
+/// One serve core's bcrypt hasher and cache of verified passwords. Its methods are slow and must run on a worker
 /// thread.
 pub struct PasswordHasher {
     cost: u32,

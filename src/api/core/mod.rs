@@ -1,55 +1,29 @@
-//! The state that the gRPC services share on one serve core, i.e. one of the threads that serve client connections.
+//! The state that the gRPC services share on one serve core.
 //!
-//! [`ApiCore`] is a list of parts, each of which owns its state and has its own methods. Operations that involve
-//! several parts are in `dispatch` (events from connections), `respond` (completing calls), `submit` (requests to the
-//! log core), `context` (tasks), `confirm` (authorization from current state) and `observe` (accounting and auditing).
+//! [`ApiCore`] is a list of parts, each of which owns its state and has its own methods. They are grouped by what they
+//! do for a call: `call`, `access`, `log`, `reads`, `watch` and `observers`.
 //!
 //! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`].
 //! Hot calls borrow `ApiCore` directly and need no task. The others are `async` functions of a [`Context`] and a
 //! request.
 
-mod admission;
-mod authn;
-mod call_metrics;
-mod caller;
-mod calls;
-mod confirm;
-mod context;
-mod credentials;
-mod delayed;
-mod deltas;
-mod dispatch;
-mod flows;
-mod keep_alives;
-mod log_client;
-mod observe;
+mod access;
+pub(super) mod call;
+mod log;
 pub mod observers;
 mod peer_link;
-mod progress_hints;
-mod read_index;
-mod read_path;
-mod read_pins;
-mod renewers;
-mod request_prefix;
-mod respond;
-pub(super) mod slots;
-mod slow_log;
-pub mod spans;
-pub mod store;
-mod submit;
-mod waiter;
-mod watch_sink;
-mod watches;
+pub mod reads;
+mod watch;
 
-pub use authn::{KeyReadingRequest, all_readable};
-pub use caller::Caller;
-pub(super) use calls::RequestState;
-pub use context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption, unary};
-pub(super) use log_client::Proposal;
-pub use slow_log::RaftWaitProgress;
-pub use submit::{query, read_index};
-pub(super) use waiter::{PendingRead, Waiter, WriteRequest};
-pub use watches::Request as WatchesRequest;
+pub use access::authn::{KeyReadingRequest, all_readable};
+pub use call::caller::Caller;
+pub use call::context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption, unary};
+pub(super) use call::table::RequestState;
+pub(super) use log::client::Proposal;
+pub use log::submit::{query, read_index};
+pub(super) use log::waiter::{PendingRead, Waiter, WriteRequest};
+pub use observers::slow_log::RaftWaitProgress;
+pub use watch::watches::Request as WatchesRequest;
 
 use super::auth::jwt::KeyFiles;
 use super::encode::Identity;
@@ -77,29 +51,29 @@ use crate::reactor::mailbox::Sender;
 use crate::state::compaction_hash::CompactionHasher;
 use crate::state::delta::DeltaEncoder;
 use crate::state::version::{ClusterVersionCap, MinorVersion};
-use admission::CallAdmission;
-use authn::{Authenticator, CallAuth};
+use access::admission::CallAdmission;
+use access::authn::{Authenticator, CallAuth};
+use access::delayed::DelayedRequests;
 use bytes::Bytes;
-use call_metrics::LocalMetrics;
-use calls::Calls;
-use delayed::DelayedRequests;
-use log_client::LogClient;
+use call::table::Calls;
+use log::client::LogClient;
+use log::renewers::LeaseRenewers;
 use observers::CallObservers;
 use observers::audit::AuditCounters;
+use observers::call_metrics::LocalMetrics;
 use observers::load::LoadMeasurementRequest;
+use observers::spans::Tracer;
 use peer_link::PeerLink;
-use progress_hints::ProgressHintOutbox;
-use read_path::ReadPath;
-use read_pins::ReadPins;
-use renewers::LeaseRenewers;
-use spans::Tracer;
+use reads::pins::ReadPins;
+use reads::read_path::ReadPath;
+use reads::store::MvccStoreHandle;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use store::MvccStoreHandle;
-use watches::Watches;
+use watch::progress_hints::ProgressHintOutbox;
+use watch::watches::Watches;
 
-/// Configuration and shared handles, the same for every serving thread.
+/// Configuration and shared handles, the same for every serve core.
 #[derive(Clone, Debug)]
 pub struct ApiServerSettings {
     /// The cluster and member ids for response headers.
@@ -128,15 +102,15 @@ pub struct ApiServerSettings {
     pub progress_interval: Duration,
     /// `--watch-eager-progress`.
     pub eager_progress: bool,
-    /// Limits on the writes that one serving thread has in flight.
+    /// Limits on the writes that one serve core has in flight.
     pub write_limits: WriteLimits,
     /// `--flow-weights` and `--flow-rate-limits`.
     pub flows: Arc<FlowPolicy>,
     /// The budget for background work.
     pub background: BackgroundBudget,
-    /// The memory budget of long reads, shared by all serving threads.
+    /// The memory budget of long reads, shared by all serve cores.
     pub read_memory: ReadMemoryBudget,
-    /// Memory for the long keys of one serving thread's watches, in bytes.
+    /// Memory for the long keys of one serve core's watches, in bytes.
     pub watch_key_bytes: usize,
     /// The role of each listener, by listener index.
     pub listener_roles: Arc<[ListenerRole]>,
@@ -144,7 +118,7 @@ pub struct ApiServerSettings {
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
     pub http_access: BrowserAccessPolicy,
-    /// The metrics of all serving threads.
+    /// The metrics of all serve cores.
     pub metrics: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.
     pub prefix_metrics: Option<Arc<KeyPrefixMetrics>>,
@@ -152,7 +126,7 @@ pub struct ApiServerSettings {
     pub scrub: Arc<ScrubMetrics>,
     /// The counters of `--audit-log`.
     pub audit_counters: Option<Arc<AuditCounters>>,
-    /// Each serving thread's queue of requests to measure its load.
+    /// Each serve core's queue of requests to measure its load.
     pub measurements: Arc<[SyncSender<LoadMeasurementRequest>]>,
     /// Thread and mailbox statistics. Set once all threads have started.
     pub activities: Arc<OnceLock<ThreadStats>>,
@@ -160,9 +134,9 @@ pub struct ApiServerSettings {
     pub peers: Arc<crate::peers::transport::counters::TransportMetrics>,
     /// The identity that this member presents to its peers.
     pub local: LocalMemberIdentity,
-    /// The current leader and this member's role, as published by the raft thread.
+    /// The current leader and this member's role, as published by the log core.
     pub raft_status: Arc<SharedRaftStatus>,
-    /// The zero point of the raft thread's clock.
+    /// The zero point of the log core's clock.
     pub log_core_epoch: Instant,
     /// `--election-timeout`.
     pub election_timeout: Duration,
@@ -210,11 +184,11 @@ pub trait RequestHandlers {
     fn turn_end(&self, core: &mut ApiCore, net: &mut Net);
 }
 
-/// The API state of one serve core (a thread that serves client connections).
+/// The API state of one serve core.
 pub struct ApiCore {
     services: &'static dyn RequestHandlers,
     pub(super) settings: ApiServerSettings,
-    /// This thread's index among the serving threads.
+    /// This thread's index among the serve cores.
     pub(super) number: usize,
     pub(super) metrics: LocalMetrics,
     /// The handle through which async tasks reach this `ApiCore`. `None` before `attach` and during shutdown.
@@ -237,7 +211,7 @@ pub struct ApiCore {
     /// The hasher of compactions; `None` while a task uses it, and on threads that do not hash compactions.
     pub(super) compaction_hasher: Option<CompactionHasher>,
 
-    // Links to the raft thread and to the other members.
+    // Links to the log core and to the other members.
     pub(super) log: LogClient,
     /// An empty transaction whose allocations the next one reuses.
     pub(super) spare_txn: TxnRequest,
@@ -248,7 +222,7 @@ pub struct ApiCore {
 }
 
 impl ApiCore {
-    /// The API state of serving thread `number`, which reads `store` through `pages` and reaches the raft thread
+    /// The API state of serve core `number`, which reads `store` through `pages` and reaches the log core
     /// through `requests`.
     pub fn new(
         services: &'static dyn RequestHandlers,
@@ -335,7 +309,7 @@ impl ApiCore {
         metrics.page_misses.set(pages.misses);
     }
 
-    /// Whether this serving thread is shutting down.
+    /// Whether this serve core is shutting down.
     pub fn is_stopping(&self) -> bool {
         self.stopping_since.is_some()
     }

@@ -1,4 +1,4 @@
-//! A serving thread's access to the other members.
+//! A serve core's access to the other members.
 
 use super::slots::{InFlightPermit, InFlightSemaphore};
 use crate::http::http1;

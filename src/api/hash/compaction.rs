@@ -1,11 +1,11 @@
 //! Computes and stores the hash of every compaction, as etcd does (see `state::compaction_hash`).
 //!
-//! One serving thread does this in the background. It pins the revision of the last compaction that it has handled, so
+//! One serve core does this in the background. It pins the revision of the last compaction that it has handled, so
 //! the next one removes nothing until its hash is done or has failed. Later compactions queue up. As in etcd, there is
 //! no hash for a compaction that was in progress at startup or when a snapshot was installed.
 
 use super::{KvHistoryReader, ValueReadMode};
-use crate::api::core::store::MvccStoreHandle;
+use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
 use crate::limits::{INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
@@ -96,7 +96,7 @@ async fn hash(
     hasher.hash(survivors, next.revision).await
 }
 
-/// Makes this serving thread hash every compaction from now on.
+/// Makes this serve core hash every compaction from now on.
 pub fn enable(core: &mut ApiCore) {
     // Retry until the compact revision is stable: a compaction published before pinning may already remove records.
     while core.pins.hashed_through() != Some(core.reads.compact_revision()) {

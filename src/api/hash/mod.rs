@@ -3,7 +3,7 @@
 
 pub mod compaction;
 
-use super::core::store::MvccStoreHandle;
+use super::core::reads::store::MvccStoreHandle;
 use super::core::{ApiCore, Caller, ScanTurn, TaskExit, TaskPriority, all_readable};
 use super::encode::encode;
 use super::error;
@@ -18,17 +18,17 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::{KeyVersionHeader, KeyVersionScan, RecordId, TreeScanProgress};
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, ResponseHeader};
 use crate::reactor::serve;
 use crate::state::compaction_hash::KeyValueHashInput;
-use crate::state::depth::decode;
 use crate::state::hash::KvHasher;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: HashKvRequest = decode(message).map_err(|error| error::status(&error))?;
+    let request: HashKvRequest = decode(message).map_err(|error| error::status(&error.into()))?;
     let response = |header, hash: KvHash| HashKvResponse {
         header,
         hash: hash.hash,
@@ -52,7 +52,7 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
 /// Hashes only the key-value history. etcd also hashes the leases, members and alarms in its file, but ringd stores
 /// these later than they change, so a member's hash would differ after a restart.
 pub(super) fn hash(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let _: HashRequest = decode(message).map_err(|error| error::status(&error))?;
+    let _: HashRequest = decode(message).map_err(|error| error::status(&error.into()))?;
     core.queue_scan(caller, move |core, net, turn| {
         hash_history(core, net, caller, turn, 0, |header, KvHash { hash, .. }| {
             encode(&HashResponse { header, hash })

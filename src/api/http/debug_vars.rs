@@ -5,7 +5,7 @@ use crate::log_core::mailbox::messages::Status;
 use crate::metrics::ProcessStats;
 use serde_json::{Map, Value, json};
 
-/// Renders the `/debug/vars` response. `raft.status` is null if the raft thread did not respond.
+/// Renders the `/debug/vars` response. `raft.status` is null if the log core did not respond.
 pub(super) fn render(status: Option<&Status>) -> Response {
     let process = ProcessStats::read();
     let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());

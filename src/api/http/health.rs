@@ -100,7 +100,7 @@ impl HealthCheck {
         }
     }
 
-    /// Whether the check needs the member's status from the raft thread. A serializable read does not, so it passes
+    /// Whether the check needs the member's status from the log core. A serializable read does not, so it passes
     /// even if that thread is stalled.
     pub fn needs_status(self) -> bool {
         self != HealthCheck::SerializableRead

@@ -1,7 +1,7 @@
 //! Plain HTTP on the client, metrics and peer listeners: routing and the simple endpoints.
 //!
 //! Paths are matched as by Go's `ServeMux`: an unclean path is redirected to the clean one, and an unknown path gets a
-//! "404 page not found". Endpoints that need the member's status respond after the raft thread has replied.
+//! "404 page not found". Endpoints that need the member's status respond after the log core has replied.
 
 mod debug_vars;
 mod gateway;
@@ -31,7 +31,7 @@ enum StatusEndpoint {
     Metrics,
     /// `/version`.
     Version,
-    /// `/version` on a peer URL. The query may ask for this member's profile (its automatic-membership flags).
+    /// `/version` on a peer URL. The query may ask for this member's profile.
     PeerVersion(VersionQuery),
     /// `/debug/vars`.
     Variables,
@@ -50,7 +50,7 @@ enum StatusEndpoint {
 }
 
 impl StatusEndpoint {
-    /// Whether the endpoint needs the member's status from the raft thread.
+    /// Whether the endpoint needs the member's status from the log core.
     fn needs_status(&self) -> bool {
         match self {
             StatusEndpoint::Checks { checks, .. } => checks.iter().any(|check| check.needs_status()),
@@ -87,7 +87,7 @@ enum Route {
     Response(Response),
 }
 
-/// An HTTP request that waits for the member's status from the raft thread.
+/// An HTTP request that waits for the member's status from the log core.
 struct HttpRequestAwaitingStatus {
     exchange: HttpExchangeId,
     allowed_origin: AllowedOrigin,
@@ -172,7 +172,7 @@ fn misdirected(host: &[u8]) -> Response {
     Response::error(421, &text)
 }
 
-/// Queries the raft thread for the member's status, then responds to the HTTP request.
+/// Queries the log core for the member's status, then responds to the HTTP request.
 async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpRequestAwaitingStatus) {
     // The probes report that the member is starting, and /health that it has no leader, without attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);

@@ -123,7 +123,7 @@ async fn compare(cx: &PeerTaskContext) -> Result<(), String> {
     let status = cx
         .status()
         .await
-        .ok_or("failed to get the member status from the raft thread")?;
+        .ok_or("failed to get the member status from the log core")?;
     let (first, _) = hash_kv::hash_at(&cx.connections, 0).await.map_err(describe)?;
     let results = fetch_all(cx, &status.members, first.revision).await;
     if !cx.read_index_succeeds().await {

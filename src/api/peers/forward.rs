@@ -1,6 +1,6 @@
 //! Forwards requests that only the leader can serve to its peer URLs, as etcd does, retrying until the request timeout.
 
-use crate::api::core::slots::InFlightPermit;
+use crate::api::core::call::slots::InFlightPermit;
 use crate::api::core::{ApiCore, query};
 use crate::api::error;
 use crate::grpc::Status;

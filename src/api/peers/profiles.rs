@@ -1,16 +1,16 @@
-//! The exchange of member profiles, i.e. each member's automatic-membership flags (see `log_core::mailbox::profile`).
+//! The exchange of member profiles (see `log_core::mailbox::profile`).
 //!
 //! A profile travels in a header of the peer endpoint `/version`, so an etcd member gets only a request that it knows,
 //! and is recognized by the missing header. A member that has membership flags (such as `--learner-role`) or is out of
 //! space polls its peers and asks them to poll back. Any other member polls only while it knows such a peer, so a
-//! healthy cluster without automatic-membership flags never polls.
+//! healthy cluster without membership flags never polls.
 
 use crate::api::core::ApiCore;
 use crate::api::http::response::Response;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::{MEMBER_PROBE_TIMEOUT, PROFILE_POLL_INTERVAL};
 use crate::log_core::mailbox::messages::Request;
-use crate::log_core::mailbox::profile::{AutoMembershipFlags, MembershipStatus};
+use crate::log_core::mailbox::profile::{MembershipStatus, Profile};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::net::Connections;
 use crate::peers::transport::{PeerRequest, PeerResponse};
@@ -20,17 +20,17 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// The response header that holds a member's profile (its automatic-membership flags) as JSON.
+/// The response header that holds a member's profile as JSON.
 const HEADER: &str = "x-ringd-profile";
 
 /// The variants of a peer's request for `/version`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum VersionQuery {
-    /// etcd's plain `/version` request. The response has the member's automatic-membership flags only if it sets any.
+    /// etcd's plain `/version` request. The response has the member's profile only if it sets a membership flag.
     Plain,
-    /// A request for the member's profile (its automatic-membership flags), which the response always includes.
+    /// A request for the member's profile, which the response always includes.
     Profile,
-    /// Like `Profile`, but sent by a member that sets automatic-membership flags or is out of space. The receiver then
+    /// Like `Profile`, but sent by a member that sets a membership flag or is out of space. The receiver then
     /// polls its own peers' profiles.
     Announcement,
 }
@@ -45,7 +45,7 @@ impl VersionQuery {
         }
     }
 
-    /// The kind of `/version` request that this member sends to poll its peers' automatic-membership flags.
+    /// The kind of `/version` request that this member sends to poll its peers' profiles.
     fn for_poll(membership: &MembershipStatus) -> VersionQuery {
         match membership.own.is_announced() {
             true => VersionQuery::Announcement,
@@ -61,9 +61,9 @@ impl VersionQuery {
         }
     }
 
-    /// Adds this member's profile (its automatic-membership flags) to the `/version` response, if this kind of request
+    /// Adds this member's profile to the `/version` response, if this kind of request
     /// needs it.
-    pub fn respond(self, response: Response, own: &AutoMembershipFlags, raft_status: &SharedRaftStatus) -> Response {
+    pub fn respond(self, response: Response, own: &Profile, raft_status: &SharedRaftStatus) -> Response {
         if self == VersionQuery::Announcement {
             raft_status.request_profiles();
         }
@@ -74,23 +74,23 @@ impl VersionQuery {
         }
     }
 
-    /// The profile (automatic-membership flags) of member `id` in its `/version` response. A malformed profile, or that
+    /// The profile of member `id` in its `/version` response. A malformed profile, or that
     /// of another member which now has the URL, counts as no response.
-    fn profile_in(response: &PeerResponse, id: u64) -> Option<AutoMembershipFlags> {
+    fn profile_in(response: &PeerResponse, id: u64) -> Option<Profile> {
         let header = response.fields.iter().find(|(name, _)| name == HEADER);
         let profile = match header {
             Some((_, json)) => serde_json::from_slice(json).ok()?,
-            None => AutoMembershipFlags {
+            None => Profile {
                 id,
                 is_etcd: true,
-                ..AutoMembershipFlags::default()
+                ..Profile::default()
             },
         };
         (response.status == 200 && profile.id == id).then_some(profile)
     }
 }
 
-/// Polls the peers' profiles (automatic-membership flags) whenever a poll is requested, until shutdown.
+/// Polls the peers' profiles whenever a poll is requested, until shutdown.
 pub async fn monitor(connections: Connections<ApiCore>) {
     let cx = PeerTaskContext::with_timeout(&connections, MEMBER_PROBE_TIMEOUT);
     let raft_status = connections.with(|core, _| core.settings.raft_status.clone());
@@ -128,7 +128,7 @@ pub(in crate::api) async fn refresh_learner(connections: &Connections<ApiCore>, 
     }
 }
 
-/// Asks a peer for its flags on learner promotion and voter replacement, and passes them to the raft thread.
+/// Asks a peer for its flags on learner promotion and voter replacement, and passes them to the log core.
 async fn poll(cx: &PeerTaskContext, member: &Member, query: VersionQuery) {
     for url in &member.peer_urls {
         let request = PeerRequest {

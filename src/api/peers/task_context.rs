@@ -9,7 +9,7 @@ use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A background task's access to the raft thread and to other members.
+/// A background task's access to the log core and to other members.
 #[derive(Clone)]
 pub(in crate::api) struct PeerTaskContext {
     pub connections: Connections<ApiCore>,
@@ -51,7 +51,7 @@ impl PeerTaskContext {
         self.raft_status.leader() == self.member_id
     }
 
-    /// Queries the raft thread for this member's status.
+    /// Queries the log core for this member's status.
     pub async fn status(&self) -> Option<Box<MemberStatus>> {
         query(&self.connections, rpc::Status {}).await.ok()
     }
@@ -61,7 +61,7 @@ impl PeerTaskContext {
         read_index(&self.connections).await.is_ok()
     }
 
-    /// Sends the raft thread a request that has no reply.
+    /// Sends the log core a request that has no reply.
     pub fn post(&self, request: Request) {
         self.connections.with(|core, _| core.log.post(request));
     }

@@ -16,10 +16,10 @@ use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
 use crate::mvcc::view::View;
 use crate::net::Net;
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
 use crate::reactor::serve;
-use crate::state::depth::decode;
 use crate::state::range::{RangeEvaluator, RangeQueryResult};
 use crate::state::validate;
 use bytes::Bytes;
@@ -51,7 +51,7 @@ pub(in crate::api) fn range_stream(
     caller: Caller,
     message: Bytes,
 ) -> Result<(), Status> {
-    let request: RangeRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let request: RangeRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     validate::check_range_stream(&request).map_err(|error| error::status(&error))?;
     if !request.serializable && core.reads.is_multi_voter() {
         core.enqueue_read(net, PendingRead::RangeStream { caller, request });

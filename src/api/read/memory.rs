@@ -1,4 +1,4 @@
-//! The memory budget of long reads, shared by all serving threads.
+//! The memory budget of long reads, shared by all serve cores.
 //!
 //! A read reserves bytes before it allocates them. When the budget is exhausted, one read at a time may overdraw it
 //! while the others wait, so that reads cannot deadlock on each other's memory. A read that alone needs more than the

@@ -8,7 +8,7 @@ use crate::mvcc::index::KeyIndexReader;
 use crate::state::range::{RangeEvaluator, RangeRemainder};
 use std::collections::VecDeque;
 
-/// One serving thread's remainders, oldest first. They never become wrong, because a revision is immutable.
+/// One serve core's remainders, oldest first. They never become wrong, because a revision is immutable.
 #[derive(Default)]
 pub struct ListRemainders(VecDeque<RangeRemainder>);
 

@@ -1,14 +1,14 @@
 //! Loads the page file into memory (the resident page set) after startup, while requests are being served.
 
 use crate::api::core::ApiCore;
-use crate::api::core::store::MvccStoreHandle;
+use crate::api::core::reads::store::MvccStoreHandle;
 use crate::limits::pages::PRELOAD_READS;
 use crate::pages::PagePreloadProgress;
 use crate::reactor::serve::{self, PageFileReader};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Starts preloading the current store's pages into memory. Only one serving thread of a member does this.
+/// Starts preloading the current store's pages into memory. Only one serve core of a member does this.
 pub fn spawn(core: &ApiCore) {
     serve::spawn(run(core.reads.store.clone()));
 }

@@ -1,6 +1,6 @@
 //! Reads records by revision: from the in-memory event window if they are recent, otherwise from the page store.
 //!
-//! Recent records are borrowed from memory. A serving thread reads the others asynchronously into its own page cache.
+//! Recent records are borrowed from memory. A serve core reads the others asynchronously into its own page cache.
 
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::DiskError;
@@ -50,7 +50,7 @@ impl PageCacheLookupResult {
     }
 }
 
-/// Reads the page store for one serving thread. Clones share the page cache and the file.
+/// Reads the page store for one serve core. Clones share the page cache and the file.
 #[derive(Clone)]
 pub struct PageReader {
     cache: Rc<RefCell<PageCache>>,
@@ -358,7 +358,7 @@ mod tests {
     use crate::grpc::Code;
     use crate::io::disk::Disk;
     use crate::io::memory::MemoryDisk;
-    use crate::mvcc::window::RecentEventsWriter;
+    use crate::mvcc::window::EventWindow;
     use crate::pages::{
         CheckpointInput, CompressionOptions, KeyVersionScan, KeyVersionToStore, Options, PageStore,
         StateMachineMetadata,
@@ -398,7 +398,7 @@ mod tests {
             applied_index: 1,
             term: 1,
             sole_voter: true,
-            window: RecentEventsWriter::new(2).view(),
+            window: EventWindow::new(2).view(),
             pages: store.root().clone(),
         }
     }
@@ -462,7 +462,7 @@ mod tests {
         std::fs::write(file.path(), &bytes[..length]).unwrap();
         let view = View {
             revision: 301,
-            window: RecentEventsWriter::new(301).view(),
+            window: EventWindow::new(301).view(),
             pages: store.root().clone(),
             ..stored_view()
         };
@@ -488,7 +488,7 @@ mod tests {
         );
     }
 
-    /// Runs `read` on a serving thread, with a reader of [`stored_history`] whose cache has `cache_bytes`.
+    /// Runs `read` on a serve core, with a reader of [`stored_history`] whose cache has `cache_bytes`.
     fn on_history<T: Send + 'static>(
         cache_bytes: usize,
         read: impl AsyncFnOnce(&PageReader, &View) -> T + Send + 'static,
@@ -565,7 +565,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(1 << 20).unwrap();
         let (description, code) = read_from(file.path().into());
-        let begin = format!("corrupt: database file {}: page ", file.path().display());
+        let begin = format!("corrupt: page file {}: page ", file.path().display());
         assert!(
             description.starts_with(&begin) && description.contains(" at byte offset "),
             "{description}"

@@ -14,10 +14,10 @@ use crate::mvcc::view::ClusterRole;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::reactor::serve::{self, Either, PageFileReader};
 use crate::state::backend::EtcdDbExporter;
-use crate::state::depth::decode;
 use crate::state::version::storage_version;
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Buf, Bytes};
@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 pub(super) fn snapshot(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let _: SnapshotRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     let file = PageFileReader::new(core.reads.store.file());
     core.spawn_task(caller, TaskPriority::Long, None, |cx| send(cx, file));
     Ok(())

@@ -16,9 +16,9 @@ use crate::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
 use crate::mvcc::view::View;
 use crate::net::Net;
 use crate::pages::{KeyVersionScan, RecordId, TreeScanProgress};
+use crate::proto::depth::decode;
 use crate::proto::ringdpb::{LoadRequest, LoadResponse, MemberProgress, UsageRequest, UsageResponse};
 use crate::reactor::serve;
-use crate::state::depth::decode;
 use bytes::Bytes;
 use prost::Message;
 use raft::ProgressState;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) fn usage(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: UsageRequest = decode(message).map_err(|error| error::status(&error))?;
+    let request: UsageRequest = decode(message).map_err(|error| error::status(&error.into()))?;
     core.queue_scan(caller, move |core, net, turn| {
         start_usage(core, net, caller, turn, &request)
     });
@@ -169,7 +169,7 @@ pub(super) async fn load(cx: &Context, request: LoadRequest) -> Result<LoadRespo
     })
 }
 
-/// Has every serving thread measure its load, and waits for all their reports.
+/// Has every serve core measure its load, and waits for all their reports.
 async fn measure(cx: &Context, request: &LoadRequest) -> Result<Vec<Arc<LoadReport>>, Status> {
     let (duration, depth) = (
         Duration::from_millis(request.duration_ms.into()),

@@ -6,13 +6,13 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::net::Net;
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
 use crate::proto::mvccpb::{KeyValue, event::EventType};
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use crate::state::depth::decode;
 use bytes::Bytes;
 use std::convert::Infallible;
 
@@ -71,7 +71,7 @@ pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<Leade
 }
 
 pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
         let Err(ended) = stream_leaders(&cx, &LockWaitQueue::new(&cx, request.name)).await;
         match ended {

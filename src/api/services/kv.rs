@@ -10,12 +10,12 @@ use crate::grpc::Status;
 use crate::limits::SPARE_TXN_OPERATIONS_MAX;
 use crate::log_core::mailbox::rpc::AppliedProposal;
 use crate::net::Net;
+use crate::proto::depth::{decode_hot, decode_txn, decode_txn_reusing};
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
 use crate::proto::wire::EncodedResponseHeader;
 use crate::state::delta::GuardedPut;
-use crate::state::depth::{decode_hot, decode_txn, decode_txn_reusing};
 use crate::state::outcome::{ApplyResponse, PutOutcome};
 use crate::state::{quota, validate};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ const DELETE_RANGE: u32 = 5;
 const TXN: u32 = 6;
 
 pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: RangeRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
+    let request: RangeRequest = decode_hot(&message).map_err(|error| error::status(&error.into()))?;
     validate::check_range(&request).map_err(|error| error::status(&error))?;
     if request.range_end.is_empty() {
         point::get(core, net, caller, request);
@@ -41,7 +41,7 @@ pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
 }
 
 pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: PutRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
+    let request: PutRequest = decode_hot(&message).map_err(|error| error::status(&error.into()))?;
     validate::check_put(&request).map_err(|error| error::status(&error))?;
     let proposal = Proposal {
         field: PUT,
@@ -53,7 +53,7 @@ pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
 }
 
 pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: DeleteRangeRequest = decode_hot(&message).map_err(|error| error::status(&error))?;
+    let request: DeleteRangeRequest = decode_hot(&message).map_err(|error| error::status(&error.into()))?;
     validate::check_delete(&request).map_err(|error| error::status(&error))?;
     let proposal = Proposal {
         field: DELETE_RANGE,
@@ -67,7 +67,7 @@ pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, me
 pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let max = core.settings.max_txn_operations;
     let spare = std::mem::take(&mut core.spare_txn);
-    let mut request = decode_txn_reusing(&message, max, spare).map_err(|error| error::status(&error))?;
+    let mut request = decode_txn_reusing(&message, max, spare).map_err(|error| error::status(&error.into()))?;
     validate::check_txn(&request, max).map_err(|error| error::status(&error))?;
     if validate::is_read_only(&request) {
         if !validate::is_serializable(&request) && core.reads.is_multi_voter() {

@@ -11,13 +11,13 @@ use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::rpc;
 use crate::mvcc::view::ClusterRole;
 use crate::net::{Connections, Net};
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use crate::reactor::serve;
-use crate::state::depth::decode;
 use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::outcome::ApplyResponse;
 use crate::state::quota;
@@ -103,7 +103,7 @@ fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLi
 /// Handles `LeaseLeases`. Callers share the list of lease ids. A long list is encoded only once its stream has send
 /// capacity.
 pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error))?;
+    let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error.into()))?;
     core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
         authorize_read(&cx, None).await?;
         let ids = cx.query(rpc::Leases {}).await?;
@@ -134,7 +134,7 @@ fn list(header: ResponseHeader, ids: &[i64]) -> LeaseLeasesResponse {
 }
 
 pub(super) fn keep_alive(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: LeaseKeepAliveRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let request: LeaseKeepAliveRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     let id = request.id;
     // The log core would not renew the lease either, but the client would learn the reason only after a timeout.
     match core.reads.role() {
@@ -187,7 +187,7 @@ async fn check_renewal(connections: &Connections<ApiCore>, id: i64, user: (Strin
     query(connections, request).await?.map_err(error::auth)
 }
 
-/// Renews a lease without a round trip to the raft thread if possible, and returns its TTL.
+/// Renews a lease without a round trip to the log core if possible, and returns its TTL.
 fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     let now = net.instant().saturating_duration_since(core.settings.log_core_epoch);
     let ttl_s = core.renewers.renew(id, now)?;
@@ -195,7 +195,7 @@ fn renew_locally(core: &mut ApiCore, net: &Net, id: i64) -> Option<i64> {
     Some(ttl_s)
 }
 
-/// Handles the raft thread's reply to a keep-alive: the TTL, and a handle for renewing the lease locally.
+/// Handles the log core's reply to a keep-alive: the TTL, and a handle for renewing the lease locally.
 pub(super) fn renewed_by_log_core(
     core: &mut ApiCore,
     net: &mut Net,

@@ -7,13 +7,13 @@ use crate::grpc::{Code, Status};
 use crate::log_core::mailbox::messages::Status as MemberStatus;
 use crate::log_core::mailbox::rpc;
 use crate::net::Net;
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, InternalRaftRequest, StatusRequest,
     StatusResponse,
 };
 use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
-use crate::state::depth::decode;
 use crate::state::outcome::ApplyResponse;
 use crate::state::version::storage_version;
 use bytes::Bytes;
@@ -113,7 +113,7 @@ pub(super) fn health_list(core: &mut ApiCore, net: &mut Net, caller: Caller, _: 
 
 /// Sends the current gRPC health status and keeps the stream open until the member stops.
 pub(super) fn health_watch(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: HealthCheckRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let request: HealthCheckRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     let response = match request.service.as_str() {
         "" => SERVING,
         _ => HealthCheckResponse {

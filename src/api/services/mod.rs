@@ -1,4 +1,4 @@
-//! The gRPC services, and the routing of calls, HTTP requests and the raft thread's replies to their handlers.
+//! The gRPC services, and the routing of calls, HTTP requests and the log core's replies to their handlers.
 
 mod admin;
 mod auth;
@@ -96,7 +96,7 @@ impl RequestHandlers for ApiRouter {
     }
 }
 
-/// Handles a reply from the raft thread.
+/// Handles a reply from the log core.
 pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     core.follow_store();
     if let Reply::Published = reply {

@@ -6,6 +6,7 @@ use crate::api::error;
 use crate::api::method::Method;
 use crate::grpc::{Code, Status};
 use crate::net::Net;
+use crate::proto::depth::decode;
 use crate::proto::files::{self, ProtoFileDescriptor};
 use crate::proto::reflection::server_reflection_request::MessageRequest;
 use crate::proto::reflection::server_reflection_response::MessageResponse;
@@ -13,7 +14,6 @@ use crate::proto::reflection::{
     ErrorResponse, ExtensionNumberResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
     ServerReflectionResponse, ServiceResponse,
 };
-use crate::state::depth::decode;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ pub(super) fn old_info(core: &mut ApiCore, net: &mut Net, caller: Caller, messag
 
 /// Responds to one request of a reflection stream.
 fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, message: Bytes) -> Result<(), Status> {
-    let request: ServerReflectionRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let request: ServerReflectionRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     let response = ServerReflectionResponse {
         valid_host: request.host.clone(),
         message_response: Some(lookup(request.message_request.as_ref())?),

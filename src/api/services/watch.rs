@@ -1,4 +1,4 @@
-//! The Watch service, on top of each serving thread's watch hub, which matches events to watches.
+//! The Watch service, on top of each serve core's watch hub, which matches events to watches.
 //!
 //! Event delivery runs at the end of a loop iteration, after a new store view, a request, new send capacity or a
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.
@@ -15,17 +15,17 @@ use crate::mvcc::view::{ClusterRole, View};
 use crate::mvcc::watch::{CreateRequest, EventHistoryReadError, WatchOptions};
 use crate::net::Net;
 use crate::pages::{PageAddress, ReadFailure};
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use crate::reactor::serve;
-use crate::state::depth::decode;
 use bytes::Bytes;
 use std::sync::Arc;
 
 pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let length = message.len();
-    let request: WatchRequest = decode(message).map_err(|error| error::stream_status(&error))?;
+    let request: WatchRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     if core.reads.role() == ClusterRole::Copying {
         return Err(error::copying());
     }

@@ -25,7 +25,7 @@ impl FaultyDisk {
         }
     }
 
-    /// Completes all in-flight operations and closes all files, as when the raft loop stops cleanly and restarts in the
+    /// Completes all in-flight operations and closes all files, as when the log core stops cleanly and restarts in the
     /// same process.
     pub fn close_cleanly(&mut self) {
         let mut completions = Vec::new();

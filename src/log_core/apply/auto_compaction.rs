@@ -23,7 +23,7 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// The member's state, as input to the compactor.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactorMemberState {
-    /// The current time, on the raft loop's clock.
+    /// The current time, on the log core's clock.
     pub now: Duration,
     /// The store's revision.
     pub revision: i64,

@@ -236,7 +236,7 @@ impl Compaction {
                         tracing::error!(%error, "failed to read key-values for compaction; retrying later");
                         CompactionStep::Idle
                     }
-                    corrupt => CompactionStep::Corrupt(format!("database file {}: {corrupt}", store.path().display())),
+                    corrupt => CompactionStep::Corrupt(format!("page file {}: {corrupt}", store.path().display())),
                 }
             }
         }

@@ -1,11 +1,11 @@
 //! Applies one entry at a time: loads the stored MVCC records that it depends on, then runs it on the state machine.
 //!
-//! Apply never blocks the raft thread (safety rule 18). An entry that uses up its work budget resumes in the next loop
+//! Apply never blocks the log core (safety rule 18). An entry that uses up its work budget resumes in the next loop
 //! iteration, and one whose records are not in memory waits while everything else continues.
 
 use super::loader::{ApplyPageLoader, KeyValueFetchProgress};
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::consensus::replica::RaftNodeWithWal;
+use crate::consensus::replica::Replica;
 use crate::io::disk::Disk;
 use crate::limits::APPLY_SLICE_RECORDS;
 use crate::log_core::fatal::FatalError;
@@ -74,7 +74,7 @@ impl EntryApplier {
 
     /// Whether the next entry may be applied. A membership change waits until its commit index is durable in the WAL: a
     /// member that forgot the commit after a crash would need the votes of members that have since been removed.
-    pub fn may_begin_next(&mut self, replica: &mut RaftNodeWithWal) -> bool {
+    pub fn may_begin_next(&mut self, replica: &mut Replica) -> bool {
         let next = replica.node_ref().committed().next();
         if next.is_none_or(|next| next.get_entry_type() == EntryType::EntryNormal) {
             return true;
@@ -187,7 +187,7 @@ impl EntryApplier {
     /// Whether more entries can be applied without waiting.
     pub fn has_more(
         &mut self,
-        replica: &mut RaftNodeWithWal,
+        replica: &mut Replica,
         checkpoints: &CheckpointScheduler,
         loader: &ApplyPageLoader,
     ) -> bool {
@@ -207,7 +207,7 @@ const ENTRY_HEAD_LINES: usize = 9;
 const ENTRY_TAIL_LINES: usize = 2;
 
 /// Prefetches the next committed entries, and the index nodes for their keys.
-pub fn prefetch_committed_keys(replica: &RaftNodeWithWal, state: &mut State) {
+pub fn prefetch_committed_keys(replica: &Replica, state: &mut State) {
     let mut keys: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
     let mut count = 0;
     let entries = || replica.node_ref().committed().take(PREFETCH_BATCH);

@@ -1,6 +1,6 @@
 //! Loads from the page store the old MVCC records that an entry needs, such as the values for a compare.
 //!
-//! The raft thread never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
+//! The log core never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
 //! arrived.
 
 use crate::io::buffer::AlignedBuffer;

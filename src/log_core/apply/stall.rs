@@ -1,6 +1,6 @@
 //! Detects that writes wait while apply makes no progress, for `/readyz`, the log and a metric.
 
-use crate::consensus::replica::RaftNodeWithWal;
+use crate::consensus::replica::Replica;
 use crate::limits::overload::APPLY_STALL;
 use crate::log_core::storage::checkpoint::CheckpointScheduler;
 use crate::state::State;
@@ -29,7 +29,7 @@ impl ApplyStallDetector {
         &mut self,
         is_applying: bool,
         state: &State,
-        replica: &RaftNodeWithWal,
+        replica: &Replica,
         checkpoints: &CheckpointScheduler,
         now: Duration,
     ) {
@@ -56,7 +56,7 @@ impl ApplyStallDetector {
     }
 }
 
-fn describe(is_applying: bool, replica: &RaftNodeWithWal, checkpoints: &CheckpointScheduler) -> String {
+fn describe(is_applying: bool, replica: &Replica, checkpoints: &CheckpointScheduler) -> String {
     let (wal, pages) = (replica.wal_ref(), checkpoints.store().path().display());
     if is_applying && checkpoints.is_saturated() {
         match checkpoints.last_failure() {

@@ -100,7 +100,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<Pa
     if !found.log && applied > 0 {
         // No file tracks the last WAL segment: an older release's directory, or a restored one that never started.
         let problem = format!(
-            "the WAL is missing: {} has no segment, but the database file holds data up to entry {applied}",
+            "the WAL is missing: {} has no segment, but the page file holds data up to entry {applied}",
             wal.display()
         );
         return Err(BootError::WalLost { problem, pages });

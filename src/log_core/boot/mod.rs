@@ -21,7 +21,7 @@ use super::storage::conf_state;
 use super::storage::repair::DISK_FAILING;
 use super::storage::space;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::consensus::replica::{InitialMember, RaftNodeWithWal, ReplicaError};
+use crate::consensus::replica::{InitialMember, Replica, ReplicaError};
 use crate::io::corruption::REMEDY;
 use crate::io::disk::{Disk, DiskError};
 use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
@@ -40,7 +40,7 @@ pub use options::{BootOptions, LostState, RepairOptions};
 
 /// The clock used during startup, which blocks. Implemented for any function that returns the time.
 pub trait StartupClock {
-    /// The current time, on the raft loop's clock.
+    /// The current time, on the log core's clock.
     fn now(&self) -> Duration;
 
     /// Blocks for `duration`.
@@ -125,7 +125,7 @@ pub enum BootError {
     Fatal(#[from] FatalError),
 }
 
-/// Starts the raft loop. On return a sole voter is the leader, has applied an entry of its own term and has published
+/// Starts the log core. On return a sole voter is the leader, has applied an entry of its own term and has published
 /// its attributes. Any other member has applied what it knows to be committed, and does the rest while serving.
 pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
@@ -142,7 +142,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         revisions = state.keys().revisions(),
         revision = state.readable().revision,
         took = ?began.elapsed(),
-        "restored the key index from the database file"
+        "restored the key index from the page file"
     );
     if let Some(problem) = state.members().version().and_then(version::invalid_downgrade_error) {
         return Err(FatalError::TooOld(problem).into());
@@ -197,18 +197,14 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
 }
 
 /// Recovers the WAL, and starts raft on it.
-fn start_replica<D: Disk>(
-    disk: &mut D,
-    boot: &BootOptions,
-    applied: &AppliedState,
-) -> Result<RaftNodeWithWal, BootError> {
+fn start_replica<D: Disk>(disk: &mut D, boot: &BootOptions, applied: &AppliedState) -> Result<Replica, BootError> {
     let snap = snap_directory(&boot.data_directory);
     let lost_term = lost_term::among(&disk.list(&snap)?);
     if boot.replica.force_new_cluster && lost_term.is_some() {
         return Err(BootError::ForcedDuringRepair);
     }
     let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
-    let (mut replica, repair) = RaftNodeWithWal::start(
+    let (mut replica, repair) = Replica::start(
         disk,
         &boot.wal_directory,
         boot.replica.clone(),
@@ -291,7 +287,7 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
     Ok(())
 }
 
-/// Runs the raft loop until `done` returns true.
+/// Runs the log core until `done` returns true.
 fn run_until<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,

@@ -46,13 +46,11 @@ impl RepairPlan {
 impl fmt::Display for RepairPlan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            RepairPlan::SkipRetainedEntries => "starting without those entries, which the database file has",
-            RepairPlan::ReplayEverything => "setting the database file aside, and rebuilding it from the WAL",
+            RepairPlan::SkipRetainedEntries => "starting without those entries, which the page file has",
+            RepairPlan::ReplayEverything => "setting the page file aside, and rebuilding it from the WAL",
             RepairPlan::FetchState(_) => "repairing this member from a peer",
             RepairPlan::ReplaceWal { .. } => "setting the WAL aside, and recovering its entries from a leader",
-            RepairPlan::DiscardEverything(_) => {
-                "setting the WAL and the database file aside, to catch up from a leader"
-            }
+            RepairPlan::DiscardEverything(_) => "setting the WAL and the page file aside, to catch up from a leader",
         })
     }
 }

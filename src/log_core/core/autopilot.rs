@@ -2,8 +2,8 @@
 
 use super::LogCore;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
-use crate::log_core::mailbox::profile::{AutoMembershipFlags, SpaceShortage};
-use crate::log_core::membership::autopilot::{AutoMembershipAction, AutoMembershipManager};
+use crate::log_core::mailbox::profile::{Profile, SpaceShortage};
+use crate::log_core::membership::autopilot::{Autopilot, AutopilotAction};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
 use crate::log_core::storage::space;
@@ -27,7 +27,7 @@ impl LogCore {
     }
 
     /// Records a peer's profile.
-    pub(super) fn on_profile(&mut self, mut profile: AutoMembershipFlags, now: Duration) {
+    pub(super) fn on_profile(&mut self, mut profile: Profile, now: Duration) {
         let members = self.state.members();
         if members.get(profile.id).is_some_and(|member| member.is_learner) {
             profile.space.lacks = space::expected_lack(&profile.space, &self.state, &self.checkpoints);
@@ -48,7 +48,7 @@ impl LogCore {
         Ok(())
     }
 
-    /// Advances automatic membership management by one raft tick.
+    /// Advances the autopilot by one raft tick.
     pub(super) fn poll_autopilot(&mut self, now: Duration) {
         let is_leaving = self.shutdown.has_begun();
         if self.autopilot.needs_profiles() {
@@ -61,9 +61,9 @@ impl LogCore {
         };
         let id = self.proposals.next_internal_id();
         let change = match action {
-            AutoMembershipAction::TransferLeadership { to } => return node.transfer_leader(to),
-            AutoMembershipAction::RemoveVoter { voter, standby } => conf_change::encode_replacement(voter, standby, id),
-            AutoMembershipAction::PromoteLearner { .. } | AutoMembershipAction::PromoteStandby { .. } => {
+            AutopilotAction::TransferLeadership { to } => return node.transfer_leader(to),
+            AutopilotAction::RemoveVoter { voter, standby } => conf_change::encode_replacement(voter, standby, id),
+            AutopilotAction::PromoteLearner { .. } | AutopilotAction::PromoteStandby { .. } => {
                 conf_change::encode(MemberChange::Promote(action.subject()), id, members, 0)
             }
         };
@@ -79,8 +79,8 @@ impl LogCore {
         self.proposals.submit_conf_change(proposal, node, &mut self.replies);
     }
 
-    /// The state machine for automatic membership changes, for simulations.
-    pub fn autopilot(&mut self) -> &mut AutoMembershipManager {
+    /// The autopilot, for simulations.
+    pub fn autopilot(&mut self) -> &mut Autopilot {
         &mut self.autopilot
     }
 }

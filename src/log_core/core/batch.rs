@@ -13,8 +13,9 @@ use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::storage::space;
 use crate::pages::prefetch::PREFETCH_BATCH;
+use crate::state::entry::decode_entry;
 use crate::state::outcome::{ApplyResponse, Outcome};
-use crate::state::{depth, quota, version};
+use crate::state::{quota, version};
 use raft::eraftpb::{Entry, EntryType};
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ impl LogCore {
             return Err(error);
         }
         let path = self.checkpoints.store().path().display();
-        let description = format!("database file {path}: {problem}");
+        let description = format!("page file {path}: {problem}");
         match problem {
             // The proposer may be the corrupt one, and a repair would copy its data.
             OtherBase { .. } => self.corruption.report(&description, self.state.alarms(), now),
@@ -149,7 +150,7 @@ impl LogCore {
     ) -> Result<(), FatalError> {
         let length = entry.data.len();
         let mut request = self.applier.empty_request();
-        depth::decode_entry(&entry.data, &mut request).map_err(|error| FatalError::Entry {
+        decode_entry(&entry.data, &mut request).map_err(|error| FatalError::Entry {
             index: position.index,
             reason: error.to_string(),
         })?;
@@ -261,7 +262,7 @@ impl LogCore {
         else {
             return false;
         };
-        // Check the revisions pinned by replies before those of registered readers: a request-serving thread may
+        // Check the revisions pinned by replies before those of registered readers: a serve core may
         // register as a reader just before it drops a reply's compaction guard.
         if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
@@ -291,7 +292,7 @@ impl LogCore {
         }
     }
 
-    /// Publishes a read snapshot of the current state, on top of the newest checkpoint, to the request-serving threads.
+    /// Publishes a read snapshot of the current state, on top of the newest checkpoint, to the serve cores.
     pub(super) fn publish(&mut self) {
         let root = self.checkpoints.store().root().clone();
         self.views.publish(&mut self.state, self.replica.node_ref(), root);

@@ -1,4 +1,4 @@
-//! Dispatches requests from the request-serving threads and events from the peer transport to their handlers.
+//! Dispatches requests from the serve cores and events from the peer transport to their handlers.
 
 use super::{LogCore, RaftLoopCounters};
 use crate::consensus::position::EntryIndexAndTerm;
@@ -22,7 +22,7 @@ use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use std::time::Duration;
 
 impl LogCore {
-    /// Handles a request from the request-serving thread with index `core`.
+    /// Handles a request from the serve core with index `core`.
     pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
         match request {
             Request::Propose {

@@ -1,4 +1,4 @@
-//! The main loop of the log core (the raft thread): it makes proposals durable, applies them, publishes read snapshots
+//! The main loop of the log core: it makes proposals durable, applies them, publishes read snapshots
 //! and replies.
 //!
 //! Sans-IO: `handle` takes a request, `turn` runs one loop iteration, `completed` takes a disk completion, and
@@ -35,7 +35,7 @@ use super::mailbox::messages::{Reply, RequestDropReason};
 use super::mailbox::raft_status::SharedRaftStatus;
 use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
-use super::membership::autopilot::AutoMembershipManager;
+use super::membership::autopilot::Autopilot;
 use super::membership::changes::MemberChanges;
 use super::membership::features::FeatureSupport;
 use super::membership::removal::SelfRemovalTracker;
@@ -56,7 +56,7 @@ use super::storage::space::{self, StorageSpaceTracker};
 use super::storage::views::MvccReadViewPublisher;
 use crate::auth::ROOT;
 use crate::consensus::node::Node;
-use crate::consensus::replica::{Identity, RaftNodeWithWal};
+use crate::consensus::replica::{Identity, Replica};
 use crate::flow::{WatchPressure, WriteScheduler};
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskCompletion};
@@ -86,7 +86,7 @@ pub struct LogCore {
     ticker: RaftTickSchedule,
 
     // The raft log and the state built from it.
-    replica: RaftNodeWithWal,
+    replica: Replica,
     state: State,
     loader: ApplyPageLoader,
     applier: EntryApplier,
@@ -101,7 +101,7 @@ pub struct LogCore {
     /// The peak of the tracked memory usage during startup, in bytes.
     startup_bytes: usize,
 
-    // Output to the request-serving threads.
+    // Output to the serve cores.
     views: MvccReadViewPublisher,
     outcomes: ApplyBatchOutcomes,
     replies: Replies,
@@ -123,7 +123,7 @@ pub struct LogCore {
     leader_loss: LeaderLossDetector,
     features: FeatureSupport,
     feature_gate: FeatureGate,
-    autopilot: AutoMembershipManager,
+    autopilot: Autopilot,
     connected: ConnectedPeers,
     incoming: RaftMessageValidator,
     outgoing: PeerTransportCommands,
@@ -134,10 +134,10 @@ pub struct LogCore {
 }
 
 impl LogCore {
-    /// Assembles the raft loop from recovered state.
+    /// Assembles the log core from recovered state.
     pub(super) fn new(
         options: Options,
-        replica: RaftNodeWithWal,
+        replica: Replica,
         mut state: State,
         store: PageStore,
         loader: ApplyPageLoader,
@@ -183,7 +183,7 @@ impl LogCore {
             leader_loss: LeaderLossDetector::default(),
             features: FeatureSupport::new(options.features),
             feature_gate: FeatureGate::default(),
-            autopilot: AutoMembershipManager::new(&options, member_id),
+            autopilot: Autopilot::new(&options, member_id),
             connected: ConnectedPeers::default(),
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
             outgoing: PeerTransportCommands::new(options.tick),
@@ -343,7 +343,7 @@ impl LogCore {
             self.leases.fail_renewals(&mut self.replies);
         }
         // With several voters, each lease renewal needs a ReadIndex quorum (safety rule 20), so only a sole voter lets
-        // request-serving threads renew directly. A new voter can't become leader before this member has voted for it
+        // serve cores renew directly. A new voter can't become leader before this member has voted for it
         // or heard from it, and every loop iteration starts here.
         lessor.set_delegating(is_established && is_sole_voter && !may_freeze_leases);
     }
@@ -534,7 +534,7 @@ impl LogCore {
     }
 }
 
-/// Accessors for the raft loop's components and status.
+/// Accessors for the log core's components and status.
 impl LogCore {
     /// The state machine, for setting up readers and for tests.
     pub fn state(&self) -> &State {
@@ -575,7 +575,7 @@ impl LogCore {
         self.replica.node().leader()
     }
 
-    /// The leader's ID and the learner flag, shared with the request-serving threads.
+    /// The leader's ID and the learner flag, shared with the serve cores.
     pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
         self.leadership.raft_status()
     }

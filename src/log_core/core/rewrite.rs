@@ -49,10 +49,7 @@ impl LogCore {
             RewritableCorruption::PageFileMetadata { description } => {
                 let generation = self.pages().root().generation();
                 if self.rewrites.corrupt_generation.replace(generation).is_none() {
-                    tracing::error!(
-                        error = description,
-                        "found corrupt database file metadata; rewriting it"
-                    );
+                    tracing::error!(error = description, "found corrupt page file metadata; rewriting it");
                 }
             }
         }
@@ -82,7 +79,7 @@ impl LogCore {
         let is_replaced = |generation: &mut u64| store.has_replaced_metadata_of(*generation);
         if self.rewrites.corrupt_generation.take_if(is_replaced).is_some() {
             self.counters.metadata_rewrites += 1;
-            tracing::warn!("rewrote the corrupt database file metadata");
+            tracing::warn!("rewrote the corrupt page file metadata");
         }
         self.rewrites.corrupt_generation.is_some()
     }

@@ -1,4 +1,4 @@
-//! Graceful shutdown of the raft loop, and the handoff to a new one after a snapshot installation.
+//! Graceful shutdown of the log core, and the handoff to a new one after a snapshot installation.
 //!
 //! On shutdown the member transfers leadership, fails requests that still need a quorum after a grace period, applies
 //! what is committed and writes a final checkpoint.
@@ -13,7 +13,7 @@ use crate::log_core::apply::compaction::Compaction;
 use crate::log_core::leases::Leases;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Replies;
-use crate::log_core::membership::autopilot::AutoMembershipManager;
+use crate::log_core::membership::autopilot::Autopilot;
 use crate::log_core::membership::changes::MemberChanges;
 use crate::log_core::membership::features::FeatureSupport;
 use crate::log_core::membership::removal::SelfRemovalTracker;
@@ -47,7 +47,7 @@ impl Shutdown {
     }
 }
 
-/// The state that survives the raft loop's restart after a snapshot installation. It holds nothing of the state
+/// The state that survives the log core's restart after a snapshot installation. It holds nothing of the state
 /// machine.
 ///
 /// As in etcd, a request whose entry is contained in the snapshot times out, since this member never applies it.
@@ -62,7 +62,7 @@ pub struct PostSnapshotState {
     compaction: Compaction,
     space: StorageSpaceTracker,
     leadership: Leadership,
-    autopilot: AutoMembershipManager,
+    autopilot: Autopilot,
     connected: ConnectedPeers,
     features: FeatureSupport,
     removal: SelfRemovalTracker,
@@ -133,7 +133,7 @@ impl LogCore {
         self.pending() == 0 && self.applier.is_idle() && self.replica.wal().is_idle()
     }
 
-    /// Stops this raft loop after a snapshot installation, and returns its pending requests for the next one.
+    /// Stops this log core after a snapshot installation, and returns its pending requests for the next one.
     pub fn into_handoff(mut self) -> PostSnapshotState {
         let replies = &mut self.replies;
         self.leases.fail_renewals(replies);
@@ -168,7 +168,7 @@ impl LogCore {
         }
     }
 
-    /// Takes over from the raft loop that ran before a snapshot installation, which must have used the same clock. Call
+    /// Takes over from the log core that ran before a snapshot installation, which must have used the same clock. Call
     /// it before the first loop iteration.
     pub fn inherit(&mut self, handoff: PostSnapshotState) {
         let (leader, term) = handoff.leader_and_term;

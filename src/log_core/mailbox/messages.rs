@@ -1,9 +1,9 @@
-//! Requests from the request-serving threads to the raft thread, and their replies.
+//! Requests from the serve cores to the log core, and their replies.
 //!
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one thread are
 //! handled in order, but replies may arrive in any order.
 
-use super::profile::{AutoMembershipFlags, MembershipStatus};
+use super::profile::{MembershipStatus, Profile};
 use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request from a request-serving thread to the raft thread.
+/// A request from a serve core to the log core.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the module describes `token`")]
 pub enum Request {
@@ -138,10 +138,10 @@ pub enum Request {
         /// The cluster version, as `major.minor.patch`.
         version: String,
     },
-    /// Record the automatic-membership flags that a peer has reported. No reply.
+    /// Record the profile that a peer has reported. No reply.
     PeerProfile {
-        /// The peer's automatic-membership flags.
-        profile: AutoMembershipFlags,
+        /// The peer's profile.
+        profile: Profile,
     },
     /// The hash for a compaction was computed or skipped, so the compaction may start removing revisions. No reply.
     CompactionHashed,
@@ -165,7 +165,7 @@ impl Request {
     }
 }
 
-/// The store updates that wake a request-serving thread. Compactions, checkpoints and changes of permissions always do.
+/// The store updates that wake a serve core. Compactions, checkpoints and changes of permissions always do.
 #[derive(Debug)]
 pub enum StoreUpdateSubscription {
     /// Wake the subscribed thread for every store update.
@@ -174,7 +174,7 @@ pub enum StoreUpdateSubscription {
     Keys(WatchedPrefixFilter),
 }
 
-/// A reply from the raft thread.
+/// A reply from the log core.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the module describes `token`")]
 pub enum Reply {
@@ -467,7 +467,7 @@ pub struct Status {
     pub alarms: Vec<AlarmMember>,
     /// The cluster's members.
     pub members: Vec<Member>,
-    /// The members' automatic-membership flags, and the counts of automatic membership changes.
+    /// The members' profiles, and the counts of automatic membership changes.
     pub membership: MembershipStatus,
     /// The cluster features in use.
     pub features: FeatureSet,

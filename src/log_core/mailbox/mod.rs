@@ -1,4 +1,4 @@
-//! The interface between the request-serving threads and the raft thread: requests, replies and the shared raft status.
+//! The interface between the serve cores and the log core: requests, replies and the shared raft status.
 
 pub mod messages;
 pub mod profile;

@@ -1,4 +1,4 @@
-//! Member profiles: the automatic-membership flags and the space of each member, as the other members learn them.
+//! Member profiles: the membership flags and the space of each member, as the other members learn them.
 //!
 //! A profile is neither replicated nor stored. The member is its only source, and peers poll it
 //! (`api::peers::profiles`).
@@ -56,10 +56,10 @@ impl SpaceReport {
     }
 }
 
-/// The automatic-membership flags of one member. Peers exchange it as JSON.
+/// The membership flags and the space of one member. Peers exchange it as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct AutoMembershipFlags {
+pub struct Profile {
     /// The member's ID.
     pub id: u64,
     /// `--learner-role`. It has no effect once the member is a voter.
@@ -76,22 +76,22 @@ pub struct AutoMembershipFlags {
     pub declines_leadership: bool,
     /// The member's space.
     pub space: SpaceReport,
-    /// Whether the member responds without reporting automatic-membership flags, as etcd does.
+    /// Whether the member responds without a profile, as etcd does.
     #[serde(skip)]
     pub is_etcd: bool,
 }
 
-impl AutoMembershipFlags {
-    /// The automatic-membership flags that member `id` reports to its peers, taken from `config`.
-    pub fn new(id: u64, config: &MembershipConfig) -> AutoMembershipFlags {
-        AutoMembershipFlags {
+impl Profile {
+    /// The profile that member `id` reports to its peers, taken from `config`.
+    pub fn new(id: u64, config: &MembershipConfig) -> Profile {
+        Profile {
             id,
             learner_role: config.learner_role,
             standby_delay_ms: u64::try_from(config.standby_delay.as_millis()).unwrap_or(u64::MAX),
             leader_priority: config.leader_priority,
             adds_learners: config.adds_learners,
             promotes_learners: config.promotes_learners,
-            ..AutoMembershipFlags::default()
+            ..Profile::default()
         }
     }
 
@@ -116,7 +116,7 @@ impl AutoMembershipFlags {
 pub enum MemberRole {
     /// Votes, and may lead.
     Voter,
-    /// A learner without `--learner-role`, or one whose automatic-membership flags are unknown.
+    /// A learner without `--learner-role`, or one whose profile is unknown.
     Learner,
     /// A learner that replaces an unreachable voter.
     Standby,
@@ -128,8 +128,8 @@ impl MemberRole {
     /// All member roles.
     pub const ALL: [MemberRole; 4] = [Self::Voter, Self::Learner, Self::Standby, Self::ReadOnly];
 
-    /// The role of `member`, given its automatic-membership flags (`profile`) if they are known.
-    pub fn of(member: &Member, profile: Option<&AutoMembershipFlags>) -> MemberRole {
+    /// The role of `member`, given its profile if it is known.
+    pub fn of(member: &Member, profile: Option<&Profile>) -> MemberRole {
         match profile.and_then(|profile| profile.learner_role) {
             _ if !member.is_learner => MemberRole::Voter,
             None => MemberRole::Learner,
@@ -151,7 +151,7 @@ impl MemberRole {
 
 /// Counts of the automatic membership changes and leadership transfers that this member has started as the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AutoPromoteRemoveCounts {
+pub struct AutopilotCounts {
     /// Automatic promotions of learners that have no `--learner-role`.
     pub learner_promotions: u64,
     /// Removals of unreachable voters.
@@ -162,30 +162,30 @@ pub struct AutoPromoteRemoveCounts {
     pub leader_transfers: u64,
 }
 
-/// The members' automatic-membership flags and the counts of automatic membership changes, as part of a member's
+/// The members' profiles and the counts of automatic membership changes, as part of a member's
 /// status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipStatus {
-    /// This member's automatic-membership flags.
-    pub own: AutoMembershipFlags,
-    /// The last known automatic-membership flags of the other members, by ID.
-    pub peers: BTreeMap<u64, AutoMembershipFlags>,
+    /// This member's profile.
+    pub own: Profile,
+    /// The last known profiles of the other members, by ID.
+    pub peers: BTreeMap<u64, Profile>,
     /// The IDs of former members.
     pub removed: Vec<u64>,
     /// This member's `--max-learners`.
     pub learners_max: usize,
     /// Counts of the automatic membership changes and leadership transfers so far.
-    pub actions: AutoPromoteRemoveCounts,
+    pub actions: AutopilotCounts,
 }
 
 impl MembershipStatus {
-    /// The automatic-membership flags of member `id`, if they are known.
-    pub fn profile(&self, id: u64) -> Option<&AutoMembershipFlags> {
+    /// The profile of member `id`, if it is known.
+    pub fn profile(&self, id: u64) -> Option<&Profile> {
         self.peers.get(&id).or((id == self.own.id).then_some(&self.own))
     }
 
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
     pub fn is_in_use(&self) -> bool {
-        self.own.has_flags() || self.peers.values().any(AutoMembershipFlags::has_flags)
+        self.own.has_flags() || self.peers.values().any(Profile::has_flags)
     }
 }

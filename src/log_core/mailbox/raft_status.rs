@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The raft status as of the raft thread's last loop iteration.
+/// The raft status as of the log core's last loop iteration.
 #[derive(Debug, Default)]
 pub struct SharedRaftStatus {
     leader: AtomicU64,
@@ -12,7 +12,7 @@ pub struct SharedRaftStatus {
     is_ready: AtomicBool,
     /// Whether this member runs with `--learner-role=read-only`.
     has_read_only_role: bool,
-    /// Whether the peers' automatic-membership flags should be polled once more.
+    /// Whether the peers' profiles should be polled once more.
     wants_profiles: AtomicBool,
     has_hint_subscribers: AtomicBool,
     uses_deltas: AtomicBool,
@@ -92,12 +92,12 @@ impl SharedRaftStatus {
         self.uses_deltas.store(uses_deltas, Ordering::Relaxed);
     }
 
-    /// Requests one poll of the peers' automatic-membership flags.
+    /// Requests one poll of the peers' profiles.
     pub fn request_profiles(&self) {
         self.wants_profiles.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a poll of the peers' automatic-membership flags was requested since the last call.
+    /// Whether a poll of the peers' profiles was requested since the last call.
     pub fn take_profile_request(&self) -> bool {
         self.wants_profiles.swap(false, Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! The queue of replies to the request-serving threads.
+//! The queue of replies to the serve cores.
 
 use super::messages::{Reply, RequestDropReason};
 
@@ -20,7 +20,7 @@ pub(in crate::log_core) struct Replies {
 }
 
 impl Replies {
-    /// Queues a reply to the request-serving thread with index `core`.
+    /// Queues a reply to the serve core with index `core`.
     pub fn send(&mut self, core: usize, reply: Reply) {
         self.waiting.push((core, reply));
     }

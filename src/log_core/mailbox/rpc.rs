@@ -1,4 +1,4 @@
-//! Typed calls to the raft thread: each request type is paired with its response type.
+//! Typed calls to the log core: each request type is paired with its response type.
 
 #![allow(clippy::result_large_err, reason = "the error is the reply that was passed in")]
 
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request to the raft thread with a typed response.
+/// A request to the log core with a typed response.
 pub trait RaftLoopRequest: Sized {
     /// The response type.
     type Response;
@@ -35,7 +35,7 @@ pub trait RaftLoopRequest: Sized {
 pub fn response<Q: RaftLoopRequest>(reply: Reply) -> Result<Q::Response, RequestDropReason> {
     Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
-        // The raft thread always replies with the kind that matches the request.
+        // The log core always replies with the kind that matches the request.
         other => unreachable!("reply {other:?} does not match the request"),
     })
 }

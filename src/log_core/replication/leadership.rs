@@ -4,7 +4,7 @@ use super::connectivity::ConnectedPeers;
 use super::leader_change::LeaderChangeEvidence;
 use crate::config::membership::LearnerRole;
 use crate::consensus::node::{Node, quorum};
-use crate::consensus::replica::RaftNodeWithWal;
+use crate::consensus::replica::Replica;
 use crate::limits::CORRUPT_ALARM_RETRY_ELECTIONS;
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
@@ -30,7 +30,7 @@ pub struct Leadership {
     election_timeout: Duration,
     /// The timeout of a leadership transfer or a proposal.
     timeout: Duration,
-    /// The leader's ID and the learner flag, shared with the request-serving threads.
+    /// The leader's ID and the learner flag, shared with the serve cores.
     raft_status: Arc<SharedRaftStatus>,
     /// The leader's ID (0 for none), and when it last changed.
     leader: u64,
@@ -76,7 +76,7 @@ impl Leadership {
         };
     }
 
-    /// The leader's ID and the learner flag, shared with the request-serving threads.
+    /// The leader's ID and the learner flag, shared with the serve cores.
     pub fn raft_status(&self) -> &Arc<SharedRaftStatus> {
         &self.raft_status
     }
@@ -133,7 +133,7 @@ impl Leadership {
         }
     }
 
-    /// Publishes the leader's ID and the learner flag to the request-serving threads.
+    /// Publishes the leader's ID and the learner flag to the serve cores.
     pub fn publish_raft_status(&self, leader: u64, members: &Members) {
         let own = members.get(self.member_id);
         let is_learner = own.map(|member| member.is_learner);
@@ -213,7 +213,7 @@ impl Leadership {
 
     /// Transfers leadership if this leader's WAL is stalled while a quorum of followers has persisted more. Heartbeats
     /// do not wait for the disk, so no follower would notice, yet this leader can't complete any write.
-    pub fn transfer_if_wal_stalled(&self, replica: &mut RaftNodeWithWal, now: Duration) {
+    pub fn transfer_if_wal_stalled(&self, replica: &mut Replica, now: Duration) {
         let waited = replica.stalled_for(now);
         let node = replica.node();
         if waited < self.election_timeout || !node.is_leader() || node.transferee().is_some() {

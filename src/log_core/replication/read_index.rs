@@ -26,7 +26,7 @@ use std::time::Duration;
 /// A request that waits for a ReadIndex round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadWaiter {
-    /// A request-serving thread that waits for the read index to serve linearizable reads.
+    /// A serve core that waits for the read index to serve linearizable reads.
     Reader(Waiter),
     /// A lease renewal on the leader, with the lease ID.
     Renewal(Waiter, i64),

@@ -1,13 +1,13 @@
 //! Tracks the installation of a snapshot from another member (safety rule 9).
 //!
-//! By the time the raft loop sees the snapshot, it has been received, converted to a page file and synced. Then:
+//! By the time the log core sees the snapshot, it has been received, converted to a page file and synced. Then:
 //!
-//! 1. The raft loop stops using its state.
+//! 1. The log core stops using its state.
 //! 2. The new page file is renamed to the name that startup looks for.
 //! 3. The WAL restarts from the snapshot.
 //! 4. The new page file replaces the old one.
 //!
-//! The raft loop then restarts, and its startup (`boot::install`) performs steps 3 and 4, exactly as after a crash.
+//! The log core then restarts, and its startup (`boot::install`) performs steps 3 and 4, exactly as after a crash.
 
 use crate::log_core::fatal::FatalError;
 use crate::peers::messages::SnapshotStagingResult;
@@ -42,7 +42,7 @@ impl SnapshotInstall {
         self.staging = Some(staging);
     }
 
-    /// Fails if the raft loop must stop because a snapshot has replaced, or may have replaced, its state.
+    /// Fails if the log core must stop because a snapshot has replaced, or may have replaced, its state.
     pub fn check(&self) -> Result<(), FatalError> {
         match &self.staging {
             Some(SnapshotStagingResult::Staged) => Err(FatalError::Installed),

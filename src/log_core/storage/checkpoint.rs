@@ -23,7 +23,7 @@ use super::shrink::BackgroundShrink;
 use super::views::MvccReadViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::consensus::replica::RaftNodeWithWal;
+use crate::consensus::replica::Replica;
 use crate::flow::BackgroundBudget;
 use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::flow::KEEP_FREE_PAGES_LOAD_PERCENT;
@@ -216,7 +216,7 @@ impl CheckpointScheduler {
         self.compression.begin_migration(migration, &self.store);
     }
 
-    /// The raft thread's shares of the memory budget.
+    /// The log core's shares of the memory budget.
     pub fn memory(&self) -> MemoryLimits {
         self.memory
     }
@@ -287,7 +287,7 @@ impl CheckpointScheduler {
     pub fn cut_if_due<D: Disk>(
         &mut self,
         disk: &mut D,
-        replica: &mut RaftNodeWithWal,
+        replica: &mut Replica,
         state: &mut State,
         is_apply_idle: bool,
         pressure: StorageSpaceShortage,
@@ -302,7 +302,7 @@ impl CheckpointScheduler {
     }
 
     /// Captures the changes for a checkpoint now. They are written once their commit index is durable in the WAL.
-    pub fn cut(&mut self, replica: &mut RaftNodeWithWal, state: &mut State) {
+    pub fn cut(&mut self, replica: &mut Replica, state: &mut State) {
         assert!(!self.is_active());
         self.running_waiters.append(&mut self.next_waiters);
         let ticket = replica.save_commit();
@@ -489,7 +489,7 @@ impl CheckpointScheduler {
         &mut self,
         committed: &CommittedCheckpoint,
         views: Option<&mut MvccReadViewPublisher>,
-        replica: &mut RaftNodeWithWal,
+        replica: &mut Replica,
         state: &mut State,
         pressure: StorageSpaceShortage,
         now: Duration,
@@ -523,7 +523,7 @@ impl CheckpointScheduler {
     }
 
     /// Removes the WAL segments that are kept only for lagging followers, to free disk space.
-    pub fn release_spare_wal(&self, replica: &mut RaftNodeWithWal) {
+    pub fn release_spare_wal(&self, replica: &mut Replica) {
         replica.wal().release_to(self.store.log_needed_after(), u64::MAX);
         replica.wal().free_space();
     }
@@ -536,7 +536,7 @@ impl CheckpointScheduler {
                 tracing::warn!(
                     age_ms = pin.age_ms,
                     held_bytes = pin.held_bytes,
-                    "aborting slow reads that keep space in the database file from being reused"
+                    "aborting slow reads that keep space in the page file from being reused"
                 );
                 self.store.expire(pin.generation);
             }
@@ -557,7 +557,7 @@ impl CheckpointScheduler {
         }
         self.retry_at = now + (CHECKPOINT_RETRY * (1 << self.failures.min(CHECKPOINT_RETRY_DOUBLINGS)));
         self.failures += 1;
-        self.last_failure = Some(format!("database file {}: {reason}", self.store.path().display()));
+        self.last_failure = Some(format!("page file {}: {reason}", self.store.path().display()));
         self.is_out_of_space = matches!(
             reason,
             CheckpointAbortReason::DiskFull(_) | CheckpointAbortReason::Limit { .. }
@@ -573,7 +573,7 @@ impl CheckpointScheduler {
             }
             CheckpointAbortReason::Limit { .. } => CheckpointEvent::NoSpace(reason.to_string()),
             CheckpointAbortReason::Corrupt(_) => {
-                CheckpointEvent::Corrupt(format!("database file {}: {reason}", self.store.path().display()))
+                CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display()))
             }
             // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
             CheckpointAbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),

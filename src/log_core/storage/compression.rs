@@ -1,4 +1,4 @@
-//! The raft thread's part in value compression: handing a checkpoint's values to another thread, and pacing the
+//! The log core's part in value compression: handing a checkpoint's values to another thread, and pacing the
 //! migration of values that are still in the uncompressed format 1.
 
 use super::cut::new_records;

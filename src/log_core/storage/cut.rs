@@ -8,7 +8,7 @@ use crate::limits::pages::DELETE_READS;
 use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_REMOVED_MAX};
 use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::RecentEventsSnapshot;
+use crate::mvcc::window::EventWindowSnapshot;
 use crate::pages::{self, CheckpointInput, KeyVersionToStore, RecordId, StateMachineMetadata};
 use crate::state::CheckpointChanges;
 use bytes::Bytes;
@@ -193,9 +193,9 @@ pub fn record_ids(records: &RemovedRecords, limit: usize) -> Vec<RecordId> {
     ids
 }
 
-/// The MVCC records in `window`, a snapshot of the recent events in memory, that the page store does not have yet.
+/// The MVCC records in `window`, a snapshot of the event window, that the page store does not have yet.
 pub fn new_records(
-    window: RecentEventsSnapshot,
+    window: EventWindowSnapshot,
     stored_main: i64,
     through_main: i64,
 ) -> impl Iterator<Item = KeyVersionToStore> {

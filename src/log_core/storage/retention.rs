@@ -11,7 +11,7 @@
 //! most the catch-up entries.
 
 use crate::consensus::node::Node;
-use crate::consensus::replica::RaftNodeWithWal;
+use crate::consensus::replica::Replica;
 use crate::consensus::storage::RetainedEntries;
 use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ impl LogRetention {
         index: u64,
         stored_bytes: u64,
         is_full: bool,
-        replica: &RaftNodeWithWal,
+        replica: &Replica,
         now: Duration,
     ) -> RetainedEntries {
         self.track_snapshots(replica.node_ref(), now);

@@ -12,7 +12,8 @@ use crate::pages::PageStore;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use crate::proto::interval::RangeEnd;
-use crate::state::{State, depth, quota};
+use crate::state::entry::decode_entry;
+use crate::state::{State, quota};
 use crate::wal;
 use bytes::Bytes;
 use std::time::Duration;
@@ -317,7 +318,7 @@ fn unblocks_compaction(quota_bytes: usize, state: &State) -> bool {
 /// accepted however many other entries wait for space.
 pub fn is_remedy(payload: &Bytes) -> bool {
     let mut request = InternalRaftRequest::default();
-    depth::decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())
+    decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())
 }
 
 /// Logs at startup the conditions that already block writes: stored alarms, and an index beyond its share of the memory

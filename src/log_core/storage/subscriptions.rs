@@ -1,4 +1,4 @@
-//! Decides which request-serving threads a store update wakes, so that idle threads add nothing to the cost of a write.
+//! Decides which serve cores a store update wakes, so that idle threads add nothing to the cost of a write.
 //!
 //! A thread that stays asleep skips the unwatched events when it next runs. It is woken before they amount to
 //! [`WATCH_SKIPPED_BYTES_MAX`], so its cursor never falls out of the in-memory event window because of this.
@@ -8,7 +8,7 @@ use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::{ClusterRole, View};
 
-/// Which store updates wake each request-serving thread, and which have been announced.
+/// Which store updates wake each serve core, and which have been announced.
 pub struct StoreUpdateSubscribers {
     cores: Vec<StoreUpdateSubscriber>,
     /// The store revision last announced to the subscribed threads.
@@ -22,7 +22,7 @@ struct StoreUpdateSubscriber {
     woken_at_bytes: u64,
 }
 
-/// The store state whose change concerns every request-serving thread: reads get deadlines after a compaction, watches
+/// The store state whose change concerns every serve core: reads get deadlines after a compaction, watches
 /// are authorized again after a change of permissions, and readers of an expired checkpoint retry with a new one.
 #[derive(PartialEq, Eq)]
 struct ChangesThatWakeAllCores {
@@ -34,7 +34,7 @@ struct ChangesThatWakeAllCores {
 }
 
 impl StoreUpdateSubscribers {
-    /// Subscribes `cores` request-serving threads to every store update.
+    /// Subscribes `cores` serve cores to every store update.
     pub fn new(cores: usize) -> StoreUpdateSubscribers {
         let subscriber = |_| StoreUpdateSubscriber {
             subscription: StoreUpdateSubscription::EveryView,
@@ -47,12 +47,12 @@ impl StoreUpdateSubscribers {
         }
     }
 
-    /// Replaces a request-serving thread's choice of the store updates that wake it.
+    /// Replaces a serve core's choice of the store updates that wake it.
     pub fn set(&mut self, core: usize, subscription: StoreUpdateSubscription) {
         self.cores[core].subscription = subscription;
     }
 
-    /// Calls `wake` for each request-serving thread that the new read snapshot `view` concerns. `appended_bytes` is the
+    /// Calls `wake` for each serve core that the new read snapshot `view` concerns. `appended_bytes` is the
     /// total appended to the in-memory event window.
     pub fn announce(&mut self, view: &View, appended_bytes: u64, mut wake: impl FnMut(usize)) {
         let global = Some(ChangesThatWakeAllCores {

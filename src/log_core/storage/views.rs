@@ -1,4 +1,4 @@
-//! Publishes the immutable snapshots (views) of the store that the request-serving threads read.
+//! Publishes the immutable snapshots (views) of the store that the serve cores read.
 
 use super::subscriptions::StoreUpdateSubscribers;
 use crate::consensus::node::Node;
@@ -14,7 +14,7 @@ pub struct MvccReadViewPublisher {
     readers: ActiveReadRevisions,
     /// The applied index of the newest store view.
     index: u64,
-    /// Whether the request-serving threads still have to be notified of the newest read snapshot.
+    /// Whether the serve cores still have to be notified of the newest read snapshot.
     is_new: bool,
     subscriptions: StoreUpdateSubscribers,
 }
@@ -55,7 +55,7 @@ impl MvccReadViewPublisher {
         self.index
     }
 
-    /// Replaces a request-serving thread's subscription to store updates. The thread is notified once, because the old
+    /// Replaces a serve core's subscription to store updates. The thread is notified once, because the old
     /// subscription may have missed an update that was published while the request was queued.
     pub fn subscribe(&mut self, core: usize, subscription: StoreUpdateSubscription, replies: &mut Replies) {
         self.subscriptions.set(core, subscription);
@@ -67,7 +67,7 @@ impl MvccReadViewPublisher {
         (0..self.readers.cores()).for_each(|core| replies.send(core, Reply::Published));
     }
 
-    /// Notifies the subscribed request-serving threads of a newly published read snapshot.
+    /// Notifies the subscribed serve cores of a newly published read snapshot.
     pub fn announce(&mut self, state: &State, replies: &mut Replies) {
         if std::mem::take(&mut self.is_new) {
             let (published, appended_bytes) = (state.index().pin(), state.window().appended_bytes());

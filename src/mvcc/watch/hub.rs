@@ -1,4 +1,4 @@
-//! The watch dispatcher, which holds one serving thread's watches: its state and its handling of client requests. Event
+//! The watch hub, which holds one serve core's watches: its state and its handling of client requests. Event
 //! delivery is in `advance`.
 
 pub(super) mod advance;
@@ -34,9 +34,9 @@ const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compa
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const NO_MEMORY: &str = "etcdserver: too many requests: the keys of watches exceed their share of --memory-budget";
 
-/// The fixed configuration of a watch dispatcher.
+/// The fixed configuration of a watch hub.
 #[derive(Clone, Copy, Debug)]
-pub struct WatchDispatcherConfig {
+pub struct WatchHubConfig {
     /// The cluster ID for response headers.
     pub cluster_id: u64,
     /// The member ID for response headers.
@@ -97,9 +97,9 @@ impl SameRevisionWatches {
     }
 }
 
-/// Holds the watches of one serving thread's clients, and delivers their events.
-pub struct WatchDispatcher {
-    pub(super) config: WatchDispatcherConfig,
+/// Holds the watches of one serve core's clients, and delivers their events.
+pub struct WatchHub {
+    pub(super) config: WatchHubConfig,
     pub(super) bounds: EventBatchLimits,
     random: u64,
     pub(super) streams: HashMap<StreamId, WatchStreamState>,
@@ -135,22 +135,18 @@ pub struct WatchDispatcher {
     head: Vec<u8>,
 }
 
-impl WatchDispatcher {
-    /// A watch dispatcher without streams, synced to the store at `revision`.
-    pub fn new(config: WatchDispatcherConfig, revision: i64) -> WatchDispatcher {
-        WatchDispatcher::with_bounds(config, revision, EventBatchLimits::LIMITS)
+impl WatchHub {
+    /// A watch hub without streams, synced to the store at `revision`.
+    pub fn new(config: WatchHubConfig, revision: i64) -> WatchHub {
+        WatchHub::with_bounds(config, revision, EventBatchLimits::LIMITS)
     }
 
-    pub(super) fn with_bounds(
-        config: WatchDispatcherConfig,
-        revision: i64,
-        bounds: EventBatchLimits,
-    ) -> WatchDispatcher {
+    pub(super) fn with_bounds(config: WatchHubConfig, revision: i64, bounds: EventBatchLimits) -> WatchHub {
         let mut groups = Slab::new();
         let synced = groups.insert(SameRevisionWatches::new(revision + 1, WatchSet::new()));
         assert_eq!(synced, SYNCED);
-        WatchDispatcher {
-            config: WatchDispatcherConfig {
+        WatchHub {
+            config: WatchHubConfig {
                 progress_interval: config.progress_interval.max(WATCH_PROGRESS_INTERVAL_MIN),
                 ..config
             },
@@ -180,7 +176,7 @@ impl WatchDispatcher {
         }
     }
 
-    /// The watch delivery counters, cumulative since the dispatcher was created.
+    /// The watch delivery counters, cumulative since the hub was created.
     pub fn counters(&self) -> WatchDeliveryStats {
         self.counters
     }
@@ -211,7 +207,7 @@ impl WatchDispatcher {
         self.key_filter.filter()
     }
 
-    /// Returns whether [`WatchDispatcher::key_filter`] has changed since the last call.
+    /// Returns whether [`WatchHub::key_filter`] has changed since the last call.
     pub fn refresh_key_filter(&mut self) -> bool {
         (self.key_filter).refresh(self.watches.iter().map(|(_, watch)| &watch.span))
     }

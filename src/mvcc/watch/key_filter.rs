@@ -1,4 +1,4 @@
-//! A small superset of the keys that one serving thread's clients watch. A write to other keys need not wake that
+//! A small superset of the keys that one serve core's clients watch. A write to other keys need not wake that
 //! thread.
 
 use super::set::WatchedKeyRange;

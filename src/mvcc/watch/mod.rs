@@ -1,6 +1,6 @@
-//! Watch: the streams and watches of one serving thread, as cursors over the history.
+//! Watch: the streams and watches of one serve core, as cursors over the history.
 //!
-//! A [`WatchDispatcher`] takes requests and views (read snapshots of the store), and sends messages to a
+//! A [`WatchHub`] takes requests and views (read snapshots of the store), and sends messages to a
 //! [`WatchResponseSink`]. All synced watches share one cursor and one set indexed by key, so a change costs in
 //! proportion to the watches that match it. A watch that starts in the past, or whose stream is full, becomes unsynced
 //! and gets its own cursor; watches whose cursors meet are merged again. A slow stream costs only its cursors, never a
@@ -25,9 +25,9 @@
 //!
 //! # Usage
 //!
-//! The dispatcher does no I/O, has no clock and pins no view between calls. The owner calls
-//! [`WatchDispatcher::advance`] with the newest view after requests, after each published view, when a stream becomes
-//! writable and when [`WatchDispatcher::next_tick`] is due. The result says which pages to load first and whether to
+//! The hub does no I/O, has no clock and pins no view between calls. The owner calls
+//! [`WatchHub::advance`] with the newest view after requests, after each published view, when a stream becomes
+//! writable and when [`WatchHub::next_tick`] is due. The result says which pages to load first and whether to
 //! call again immediately. Each call does a bounded amount of work.
 
 mod batch;
@@ -52,14 +52,14 @@ use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
 pub use hint::{ProgressHint, ProgressHintMessage};
 pub use hub::lagging::WatchLag;
-pub use hub::{WatchDeliveryStats, WatchDispatcher, WatchDispatcherConfig};
+pub use hub::{WatchDeliveryStats, WatchHub, WatchHubConfig};
 pub use key_filter::WatchedPrefixFilter;
 pub use message::{DISCARDED_WATCH_ID, Message};
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
-/// The destination of watch responses: the gRPC streams of one serving thread.
+/// The destination of watch responses: the gRPC streams of one serve core.
 pub trait WatchResponseSink {
-    /// Whether the stream can accept a message. After false, the owner calls [`WatchDispatcher::writable`] once it can.
+    /// Whether the stream can accept a message. After false, the owner calls [`WatchHub::writable`] once it can.
     /// A closed stream returns true and discards what it is sent.
     fn can_send(&self, stream: StreamId) -> bool;
 
@@ -85,7 +85,7 @@ pub trait WatchResponseSink {
     /// Sends the next part of the message that `begin` started.
     fn send_part(&mut self, stream: StreamId, part: Bytes);
 
-    /// The stream is no longer [being sent a large revision](WatchDispatcher::is_busy): its requests may be read again.
+    /// The stream is no longer [being sent a large revision](WatchHub::is_busy): its requests may be read again.
     fn resume(&mut self, _stream: StreamId) {}
 }
 
@@ -101,7 +101,7 @@ pub trait EventHistorySources {
     fn compact_revision(&self) -> i64;
 
     /// The oldest main revision that can still be read. It is below the compact revision while a compaction is held
-    /// back for a revision that is being streamed to a watch ([`WatchDispatcher::oldest_read_revision`]).
+    /// back for a revision that is being streamed to a watch ([`WatchHub::oldest_read_revision`]).
     fn retained_revision(&self) -> i64 {
         self.compact_revision()
     }
@@ -118,7 +118,7 @@ fn with_corruption(history: &impl EventHistorySources, failure: ReadFailure) -> 
     }
 }
 
-/// The result of [`WatchDispatcher::advance`].
+/// The result of [`WatchHub::advance`].
 #[derive(Debug, Default)]
 pub struct EventDeliveryResult {
     /// Page store pages to load into the cache before the next call. There may be work without them as well.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A Watch stream of a client; the caller chooses the number, unique per watch dispatcher.
+/// A Watch stream of a client; the caller chooses the number, unique per watch hub.
 pub type StreamId = u64;
 
 /// The options of a watch, as in `WatchCreateRequest`.

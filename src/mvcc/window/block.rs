@@ -85,14 +85,14 @@ fn widen(heads: &[u8], from: usize, count: usize, revision: Revision) -> (usize,
 }
 
 /// The readers' side of a block of the in-memory event window.
-pub struct RecentEventBlock {
+pub struct WindowBlock {
     /// Revision of the first record.
     pub first: Revision,
     heads: Arc<AppendOnlyBlock>,
     bytes: Arc<AppendOnlyBlock>,
 }
 
-impl RecentEventBlock {
+impl WindowBlock {
     /// Records in the block that are readable now.
     pub fn count(&self) -> usize {
         self.heads.filled().len() / HEAD_BYTES
@@ -148,7 +148,7 @@ impl RecentEventBlock {
         (self.guess_event(revision)).or_else(|| self.event_at(self.position(revision), revision))
     }
 
-    /// Like [`RecentEventBlock::event`], without a search: finds the record only if each earlier main revision of the
+    /// Like [`WindowBlock::event`], without a search: finds the record only if each earlier main revision of the
     /// block has exactly one.
     #[inline]
     pub fn guess_event(&self, revision: Revision) -> Option<&[u8]> {
@@ -172,7 +172,7 @@ impl RecentEventBlock {
         Some(&self.bytes.filled()[start as usize..][..length as usize])
     }
 
-    /// The record header that [`RecentEventBlock::position`] probes first, for prefetching.
+    /// The record header that [`WindowBlock::position`] probes first, for prefetching.
     pub fn probable(&self, revision: Revision) -> Option<&[u8]> {
         let heads = self.heads.filled();
         let distance = revision.main.saturating_sub(self.first.main);
@@ -223,9 +223,9 @@ impl EventBlockWriter {
         self.bytes.free() >= length && self.heads.free() >= HEAD_BYTES
     }
 
-    /// A read-only handle to this block of recent events, whose first record has revision `first`.
-    pub fn block(&self, first: Revision) -> RecentEventBlock {
-        RecentEventBlock {
+    /// A read-only handle to this block, whose first record has revision `first`.
+    pub fn block(&self, first: Revision) -> WindowBlock {
+        WindowBlock {
             first,
             heads: self.heads.block().clone(),
             bytes: self.bytes.block().clone(),

@@ -1,6 +1,6 @@
 //! The event window: the newest part of the history, in memory, in revision order, already encoded.
 //!
-//! A chain of append-only blocks with one writer and any number of readers. A [`RecentEventsSnapshot`] exposes the
+//! A chain of append-only blocks with one writer and any number of readers. A [`EventWindowSnapshot`] exposes the
 //! records up to one revision and keeps their blocks alive; creating one increments a reference count, and reading
 //! takes no lock. The window serves watches (a scan from a cursor), reads and `prev_kv` (a lookup by revision), and the
 //! next checkpoint (a scan of the records not yet in the page store). Whole blocks are dropped from the old end, and
@@ -18,7 +18,7 @@ use crate::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
 use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all, prefetch_bytes};
 use crate::proto::wire::varint_length;
-use block::{EventBlockWriter, RecentEventBlock};
+use block::{EventBlockWriter, WindowBlock};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -75,16 +75,16 @@ impl<'a> CachedEventRef<'a> {
 
 /// An immutable view of the in-memory event window, up to one revision.
 #[derive(Clone)]
-pub struct RecentEventsSnapshot {
+pub struct EventWindowSnapshot {
     /// Each block with its first revision, so that the block search does not dereference any block.
-    blocks: Arc<Vec<(Revision, Arc<RecentEventBlock>)>>,
+    blocks: Arc<Vec<(Revision, Arc<WindowBlock>)>>,
     /// The revision of the newest visible record; `ZERO` if there is none.
     last: Revision,
     /// The oldest main revision whose records are all in the in-memory event window.
     first_main: i64,
 }
 
-impl RecentEventsSnapshot {
+impl EventWindowSnapshot {
     /// The oldest main revision whose records are all in the event window, as are all newer records. If the window is
     /// empty, the main revision that will be written next.
     pub fn first_main(&self) -> i64 {
@@ -92,9 +92,9 @@ impl RecentEventsSnapshot {
     }
 
     /// The part of this window snapshot from main revision `main` on, which does not keep older blocks alive.
-    pub fn since(&self, main: i64) -> RecentEventsSnapshot {
+    pub fn since(&self, main: i64) -> EventWindowSnapshot {
         let first = self.block_of(Revision::new(main, 0));
-        RecentEventsSnapshot {
+        EventWindowSnapshot {
             blocks: Arc::new(self.blocks[first..].to_vec()),
             last: self.last,
             first_main: self.first_main.max(main),
@@ -115,7 +115,7 @@ impl RecentEventsSnapshot {
         (record.revision == revision).then_some(record)
     }
 
-    /// A faster equivalent of [`RecentEventsSnapshot::get`] followed by [`CachedEventRef::event`].
+    /// A faster equivalent of [`EventWindowSnapshot::get`] followed by [`CachedEventRef::event`].
     pub fn event(&self, revision: Revision) -> Option<&[u8]> {
         if revision.main < self.first_main || revision > self.last {
             return None;
@@ -124,10 +124,10 @@ impl RecentEventsSnapshot {
         block.event(revision)
     }
 
-    /// [`RecentEventsSnapshot::event`] for each revision, up to the first that the window lacks. Faster if successive
+    /// [`EventWindowSnapshot::event`] for each revision, up to the first that the window lacks. Faster if successive
     /// revisions are close to each other.
     pub fn events(&self, revisions: impl Iterator<Item = Revision>) -> impl Iterator<Item = &[u8]> {
-        let mut previous: Option<&RecentEventBlock> = None;
+        let mut previous: Option<&WindowBlock> = None;
         revisions.map_while(move |revision| {
             if revision.main < self.first_main || revision > self.last {
                 return None;
@@ -140,7 +140,7 @@ impl RecentEventsSnapshot {
         })
     }
 
-    /// [`RecentEventsSnapshot::event`] for a batch of revisions, whose records it also prefetches into the CPU cache.
+    /// [`EventWindowSnapshot::event`] for a batch of revisions, whose records it also prefetches into the CPU cache.
     pub fn prefetch(&self, revisions: &[Option<Revision>; PREFETCH_BATCH]) -> [Option<&[u8]>; PREFETCH_BATCH] {
         let blocks = revisions.map(|revision| {
             let revision = revision.filter(|revision| revision.main >= self.first_main && *revision <= self.last)?;
@@ -171,14 +171,14 @@ impl RecentEventsSnapshot {
         from: Revision,
         make: impl Fn(CachedEventRef<'_>, &Bytes) -> T,
     ) -> impl Iterator<Item = T> {
-        let RecentEventIterator {
+        let WindowIterator {
             mut block,
             mut position,
             ..
         } = self.scan(from);
         let mut shared = None;
         std::iter::from_fn(move || {
-            let mut scan = RecentEventIterator {
+            let mut scan = WindowIterator {
                 view: &self,
                 block,
                 position,
@@ -199,10 +199,10 @@ impl RecentEventsSnapshot {
     }
 
     /// Records from `from` on, in revision order.
-    pub fn scan(&self, from: Revision) -> RecentEventIterator<'_> {
+    pub fn scan(&self, from: Revision) -> WindowIterator<'_> {
         let block = self.block_of(from);
         let position = self.blocks.get(block).map_or(0, |(_, block)| block.position(from));
-        RecentEventIterator {
+        WindowIterator {
             view: self,
             block,
             position,
@@ -234,11 +234,11 @@ impl RecentEventsSnapshot {
     }
 }
 
-impl std::fmt::Debug for RecentEventsSnapshot {
+impl std::fmt::Debug for EventWindowSnapshot {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             formatter,
-            "RecentEventsSnapshot({}..={:?}, {} blocks)",
+            "EventWindowSnapshot({}..={:?}, {} blocks)",
             self.first_main,
             self.last,
             self.blocks.len()
@@ -246,14 +246,14 @@ impl std::fmt::Debug for RecentEventsSnapshot {
     }
 }
 
-/// An iterator over the records of a [`RecentEventsSnapshot`], in revision order.
-pub struct RecentEventIterator<'a> {
-    view: &'a RecentEventsSnapshot,
+/// An iterator over the records of a [`EventWindowSnapshot`], in revision order.
+pub struct WindowIterator<'a> {
+    view: &'a EventWindowSnapshot,
     block: usize,
     position: usize,
 }
 
-impl RecentEventIterator<'_> {
+impl WindowIterator<'_> {
     /// Prefetches the start of a later record. Large records are too far apart for the hardware prefetcher.
     pub fn prefetch_ahead(&self) {
         let ahead = self.position + PREFETCH_DISTANCE;
@@ -265,7 +265,7 @@ impl RecentEventIterator<'_> {
     }
 }
 
-impl<'a> Iterator for RecentEventIterator<'a> {
+impl<'a> Iterator for WindowIterator<'a> {
     type Item = CachedEventRef<'a>;
 
     fn next(&mut self) -> Option<CachedEventRef<'a>> {
@@ -287,8 +287,8 @@ impl<'a> Iterator for RecentEventIterator<'a> {
 }
 
 /// The single writer of the in-memory event window.
-pub struct RecentEventsWriter {
-    blocks: Arc<Vec<(Revision, Arc<RecentEventBlock>)>>,
+pub struct EventWindow {
+    blocks: Arc<Vec<(Revision, Arc<WindowBlock>)>>,
     newest: Option<EventBlockWriter>,
     last: Revision,
     first_main: i64,
@@ -303,10 +303,10 @@ pub struct RecentEventsWriter {
     average: usize,
 }
 
-impl RecentEventsWriter {
+impl EventWindow {
     /// An empty in-memory event window that starts after main revision `revision`.
-    pub fn new(revision: i64) -> RecentEventsWriter {
-        RecentEventsWriter {
+    pub fn new(revision: i64) -> EventWindow {
+        EventWindow {
             blocks: Arc::new(Vec::new()),
             newest: None,
             last: Revision::ZERO,
@@ -371,8 +371,8 @@ impl RecentEventsWriter {
     }
 
     /// A view of the in-memory event window with all records appended so far.
-    pub fn view(&self) -> RecentEventsSnapshot {
-        RecentEventsSnapshot {
+    pub fn view(&self) -> EventWindowSnapshot {
+        EventWindowSnapshot {
             blocks: self.blocks.clone(),
             last: self.last,
             first_main: self.first_main,

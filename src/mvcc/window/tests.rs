@@ -15,8 +15,8 @@ fn fields<'a>(key: &'a [u8], value: &'a [u8], main: i64) -> KeyValueView<'a> {
     }
 }
 
-fn filled(records: i64) -> RecentEventsWriter {
-    let mut window = RecentEventsWriter::new(1);
+fn filled(records: i64) -> EventWindow {
+    let mut window = EventWindow::new(1);
     let value = vec![b'v'; 10_000];
     for main in 2..2 + records {
         for sub in 0..3 {
@@ -55,7 +55,7 @@ fn view_hides_later_appends() {
 
 #[test]
 fn a_tombstone_is_stored_as_its_key() {
-    let mut window = RecentEventsWriter::new(1);
+    let mut window = EventWindow::new(1);
     let event = KeyValueView {
         key: b"gone",
         mod_revision: 2,
@@ -95,7 +95,7 @@ fn trim_drops_only_checkpointed_blocks() {
     assert_eq!(window.view().first_main(), view.first_main());
 }
 
-fn mains(view: &RecentEventsSnapshot, from: Revision) -> Vec<(i64, u32)> {
+fn mains(view: &EventWindowSnapshot, from: Revision) -> Vec<(i64, u32)> {
     view.scan(from)
         .map(|record| (record.revision.main, record.revision.sub))
         .collect()
@@ -118,7 +118,7 @@ fn step() -> impl Strategy<Value = EventCacheAction> {
 
 type Model = BTreeMap<(i64, u32), usize>;
 
-fn assert_equal(view: &RecentEventsSnapshot, model: &Model, first_main: i64) {
+fn assert_equal(view: &EventWindowSnapshot, model: &Model, first_main: i64) {
     assert_eq!(view.first_main(), first_main);
     for from in [(0, 0), (first_main, 0), (first_main + 1, 1), (first_main + 3, 0)] {
         let from = from.max((first_main, 0));
@@ -159,7 +159,7 @@ proptest! {
 
     #[test]
     fn matches_a_sorted_map(steps in prop::collection::vec(step(), 1..40)) {
-        let mut writer = RecentEventsWriter::new(1);
+        let mut writer = EventWindow::new(1);
         let mut model = Model::new();
         let mut views = Vec::new();
         let mut main = 1;
@@ -191,7 +191,7 @@ proptest! {
 /// Readers verify every view while the writer appends and trims.
 #[test]
 fn stress_views_with_a_concurrent_writer() {
-    let (sender, receiver) = std::sync::mpsc::channel::<RecentEventsSnapshot>();
+    let (sender, receiver) = std::sync::mpsc::channel::<EventWindowSnapshot>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for view in receiver {
@@ -207,7 +207,7 @@ fn stress_views_with_a_concurrent_writer() {
                 assert_eq!(expected, last.main + 1);
             }
         });
-        let mut writer = RecentEventsWriter::new(1);
+        let mut writer = EventWindow::new(1);
         for main in 2..1_500i64 {
             let value = vec![main as u8; (main as usize * 7919) % 6_000];
             writer.append(Revision::new(main, 0), None, false, &fields(b"key", &value, main));

@@ -29,7 +29,7 @@ pub(super) struct BlockingWorkerThread {
 }
 
 impl BlockingThreadPool {
-    /// Creates the helper thread pool of the serving thread named `core`.
+    /// Creates the helper thread pool of the serve core named `core`.
     pub fn new(core: &str) -> BlockingThreadPool {
         BlockingThreadPool {
             short: BlockingWorkerThread::new(format!("{core}-blocking")),
@@ -70,7 +70,7 @@ impl BlockingWorkerThread {
         let (sender, calls) = mpsc::channel::<Call>();
         let thread = thread::Builder::new().name(self.name.clone());
         thread.spawn(move || {
-            // The helper inherits the single CPU of the serving thread that spawned it, and would delay its requests.
+            // The helper inherits the single CPU of the serve core that spawned it, and would delay its requests.
             CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
             calls.iter().for_each(|call| call());
         })?;

@@ -71,16 +71,13 @@ impl ServeCore {
         let until = Instant::now() + bound;
         while !self.thread.is_finished() {
             if Instant::now() >= until {
-                tracing::error!(
-                    core = self.name,
-                    "timed out waiting for a request-serving thread to exit"
-                );
+                tracing::error!(core = self.name, "timed out waiting for a serve core to exit");
                 return false;
             }
             thread::sleep(Duration::from_millis(1));
         }
         if self.thread.join().is_err() {
-            tracing::error!(core = self.name, "a request-serving thread panicked");
+            tracing::error!(core = self.name, "a serve core panicked");
             return false;
         }
         true

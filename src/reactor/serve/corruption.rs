@@ -22,7 +22,7 @@ thread_local! {
 
 /// Reports that `file` is corrupt. Returns the description, which names the file.
 pub fn report_corruption(file: &PageFileReader, problem: &dyn Display) -> String {
-    let description = format!("database file {}: {problem}", file.path().display());
+    let description = format!("page file {}: {problem}", file.path().display());
     // A read may finish on the file that a repair has just replaced.
     if file.is_replaced() {
         return description;

@@ -1,4 +1,4 @@
-//! The single-threaded async executor of each serving thread: tasks, timers and I/O.
+//! The single-threaded async executor of each serve core: tasks, timers and I/O.
 //!
 //! Each loop iteration ("turn") runs the runnable tasks, then enters the kernel once for all the I/O that they
 //! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no

@@ -16,7 +16,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// An open file that any serving thread can read. Remains valid when another file replaces its path.
+/// An open file that any serve core can read. Remains valid when another file replaces its path.
 #[derive(Clone, Debug)]
 pub struct PageFile(Arc<OpenFile>);
 

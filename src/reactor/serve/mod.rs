@@ -1,4 +1,4 @@
-//! The reactor of a serve core (a client-facing thread): a single-threaded task executor with sockets, timers, files
+//! The reactor of a serve core: a single-threaded task executor with sockets, timers, files
 //! and helper threads for blocking calls.
 //!
 //! Other modules see only this public interface, so the executor can be replaced. Everything except [`ServeCore`] works

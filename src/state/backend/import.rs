@@ -5,7 +5,7 @@
 //! written twice, so that both meta pages refer to the complete store. The page file has a temporary name. It is
 //! durable once [`EtcdDbImportProgress::Done`] is returned, and the caller then renames it (safety rule 9).
 //!
-//! Each step blocks while it reads and writes a batch, so this must not run in the raft loop.
+//! Each step blocks while it reads and writes a batch, so this must not run in the log core.
 
 mod sender;
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::io::medium::SeededRng;
 use crate::proto::delta::{expanded_length, is_delta};
+use crate::proto::depth;
 use crate::proto::etcdserverpb::{PutRequest, RangeRequest, RequestHeader};
 use crate::state::prefetch::likely_key;
 use proptest::prelude::*;
@@ -164,7 +165,7 @@ fn delta_entry_is_no_request_to_a_program_that_does_not_know_it() {
     let delta = encode(&entry_of(0, &[1; 4000]), None).unwrap();
     assert!(is_delta(&delta));
     assert!(InternalRaftRequest::decode(delta.clone()).is_err());
-    assert!(depth::decode_entry(&delta, &mut InternalRaftRequest::default()).is_err());
+    assert!(decode_entry(&delta, &mut InternalRaftRequest::default()).is_err());
 }
 
 proptest! {

@@ -1,4 +1,4 @@
-//! Delegates the renewal of a lease to the request-serving threads, so that a keep-alive bypasses the raft thread.
+//! Delegates the renewal of a lease to the serve cores, so that a keep-alive bypasses the log core.
 //!
 //! One atomic word holds the expiry time, or `NOT_DELEGATED`. Renewing and reclaiming are one atomic operation each, so
 //! either the lessor sees a renewal, or the renewal fails and goes to the lessor. The lessor reclaims the expiry before
@@ -19,11 +19,11 @@ struct SharedLeaseExpiry {
     ttl_s: i64,
 }
 
-/// The lessor's handle to a lease expiry that request-serving threads may renew. Dropping it stops their renewals.
+/// The lessor's handle to a lease expiry that serve cores may renew. Dropping it stops their renewals.
 #[derive(Debug)]
 pub(super) struct DelegatedLeaseExpiry(Arc<SharedLeaseExpiry>);
 
-/// A handle with which a request-serving thread renews one lease, until the lessor reclaims it.
+/// A handle with which a serve core renews one lease, until the lessor reclaims it.
 #[derive(Clone, Debug)]
 pub struct DelegatedRenewer(Arc<SharedLeaseExpiry>);
 
@@ -40,7 +40,7 @@ impl DelegatedLeaseExpiry {
         }))
     }
 
-    /// Lets request-serving threads renew the lease, which now expires at `expiry`. If they already may, keeps the
+    /// Lets serve cores renew the lease, which now expires at `expiry`. If they already may, keeps the
     /// shared expiry, which may be later.
     pub fn delegate(&self, expiry: Duration) -> DelegatedRenewer {
         let at_ns = &self.0.at_ns;
@@ -48,12 +48,12 @@ impl DelegatedLeaseExpiry {
         DelegatedRenewer(self.0.clone())
     }
 
-    /// The lease's expiry as request-serving threads renew it, or `None` if renewal is not delegated to them.
+    /// The lease's expiry as serve cores renew it, or `None` if renewal is not delegated to them.
     pub fn expiry(&self) -> Option<Duration> {
         decode_expiry(self.0.at_ns.load(Ordering::Acquire))
     }
 
-    /// Stops request-serving threads from renewing the lease, and returns its last expiry.
+    /// Stops serve cores from renewing the lease, and returns its last expiry.
     pub fn reclaim(&self) -> Option<Duration> {
         decode_expiry(self.0.at_ns.swap(NOT_DELEGATED, Ordering::AcqRel))
     }

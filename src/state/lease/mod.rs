@@ -4,7 +4,7 @@
 //! `checkpoint`, `attach` and `detach`, and their replicated effects depend on nothing else. Expiry times exist only on
 //! the leader, between `promote` and `demote`, and apply never acts on them: `expired` returns the leases for which the
 //! leader must propose revocations. The caller passes in the time, as a duration since any fixed origin. While this
-//! member is the only voter, request-serving threads renew leases themselves (`delegation`).
+//! member is the only voter, serve cores renew leases themselves (`delegation`).
 
 mod attached;
 mod deadlines;
@@ -51,7 +51,7 @@ pub struct Lessor {
     /// The leases by ID. An `IndexMap`, so that a new leader's lease takeover can iterate by position across calls.
     leases: IndexMap<i64, Lease>,
     primary: bool,
-    /// Whether request-serving threads may renew leases directly.
+    /// Whether serve cores may renew leases directly.
     delegating: bool,
     /// Set from this member's election as leader until every lease that existed then has an expiry.
     takeover: Option<NewLeaderLeaseRefresh>,
@@ -68,7 +68,7 @@ struct Lease {
     remaining_ttl_s: i64,
     /// The expiry time; `None` on followers. May be outdated while renewal is delegated; use [`Lease::expiry`].
     expiry: Option<Duration>,
-    /// The expiry shared with the request-serving threads, created when they are first allowed to renew the lease.
+    /// The expiry shared with the serve cores, created when they are first allowed to renew the lease.
     delegation: Option<DelegatedLeaseExpiry>,
     /// The time of this lease's current entry in the heap of expiry deadlines (`Lessor::expiries`).
     wake_at: Option<Duration>,
@@ -120,7 +120,7 @@ impl Lease {
         }
     }
 
-    /// The lease's expiry, including direct renewals by request-serving threads; `None` on followers.
+    /// The lease's expiry, including direct renewals by serve cores; `None` on followers.
     fn expiry(&self) -> Option<Duration> {
         self.delegation
             .as_ref()
@@ -128,7 +128,7 @@ impl Lease {
             .or(self.expiry)
     }
 
-    /// Stops request-serving threads from renewing the lease, and adopts the expiry that they last set.
+    /// Stops serve cores from renewing the lease, and adopts the expiry that they last set.
     fn reclaim(&mut self) {
         self.expiry = self
             .delegation
@@ -326,14 +326,14 @@ impl Lessor {
         LeaseRenewalResult::Renewed { ttl_s }
     }
 
-    /// Sets whether request-serving threads may renew leases directly.
+    /// Sets whether serve cores may renew leases directly.
     pub fn set_delegating(&mut self, delegating: bool) {
         if std::mem::replace(&mut self.delegating, delegating) && !delegating {
             self.leases.values_mut().for_each(Lease::reclaim);
         }
     }
 
-    /// Returns a handle with which a request-serving thread can renew the lease, if delegation is enabled. Leases that
+    /// Returns a handle with which a serve core can renew the lease, if delegation is enabled. Leases that
     /// use checkpoints are never delegated, because their remaining TTL has to go through the log.
     pub fn delegate(&mut self, id: i64) -> Option<DelegatedRenewer> {
         if !self.delegating || self.config.checkpoint_interval.is_some() {

@@ -2,7 +2,7 @@
 
 use crate::limits::{APPLY_BYTES_PER_COST, APPLY_SLICE_COST};
 use crate::mvcc::revision::Revision;
-use crate::mvcc::window::RecentEventsSnapshot;
+use crate::mvcc::window::EventWindowSnapshot;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::state::State;
 use crate::state::compare::TxnRangeCompareEvaluator;
@@ -30,7 +30,7 @@ pub(crate) enum PendingTxn {
 
 /// The stored key-values that a transaction's compares and checks need, held until its branches are chosen.
 pub(crate) struct TxnCompareKeyValues {
-    pub window: RecentEventsSnapshot,
+    pub window: EventWindowSnapshot,
     /// The records that were fetched because they are not in the in-memory event window.
     pub fetched: HashMap<Revision, Bytes>,
 }

@@ -2,9 +2,9 @@
 
 use super::StandbyTracker;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
+use crate::proto::depth::decode;
 use crate::proto::ringdpb::StandbyState;
 use crate::state::backend::names::{STANDBY, STANDBY_ENDED, STANDBY_PART};
-use crate::state::depth::decode;
 use bytes::Bytes;
 use prost::Message;
 

@@ -11,9 +11,9 @@ use ringd::limits::deltas::DELTA_VALUE_BYTES_MIN;
 use ringd::log_core::core::{LogCore, Options};
 use ringd::mvcc::record::KeyValueView;
 use ringd::proto::delta::DeltaEntry;
+use ringd::proto::depth;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
 use ringd::state::delta::{DeltaDecoder, DeltaEncoder, GuardedPut, find_base};
-use ringd::state::depth;
 use ringd::state::features::FeatureSet;
 
 /// The longest value of a guarded put.

@@ -1,4 +1,4 @@
-//! The memory checker: each use of memory by the raft thread stays within its part of the budget, at startup too.
+//! The memory checker: each use of memory by the log core stays within its part of the budget, at startup too.
 
 use ringd::limits::pages::{CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
 use ringd::limits::{MEMORY_BUDGET_MIN, WAL_BATCH_BYTES_MAX, WAL_READ_BYTES, WINDOW_BLOCK_BYTES};
@@ -14,7 +14,7 @@ const BLOCK_BYTES_MAX: usize = 4 * WINDOW_BLOCK_BYTES;
 pub struct MemoryBudgetChecker {
     budget: MemoryBudget,
     request_bytes: usize,
-    /// The raft thread's peak memory use while the member served, in bytes.
+    /// The log core's peak memory use while the member served, in bytes.
     serving_peak: usize,
     index_peak: usize,
 }
@@ -30,7 +30,7 @@ impl MemoryBudgetChecker {
         }
     }
 
-    /// Checks the raft thread's memory use after a loop iteration. Each part of the memory budget may be exceeded by
+    /// Checks the log core's memory use after a loop iteration. Each part of the memory budget may be exceeded by
     /// what one request adds, since an entry is applied whole.
     pub fn check_serving(&mut self, core: &LogCore, voters: usize) -> Result<(), String> {
         let (used, shares, request) = (core.memory(), self.budget.log_core, self.request_bytes);

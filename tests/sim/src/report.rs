@@ -61,9 +61,9 @@ pub struct SimulationRunStats {
     pub disk_errors: u64,
     /// NOSPACE alarms that the quota raised.
     pub alarms: u64,
-    /// Lease renewals that the raft thread handled.
+    /// Lease renewals that the log core handled.
     pub renewed: u64,
-    /// Lease renewals that the client-facing thread handled without a message to the raft thread.
+    /// Lease renewals that the serve core handled without a message to the log core.
     pub renewed_locally: u64,
     pub expired: u64,
     /// Range reads in transactions that were evaluated only after the transaction was applied.

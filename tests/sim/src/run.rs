@@ -53,7 +53,7 @@ pub(super) struct SimulationRun {
     pub model: ReferenceKvStore,
     pub in_flight: VecDeque<InFlightRequest>,
     pub renewing: Vec<PendingLeaseRenewal>,
-    /// By lease ID, the handles that renew a lease without a message to the raft thread.
+    /// By lease ID, the handles that renew a lease without a message to the log core.
     pub renewers: BTreeMap<i64, DelegatedRenewer>,
     /// Leases whose renewal reported them as not found in this loop iteration.
     pub not_renewed: Vec<i64>,

@@ -42,7 +42,7 @@ pub struct SeedDerivedConfig {
     pub disk_bytes: Option<u64>,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
-    /// The number of client-facing threads that share the memory for page caches. Only one of them is simulated.
+    /// The number of serve cores that share the memory for page caches. Only one of them is simulated.
     pub serve_cores: usize,
 }
 

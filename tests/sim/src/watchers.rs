@@ -17,8 +17,7 @@ use ringd::mvcc::index::SharedKeyIndex;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::view::View;
 use ringd::mvcc::watch::{
-    DISCARDED_WATCH_ID, EventHistorySources, Message, StreamId, WatchDispatcher, WatchDispatcherConfig,
-    WatchResponseSink,
+    DISCARDED_WATCH_ID, EventHistorySources, Message, StreamId, WatchHub, WatchHubConfig, WatchResponseSink,
 };
 use ringd::pages::{Corrupt, PageAddress, PageCache};
 use ringd::proto::etcdserverpb::WatchResponse;
@@ -135,7 +134,7 @@ pub struct SimulatedWatchers {
     canary_fired: Cell<bool>,
     random: SeededRng,
     profile: WorkloadProfile,
-    hub: WatchDispatcher,
+    hub: WatchHub,
     cache: PageCache,
     /// Pages that unsynced watches are waiting for, and the read snapshot of the store that the pages belong to.
     loading: Option<(View, Vec<PageAddress>)>,
@@ -152,8 +151,8 @@ pub struct SimulatedWatchers {
     pub progresses: u64,
 }
 
-fn new_hub(random: &mut SeededRng, revision: i64) -> WatchDispatcher {
-    let config = WatchDispatcherConfig {
+fn new_hub(random: &mut SeededRng, revision: i64) -> WatchHub {
+    let config = WatchHubConfig {
         cluster_id: CLUSTER_ID,
         member_id: MEMBER_ID,
         fragment_bytes: FRAGMENT_BYTES,
@@ -161,7 +160,7 @@ fn new_hub(random: &mut SeededRng, revision: i64) -> WatchDispatcher {
         seed: random.bits(),
         key_bytes_max: usize::MAX,
     };
-    WatchDispatcher::new(config, revision)
+    WatchHub::new(config, revision)
 }
 
 impl SimulatedWatchers {

@@ -10,7 +10,7 @@ use ringd::pages::{Root, StateMachineMetadata};
 use ringd::proto::delta::DeltaEntry;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
 use ringd::state::delta::DeltaDecoder;
-use ringd::state::depth;
+use ringd::state::entry::decode_entry;
 use ringd::wal::{Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -49,9 +49,9 @@ pub fn request_with_base(entry: &Entry, base: Option<&[u8]>) -> Option<InternalR
         let data = DeltaDecoder::default()
             .expand(&DeltaEntry::parse(&entry.data)?, base)
             .ok()?;
-        depth::decode_entry(&data, &mut request).ok()?;
+        decode_entry(&data, &mut request).ok()?;
     } else if entry.kind == EntryType::EntryNormal as u64 && !entry.data.is_empty() {
-        depth::decode_entry(&entry.data, &mut request).ok()?;
+        decode_entry(&entry.data, &mut request).ok()?;
     }
     Some(request)
 }

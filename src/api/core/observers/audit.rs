@@ -9,18 +9,18 @@
 use super::audit_record::{
     AuditFields, AuditLogFieldValue, AuditRecord, TxnWrites, administrative_fields, key_range, keyed_request, text,
 };
-use crate::api::core::calls::{CallState, RequestState};
-use crate::api::core::request_prefix::first_range;
+use crate::api::core::call::table::{CallState, RequestState};
+use crate::api::core::observers::request_prefix::first_range;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::auth::AuthError;
 use crate::grpc::{Code, Status};
 use crate::limits::diagnostics::{AUDIT_OPERATIONS_MAX, AUDIT_QUEUE_BYTES, AUDIT_REFUSAL_OPERATIONS_MAX};
 use crate::net::{Call, ClientInfo};
+use crate::proto::depth::decode_txn;
 use crate::proto::etcdserverpb::TxnRequest;
 use crate::proto::interval::RangeEnd;
 use crate::reactor::mailbox::Sender;
-use crate::state::depth::decode_txn;
 use crate::state::outcome::{ApplyResponse, Outcome};
 use crate::state::validate;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The counters that the serving threads share with the audit log's writer thread.
+/// The counters that the serve cores share with the audit log's writer thread.
 #[derive(Debug, Default)]
 pub struct AuditCounters {
     /// Bytes of memory used by the audit records that are queued for the writer thread.
@@ -105,7 +105,7 @@ impl PendingAuditRecord {
     }
 }
 
-/// Builds the audit records of one serving thread's calls, and sends them to the audit log's writer.
+/// Builds the audit records of one serve core's calls, and sends them to the audit log's writer.
 pub struct Auditor {
     records: Sender<Box<AuditRecord>, 1>,
     counters: Arc<AuditCounters>,
@@ -302,7 +302,7 @@ impl Auditor {
         }
     }
 
-    /// Writes the audit records of the calls that have no result yet. Called when the serving thread exits.
+    /// Writes the audit records of the calls that have no result yet. Called when the serve core exits.
     pub(in crate::api::core) fn close(mut self) {
         for (_, pending) in std::mem::take(&mut self.pending) {
             self.finish(pending, Some(&error::stopped()));

@@ -3,7 +3,7 @@
 //! Fields are copied from decoded requests by name, so a value or a password cannot reach the log by accident, and an
 //! unusual encoding cannot hide a key from it.
 
-use crate::api::core::calls::address_text;
+use crate::api::core::call::table::address_text;
 use crate::api::method::Method;
 use crate::grpc::Code;
 use crate::http::date::timestamp;
@@ -12,13 +12,13 @@ use crate::limits::diagnostics::{
 };
 use crate::metrics::CODES;
 use crate::proto::authpb::permission::Type as PermissionType;
+use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{self as pb, RequestOp, TxnRequest};
 use crate::proto::json::write_string;
 use crate::proto::keys::{printable, truncated};
 use crate::proto::schema::HasSchema;
 use crate::proto::{ringdpb, v3electionpb as election, v3lockpb as lock};
-use crate::state::depth::decode;
 use crate::state::outcome::{TxnOperationOutcome, TxnOutcome};
 use bytes::Bytes;
 use prost::Message;
@@ -205,7 +205,7 @@ pub(super) fn keyed_request(method: Method, message: &Bytes) -> Option<(Bytes, B
     };
     let leader = |leader: election::LeaderKey| (leader.key, Bytes::new(), leader.lease);
     match method {
-        Method::Put => crate::state::depth::decode_hot(message)
+        Method::Put => crate::proto::depth::decode_hot(message)
             .ok()
             .map(|put: pb::PutRequest| (put.key, none, put.lease)),
         Method::DeleteRange => decoded(message).map(|delete: pb::DeleteRangeRequest| (delete.key, delete.range_end, 0)),
@@ -356,7 +356,7 @@ impl TxnWrites {
         writes
     }
 
-    /// The recursion is bounded by the nesting limit of `state::depth`.
+    /// The recursion is bounded by the nesting limit of `proto::depth`.
     fn add(&mut self, txn: &TxnRequest, outcome: Option<&TxnOutcome>, passes: &impl Fn(&[u8], &[u8]) -> bool) {
         let branches: [&[RequestOp]; 2] = match outcome {
             None => [&txn.success, &txn.failure],

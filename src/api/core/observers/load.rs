@@ -1,11 +1,11 @@
 //! Load accounting: calls, bytes and latency by method, prefix and client.
 //!
-//! A `Load` call sends a [`LoadMeasurementRequest`] to every serving thread. Each then fills tables of its own for the
+//! A `Load` call sends a [`LoadMeasurementRequest`] to every serve core. Each then fills tables of its own for the
 //! requested time, and returns them. So threads share nothing while they count, and count nothing while no measurement
 //! runs. The per-prefix metrics are fed from the same samples, permanently.
 
 use super::sampler::CallSampler;
-use crate::api::core::calls::{CallState, address_text};
+use crate::api::core::call::table::{CallState, address_text};
 use crate::api::method::Method;
 use crate::flow::WaitReason;
 use crate::limits::diagnostics::{
@@ -171,7 +171,7 @@ fn decode_client(name: &[u8]) -> Option<(String, &[u8])> {
     Some((address, user))
 }
 
-/// The result of a load measurement on one serving thread.
+/// The result of a load measurement on one serve core.
 #[derive(Debug, Default)]
 pub struct PerCoreCallLoad {
     /// Totals by method name.
@@ -184,10 +184,10 @@ pub struct PerCoreCallLoad {
     pub lagging_watches: Vec<LaggingWatch>,
 }
 
-/// Where a serving thread puts the result of a load measurement: `None` if it already runs too many measurements.
+/// Where a serve core puts the result of a load measurement: `None` if it already runs too many measurements.
 pub type LoadReport = OnceLock<Option<PerCoreCallLoad>>;
 
-/// Asks a serving thread to measure the load of its calls.
+/// Asks a serve core to measure the load of its calls.
 #[derive(Debug)]
 pub struct LoadMeasurementRequest {
     /// How long to measure.
@@ -200,7 +200,7 @@ pub struct LoadMeasurementRequest {
     pub report: Weak<LoadReport>,
 }
 
-/// The load accounting of one serving thread.
+/// The load accounting of one serve core.
 #[derive(Default)]
 pub(in crate::api::core) struct LoadAccounting {
     requests: Option<Receiver<LoadMeasurementRequest>>,

@@ -1,27 +1,32 @@
-//! Everything that reports on calls by key, client or user: load accounting, the audit log and `request stats`.
+//! Everything that reports on calls: metrics, the slow request log, spans, and the [`CallObservers`].
 //!
-//! All of it is off by default, and then costs a call one test of a flag when its request arrives and one when it
+//! Those are off by default, and then cost a call one test of a flag when its request arrives and one when it
 //! completes.
 
 pub mod audit;
 pub mod audit_record;
+pub(super) mod call_metrics;
 pub mod load;
+pub(super) mod observe;
+pub(super) mod request_prefix;
 mod request_stats;
 mod sampler;
+pub(super) mod slow_log;
+pub mod spans;
 
-use super::caller::Caller;
-use super::calls::{CallState, Calls, RequestState};
-use super::request_prefix::{first_key, has_keys};
+use super::call::caller::Caller;
+use super::call::table::{CallState, Calls, RequestState};
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::state::outcome::Outcome;
 use audit::Auditor;
 use bytes::Bytes;
 use load::{CallLoadTotals, LoadAccounting, SampledGrpcCall};
+use request_prefix::{first_key, has_keys};
 use request_stats::RequestStats;
 use std::time::Duration;
 
-/// The load accounting, audit log and `request stats` log of one serving thread.
+/// The load accounting, audit log and `request stats` log of one serve core.
 pub(in crate::api) struct CallObservers {
     pub(super) load: LoadAccounting,
     pub(super) auditor: Option<Auditor>,

@@ -1,14 +1,14 @@
 //! etcd's `request stats` line, which is logged for every unary call at debug level.
 
-use crate::api::core::calls::{CallState, address_text};
-use crate::api::core::request_prefix::request_text;
+use crate::api::core::call::table::{CallState, address_text};
+use crate::api::core::observers::request_prefix::request_text;
 use crate::api::method::Method;
 use crate::grpc::Status;
 use crate::http::date::timestamp;
 use crate::net::Call;
+use crate::proto::depth::decode_txn;
 use crate::proto::etcdserverpb::RequestOp;
 use crate::proto::wire::{Value, take_field};
-use crate::state::depth::decode_txn;
 use crate::state::outcome::{ApplyResponse, Outcome};
 use bytes::Bytes;
 use hashbrown::HashMap;

@@ -2,14 +2,14 @@
 //! flag, such as `--learner-role`.
 
 use crate::log_core::mailbox::messages::Status;
-use crate::log_core::mailbox::profile::{AutoPromoteRemoveCounts, MemberRole};
+use crate::log_core::mailbox::profile::{AutopilotCounts, MemberRole};
 use crate::metrics::MetricType::{Counter, Gauge};
 use crate::metrics::MetricsText;
 use crate::state::members::Member;
 
 pub(super) fn put(text: &mut MetricsText, status: &Status) {
     let membership = &status.membership;
-    if !membership.is_in_use() && membership.actions == AutoPromoteRemoveCounts::default() {
+    if !membership.is_in_use() && membership.actions == AutopilotCounts::default() {
         return;
     }
     let role_of = |member: &Member| MemberRole::of(member, membership.profile(member.id));

@@ -1,6 +1,6 @@
 //! `/metrics`, with etcd's metric names and descriptions.
 //!
-//! The values come from the raft thread's status, the serving threads' counters, and the OS. Series for events that
+//! The values come from the log core's status, the serve cores' counters, and the OS. Series for events that
 //! cannot occur in ringd are exported as 0. Metrics named `ringd_*` are additions; `ringd_request_duration_seconds`
 //! exists because the buckets of etcd's equivalent start at one millisecond.
 
@@ -31,7 +31,7 @@ use crate::state::features::ClusterFeature;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Creates the metrics of `cores` serving threads; `extensive` is `--metrics=extensive`.
+/// Creates the metrics of `cores` serve cores; `extensive` is `--metrics=extensive`.
 pub fn registry(cores: usize, extensive: bool) -> Registry {
     Registry::new(cores, Method::ALL.len(), health::CHECKS, extensive)
 }
@@ -40,7 +40,7 @@ fn flag(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 
-/// Renders all metrics. If the raft thread did not reply, the metrics that need its `status` are omitted.
+/// Renders all metrics. If the log core did not reply, the metrics that need its `status` are omitted.
 pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaReport) -> String {
     let mut text = MetricsText::default();
     let registry = &*core.settings.metrics;
@@ -542,10 +542,10 @@ fn put_reads(text: &mut MetricsText, registry: &Registry) {
     );
 }
 
-/// Selects one of a serving thread's histograms.
+/// Selects one of a serve core's histograms.
 type HistogramSelector = fn(&CoreMetrics) -> &SharedHistogram;
 
-/// Writes a histogram summed over all serving threads.
+/// Writes a histogram summed over all serve cores.
 fn put_times(text: &mut MetricsText, registry: &Registry, name: &'static str, help: &str, of: HistogramSelector) {
     text.family(name, Histogram, help);
     if let Some(times) = SharedHistogram::sum(registry.cores().map(of)) {

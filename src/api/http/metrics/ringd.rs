@@ -8,15 +8,15 @@ use crate::metrics::{CoreMetrics, MetricsText};
 use crate::pages::CacheUsage;
 use crate::reactor::activity::{MailboxGauge, ThreadStats};
 
-/// The value of the metric label `core` for the log core (the raft thread).
+/// The value of the metric label `core` for the log core.
 const LOG: &str = "log";
-/// The value of the metric label `core` for resources that all serving threads share.
+/// The value of the metric label `core` for resources that all serve cores share.
 const ALL_SERVE: &str = "serve";
 
 /// One component's part of the memory budget: thread name, component name, bytes used, and limit.
 type MemoryShareRow<'a> = (&'a str, &'static str, u64, u64);
 
-/// Writes all ringd-specific metrics; those of the raft thread only if there is a `status`.
+/// Writes all ringd-specific metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status>) {
     let settings = &core.settings;
     // The thread statistics are set before the first client is served.
@@ -139,7 +139,7 @@ fn put_page_caches(text: &mut MetricsText, cores: &[(&str, &CoreMetrics)], memor
     }
 }
 
-/// The use and limit of each part of the memory budget that belongs to a serve core (a client-facing thread).
+/// The use and limit of each part of the memory budget that belongs to a serve core.
 fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 3] {
     let shares = [
         ("answers", &core.answers),
@@ -149,8 +149,8 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 
     shares.map(|(share, bytes)| (name, share, bytes.used.get(), bytes.limit.get()))
 }
 
-/// The use and limit of each part of the memory budget that belongs to the log core (the raft thread). The limit for
-/// recent events in memory includes the limit for records that are not checkpointed yet.
+/// The use and limit of each part of the memory budget that belongs to the log core. The limit for
+/// the event window includes the limit for records that are not checkpointed yet.
 fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [MemoryShareRow<'a>; 7] {
     let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;

@@ -121,7 +121,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
     (0..2).for_each(|_| harness.pass(Duration::from_secs(1)));
     let cause = harness.core.stall.cause().expect("a stall");
     assert!(
-        cause.contains("the last attempt failed: database file /data/member/snap/db.ringd"),
+        cause.contains("the last attempt failed: page file /data/member/snap/db.ringd"),
         "{cause}"
     );
     harness.disk.clear_faults();

@@ -17,7 +17,7 @@ fn fallback_from_a_torn_meta_page_is_logged() {
             let _ = start(&mut disk, frugal(), || Duration::ZERO);
         })
     });
-    let line = format!("database file {PAGE_FILE}: meta page ");
+    let line = format!("page file {PAGE_FILE}: meta page ");
     let recorded = |log: &&String| log.contains(&line) && log.contains("is a torn write of commit");
     assert_eq!(logs.iter().filter(recorded).count(), 1, "{logs:?}");
 }

@@ -1,4 +1,4 @@
-//! Tests of the raft loop on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
+//! Tests of the log core on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
 
 mod cluster;
 mod compaction;
@@ -108,7 +108,7 @@ fn member(id: u64) -> Member {
     }
 }
 
-/// One member's raft loop, with its disk and its clock.
+/// One member's log core, with its disk and its clock.
 struct RaftLoopHarness<D = MemoryDisk> {
     core: LogCore,
     disk: D,
@@ -231,7 +231,7 @@ fn puts_are_applied_published_and_survive_a_restart() {
     assert_eq!(harness.core.state().members().version(), Some("3.7.0"));
 }
 
-/// A checkpoint stores the recent events from memory, so the WAL before it is not needed. A compare still works on a
+/// A checkpoint stores the event window's records, so the WAL before it is not needed. A compare still works on a
 /// value that is only in the page store.
 #[test]
 fn checkpointed_state_survives_a_restart() {

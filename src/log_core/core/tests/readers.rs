@@ -47,7 +47,7 @@ impl RaftLoopHarness {
         })
     }
 
-    /// Advances one tick, since nothing notifies the raft loop when a reader finishes.
+    /// Advances one tick, since nothing notifies the log core when a reader finishes.
     fn pass_tick(&mut self) -> Vec<Reply> {
         self.now += TICK;
         self.settle()

@@ -248,10 +248,7 @@ fn page_file_at_its_limit_refuses_writes_until_a_compaction_frees_space() {
     boot.pages.limit_bytes = 8 << 20;
     let mut harness = RaftLoopHarness::start(FaultyDisk::new(2), boot);
     let (_, shortage) = fill_and_recover(&mut harness);
-    assert!(
-        shortage.contains("the database file has reached its limit"),
-        "{shortage}"
-    );
+    assert!(shortage.contains("the page file has reached its limit"), "{shortage}");
     assert!(harness.core.pages().size() <= 8 << 20);
 }
 

@@ -1,7 +1,7 @@
 //! Automatic membership changes and leader preference: the leader promotes learners, replaces unreachable voters by
 //! standbys, and hands leadership to the voter with the highest priority (safety rules 27 to 29).
 //!
-//! [`AutoMembershipManager::poll`] runs once per raft tick, and only while some member has turned on a membership flag:
+//! [`Autopilot::poll`] runs once per raft tick, and only while some member has turned on a membership flag:
 //!
 //! 1. `observations` records which members respond and keep up. Its timers restart with each leader.
 //! 2. `plan` derives at most one action from the observations, the applied membership and the members' `profiles`.
@@ -11,65 +11,63 @@
 //! The only state that outlives a leader is `Member::replaces`, which the log replicates. So a new leader finishes a
 //! replacement that its predecessor began.
 
+mod backoff;
 mod notices;
 mod observations;
 mod plan;
 mod profiles;
-mod setbacks;
 #[cfg(test)]
 mod tests;
 
-pub use plan::AutoMembershipAction;
+pub use plan::AutopilotAction;
 
 use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
 use crate::injected_bug::is_injected;
-use crate::log_core::mailbox::profile::{
-    AutoMembershipFlags, AutoPromoteRemoveCounts, MemberRole, MembershipStatus, SpaceReport,
-};
+use crate::log_core::mailbox::profile::{AutopilotCounts, MemberRole, MembershipStatus, Profile, SpaceReport};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::state::State;
 use crate::state::members::Members;
+use backoff::LeadershipBackoff;
 use notices::LoggedMembershipNotices;
-use observations::PeerHealthTracker;
+use observations::Observations;
 use plan::MembershipChangePlanner;
-use profiles::MembershipFlagsByMember;
+use profiles::Profiles;
 use raft::eraftpb::Message;
-use setbacks::LeadershipBackoff;
 use std::time::Duration;
 
-/// The state machine that decides on automatic membership changes and leadership transfers.
-pub struct AutoMembershipManager {
+/// Decides on automatic membership changes and leadership transfers.
+pub struct Autopilot {
     config: MembershipConfig,
     election_timeout: Duration,
     learners_max: usize,
-    profiles: MembershipFlagsByMember,
+    profiles: Profiles,
     /// The leader's observations of its peers; present only on an established leader, while a membership flag is in
     /// use.
-    observations: Option<PeerHealthTracker>,
+    observations: Option<Observations>,
     /// The planned membership change or leadership transfer that waits for the quorum's confirmation, and when it was
     /// first planned.
-    intent: Option<(AutoMembershipAction, Duration)>,
-    setbacks: LeadershipBackoff,
+    intent: Option<(AutopilotAction, Duration)>,
+    backoff: LeadershipBackoff,
     notices: LoggedMembershipNotices,
-    counts: AutoPromoteRemoveCounts,
-    last_action: Option<AutoMembershipAction>,
+    counts: AutopilotCounts,
+    last_action: Option<AutopilotAction>,
 }
 
-impl AutoMembershipManager {
-    /// Creates the manager of automatic membership changes; no peer's flags are known yet.
-    pub fn new(options: &Options, member_id: u64) -> AutoMembershipManager {
-        AutoMembershipManager {
+impl Autopilot {
+    /// No peer's profile is known yet.
+    pub fn new(options: &Options, member_id: u64) -> Autopilot {
+        Autopilot {
             config: options.membership,
             election_timeout: options.election_timeout,
             learners_max: options.learners_max,
-            profiles: MembershipFlagsByMember::new(AutoMembershipFlags::new(member_id, &options.membership)),
+            profiles: Profiles::new(Profile::new(member_id, &options.membership)),
             observations: None,
             intent: None,
-            setbacks: LeadershipBackoff::default(),
+            backoff: LeadershipBackoff::default(),
             notices: LoggedMembershipNotices::default(),
-            counts: AutoPromoteRemoveCounts::default(),
+            counts: AutopilotCounts::default(),
             last_action: None,
         }
     }
@@ -81,7 +79,7 @@ impl AutoMembershipManager {
 
     /// Whether the peers' profiles must be polled: any member has a membership flag, or was last out of space.
     pub fn needs_profiles(&self) -> bool {
-        self.profiles.own.is_announced() || self.profiles.peers().any(AutoMembershipFlags::is_announced)
+        self.profiles.own.is_announced() || self.profiles.peers().any(Profile::is_announced)
     }
 
     /// Whether member `id` is known to be out of space.
@@ -95,8 +93,8 @@ impl AutoMembershipManager {
         ids.filter(|id| self.profiles.is_unfit(*id, state.alarms()))
     }
 
-    /// This member's automatic-membership flags, as reported to its peers.
-    pub fn own_profile(&self) -> AutoMembershipFlags {
+    /// This member's profile, as reported to its peers.
+    pub fn own_profile(&self) -> Profile {
         self.profiles.own
     }
 
@@ -106,8 +104,8 @@ impl AutoMembershipManager {
         role == Some(MemberRole::ReadOnly)
     }
 
-    /// Records the automatic-membership flags that a peer has just reported.
-    pub(in crate::log_core) fn on_profile(&mut self, profile: AutoMembershipFlags, members: &Members, now: Duration) {
+    /// Records the profile that a peer has just reported.
+    pub(in crate::log_core) fn on_profile(&mut self, profile: Profile, members: &Members, now: Duration) {
         notices::log_space(&profile, self.profiles.get(profile.id), members);
         self.profiles.insert(profile, members, now);
         // A member at the edge of its quota has space now and then. It must keep it for the stable time.
@@ -125,7 +123,7 @@ impl AutoMembershipManager {
         }
     }
 
-    /// Records that the connection to peer `id` broke. The peer may restart with other automatic-membership flags.
+    /// Records that the connection to peer `id` broke. The peer may restart with another profile.
     pub(in crate::log_core) fn on_disconnect(&mut self, id: u64) {
         if let Some(observations) = &mut self.observations {
             observations.interrupt(id);
@@ -147,7 +145,7 @@ impl AutoMembershipManager {
         may_act: bool,
         reads: &mut ReadIndexRounds,
         now: Duration,
-    ) -> Option<AutoMembershipAction> {
+    ) -> Option<AutopilotAction> {
         let members = state.members();
         let previous = self.intent.take();
         self.profiles.retain(members);
@@ -155,7 +153,7 @@ impl AutoMembershipManager {
             self.observations = None;
             return None;
         }
-        self.setbacks.update(node, members, now);
+        self.backoff.update(node, members, now);
         self.notices.log_roles(members, &self.profiles);
         let Some(observations) = self.observe(node, members, may_act, now) else {
             self.notices.log_limitations(members, &self.profiles, None);
@@ -167,7 +165,7 @@ impl AutoMembershipManager {
             alarms: state.alarms(),
             profiles: &self.profiles,
             observations: &observations,
-            setbacks: &self.setbacks,
+            backoff: &self.backoff,
             now,
         };
         let (planned, obstacle) = planner.plan();
@@ -194,12 +192,12 @@ impl AutoMembershipManager {
     }
 
     /// Takes the leader's observations of its peers and brings them up to date. `None` unless `may_act`.
-    fn observe(&mut self, node: &Node, members: &Members, may_act: bool, now: Duration) -> Option<PeerHealthTracker> {
+    fn observe(&mut self, node: &Node, members: &Members, may_act: bool, now: Duration) -> Option<Observations> {
         let current = self.observations.take().filter(|old| old.is_current(node, now));
         if !may_act {
             return None;
         }
-        let mut observations = current.unwrap_or_else(|| PeerHealthTracker::new(node, self.election_timeout, now));
+        let mut observations = current.unwrap_or_else(|| Observations::new(node, self.election_timeout, now));
         let max_lag = Some(self.config.max_lag).filter(|_| !is_injected!(IgnoresLag));
         observations.sample(node, members, max_lag, now);
         if !observations.has_quorum(members, now) && !is_injected!(IgnoresQuorum) {
@@ -208,20 +206,20 @@ impl AutoMembershipManager {
         Some(observations)
     }
 
-    fn record(&mut self, action: AutoMembershipAction) {
+    fn record(&mut self, action: AutopilotAction) {
         (self.intent, self.last_action) = (None, Some(action));
         match action {
-            AutoMembershipAction::PromoteLearner { .. } => self.counts.learner_promotions += 1,
-            AutoMembershipAction::RemoveVoter { .. } => self.counts.voter_removals += 1,
-            AutoMembershipAction::PromoteStandby { .. } => self.counts.standby_promotions += 1,
-            AutoMembershipAction::TransferLeadership { to } => {
+            AutopilotAction::PromoteLearner { .. } => self.counts.learner_promotions += 1,
+            AutopilotAction::RemoveVoter { .. } => self.counts.voter_removals += 1,
+            AutopilotAction::PromoteStandby { .. } => self.counts.standby_promotions += 1,
+            AutopilotAction::TransferLeadership { to } => {
                 self.counts.leader_transfers += 1;
-                self.setbacks.begin_transfer(to);
+                self.backoff.begin_transfer(to);
             }
         }
     }
 
-    /// A copy of the members' automatic-membership flags and the counts of automatic membership changes.
+    /// A copy of the members' profiles and the counts of automatic membership changes.
     pub(in crate::log_core) fn status(&self, members: &Members) -> MembershipStatus {
         MembershipStatus {
             own: self.profiles.own,
@@ -233,7 +231,7 @@ impl AutoMembershipManager {
     }
 
     /// The automatic membership change or leadership transfer that was started since the last call, for simulations.
-    pub fn take_last_action(&mut self) -> Option<AutoMembershipAction> {
+    pub fn take_last_action(&mut self) -> Option<AutopilotAction> {
         self.last_action.take()
     }
 }

@@ -1,9 +1,9 @@
 //! Logs the members' roles, and the conditions that limit automatic membership changes, each when it first occurs.
 
 use super::plan::AutopilotObstacle;
-use super::profiles::MembershipFlagsByMember;
+use super::profiles::Profiles;
 use crate::config::membership::LearnerRole;
-use crate::log_core::mailbox::profile::{AutoMembershipFlags, MemberRole};
+use crate::log_core::mailbox::profile::{MemberRole, Profile};
 use crate::state::members::Members;
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(super) struct LoggedMembershipNotices {
 }
 
 impl LoggedMembershipNotices {
-    pub fn log_roles(&mut self, members: &Members, profiles: &MembershipFlagsByMember) {
+    pub fn log_roles(&mut self, members: &Members, profiles: &Profiles) {
         self.roles.retain(|id, _| members.get(*id).is_some());
         for member in members.iter() {
             let Some(profile) = profiles.get(member.id) else {
@@ -37,12 +37,7 @@ impl LoggedMembershipNotices {
 
     /// Logs new limitations of automatic membership changes. `obstacle` is the one that blocks the leader's next
     /// change.
-    pub fn log_limitations(
-        &mut self,
-        members: &Members,
-        profiles: &MembershipFlagsByMember,
-        obstacle: Option<AutopilotObstacle>,
-    ) {
+    pub fn log_limitations(&mut self, members: &Members, profiles: &Profiles, obstacle: Option<AutopilotObstacle>) {
         let current = || limitations(members, profiles).chain(obstacle);
         for (message, member) in current().filter(|(message, _)| !self.limitations.contains(message)) {
             tracing::warn!(member = format!("{member:x}"), "{message}");
@@ -53,7 +48,7 @@ impl LoggedMembershipNotices {
 }
 
 /// Logs that a peer's `profile` reports other space than its `previous` one.
-pub(super) fn log_space(profile: &AutoMembershipFlags, previous: Option<&AutoMembershipFlags>, members: &Members) {
+pub(super) fn log_space(profile: &Profile, previous: Option<&Profile>, members: &Members) {
     let has_changed = profile.space.lacks != previous.and_then(|previous| previous.space.lacks);
     let Some(peer) = members.get(profile.id).filter(|_| has_changed) else {
         return;
@@ -72,7 +67,7 @@ pub(super) fn log_space(profile: &AutoMembershipFlags, previous: Option<&AutoMem
 
 /// The limitations of membership features that come from members running etcd or having mismatched flags, each with a
 /// member that causes it.
-fn limitations(members: &Members, profiles: &MembershipFlagsByMember) -> impl Iterator<Item = AutopilotObstacle> {
+fn limitations(members: &Members, profiles: &Profiles) -> impl Iterator<Item = AutopilotObstacle> {
     let own = profiles.own;
     let etcd = profiles.etcd_voter(members);
     let has_role = |role| members.iter().any(|member| profiles.role(member) == role);

@@ -19,7 +19,7 @@ struct PeerHealthAndLag {
 }
 
 /// The leader's observations of its peers during one uninterrupted period of leadership.
-pub(super) struct PeerHealthTracker {
+pub(super) struct Observations {
     own: u64,
     term: u64,
     /// A peer is responsive for this long after each response.
@@ -31,9 +31,9 @@ pub(super) struct PeerHealthTracker {
     peers: BTreeMap<u64, PeerHealthAndLag>,
 }
 
-impl PeerHealthTracker {
-    pub fn new(node: &Node, election_timeout: Duration, now: Duration) -> PeerHealthTracker {
-        PeerHealthTracker {
+impl Observations {
+    pub fn new(node: &Node, election_timeout: Duration, now: Duration) -> Observations {
+        Observations {
             own: node.id(),
             term: node.term(),
             election_timeout,
@@ -46,7 +46,7 @@ impl PeerHealthTracker {
     /// The observations of leader `own` at `now`: of `peers`, those in `silent` have never responded, and the others
     /// have always been caught up.
     #[cfg(test)]
-    pub fn of(own: u64, peers: &[u64], silent: &[u64], now: Duration) -> PeerHealthTracker {
+    pub fn of(own: u64, peers: &[u64], silent: &[u64], now: Duration) -> Observations {
         let observed = |id: &u64| {
             let responded_at = (!silent.contains(id)).then_some(now);
             let peer = PeerHealthAndLag {
@@ -56,7 +56,7 @@ impl PeerHealthTracker {
             };
             (*id, peer)
         };
-        PeerHealthTracker {
+        Observations {
             own,
             term: 1,
             election_timeout: Duration::from_secs(1),

@@ -5,13 +5,13 @@
 //! further failure that the cluster tolerated before it. In the other order, three voters with one down would become
 //! four that need all three live ones, so that losing the standby would lose the quorum.
 
-use super::observations::PeerHealthTracker;
-use super::profiles::MembershipFlagsByMember;
-use super::setbacks::LeadershipBackoff;
+use super::backoff::LeadershipBackoff;
+use super::observations::Observations;
+use super::profiles::Profiles;
 use crate::config::membership::{LearnerRole, MembershipConfig};
 use crate::consensus::node::quorum;
 use crate::injected_bug::is_injected;
-use crate::log_core::mailbox::profile::AutoMembershipFlags;
+use crate::log_core::mailbox::profile::Profile;
 use crate::state::alarm::Alarms;
 use crate::state::members::{Member, Members};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// A membership change or leadership transfer that the leader makes automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are member IDs")]
-pub enum AutoMembershipAction {
+pub enum AutopilotAction {
     /// Promote a learner that has no `--learner-role`.
     PromoteLearner { learner: u64 },
     /// The first step of replacing an unreachable voter: remove it, and mark a standby learner as its replacement.
@@ -30,15 +30,14 @@ pub enum AutoMembershipAction {
     TransferLeadership { to: u64 },
 }
 
-impl AutoMembershipAction {
+impl AutopilotAction {
     /// The member that the membership change or leadership transfer relies on: the learner to promote or the
     /// transferee.
     pub fn subject(self) -> u64 {
         match self {
-            AutoMembershipAction::PromoteLearner { learner } => learner,
-            AutoMembershipAction::RemoveVoter { standby, .. }
-            | AutoMembershipAction::PromoteStandby { standby, .. } => standby,
-            AutoMembershipAction::TransferLeadership { to } => to,
+            AutopilotAction::PromoteLearner { learner } => learner,
+            AutopilotAction::RemoveVoter { standby, .. } | AutopilotAction::PromoteStandby { standby, .. } => standby,
+            AutopilotAction::TransferLeadership { to } => to,
         }
     }
 }
@@ -54,10 +53,10 @@ const LEARNER_IS_UNFIT: &str = "postponing promotion: the learner has an alarm, 
 const VOTER_IS_UNFIT: &str =
     "passing over a voter with a higher --leader-priority: it has an alarm, is out of space or is stopping";
 
-/// A peer that is caught up with the log, and has reported its automatic-membership flags since it caught up.
+/// A peer that is caught up with the log, and has reported its profile since it caught up.
 #[derive(Clone, Copy)]
 struct CaughtUpPeer<'a> {
-    profile: &'a AutoMembershipFlags,
+    profile: &'a Profile,
     caught_up_since: Duration,
 }
 
@@ -66,18 +65,18 @@ pub(super) struct MembershipChangePlanner<'a> {
     pub config: &'a MembershipConfig,
     pub members: &'a Members,
     pub alarms: &'a Alarms,
-    pub profiles: &'a MembershipFlagsByMember,
-    pub observations: &'a PeerHealthTracker,
-    pub setbacks: &'a LeadershipBackoff,
+    pub profiles: &'a Profiles,
+    pub observations: &'a Observations,
+    pub backoff: &'a LeadershipBackoff,
     pub now: Duration,
 }
 
 impl MembershipChangePlanner<'_> {
     /// The most urgent membership change or leadership transfer that is possible, and the obstacle to a more urgent
     /// one.
-    pub fn plan(&self) -> (Option<AutoMembershipAction>, Option<AutopilotObstacle>) {
+    pub fn plan(&self) -> (Option<AutopilotAction>, Option<AutopilotObstacle>) {
         let mut obstacle = None;
-        let mut possible = |result: Result<Option<AutoMembershipAction>, AutopilotObstacle>| {
+        let mut possible = |result: Result<Option<AutopilotAction>, AutopilotObstacle>| {
             result.unwrap_or_else(|found| {
                 obstacle.get_or_insert(found);
                 None
@@ -108,7 +107,7 @@ impl MembershipChangePlanner<'_> {
     }
 
     /// The first unfit member for which `is_wanted` holds, to name it in an obstacle.
-    fn find_unfit(&self, is_wanted: impl Fn(&Member, &AutoMembershipFlags) -> bool) -> Option<u64> {
+    fn find_unfit(&self, is_wanted: impl Fn(&Member, &Profile) -> bool) -> Option<u64> {
         let mut unfit = self.members.iter().filter(|member| self.is_unfit(member.id));
         let found =
             unfit.find(|member| (self.profiles.get(member.id)).is_some_and(|profile| is_wanted(member, profile)));
@@ -144,7 +143,7 @@ impl MembershipChangePlanner<'_> {
     }
 
     /// The next step in replacing an unreachable voter by a standby.
-    fn replacement(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
+    fn replacement(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
         let standbys = || self.learners(Some(LearnerRole::Standby));
         if let Some(voter) = self.members.iter().find_map(|member| member.replaces) {
             // Any standby learner may replace the removed voter, since the chosen one may have failed. A new leader
@@ -153,13 +152,13 @@ impl MembershipChangePlanner<'_> {
                 return Err(self.lack_of_standby(voter));
             };
             let standby = standby.profile.id;
-            return self.unless_quorum_suffers(AutoMembershipAction::PromoteStandby { standby, voter });
+            return self.unless_quorum_suffers(AutopilotAction::PromoteStandby { standby, voter });
         }
         let silences = self.members.voters().map(|voter| (self.silent_for(voter.id), voter.id));
         let Some((silence, voter)) = silences.max().filter(|_| self.has_only_ringd_voters()) else {
             return Ok(None);
         };
-        let is_due = |standby: &AutoMembershipFlags| {
+        let is_due = |standby: &Profile| {
             silence >= Duration::from_millis(standby.standby_delay_ms) || is_injected!(IgnoresDelay)
         };
         if self.observations.is_responsive(voter, self.now) {
@@ -169,9 +168,9 @@ impl MembershipChangePlanner<'_> {
             Some(standby) => {
                 let standby = standby.profile.id;
                 if is_injected!(IgnoresOrder) {
-                    return Ok(Some(AutoMembershipAction::PromoteStandby { standby, voter }));
+                    return Ok(Some(AutopilotAction::PromoteStandby { standby, voter }));
                 }
-                Ok(Some(AutoMembershipAction::RemoveVoter { voter, standby }))
+                Ok(Some(AutopilotAction::RemoveVoter { voter, standby }))
             }
             None => {
                 let learners = self.members.iter().filter(|member| member.is_learner);
@@ -184,12 +183,12 @@ impl MembershipChangePlanner<'_> {
         }
     }
 
-    fn promotion(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
+    fn promotion(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
         if !self.config.promotes_learners {
             return Ok(None);
         }
         match self.learners(None).find(|learner| self.is_stable(learner)) {
-            Some(learner) => self.unless_quorum_suffers(AutoMembershipAction::PromoteLearner {
+            Some(learner) => self.unless_quorum_suffers(AutopilotAction::PromoteLearner {
                 learner: learner.profile.id,
             }),
             None => (self.find_unfit_learner(None)).map_or(Ok(None), |learner| Err((LEARNER_IS_UNFIT, learner))),
@@ -197,10 +196,7 @@ impl MembershipChangePlanner<'_> {
     }
 
     /// Allows a promotion unless it raises the quorum while a voter is down.
-    fn unless_quorum_suffers(
-        &self,
-        promotion: AutoMembershipAction,
-    ) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
+    fn unless_quorum_suffers(&self, promotion: AutopilotAction) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
         let count = self.members.voters().count();
         let is_responsive = |voter: &Member| self.observations.is_responsive(voter.id, self.now);
         match quorum(count + 1) == quorum(count) || self.members.voters().all(is_responsive) {
@@ -211,8 +207,8 @@ impl MembershipChangePlanner<'_> {
 
     /// The leadership transfer to a higher-priority voter, if one is due. Waits for the best candidate rather than
     /// passing leadership through a worse one that is eligible earlier.
-    fn transfer(&self) -> Result<Option<AutoMembershipAction>, AutopilotObstacle> {
-        let is_better = |profile: &AutoMembershipFlags| profile.leader_priority > self.config.leader_priority;
+    fn transfer(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+        let is_better = |profile: &Profile| profile.leader_priority > self.config.leader_priority;
         let candidates = self.members.voters().filter_map(|voter| self.candidate(voter));
         let better = candidates.filter(|candidate| is_better(candidate.profile));
         let ranked = better.map(
@@ -221,7 +217,7 @@ impl MembershipChangePlanner<'_> {
                  caught_up_since,
              }| {
                 let eligible_at = self
-                    .setbacks
+                    .backoff
                     .eligible_at(profile.id, caught_up_since, self.stable_time());
                 (profile.leader_priority, self.now >= eligible_at, profile.id)
             },
@@ -230,7 +226,7 @@ impl MembershipChangePlanner<'_> {
             let unfit = self.find_unfit(|member, profile| !member.is_learner && is_better(profile));
             return unfit.map_or(Ok(None), |voter| Err((VOTER_IS_UNFIT, voter)));
         };
-        Ok((is_eligible && self.has_only_ringd_voters()).then_some(AutoMembershipAction::TransferLeadership { to }))
+        Ok((is_eligible && self.has_only_ringd_voters()).then_some(AutopilotAction::TransferLeadership { to }))
     }
 
     /// Whether no voter runs etcd. An etcd leader would neither finish replacing a voter nor hand leadership back.
@@ -243,20 +239,20 @@ impl MembershipChangePlanner<'_> {
     }
 
     /// Logs an automatic membership change or leadership transfer that is about to be made, with its reason.
-    pub fn log(&self, action: AutoMembershipAction) {
+    pub fn log(&self, action: AutopilotAction) {
         let subject = action.subject();
         let member = format!("{subject:x}");
         let name = self.members.get(subject).map_or("", |member| &member.name);
         let since = self.observations.caught_up_since(subject).unwrap_or(self.now);
         let caught_up_for = format!("{:.1?}", self.now.saturating_sub(since));
         match action {
-            AutoMembershipAction::PromoteLearner { .. } => tracing::info!(
+            AutopilotAction::PromoteLearner { .. } => tracing::info!(
                 member,
                 name,
                 "caught-up-for" = caught_up_for,
                 "promoting learner automatically: it has stayed caught up"
             ),
-            AutoMembershipAction::RemoveVoter { voter, .. } => tracing::warn!(
+            AutopilotAction::RemoveVoter { voter, .. } => tracing::warn!(
                 member = format!("{voter:x}"),
                 name = self.members.get(voter).map_or("", |voter| &voter.name),
                 "unreachable-for" = format!("{:.1?}", self.silent_for(voter)),
@@ -264,13 +260,13 @@ impl MembershipChangePlanner<'_> {
                 "removing voter automatically: it is unreachable, and a standby learner (--learner-role=standby) \
                  has caught up to replace it"
             ),
-            AutoMembershipAction::PromoteStandby { voter, .. } => tracing::warn!(
+            AutopilotAction::PromoteStandby { voter, .. } => tracing::warn!(
                 member,
                 name,
                 replaces = format!("{voter:x}"),
                 "promoting standby learner (--learner-role=standby) automatically: it replaces a removed voter"
             ),
-            AutoMembershipAction::TransferLeadership { to } => tracing::info!(
+            AutopilotAction::TransferLeadership { to } => tracing::info!(
                 to = member,
                 name,
                 priority = self.profiles.get(to).map_or(0, |profile| profile.leader_priority),

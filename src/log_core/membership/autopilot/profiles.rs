@@ -1,25 +1,25 @@
-//! The last known automatic-membership flags (the profile) of each member.
+//! The last known profile of each member.
 
-use crate::log_core::mailbox::profile::{AutoMembershipFlags, MemberRole};
+use crate::log_core::mailbox::profile::{MemberRole, Profile};
 use crate::state::alarm::Alarms;
 use crate::state::members::{Member, Members};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// This member's automatic-membership flags, and those that its peers have reported.
-pub(super) struct MembershipFlagsByMember {
-    pub own: AutoMembershipFlags,
-    /// Each peer's automatic-membership flags and when they arrived. Only current members have an entry.
-    peers: BTreeMap<u64, (AutoMembershipFlags, Duration)>,
+/// This member's profile, and those that its peers have reported.
+pub(super) struct Profiles {
+    pub own: Profile,
+    /// Each peer's profile and when it arrived. Only current members have an entry.
+    peers: BTreeMap<u64, (Profile, Duration)>,
 }
 
-impl MembershipFlagsByMember {
-    pub fn new(own: AutoMembershipFlags) -> MembershipFlagsByMember {
+impl Profiles {
+    pub fn new(own: Profile) -> Profiles {
         let peers = BTreeMap::new();
-        MembershipFlagsByMember { own, peers }
+        Profiles { own, peers }
     }
 
-    pub fn insert(&mut self, profile: AutoMembershipFlags, members: &Members, now: Duration) {
+    pub fn insert(&mut self, profile: Profile, members: &Members, now: Duration) {
         if profile.id != self.own.id && members.get(profile.id).is_some() {
             self.peers.insert(profile.id, (profile, now));
         }
@@ -30,28 +30,28 @@ impl MembershipFlagsByMember {
         self.peers.retain(|id, _| members.get(*id).is_some());
     }
 
-    pub fn peers(&self) -> impl Iterator<Item = &AutoMembershipFlags> {
+    pub fn peers(&self) -> impl Iterator<Item = &Profile> {
         self.peers.values().map(|(profile, _)| profile)
     }
 
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
     pub fn has_flags(&self) -> bool {
-        self.own.has_flags() || self.peers().any(AutoMembershipFlags::has_flags)
+        self.own.has_flags() || self.peers().any(Profile::has_flags)
     }
 
     /// Whether member `id` must get neither a vote nor the leadership (safety rule 29).
     pub fn is_unfit(&self, id: u64, alarms: &Alarms) -> bool {
-        alarms.names(id) || self.get(id).is_some_and(AutoMembershipFlags::is_unfit)
+        alarms.names(id) || self.get(id).is_some_and(Profile::is_unfit)
     }
 
-    /// The last known automatic-membership flags of member `id`, however old.
-    pub fn get(&self, id: u64) -> Option<&AutoMembershipFlags> {
+    /// The last known profile of member `id`, however old.
+    pub fn get(&self, id: u64) -> Option<&Profile> {
         let peer = self.peers.get(&id).map(|(profile, _)| profile);
         peer.or((id == self.own.id).then_some(&self.own))
     }
 
-    /// A peer's automatic-membership flags, if they were reported at or after `since`.
-    pub fn reported_since(&self, id: u64, since: Duration) -> Option<&AutoMembershipFlags> {
+    /// A peer's profile, if it was reported at or after `since`.
+    pub fn reported_since(&self, id: u64, since: Duration) -> Option<&Profile> {
         let (profile, at) = self.peers.get(&id)?;
         (*at >= since).then_some(profile)
     }
@@ -60,8 +60,8 @@ impl MembershipFlagsByMember {
         MemberRole::of(member, self.get(member.id))
     }
 
-    /// The ID of a voter whose automatic-membership flags are known and satisfy `predicate`.
-    pub fn find_voter(&self, members: &Members, predicate: impl Fn(&AutoMembershipFlags) -> bool) -> Option<u64> {
+    /// The ID of a voter whose profile is known and satisfies `predicate`.
+    pub fn find_voter(&self, members: &Members, predicate: impl Fn(&Profile) -> bool) -> Option<u64> {
         let mut voters = members.voters().map(|voter| voter.id);
         voters.find(|id| self.get(*id).is_some_and(&predicate))
     }

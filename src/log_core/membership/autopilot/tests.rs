@@ -6,7 +6,7 @@ use crate::log_core::mailbox::profile::SpaceShortage;
 use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
 use crate::state::alarm::Alarms;
 use crate::state::members::Member;
-use AutoMembershipAction::{PromoteLearner, PromoteStandby, RemoveVoter, TransferLeadership};
+use AutopilotAction::{PromoteLearner, PromoteStandby, RemoveVoter, TransferLeadership};
 
 const NOW: Duration = Duration::from_secs(100);
 
@@ -40,14 +40,14 @@ struct Situation {
 
 impl Situation {
     /// The action, and the member that the obstacle names, if the members `unfit` have `defect`.
-    fn plan(&self, unfit: &[u64], defect: Defect) -> (Option<AutoMembershipAction>, Option<u64>) {
+    fn plan(&self, unfit: &[u64], defect: Defect) -> (Option<AutopilotAction>, Option<u64>) {
         let config = MembershipConfig {
             promotes_learners: true,
             stable_time: Duration::from_secs(5),
             ..MembershipConfig::default()
         };
         let (mut members, mut alarms) = (Members::default(), Alarms::default());
-        let mut profiles = MembershipFlagsByMember::new(AutoMembershipFlags::new(1, &config));
+        let mut profiles = Profiles::new(Profile::new(1, &config));
         for id in 1..=5 {
             let is_learner = id > 3;
             members.add(Member {
@@ -55,7 +55,7 @@ impl Situation {
                 is_learner,
                 ..Member::default()
             });
-            let mut profile = AutoMembershipFlags::new(id, &config);
+            let mut profile = Profile::new(id, &config);
             profile.learner_role = self.role;
             profile.leader_priority = if self.has_priorities { id as u32 } else { 0 };
             match unfit.contains(&id).then_some(defect) {
@@ -78,8 +78,8 @@ impl Situation {
             members: &members,
             alarms: &alarms,
             profiles: &profiles,
-            observations: &PeerHealthTracker::of(1, &[2, 3, 4, 5], self.silent, NOW),
-            setbacks: &LeadershipBackoff::default(),
+            observations: &Observations::of(1, &[2, 3, 4, 5], self.silent, NOW),
+            backoff: &LeadershipBackoff::default(),
             now: NOW,
         };
         let (action, obstacle) = planner.plan();
@@ -87,7 +87,7 @@ impl Situation {
     }
 
     /// Asserts that `action` goes to `first`, or else to `second`, or else waits.
-    fn assert_order(&self, [first, second]: [u64; 2], action: impl Fn(u64) -> AutoMembershipAction) {
+    fn assert_order(&self, [first, second]: [u64; 2], action: impl Fn(u64) -> AutopilotAction) {
         for defect in DEFECTS {
             assert_eq!(self.plan(&[second], defect).0, Some(action(first)), "{defect:?}");
             assert_eq!(self.plan(&[first], defect).0, Some(action(second)), "{defect:?}");

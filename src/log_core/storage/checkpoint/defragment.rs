@@ -160,7 +160,7 @@ impl CheckpointScheduler {
         self.running = None;
         match reason {
             CheckpointAbortReason::Corrupt(_) => {
-                CheckpointEvent::Corrupt(format!("database file {}: {reason}", self.store.path().display()))
+                CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display()))
             }
             _ => CheckpointEvent::Busy,
         }

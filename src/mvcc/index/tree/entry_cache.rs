@@ -1,7 +1,7 @@
 //! A hash table of recently updated keys' index entries, private to the writer.
 //!
 //! Among a million keys, a tree lookup reads about 25 cache lines and a lookup here reads three. The table is only a
-//! cache: a full bucket evicts, and a resize starts empty, so neither rehashes anything on the raft thread.
+//! cache: a full bucket evicts, and a resize starts empty, so neither rehashes anything on the log core.
 
 use super::super::entry::Entry;
 use crate::limits::INDEX_CACHE_BYTES_MAX;

@@ -4,7 +4,7 @@ use crate::flow::Flow;
 use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SLICE_BYTES};
 use crate::mvcc::view::View;
 use crate::mvcc::watch::batch::{EventBatchProgress, EventBatchStage, EventCollectionInputs, WatchEventBatch};
-use crate::mvcc::watch::hub::{SameRevisionWatches, WatchDispatcher};
+use crate::mvcc::watch::hub::{SameRevisionWatches, WatchHub};
 use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
 use crate::mvcc::watch::set::WatchSet;
 use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchDeliveryState};
@@ -41,7 +41,7 @@ impl<H: EventHistorySources, S> EventDeliveryContext<'_, H, S> {
     }
 }
 
-impl WatchDispatcher {
+impl WatchHub {
     /// Does a bounded amount of event delivery. Each call's store view must be at least as new as the previous one.
     pub fn advance<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,

@@ -4,7 +4,7 @@
 //! it resumes, it starts a new group with its lag as the baseline. So a slow client never triggers backpressure, and
 //! neither does a replay of old history that gains on the writes.
 
-use super::WatchDispatcher;
+use super::WatchHub;
 use crate::flow::WatchPressure;
 use crate::limits::{
     WATCH_BACKLOG_BRIEF, WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED,
@@ -45,7 +45,7 @@ impl Backlog {
     }
 }
 
-impl WatchDispatcher {
+impl WatchHub {
     /// Whether writes arrive faster than their watch events are delivered, with the store at `revision`.
     pub(super) fn pressure(&mut self, revision: i64, now: Duration) -> WatchPressure {
         let synced = &mut self.groups[SYNCED];

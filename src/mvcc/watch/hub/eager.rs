@@ -4,7 +4,7 @@
 //! stream that has recently requested progress. A [`ProgressHint`] therefore goes to the watches on the connection that
 //! caused it or, if there are none, to those on such streams.
 
-use super::WatchDispatcher;
+use super::WatchHub;
 use super::advance::EventDeliveryContext;
 use crate::limits::WATCH_EAGER_PROGRESS_WINDOW;
 use crate::mvcc::watch::WatchResponseSink;
@@ -81,7 +81,7 @@ impl EagerProgress {
     }
 }
 
-impl WatchDispatcher {
+impl WatchHub {
     /// Names the connection of a stream that has no watch yet. By default, that is the stream's own ID.
     pub fn set_connection(&mut self, id: StreamId, connection: u64) {
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.watches.is_empty()) {

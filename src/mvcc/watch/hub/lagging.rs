@@ -1,6 +1,6 @@
 //! Lists the watches that are furthest behind, for `ringctl top`.
 
-use super::WatchDispatcher;
+use super::WatchHub;
 use crate::mvcc::watch::set::WatchedKeyRange;
 use crate::mvcc::watch::watch::{StreamId, WatchDeliveryState};
 use std::cmp::Reverse;
@@ -18,7 +18,7 @@ pub struct WatchLag<'a> {
     pub is_blocked: bool,
 }
 
-impl WatchDispatcher {
+impl WatchHub {
     /// The `limit` watches that are furthest behind `revision`, in no particular order.
     pub fn lagging(&self, revision: i64, limit: usize) -> Vec<WatchLag<'_>> {
         let unsynced = self.streams.values().flat_map(|stream| &stream.unsynced);

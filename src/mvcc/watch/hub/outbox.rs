@@ -4,7 +4,7 @@
 //! behind that revision: the same revision for the stream's other watches, and responses that must be sent regardless
 //! of backpressure. An entry is a position in the history or a short response, never events.
 
-use super::WatchDispatcher;
+use super::WatchHub;
 use super::advance::EventDeliveryContext;
 use crate::limits::GRPC_SEND_BYTES_MAX;
 use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
@@ -32,9 +32,9 @@ pub(in crate::mvcc::watch) struct Outbox {
 enum WatchOutboxState {
     /// The stream can take more of its queued output, and waits for its round-robin turn.
     Runnable,
-    /// The stream is full; its queued output waits for [`WatchDispatcher::writable`].
+    /// The stream is full; its queued output waits for [`WatchHub::writable`].
     Blocked,
-    /// A partly sent message could not be finished; the stream waits for [`WatchDispatcher::close`].
+    /// A partly sent message could not be finished; the stream waits for [`WatchHub::close`].
     Aborted,
 }
 
@@ -63,7 +63,7 @@ enum OutboxFlushResult {
     Aborted,
 }
 
-impl WatchDispatcher {
+impl WatchHub {
     /// Whether the stream is being sent a revision too large to buffer. Its requests must not be read meanwhile.
     pub fn is_busy(&self, id: StreamId) -> bool {
         !self.outboxes.is_empty() && self.outboxes.contains_key(&id)

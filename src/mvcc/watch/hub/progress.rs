@@ -1,12 +1,12 @@
 //! Progress: periodic notifications, and the responses to progress requests.
 
-use super::WatchDispatcher;
+use super::WatchHub;
 use super::advance::EventDeliveryContext;
 use crate::mvcc::watch::WatchResponseSink;
 use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchDeliveryState};
 use std::time::Duration;
 
-impl WatchDispatcher {
+impl WatchHub {
     /// Sends periodic progress notifications on the streams whose timer has expired.
     pub(super) fn tick<H, S: WatchResponseSink>(
         &mut self,
@@ -33,7 +33,7 @@ impl WatchDispatcher {
     }
 
     /// Sends a stream's due progress notifications. If the stream is full, the rest wait for
-    /// [`WatchDispatcher::writable`].
+    /// [`WatchHub::writable`].
     fn notify<H, S: WatchResponseSink>(&mut self, id: StreamId, context: &mut EventDeliveryContext<'_, H, S>) {
         let sent = self.synced_revision();
         while let Some(number) = self.streams[&id].notifications_due.first().copied() {

@@ -1,11 +1,11 @@
 //! Backpressure: watch delivery reports overload when the server falls behind, and never because a client does.
 
-use super::setup::{T0, WatchDispatcherFixture, from, key, mains};
+use super::setup::{T0, WatchHubFixture, from, key, mains};
 use super::*;
 use crate::limits::WATCH_BACKLOG_TIME;
 
 /// Writes `count` revisions, then runs round number `turn` of event delivery, with the stream drained.
-fn turn(setup: &mut WatchDispatcherFixture, turn: u32, count: usize) -> (EventDeliveryResult, Vec<i64>) {
+fn turn(setup: &mut WatchHubFixture, turn: u32, count: usize) -> (EventDeliveryResult, Vec<i64>) {
     for _ in 0..count {
         setup.world.write(&[put("k", "v")]);
     }
@@ -21,10 +21,10 @@ fn turn(setup: &mut WatchDispatcherFixture, turn: u32, count: usize) -> (EventDe
 }
 
 /// One synced watch of the key that [`turn`] writes.
-fn synced_watch(bounds: EventBatchLimits) -> WatchDispatcherFixture {
-    let mut setup = WatchDispatcherFixture {
-        hub: WatchDispatcher::with_bounds(CONFIG, 1, bounds),
-        ..WatchDispatcherFixture::new()
+fn synced_watch(bounds: EventBatchLimits) -> WatchHubFixture {
+    let mut setup = WatchHubFixture {
+        hub: WatchHub::with_bounds(CONFIG, 1, bounds),
+        ..WatchHubFixture::new()
     };
     setup.hub.open(1, T0);
     setup.create(key("k"));
@@ -55,7 +55,7 @@ fn a_stream_that_waits_for_a_flush_stays_synced_and_causes_backpressure() {
 }
 
 /// A synced watch that gets one batch of 20 revisions per round.
-fn sliced_setup() -> WatchDispatcherFixture {
+fn sliced_setup() -> WatchHubFixture {
     let bounds = EventBatchLimits {
         revisions: 20,
         round_bytes: 1,
@@ -90,7 +90,7 @@ fn a_constant_lag_causes_backpressure_only_if_its_events_are_late() {
 
 #[test]
 fn a_slow_client_causes_no_backpressure() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.create(key("k"));
     for number in 0..20 {
         setup.sink.capacity.insert(1, usize::from(number % 2 == 0));
@@ -104,9 +104,9 @@ fn a_slow_client_causes_no_backpressure() {
 fn a_replay_causes_backpressure_only_while_it_loses_ground() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = WatchDispatcherFixture {
+    let mut setup = WatchHubFixture {
         hub,
-        ..WatchDispatcherFixture::new()
+        ..WatchHubFixture::new()
     };
     turn(&mut setup, 0, 2000);
     setup.create(from("k", 2));
@@ -121,9 +121,9 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
 fn a_long_replay_may_lose_some_ground() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = WatchDispatcherFixture {
+    let mut setup = WatchHubFixture {
         hub,
-        ..WatchDispatcherFixture::new()
+        ..WatchHubFixture::new()
     };
     turn(&mut setup, 0, 8000);
     setup.create(from("k", 2));
@@ -136,7 +136,7 @@ fn a_long_replay_may_lose_some_ground() {
 
 #[test]
 fn a_group_that_is_stuck_stops_causing_backpressure() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     turn(&mut setup, 0, 10);
     // The pages that the watch needs are never loaded.
     setup.world.checkpoint(3);
@@ -151,9 +151,9 @@ fn a_group_that_is_stuck_stops_causing_backpressure() {
 fn a_short_replay_does_not_wait_for_a_long_one() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = WatchDispatcherFixture {
+    let mut setup = WatchHubFixture {
         hub,
-        ..WatchDispatcherFixture::new()
+        ..WatchHubFixture::new()
     };
     turn(&mut setup, 0, 8000);
     setup.create(from("k", 2));
@@ -171,9 +171,9 @@ fn a_short_replay_does_not_wait_for_a_long_one() {
 fn a_replay_advances_between_a_longer_one_and_constant_newcomers() {
     let mut hub = small_hub(1);
     hub.open(1, T0);
-    let mut setup = WatchDispatcherFixture {
+    let mut setup = WatchHubFixture {
         hub,
-        ..WatchDispatcherFixture::new()
+        ..WatchHubFixture::new()
     };
     turn(&mut setup, 0, 8000);
     setup.create(from("k", 2));

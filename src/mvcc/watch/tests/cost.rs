@@ -10,7 +10,7 @@ fn now() -> Duration {
 #[test]
 fn change_cost_depends_on_matching_watches_only() {
     let mut world = TestStore::new();
-    let mut hub = WatchDispatcher::new(CONFIG, 1);
+    let mut hub = WatchHub::new(CONFIG, 1);
     let mut sink = MockWatchStreams::default();
     let view = world.view();
     for stream in 0..100 {
@@ -58,7 +58,7 @@ fn unsynced_watches_share_scans() {
     for number in 0..500 {
         world.write(&[put(&format!("k{}", number % 10), "x")]);
     }
-    let mut hub = WatchDispatcher::new(CONFIG, world.revision);
+    let mut hub = WatchHub::new(CONFIG, world.revision);
     let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     let view = world.view();
@@ -87,7 +87,7 @@ fn unsynced_watches_share_scans() {
 #[test]
 fn a_stalled_stream_costs_cursors_only() {
     let mut world = TestStore::new();
-    let mut hub = WatchDispatcher::new(CONFIG, 1);
+    let mut hub = WatchHub::new(CONFIG, 1);
     let mut sink = MockWatchStreams::default();
     let view = world.view();
     for stream in 0..10 {
@@ -200,7 +200,7 @@ fn a_message_holds_a_thousand_revisions() {
     for _ in 0..2500 {
         world.write(&[put("k", "x")]);
     }
-    let mut hub = WatchDispatcher::new(CONFIG, world.revision);
+    let mut hub = WatchHub::new(CONFIG, world.revision);
     let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     let request = CreateRequest {
@@ -224,7 +224,7 @@ fn a_message_holds_a_thousand_revisions() {
 #[test]
 fn a_synced_watch_gets_a_burst_of_revisions_in_one_message() {
     let mut world = TestStore::new();
-    let mut hub = WatchDispatcher::new(CONFIG, world.revision);
+    let mut hub = WatchHub::new(CONFIG, world.revision);
     let mut sink = MockWatchStreams::default();
     for (stream, key) in [(1, b"a"), (2, b"b")] {
         hub.open(stream, now());
@@ -253,7 +253,7 @@ fn a_synced_watch_gets_a_burst_of_revisions_in_one_message() {
 #[test]
 fn first_watch_does_not_scan_earlier_revisions() {
     let mut world = TestStore::new();
-    let mut hub = WatchDispatcher::new(CONFIG, 1);
+    let mut hub = WatchHub::new(CONFIG, 1);
     let mut sink = MockWatchStreams::default();
     hub.open(1, now());
     for first_main in [2, 201] {
@@ -287,10 +287,7 @@ fn flows_share_the_catch_up_equally() {
     for _ in 0..EVENTS {
         world.write(&[put("k", &value)]);
     }
-    let (mut hub, mut sink) = (
-        WatchDispatcher::new(CONFIG, world.revision),
-        MockWatchStreams::default(),
-    );
+    let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
     for stream in 0..=100 {
         hub.open(stream, now());
         let flow = crate::flow::Flow {
@@ -319,10 +316,7 @@ fn flows_share_the_catch_up_equally() {
 fn watch_syncs_when_its_last_message_fills_the_slice() {
     let mut world = TestStore::new();
     world.write(&[put("k", &"x".repeat(crate::limits::WATCH_SLICE_BYTES))]);
-    let (mut hub, mut sink) = (
-        WatchDispatcher::new(CONFIG, world.revision),
-        MockWatchStreams::default(),
-    );
+    let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
     hub.open(1, now());
     hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);
     assert!(!world.step(&mut hub, &mut sink, now()));
@@ -334,10 +328,7 @@ fn watches_sync_while_their_key_is_written() {
     let mut world = TestStore::new();
     let value = "x".repeat(crate::limits::WATCH_SLICE_BYTES / 4);
     world.write(&[put("k", &value)]);
-    let (mut hub, mut sink) = (
-        WatchDispatcher::new(CONFIG, world.revision),
-        MockWatchStreams::default(),
-    );
+    let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
     hub.open(1, now());
     for _ in 0..40 {
         hub.create(1, setup::from("k", 2), &world.view(), now(), &mut sink);

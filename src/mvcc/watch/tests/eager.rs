@@ -17,8 +17,8 @@ fn pods(progress_notify: bool) -> CreateRequest<'static> {
 }
 
 /// A fixture with that watch, at revision 2.
-fn cached() -> WatchDispatcherFixture {
-    let mut setup = WatchDispatcherFixture::new();
+fn cached() -> WatchHubFixture {
+    let mut setup = WatchHubFixture::new();
     setup.create(pods(true));
     setup.world.write(&[put("/nodes/a", "1")]);
     setup
@@ -111,7 +111,7 @@ fn a_response_below_an_earlier_hint_is_followed_by_a_notification() {
 
 #[test]
 fn a_range_that_is_narrower_than_its_prefix_gets_no_hints() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.create(CreateRequest {
         range_end: b"/pods/a",
         ..pods(true)

@@ -16,7 +16,7 @@ use crate::io::disk::Disk;
 use crate::io::memory::MemoryDisk;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::view::View;
-use crate::mvcc::window::RecentEventsWriter;
+use crate::mvcc::window::EventWindow;
 use crate::pages::{CheckpointInput, KeyVersionToStore, Options, PageStore, RecordId, StateMachineMetadata};
 use crate::proto::etcdserverpb::WatchResponse;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
-const CONFIG: WatchDispatcherConfig = WatchDispatcherConfig {
+const CONFIG: WatchHubConfig = WatchHubConfig {
     cluster_id: 11,
     member_id: 12,
     fragment_bytes: 300,
@@ -53,7 +53,7 @@ fn delete(key: &str) -> TestKeyChange {
 struct TestStore {
     /// Every record ever written.
     history: Vec<KeyVersionToStore>,
-    window: RecentEventsWriter,
+    window: EventWindow,
     disk: MemoryDisk,
     pages: PageStore,
     cache: PageCache,
@@ -104,7 +104,7 @@ impl TestStore {
         let pages = PageStore::create(&mut disk, Path::new("/db"), options).unwrap();
         TestStore {
             history: Vec::new(),
-            window: RecentEventsWriter::new(1),
+            window: EventWindow::new(1),
             disk,
             pages,
             cache: PageCache::new(0),
@@ -202,7 +202,7 @@ impl TestStore {
             .map(|record| record.id)
             .collect();
         self.pages.run(&mut self.disk, cut).unwrap().unwrap();
-        self.window = RecentEventsWriter::new(first_main - 1);
+        self.window = EventWindow::new(first_main - 1);
         for record in self.history.iter().filter(|record| record.id.main >= first_main) {
             let previous = newest(&self.history, &record.key, record.id.main - 1);
             append(&mut self.window, record, previous.map(|record| record.id));
@@ -223,7 +223,7 @@ impl TestStore {
     }
 
     /// Runs one round of watch event delivery and loads the missing pages.
-    fn step(&mut self, hub: &mut WatchDispatcher, sink: &mut MockWatchStreams, now: Duration) -> bool {
+    fn step(&mut self, hub: &mut WatchHub, sink: &mut MockWatchStreams, now: Duration) -> bool {
         let view = self.view();
         let mut reader = TestHistoryReader {
             cache: &mut self.cache,
@@ -239,7 +239,7 @@ impl TestStore {
     }
 
     /// Delivers watch events until no work is left.
-    fn settle(&mut self, hub: &mut WatchDispatcher, sink: &mut MockWatchStreams, now: Duration) {
+    fn settle(&mut self, hub: &mut WatchHub, sink: &mut MockWatchStreams, now: Duration) {
         for _ in 0..100_000 {
             if !self.step(hub, sink, now) {
                 return;
@@ -249,7 +249,7 @@ impl TestStore {
     }
 }
 
-fn append(window: &mut RecentEventsWriter, record: &KeyVersionToStore, previous: Option<RecordId>) {
+fn append(window: &mut EventWindow, record: &KeyVersionToStore, previous: Option<RecordId>) {
     let previous = previous.map(|id| Revision::new(id.main, id.sub));
     let revision = Revision::new(record.id.main, record.id.sub);
     let fields = fields(record);
@@ -326,8 +326,8 @@ impl WatchResponseSink for MockWatchStreams {
     }
 }
 
-/// A watch dispatcher with batch limits that even a short history exceeds.
-fn small_hub(revision: i64) -> WatchDispatcher {
+/// A watch hub with batch limits that even a short history exceeds.
+fn small_hub(revision: i64) -> WatchHub {
     let bounds = EventBatchLimits {
         records: 7,
         events: 9,
@@ -345,15 +345,15 @@ fn small_hub(revision: i64) -> WatchDispatcher {
         slice_bytes: 100,
         moves: 2,
     };
-    WatchDispatcher::with_bounds(CONFIG, revision, bounds)
+    WatchHub::with_bounds(CONFIG, revision, bounds)
 }
 
 /// Like `small_hub`, but most revisions that change several keys are too large to buffer and are streamed.
-fn streaming_hub(revision: i64) -> WatchDispatcher {
+fn streaming_hub(revision: i64) -> WatchHub {
     let bounds = EventBatchLimits {
         oversized_bytes: 70,
         oversized_events: 4,
         ..small_hub(revision).bounds
     };
-    WatchDispatcher::with_bounds(CONFIG, revision, bounds)
+    WatchHub::with_bounds(CONFIG, revision, bounds)
 }

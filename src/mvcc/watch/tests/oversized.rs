@@ -1,6 +1,6 @@
 //! Tests of revisions too large for an event batch, and of watch keys that exceed their memory budget.
 
-use super::setup::{T0, WatchDispatcherFixture, header, key, mains};
+use super::setup::{T0, WatchHubFixture, header, key, mains};
 use super::*;
 
 const PREV_KV: WatchOptions = WatchOptions {
@@ -11,11 +11,11 @@ const PREV_KV: WatchOptions = WatchOptions {
     progress_notify: false,
 };
 
-fn with_hub(mut hub: WatchDispatcher) -> WatchDispatcherFixture {
+fn with_hub(mut hub: WatchHub) -> WatchHubFixture {
     hub.open(1, T0);
-    WatchDispatcherFixture {
+    WatchHubFixture {
         hub,
-        ..WatchDispatcherFixture::new()
+        ..WatchHubFixture::new()
     }
 }
 
@@ -28,13 +28,13 @@ fn all_keys(options: WatchOptions) -> CreateRequest<'static> {
 }
 
 /// Puts `count` keys in revision 2 and checkpoints them to the page store.
-fn fill(setup: &mut WatchDispatcherFixture, count: usize, value: impl Fn(usize) -> usize) {
+fn fill(setup: &mut WatchHubFixture, count: usize, value: impl Fn(usize) -> usize) {
     let puts = (0..count).map(|at| put(&format!("k{at:03}"), &"v".repeat(value(at))));
     setup.world.write(&puts.collect::<Vec<_>>());
     setup.world.checkpoint(3);
 }
 
-fn delete_all(setup: &mut WatchDispatcherFixture, count: usize) -> i64 {
+fn delete_all(setup: &mut WatchHubFixture, count: usize) -> i64 {
     let deletes = (0..count).map(|at| delete(&format!("k{at:03}")));
     setup.world.write(&deletes.collect::<Vec<_>>())
 }
@@ -60,7 +60,7 @@ fn streamed_revision_has_the_same_messages_as_a_batched_one() {
 #[test]
 fn batch_stays_small_when_previous_values_are_large() {
     for one_revision in [true, false] {
-        let mut setup = WatchDispatcherFixture::new();
+        let mut setup = WatchHubFixture::new();
         fill(&mut setup, 200, |_| 100_000);
         setup.create(all_keys(PREV_KV));
         if one_revision {
@@ -80,7 +80,7 @@ fn batch_stays_small_when_previous_values_are_large() {
 }
 
 /// A fixture whose watch stream has stalled inside the message of revision 3.
-fn stalled() -> WatchDispatcherFixture {
+fn stalled() -> WatchHubFixture {
     let mut setup = with_hub(streaming_hub(1));
     fill(&mut setup, 20, |_| 50);
     setup.create(all_keys(PREV_KV));
@@ -92,7 +92,7 @@ fn stalled() -> WatchDispatcherFixture {
     setup
 }
 
-fn resume(setup: &mut WatchDispatcherFixture) -> Vec<WatchResponse> {
+fn resume(setup: &mut WatchHubFixture) -> Vec<WatchResponse> {
     setup.sink.stalling.clear();
     setup.hub.writable(1);
     setup.settle()
@@ -148,7 +148,7 @@ fn compaction_of_events_inside_a_message_cancels_only_their_watch() {
 
 #[test]
 fn watch_is_refused_when_long_keys_exceed_their_share() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let long = "k".repeat(5000);
     let first = setup.create(key(&long));
     assert!(!first.canceled && !setup.create(key(&long)).canceled);

@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn quiet_watches_get_periodic_progress_notifications() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()
@@ -45,7 +45,7 @@ fn quiet_watches_get_periodic_progress_notifications() {
 
 #[test]
 fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     assert_eq!(setup.progress(), [], "no response without a watch");
     setup.create(key("a"));
     setup.world.write(&[put("a", "1")]);
@@ -97,7 +97,7 @@ fn manual_progress_is_the_lowest_of_the_stream_and_never_goes_back() {
 
 #[test]
 fn a_new_watch_in_the_past_holds_progress_back() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.create(key("a"));
     for value in 0..20 {
         setup.world.write(&[put("b", &value.to_string())]);
@@ -131,7 +131,7 @@ fn a_new_watch_in_the_past_holds_progress_back() {
 /// A progress response below an event already sent on the stream would move kube-apiserver's cache backwards.
 #[test]
 fn manual_progress_does_not_go_behind_an_event() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     for value in 0..30 {
         setup.world.write(&[put("b", &value.to_string())]);
     }
@@ -182,7 +182,7 @@ fn check_responses(sent: &[WatchResponse]) {
 /// it.
 #[test]
 fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.hub = small_hub(1);
     setup.hub.open(1, T0);
     setup.hub.open(2, T0);
@@ -210,7 +210,7 @@ fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
 /// A progress response must not be below a progress notification that a watch of the stream has already received.
 #[test]
 fn manual_progress_does_not_go_behind_a_notification() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()
@@ -234,7 +234,7 @@ fn manual_progress_does_not_go_behind_a_notification() {
 /// A watch created while the synced watches lag the store gets no progress notification for their older revision.
 #[test]
 fn a_notification_does_not_go_behind_the_creation() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.hub = small_hub(1);
     setup.hub.open(1, T0);
     setup.create(from("m", 0));
@@ -258,7 +258,7 @@ fn a_notification_does_not_go_behind_the_creation() {
 
 #[test]
 fn notification_on_a_full_stream_is_sent_once_writable() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()

@@ -138,10 +138,10 @@ fn progress_step() -> impl Strategy<Value = WatchTestAction> {
     ]
 }
 
-/// The state of one randomized test: a store, a watch dispatcher and its clients.
+/// The state of one randomized test: a store, a watch hub and its clients.
 struct RandomWatchTest {
     world: TestStore,
-    hub: WatchDispatcher,
+    hub: WatchHub,
     sink: MockWatchStreams,
     checker: WatchOutputChecker,
     now: Duration,
@@ -149,7 +149,7 @@ struct RandomWatchTest {
 }
 
 impl RandomWatchTest {
-    fn new(hub: WatchDispatcher) -> RandomWatchTest {
+    fn new(hub: WatchHub) -> RandomWatchTest {
         let mut run = RandomWatchTest {
             world: TestStore::new(),
             hub,

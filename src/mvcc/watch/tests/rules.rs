@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn created_comes_first_and_carries_the_header() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let created = setup.create(key("a"));
     let header = created.header.unwrap();
     assert_eq!(
@@ -24,7 +24,7 @@ fn created_comes_first_and_carries_the_header() {
 
 #[test]
 fn ids_are_assigned_per_stream_and_duplicates_rejected() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let with_id = |watch_id| CreateRequest { watch_id, ..key("a") };
     assert_eq!(setup.create(with_id(1)).watch_id, 1);
     assert_eq!(setup.create(key("a")).watch_id, 0);
@@ -42,7 +42,7 @@ fn ids_are_assigned_per_stream_and_duplicates_rejected() {
 
 #[test]
 fn rejections_use_etcd_reasons_in_etcd_order() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let bad = CreateRequest {
         key: b"b",
         range_end: b"a",
@@ -78,7 +78,7 @@ fn rejections_use_etcd_reasons_in_etcd_order() {
 
 #[test]
 fn an_empty_key_is_the_zero_byte() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.create(key(""));
     setup.create(CreateRequest {
         range_end: b"\0",
@@ -94,7 +94,7 @@ fn an_empty_key_is_the_zero_byte() {
 
 #[test]
 fn a_watch_from_the_past_catches_up_in_one_message() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value), put("b", value)]);
     }
@@ -115,7 +115,7 @@ fn a_watch_from_the_past_catches_up_in_one_message() {
 
 #[test]
 fn a_watch_from_the_future_waits() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.create(from("a", 4));
     for value in ["1", "2"] {
         setup.world.write(&[put("a", value)]);
@@ -129,7 +129,7 @@ fn a_watch_from_the_future_waits() {
 
 #[test]
 fn a_compacted_start_is_created_and_then_canceled() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
     }
@@ -161,7 +161,7 @@ fn a_compacted_start_is_created_and_then_canceled() {
 
 #[test]
 fn deletions_carry_key_and_revision_and_filters_hold() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let options = |no_put, no_delete| WatchOptions {
         no_put,
         no_delete,
@@ -195,7 +195,7 @@ fn deletions_carry_key_and_revision_and_filters_hold() {
 #[test]
 fn prev_kv_comes_from_window_and_pages_and_ends_with_compaction() {
     for first_main in [2, 4, 6] {
-        let mut setup = WatchDispatcherFixture::new();
+        let mut setup = WatchHubFixture::new();
         setup.world.write(&[put("a", "1")]);
         setup.world.write(&[put("b", "1")]);
         setup.world.write(&[put("a", "2")]);
@@ -238,7 +238,7 @@ fn prev_kv_comes_from_window_and_pages_and_ends_with_compaction() {
 
 #[test]
 fn revision_is_split_only_with_the_fragment_option() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let fragment = WatchOptions {
         fragment: true,
         ..WatchOptions::default()
@@ -277,7 +277,7 @@ fn revision_is_split_only_with_the_fragment_option() {
 
 #[test]
 fn closing_a_stream_removes_all_its_state() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     let options = WatchOptions {
         progress_notify: true,
         ..WatchOptions::default()
@@ -303,7 +303,7 @@ fn closing_a_stream_removes_all_its_state() {
 
 #[test]
 fn watches_read_the_page_store_after_a_window_reset() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.create(key("a"));
     setup.create(from("a", 100));
     for value in ["1", "2", "3"] {
@@ -322,7 +322,7 @@ fn watches_read_the_page_store_after_a_window_reset() {
 
 #[test]
 fn missing_record_cancels_the_watches_that_need_it() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
     }
@@ -372,7 +372,7 @@ fn missing_record_cancels_the_watches_that_need_it() {
 /// An unreadable page cancels only the watches that need it, once, and is not requested again.
 #[test]
 fn corrupt_page_cancels_the_watches_that_need_it() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
     }
@@ -407,7 +407,7 @@ fn corrupt_page_cancels_the_watches_that_need_it() {
 /// A watch that reuses a canceled watch's slot while a batch is half sent gets none of that batch.
 #[test]
 fn a_new_watch_does_not_inherit_from_a_canceled_one() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     setup.hub = small_hub(1);
     setup.hub.open(1, T0);
     for _ in 0..20 {
@@ -429,7 +429,7 @@ fn a_new_watch_does_not_inherit_from_a_canceled_one() {
 /// A compaction that is newer than the store view invalidates the records read meanwhile.
 #[test]
 fn concurrent_compaction_discards_the_batch() {
-    let mut setup = WatchDispatcherFixture::new();
+    let mut setup = WatchHubFixture::new();
     for value in ["1", "2", "3"] {
         setup.world.write(&[put("a", value)]);
     }

@@ -1,21 +1,21 @@
-//! A fixture of one watch dispatcher with one stream, and accessors for responses.
+//! A fixture of one watch hub with one stream, and accessors for responses.
 
 use super::*;
 
 pub const T0: Duration = Duration::ZERO;
 
-/// A test store, a watch dispatcher with one stream (number 1), and the sink for its responses.
-pub struct WatchDispatcherFixture {
+/// A test store, a watch hub with one stream (number 1), and the sink for its responses.
+pub struct WatchHubFixture {
     pub world: TestStore,
-    pub hub: WatchDispatcher,
+    pub hub: WatchHub,
     pub sink: MockWatchStreams,
 }
 
-impl WatchDispatcherFixture {
-    pub fn new() -> WatchDispatcherFixture {
-        let mut hub = WatchDispatcher::new(CONFIG, 1);
+impl WatchHubFixture {
+    pub fn new() -> WatchHubFixture {
+        let mut hub = WatchHub::new(CONFIG, 1);
         hub.open(1, T0);
-        WatchDispatcherFixture {
+        WatchHubFixture {
             world: TestStore::new(),
             hub,
             sink: MockWatchStreams::default(),

@@ -1,6 +1,6 @@
 //! An HTTP client for peer requests other than raft messages: short responses over keep-alive connections.
 //!
-//! Each serving thread has its own client. A fair semaphore limits the requests in flight; further ones wait for a
+//! Each serve core has its own client. A fair semaphore limits the requests in flight; further ones wait for a
 //! permit.
 
 use super::connections::ConnectionRegistry;

@@ -1,4 +1,4 @@
-//! The I/O driver of a serving thread: io_uring, or epoll and threads where io_uring is unavailable.
+//! The I/O driver of a serve core: io_uring, or epoll and threads where io_uring is unavailable.
 
 mod epoll;
 mod ring;

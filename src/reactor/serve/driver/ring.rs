@@ -14,7 +14,7 @@ const IGNORED: u64 = u64::MAX;
 /// Set in the `user_data` of a poll on a wakeup eventfd, together with that eventfd's index.
 const DOORBELL: u64 = 1 << 62;
 
-/// The io_uring ring of a serving thread.
+/// The io_uring ring of a serve core.
 pub(in crate::reactor::serve) struct Ring {
     ring: IoUring,
     doorbells: Vec<PolledWakeupEventFd>,

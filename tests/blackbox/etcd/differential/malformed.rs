@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
 use ringd::{
+    proto::depth,
     proto::{etcdserverpb as pb, schema::HasSchema},
-    state::depth,
 };
 
 use super::requests::{GeneratedAction, RequestGenerator};

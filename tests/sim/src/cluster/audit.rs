@@ -1,11 +1,11 @@
 //! Checks each automatic membership change and leadership transfer against the messages that members really sent and
 //! received, without using the leader's own observations.
 
-use super::roles::{AutoMembershipFlagPlan, MAX_LAG, STABLE_TIME};
+use super::roles::{MAX_LAG, RolePlan, STABLE_TIME};
 use raft::eraftpb::{Message, MessageType};
 use ringd::config::membership::LearnerRole;
 use ringd::consensus::node::quorum;
-use ringd::log_core::AutoMembershipAction;
+use ringd::log_core::AutopilotAction;
 use ringd::state::members::Members;
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub struct LeaderAtMemberChange<'a> {
 
 /// The message history that automatic membership changes and leadership transfers are checked against.
 #[derive(Default)]
-pub struct AutoMembershipChecker {
+pub struct AutopilotChecker {
     /// The simulation's true (drift-free) time at which the last raft response was sent, by (sender, receiver).
     sent_us: BTreeMap<(u64, u64), u64>,
     /// By (sender, receiver, term), the receiver's clock reading when the last raft response arrived.
@@ -49,7 +49,7 @@ fn ensure(holds: bool, violation: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| violation.to_string())
 }
 
-impl AutoMembershipChecker {
+impl AutopilotChecker {
     pub fn on_send(&mut self, message: &Message, now_us: u64) {
         if is_response(message) {
             self.sent_us.insert((message.from, message.to), now_us);
@@ -97,9 +97,9 @@ impl AutoMembershipChecker {
     /// Fails if `leader` must not make this automatic membership change or leadership transfer now.
     pub fn check(
         &self,
-        action: AutoMembershipAction,
+        action: AutopilotAction,
         leader: &LeaderAtMemberChange<'_>,
-        roles: &AutoMembershipFlagPlan,
+        roles: &RolePlan,
         now_us: u64,
     ) -> Result<(), String> {
         let voters: Vec<u64> = leader.members.voters().map(|voter| voter.id).collect();
@@ -116,14 +116,14 @@ impl AutoMembershipChecker {
         let required = self.applied.range(..=long_ago_us).next_back();
         let acknowledged = self.acknowledged.get(&action.subject());
         let lags = match action {
-            AutoMembershipAction::PromoteLearner { .. } => "the learner lags",
+            AutopilotAction::PromoteLearner { .. } => "the learner lags",
             _ => "the member lags",
         };
         ensure(acknowledged >= required.map(|(_, index)| index), lags)?;
 
         let led_us = leader.clock_us - self.elected_us[&leader.term];
         let is_settled =
-            led_us >= STABLE_TIME.as_micros() as u64 || matches!(action, AutoMembershipAction::PromoteStandby { .. });
+            led_us >= STABLE_TIME.as_micros() as u64 || matches!(action, AutopilotAction::PromoteStandby { .. });
         ensure(is_settled, "the leader has not watched the member for the stable time")?;
 
         let silent_us = |id: u64| {
@@ -132,7 +132,7 @@ impl AutoMembershipChecker {
         };
         if matches!(
             action,
-            AutoMembershipAction::PromoteLearner { .. } | AutoMembershipAction::PromoteStandby { .. }
+            AutopilotAction::PromoteLearner { .. } | AutopilotAction::PromoteStandby { .. }
         ) {
             // Allow two election timeouts of silence: a voter's response may wait in the inbox of a paused leader.
             let is_up = |id: &u64| *id == leader.id || silent_us(*id) <= 2 * ELECTION_US;
@@ -142,22 +142,22 @@ impl AutoMembershipChecker {
         let (own, subject) = (roles.flags(leader.id), roles.flags(action.subject()));
         let is_standby = subject.learner_role == Some(LearnerRole::Standby);
         match action {
-            AutoMembershipAction::PromoteLearner { .. } => {
+            AutopilotAction::PromoteLearner { .. } => {
                 ensure(own.promotes_learners, "the leader lacks the flag")?;
                 ensure(subject.learner_role.is_none(), "the learner has a role")
             }
-            AutoMembershipAction::RemoveVoter { voter, .. } => {
+            AutopilotAction::RemoveVoter { voter, .. } => {
                 ensure(is_standby, "the member is not a standby")?;
                 let is_first = leader.members.iter().all(|member| member.replaces.is_none());
                 ensure(is_first, "another replacement is in progress")?;
                 let is_due = silent_us(voter) >= subject.standby_delay.as_micros() as u64;
                 ensure(is_due, "the voter has responded within the standby's delay")
             }
-            AutoMembershipAction::PromoteStandby { voter, .. } => {
+            AutopilotAction::PromoteStandby { voter, .. } => {
                 ensure(is_standby, "the member is not a standby")?;
                 ensure(leader.members.is_removed(voter), "the voter was not removed first")
             }
-            AutoMembershipAction::TransferLeadership { .. } => ensure(
+            AutopilotAction::TransferLeadership { .. } => ensure(
                 subject.leader_priority > own.leader_priority,
                 "the priority is not higher",
             ),

@@ -1,7 +1,7 @@
-//! One member of a simulated cluster: the production raft loop and state machine, with its own disk, clock and watches.
+//! One member of a simulated cluster: the production log core and state machine, with its own disk, clock and watches.
 
 use super::clock::Clock;
-use super::roles::{AutoMembershipFlagPlan, LEARNERS_MAX};
+use super::roles::{LEARNERS_MAX, RolePlan};
 use crate::load::WorkloadProfile;
 use crate::member::{CLUSTER_ID, draw, page_file};
 use crate::memory::MemoryBudgetChecker;
@@ -40,7 +40,7 @@ pub struct Member {
     pub id: u64,
     /// The member's disk, which runs on true time rather than on the member's drifting clock.
     pub disk: FaultyDisk,
-    /// The member's raft loop and state machine; `None` while the member is down.
+    /// The member's log core and state machine; `None` while the member is down.
     pub core: Option<LogCore>,
     boot: BootOptions,
     /// The number of startups so far.
@@ -56,7 +56,7 @@ pub struct Member {
     pub inbox: Vec<TransportEvent>,
     /// Unprocessed client requests.
     pub requests: Vec<Request>,
-    /// By lease ID, the handles that renew a lease without a message to the raft thread.
+    /// By lease ID, the handles that renew a lease without a message to the log core.
     pub renewers: BTreeMap<i64, DelegatedRenewer>,
     pub watchers: SimulatedWatchers,
     pub reads: InProgressRangeReads,
@@ -90,14 +90,14 @@ pub struct Member {
     pub memory: Option<MemoryBudgetChecker>,
 }
 
-/// The output of one iteration of a member's raft loop.
+/// The output of one iteration of a member's log core.
 pub struct LoopIterationOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
     /// Snapshots to send: the raft message, the export of its checkpoint, and the followers that could send it.
     pub snapshots: Vec<(Message, EtcdDbExporter, Vec<u64>)>,
     pub repairs: Vec<RepairRequest>,
-    /// The fatal condition that stopped the raft loop, if any.
+    /// The fatal condition that stopped the log core, if any.
     pub end: Option<FatalError>,
 }
 
@@ -150,7 +150,7 @@ pub struct ClusterConfig {
     /// The configuration that the seed selects in a swarm run. It overrides `catchup_entries` and the other sizes.
     pub swarm: Option<SeedDerivedConfig>,
     /// The members' flags for automatic membership changes, if this simulation run uses them.
-    pub roles: Option<AutoMembershipFlagPlan>,
+    pub roles: Option<RolePlan>,
 }
 
 impl ClusterConfig {
@@ -437,7 +437,7 @@ impl Member {
         self.wake_us = self.wake_us.min(true_us).max(self.paused_us);
     }
 
-    /// Runs one iteration of the member's raft loop, with its steps in the same order as in the server.
+    /// Runs one iteration of the member's log core, with its steps in the same order as in the server.
     pub fn turn(&mut self, true_us: u64) -> LoopIterationOutput {
         let now = self.now(true_us);
         self.disk.set_now(true_us);

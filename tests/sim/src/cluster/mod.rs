@@ -1,4 +1,4 @@
-//! Deterministic simulation of clusters: members that run the production raft loop and state machine, each with its own
+//! Deterministic simulation of clusters: members that run the production log core and state machine, each with its own
 //! simulated disk and clock, connected by a simulated network.
 //!
 //! The seed determines the client requests and all faults: delayed, lost, duplicated and reordered messages, symmetric
@@ -11,7 +11,7 @@
 //! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks
 //! detect it.
 //!
-//! Runs with the autopilot also give the members automatic-membership flags (`roles`), and check each of its actions
+//! Runs with the autopilot also give the members membership flags (`roles`), and check each of its actions
 //! (`audit`).
 
 mod alarms;
@@ -141,7 +141,7 @@ pub struct ClusterRunStats {
     pub replica_promotions_refused: u64,
     /// Lease renewals.
     pub renewed: u64,
-    /// Lease renewals that a client-facing thread handled without a message to the raft thread.
+    /// Lease renewals that a serve core handled without a message to the log core.
     pub renewed_locally: u64,
     /// Lease expiries.
     pub expired: u64,

@@ -14,7 +14,7 @@ pub const LEARNERS_MAX: usize = 3;
 
 /// Assigns the flags for automatic membership changes to the simulated members.
 #[derive(Clone, Copy, Debug)]
-pub struct AutoMembershipFlagPlan {
+pub struct RolePlan {
     pub seed: u64,
     /// The number of initial members, which have no learner role.
     pub initial_members: u64,
@@ -23,8 +23,8 @@ pub struct AutoMembershipFlagPlan {
     pub drops_learner_first: bool,
 }
 
-impl AutoMembershipFlagPlan {
-    /// The automatic-membership flags of member `id`. For a third of the seeds, half of the members have none but their
+impl RolePlan {
+    /// The profile of member `id`. For a third of the seeds, half of the members have none but their
     /// role.
     pub fn flags(&self, id: u64) -> MembershipConfig {
         let mut random = SeededRng::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32));

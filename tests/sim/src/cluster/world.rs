@@ -16,13 +16,13 @@ pub(super) mod snapshots;
 mod space;
 
 use super::alarms::{AlarmAudit, alarm_request};
-use super::audit::AutoMembershipChecker;
+use super::audit::AutopilotChecker;
 use super::leases::{Clocks, LeaseLifecycleTimes};
 use super::ledger::{AppliedLog, LeaseEvent, request_id};
 use super::linearizability::RecordedOperation;
 use super::member::{ClusterConfig, Member, StartupFault};
 use super::network::Network;
-use super::roles::AutoMembershipFlagPlan;
+use super::roles::RolePlan;
 use super::{ClusterRunStats, InjectedClusterBug, SimulationFailure};
 use crate::load::WorkloadProfile;
 use crate::model::Op;
@@ -45,7 +45,7 @@ use space::KeyIndexSizeSample;
 use std::collections::BTreeMap;
 
 const CLIENTS: u64 = 5;
-/// On average, watches advance once in this many iterations of a member's raft loop.
+/// On average, watches advance once in this many iterations of a member's log core.
 const TURNS_PER_WATCH_TURN: u64 = 4;
 /// The most bytes that large requests write in a swarm run (one whose seed also selects the configuration).
 const SWARM_BYTES_MAX: u64 = 16 << 20;
@@ -77,7 +77,7 @@ pub struct SimulatedCluster {
     pub(super) pending_changes: BTreeMap<u64, MemberChange>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    pub(super) audit: AutoMembershipChecker,
+    pub(super) audit: AutopilotChecker,
     /// The term of the last automatic removal of each voter.
     pub(super) removal_terms: BTreeMap<u64, u64>,
     alarms: AlarmAudit,
@@ -291,7 +291,7 @@ impl SimulatedCluster {
         let is_alone = seed % 8 == 5 && scenario.may_start_alone();
         let count = if is_alone { 1 } else { drawn };
         scenario.adjust(&mut plan, seed);
-        plan.roles = (scenario == Scenario::Autopilot).then_some(AutoMembershipFlagPlan {
+        plan.roles = (scenario == Scenario::Autopilot).then_some(RolePlan {
             seed,
             initial_members: count,
             drops_learner_first: canary == InjectedClusterBug::VoterFirst,
@@ -320,7 +320,7 @@ impl SimulatedCluster {
             grant_times: BTreeMap::new(),
             leaders: BTreeMap::new(),
             pending_changes: BTreeMap::new(),
-            audit: AutoMembershipChecker::default(),
+            audit: AutopilotChecker::default(),
             removal_terms: BTreeMap::new(),
             alarms: AlarmAudit::new(swarm.map_or(usize::MAX, |swarm| swarm.budget.log_core.index_max)),
             alarm_proposals: Vec::new(),
@@ -548,7 +548,7 @@ impl SimulatedCluster {
         self.observe_rewrites(id)
     }
 
-    /// Handles a member whose raft loop has stopped.
+    /// Handles a member whose log core has stopped.
     fn handle_exit(&mut self, id: u64, end: FatalError) -> Result<(), String> {
         let member = self.members.get_mut(&id).expect("the member exists");
         match end {
@@ -607,7 +607,7 @@ impl SimulatedCluster {
         self.check_startup(id)
     }
 
-    /// Simulates a member's client-facing thread: advances its watches and reads.
+    /// Simulates a member's serve core: advances its watches and reads.
     fn serve(&mut self, id: u64) -> Result<(), String> {
         if !self.one_in(TURNS_PER_WATCH_TURN) {
             return Ok(());

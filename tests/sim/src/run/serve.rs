@@ -1,4 +1,4 @@
-//! The simulated client-facing thread: submits requests to the raft loop, and checks the responses against the model.
+//! The simulated serve core: submits requests to the log core, and checks the responses against the model.
 
 use crate::deltas;
 use crate::load::{SHORT_LEASES, SHORT_TTL_S, range_request, request};
@@ -169,7 +169,7 @@ impl SimulationRun {
         Ok(())
     }
 
-    /// Tries to renew a lease as a client-facing thread does, without a message to the raft thread.
+    /// Tries to renew a lease as a serve core does, without a message to the log core.
     fn renew_on_serve_core(&mut self, core: &LogCore, id: i64) -> Result<bool, String> {
         let now = self.now();
         let renewed = self.renewers.get(&id).and_then(|renewer| renewer.renew(now));
@@ -184,7 +184,7 @@ impl SimulationRun {
         Ok(true)
     }
 
-    /// Runs one iteration of the raft loop and of the simulated client-facing thread, and advances the clock.
+    /// Runs one iteration of the log core and of the simulated serve core, and advances the clock.
     pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
         // Wait out the epoch guards of concurrent simulations, which would delay freeing this one's old pages.
         core.state().index().wait_for_guards();

@@ -91,7 +91,7 @@ impl Cluster {
         self.up.insert(id, harness);
     }
 
-    /// Restarts the raft loop of a member that has installed a snapshot, keeping its pending requests.
+    /// Restarts the log core of a member that has installed a snapshot, keeping its pending requests.
     fn restart_after_install(&mut self, id: u64) {
         let RaftLoopHarness { core, disk, now, .. } = self.up.remove(&id).unwrap();
         let left = core.into_handoff();

@@ -167,7 +167,7 @@ fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
     assert!(first > reached + 1, "retention ends without progress");
 }
 
-/// Member 3 receives the leader's snapshot, up to the point where its raft loop must restart.
+/// Member 3 receives the leader's snapshot, up to the point where its log core must restart.
 fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let (message, root) = snapshot_of(cluster);
     assert_eq!((message.to, message.from), (3, leader));

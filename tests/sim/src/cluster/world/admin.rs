@@ -64,7 +64,7 @@ impl SimulatedCluster {
             MemberChange::Promote(_) => leader,
             _ => self.pick_member().unwrap_or(leader),
         };
-        // As in the server, the leader first polls the learner for its role and automatic-membership flags.
+        // As in the server, the leader first polls the learner for its profile.
         if let MemberChange::Promote(id) = change
             && self.plan.roles.is_some()
             && !self.poll_profile(leader, id)

@@ -1,5 +1,5 @@
 //! Simulates automatic membership changes (the autopilot): members exchange their roles and flags, an operator keeps
-//! adding learners, faults are aimed at the autopilot, and its actions are checked. Without the automatic-membership
+//! adding learners, faults are aimed at the autopilot, and its actions are checked. Without the membership
 //! flags these functions return at once.
 
 use crate::cluster::audit::LeaderAtMemberChange;
@@ -9,7 +9,7 @@ use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::model::Op;
 use ringd::config::membership::LearnerRole;
 use ringd::injected_bug::ServerBug;
-use ringd::log_core::AutoMembershipAction;
+use ringd::log_core::AutopilotAction;
 use ringd::log_core::mailbox::messages::{MemberChange, Request};
 use ringd::state::members::Member as MemberRecord;
 
@@ -81,7 +81,7 @@ impl SimulatedCluster {
         Some((autopilot.needs_profiles(), autopilot.own_profile().is_announced()))
     }
 
-    /// Delivers the role and automatic-membership flags of `peer` to the member `own`. Returns false if the peer is
+    /// Delivers the profile of `peer` to the member `own`. Returns false if the peer is
     /// unreachable.
     pub(in crate::cluster) fn poll_profile(&mut self, own: u64, peer: u64) -> bool {
         let now_us = self.now_us;
@@ -185,8 +185,8 @@ impl SimulatedCluster {
         let checked = self.audit.check(action, &actor, &roles, self.now_us);
         checked.map_err(|violation| format!("member {id} started {action:?}, but {violation}"))?;
         match action {
-            AutoMembershipAction::PromoteLearner { .. } => self.report.automatic_promotions += 1,
-            AutoMembershipAction::RemoveVoter { voter, .. } => {
+            AutopilotAction::PromoteLearner { .. } => self.report.automatic_promotions += 1,
+            AutopilotAction::RemoveVoter { voter, .. } => {
                 self.report.automatic_removals += 1;
                 self.removal_terms.insert(voter, term);
                 if self.canary == InjectedClusterBug::None && self.random.coin() {
@@ -194,11 +194,11 @@ impl SimulatedCluster {
                     self.nemesis.doomed = Some(id);
                 }
             }
-            AutoMembershipAction::PromoteStandby { voter, .. } => {
+            AutopilotAction::PromoteStandby { voter, .. } => {
                 self.report.standby_promotions += 1;
                 self.report.inherited_replacements += u64::from(self.removal_terms.get(&voter) != Some(&term));
             }
-            AutoMembershipAction::TransferLeadership { .. } => self.report.automatic_transfers += 1,
+            AutopilotAction::TransferLeadership { .. } => self.report.automatic_transfers += 1,
         }
         Ok(())
     }

@@ -293,7 +293,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Tries to renew a lease on any member, leader or not, without a message to its raft thread.
+    /// Tries to renew a lease on any member, leader or not, without a message to its log core.
     fn renew_without_log_core(&self, id: i64) -> bool {
         let now_us = self.now_us;
         self.members

@@ -1,0 +1,147 @@
+//! Rejects calls because of this member's raft state: most methods on a learner, writes on a read-only replica, and
+//! calls with `hasleader: true` in their metadata while there is no leader. The checks run in the order of etcd's
+//! `v3rpc/interceptor.go`. Also decides which calls wait until the member has caught up (safety rule 30).
+
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::limits::{LEADERLESS_ELECTIONS, STARTUP_LEADERLESS_REDIRECT_DELAY, STARTUP_REDIRECT_DELAY};
+use crate::log_core::mailbox::raft_status::SharedRaftStatus;
+use crate::proto::depth::{decode, decode_txn};
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::{AlarmRequest, RangeRequest};
+use crate::state::validate;
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The learner and leader checks on calls, and the timer that closes streams that require a leader.
+pub(in crate::api::core) struct CallAdmission {
+    raft_status: Arc<SharedRaftStatus>,
+    /// Whether this serve core has seen that the member is ready, and has dispatched the calls that waited for it.
+    is_ready: bool,
+    has_been_ready: bool,
+    election_timeout: Duration,
+    leaderless_since: Option<Duration>,
+    /// Whether the member has had no leader for so long that the streams that require one were closed.
+    has_expired: bool,
+    /// `--max-txn-ops`.
+    max_txn_operations: usize,
+}
+
+impl CallAdmission {
+    pub fn new(
+        raft_status: Arc<SharedRaftStatus>,
+        election_timeout: Duration,
+        max_txn_operations: usize,
+    ) -> CallAdmission {
+        CallAdmission {
+            raft_status,
+            is_ready: false,
+            has_been_ready: false,
+            election_timeout,
+            leaderless_since: None,
+            has_expired: false,
+            max_txn_operations,
+        }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    /// Reads the member's readiness. The caller must then dispatch the delayed calls before any other.
+    pub fn update_readiness(&mut self) {
+        self.is_ready = self.raft_status.is_ready();
+        self.has_been_ready |= self.is_ready;
+    }
+
+    /// Whether the member's state is recent enough for `method`. `now` is the time since this serve core started.
+    #[inline]
+    pub fn may_serve(&self, method: Method, now: Duration) -> bool {
+        use Method::*;
+        let status = &self.raft_status;
+        self.is_ready
+            || match method {
+                HealthCheck | HealthWatch | HealthList | Reflection | OldReflection => true,
+                Status | MemberRoles => status.has_joined(),
+                // For recovery from quorum loss. A member with a quorum finds its leader sooner.
+                Snapshot => status.has_joined() && status.leader() == 0 && now >= self.election_timeout,
+                _ => false,
+            }
+    }
+
+    /// Whether etcd's Go client should try another endpoint, after waiting this long for the member to catch up.
+    ///
+    /// etcd accepts no connection until it is ready, so its clients use the other members. ringd accepts them for its
+    /// probes, and would otherwise delay a share of each client's calls for as long as it takes to join.
+    pub fn should_redirect(&self, method: Method, waited: Duration) -> bool {
+        let is_retried = method.is_unary() || method.streams_requests();
+        let delay = match self.raft_status.leader() {
+            0 => STARTUP_LEADERLESS_REDIRECT_DELAY,
+            _ => STARTUP_REDIRECT_DELAY,
+        };
+        is_retried && waited >= delay
+    }
+
+    /// Fails if this member is a learner and learners do not serve the call. `message` is a unary call's request.
+    pub fn check_learner(&self, method: Method, message: Option<&Bytes>) -> Result<(), Status> {
+        if !self.raft_status.is_learner() {
+            return Ok(());
+        }
+        let is_allowed = match (method, message) {
+            (Method::Usage | Method::Load | Method::QuotaList, _) => true,
+            (Method::Status | Method::Snapshot | Method::MemberRoles, _) => true,
+            _ if self.raft_status.is_read_only() => self.is_read(method, message),
+            // A malformed request passes, so that it fails with its decoding error.
+            (Method::Range, Some(message)) => {
+                decode::<RangeRequest>(message.clone()).map_or(true, |range| range.serializable)
+            }
+            _ => false,
+        };
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(error::not_for_learners())
+        }
+    }
+
+    /// Whether a read-only replica serves the call. A lease renewal counts as a write. A login does not, because no
+    /// client could read without one. A malformed request passes, so that it fails with its decoding error.
+    fn is_read(&self, method: Method, message: Option<&Bytes>) -> bool {
+        use Method::*;
+        match (method, message) {
+            (Txn, Some(message)) => decode_txn(message.clone(), self.max_txn_operations).map_or(true, |txn| {
+                validate::check_txn(&txn, self.max_txn_operations).is_err() || validate::is_read_only(&txn)
+            }),
+            (Alarm, Some(message)) => {
+                decode::<AlarmRequest>(message.clone()).map_or(true, |alarm| alarm.action == AlarmAction::Get as i32)
+            }
+            (Range | RangeStream | Watch | LeaseTimeToLive | LeaseLeases | Leader | Observe, _) => true,
+            (MemberList | Hash | HashKv | Defragment, _) => true,
+            (Authenticate | AuthStatus | UserGet | UserList | RoleGet | RoleList, _) => true,
+            (HealthCheck | HealthWatch | HealthList | Reflection | OldReflection, _) => true,
+            _ => false,
+        }
+    }
+
+    /// Fails if the call requires a leader and there is none.
+    pub fn check_leader(&self, wants_leader: bool) -> Result<(), Status> {
+        if wants_leader && self.raft_status.leader() == 0 {
+            return Err(error::no_leader());
+        }
+        Ok(())
+    }
+
+    /// Returns true once per leader outage, when streams that require a leader are to be closed. Like etcd, it waits
+    /// for a grace period first, because streams are expensive to re-establish.
+    pub fn poll_leaderless(&mut self, now: Duration) -> bool {
+        // The streams of a member that is out of service for a repair stall as if it had no leader.
+        if self.raft_status.leader() != 0 && self.is_ready || !self.has_been_ready {
+            (self.leaderless_since, self.has_expired) = (None, false);
+            return false;
+        }
+        let since = *self.leaderless_since.get_or_insert(now);
+        now >= since + LEADERLESS_ELECTIONS * self.election_timeout && !std::mem::replace(&mut self.has_expired, true)
+    }
+}

@@ -1,0 +1,68 @@
+//! Assigns calls to flows, applies rate limits, and records how long calls have waited.
+
+use crate::api::core::ApiCore;
+use crate::api::core::call::caller::Caller;
+use crate::api::error;
+use crate::api::method::Method;
+use crate::flow::{Flow, Wait, WaitReason};
+use crate::grpc::Status;
+use crate::limits::flow::WAIT_MIN;
+use crate::log_core::mailbox::messages::RequestDropReason;
+use crate::net::Net;
+use crate::reactor::serve;
+
+impl ApiCore {
+    /// Assigns a request, and the connection that is being read, to the flow of its user and its first key.
+    pub(in crate::api) fn classify(&mut self, caller: Caller, key: &[u8]) -> Flow {
+        let Some(state) = self.calls.get_mut(caller) else {
+            return Flow::default();
+        };
+        if state.credentials.token.is_some() {
+            (self.authenticator).verify_token(&state.credentials, self.reads.index.pin().view());
+        }
+        state.flow = self.settings.flows.classify(state.known_user(), key);
+        serve::set_flow(state.flow);
+        state.flow
+    }
+
+    /// Counts a classified request of `bytes` against the rate limits, and fails if it exceeds one.
+    pub(in crate::api) fn check_rate(&self, net: &Net, caller: Caller, key: &[u8], bytes: usize) -> Result<(), Status> {
+        let Some(state) = self.calls.get(caller).filter(|_| self.settings.flows.has_rate_limits()) else {
+            return Ok(());
+        };
+        // A request that will be denied must not use up the rate of a prefix that belongs to others.
+        if let Some(permissions) = &self.reads.index.pin().view().permissions {
+            let principal = self.auth(caller).principal(permissions);
+            let key = if key.is_empty() { b"\0" } else { key };
+            let may_read = !matches!(state.method, Method::Put | Method::DeleteRange);
+            let may_write = !may_read || state.method == Method::Txn;
+            if !principal.is_ok_and(|user| {
+                may_read && user.may_read(key, b"").is_ok() || may_write && user.may_write(key, b"").is_ok()
+            }) {
+                return Ok(());
+            }
+        }
+        let now = net.instant().saturating_duration_since(self.settings.log_core_epoch);
+        if self.settings.flows.admit(state.known_user(), key, bytes, now) {
+            return Ok(());
+        }
+        self.metrics.rate_limited.add(1);
+        Err(error::dropped(RequestDropReason::TooManyRequests))
+    }
+
+    /// Adds to a call's wait, for the metrics, the slow request log and load measurements.
+    pub(in crate::api) fn add_wait(&mut self, caller: Caller, wait: Wait) {
+        if wait.time >= WAIT_MIN
+            && let Some(state) = self.calls.get_mut(caller)
+        {
+            state.times.wait.add(wait);
+            self.metrics.waits[wait.reason as usize].observe(wait.time, 1);
+        }
+    }
+
+    /// Adds the time that the running task has waited for the CPU to a call's wait.
+    pub(in crate::api::core) fn add_cpu_wait(&mut self, caller: Caller) {
+        let (time, reason) = (serve::waited(), WaitReason::Cpu);
+        self.add_wait(caller, Wait { time, reason });
+    }
+}

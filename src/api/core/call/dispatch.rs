@@ -1,0 +1,505 @@
+//! Entry point for events from connections: admits calls and dispatches their messages to the services.
+
+use super::caller::Caller;
+use super::table::{CallState, RequestState};
+use crate::api::core::ApiCore;
+use crate::api::core::access::admission::CallAdmission;
+use crate::api::core::access::credentials::Credentials;
+use crate::api::core::access::delayed::{Awaited, DelayedRequest};
+use crate::api::core::observers::observe::RefusedCall;
+use crate::api::core::observers::request_prefix::{first_key, has_keys};
+use crate::api::core::observers::spans::SpanContext;
+use crate::api::error;
+use crate::api::http::response::ListenerRole;
+use crate::api::method::Method;
+use crate::auth::AuthError;
+use crate::grpc::{Code, Metadata, Request as GrpcRequest, Status};
+use crate::http::http1;
+use crate::limits::REPLACED_STORE_GRACE;
+use crate::log_core::mailbox::messages::Request;
+use crate::net::{Call, ClientInfo, HttpExchangeId, Net, RequestHandler};
+use crate::proto::depth::decode;
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::health::HealthCheckRequest;
+use crate::proto::v3electionpb::LeaderRequest;
+use crate::reactor::serve::{self, SocketStream};
+use bytes::Bytes;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The parsed request headers of a call.
+pub enum ParsedHeaders {
+    /// A call of a known method that has passed the checks on its headers.
+    Known(AcceptedCallHeaders),
+    /// A call that is rejected with this status. If its method is known, that and its credentials are audited.
+    Refused(Status, Option<RefusedCall>),
+}
+
+/// The fields of a [`CallState`] that come from the request headers.
+pub struct AcceptedCallHeaders {
+    method: Method,
+    /// Whether the `client-api-version` metadata is absent or valid UTF-8. If not, a unary call is rejected when its
+    /// message arrives.
+    has_version: bool,
+    is_go_client: bool,
+    wants_leader: bool,
+    address: Option<SocketAddr>,
+    span_context: Option<Box<SpanContext>>,
+    credentials: Rc<Credentials>,
+}
+
+/// The gRPC metadata keys that etcd reads. Only the first value of each key is used.
+#[derive(Default)]
+struct CallMetadata<'a> {
+    version: Option<&'a [u8]>,
+    leader: Option<&'a [u8]>,
+    token: Option<&'a [u8]>,
+    /// The metadata value that marks a call from a grpc-gateway. Such a call's TLS certificate identifies the gateway,
+    /// not the gateway's client.
+    gateway: Option<&'a [u8]>,
+}
+
+impl<'a> CallMetadata<'a> {
+    fn parse(metadata: &Metadata<'a>) -> CallMetadata<'a> {
+        let (mut found, mut authorization) = (CallMetadata::default(), None);
+        for (name, value) in metadata.as_sent() {
+            let first = match name {
+                b"client-api-version" => &mut found.version,
+                b"hasleader" => &mut found.leader,
+                b"token" => &mut found.token,
+                b"grpcgateway-accept" => &mut found.gateway,
+                b"authorization" => &mut authorization,
+                _ => continue,
+            };
+            first.get_or_insert(value);
+        }
+        found.token = found.token.or(authorization);
+        found
+    }
+}
+
+/// The placeholder call table key of a call that is rejected before it gets a `CallState`.
+const REFUSED: u64 = u64::MAX;
+
+impl RequestHandler for ApiCore {
+    type Head = ParsedHeaders;
+
+    fn head(&mut self, request: &GrpcRequest<'_>, peer: &ClientInfo) -> ParsedHeaders {
+        let method = match Method::of(request) {
+            Ok(method) => method,
+            Err(status) => return ParsedHeaders::Refused(status, None),
+        };
+        let CallMetadata {
+            version,
+            leader,
+            token,
+            gateway,
+        } = CallMetadata::parse(&request.metadata());
+        let by_certificate = self.settings.auth.users_by_certificate && gateway.is_none();
+        let common_name = peer.common_name.as_ref().filter(|_| by_certificate);
+        let credentials = self.authenticator.credentials(token, common_name);
+        if let Some(status) = request.refused_encoding() {
+            return refuse(method, credentials, status);
+        }
+        let has_version = version.is_none_or(|version| std::str::from_utf8(version).is_ok());
+        let wants_leader = leader == Some(b"true");
+        if !method.is_unary() {
+            if let Err(status) = self.admission.check_learner(method, None) {
+                return refuse(method, credentials, status);
+            }
+            if !has_version {
+                return refuse(method, credentials, error::unknown_version());
+            }
+        }
+        if has_version {
+            let clients = &self.metrics.clients;
+            clients.count(version, !method.is_unary());
+        }
+        // A stream waits for a starting member's first leader, because clients do not reopen one that had "no leader".
+        if !method.is_unary()
+            && self.admission.is_ready()
+            && let Err(status) = self.admission.check_leader(wants_leader)
+        {
+            return refuse(method, credentials, status);
+        }
+        let tracer = self.calls.tracer.as_ref();
+        ParsedHeaders::Known(AcceptedCallHeaders {
+            method,
+            has_version,
+            is_go_client: version.is_some(),
+            wants_leader,
+            address: peer.address,
+            span_context: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
+            credentials,
+        })
+    }
+
+    fn inherit(&self, head: &mut ParsedHeaders, call: Call, tag: u64) {
+        if let (ParsedHeaders::Known(AcceptedCallHeaders { credentials, .. }), Some(parent)) =
+            (head, self.calls.get(Caller { call, tag }))
+        {
+            *credentials = parent.credentials.clone();
+        }
+    }
+
+    fn started(&mut self, net: &mut Net, call: Call, head: ParsedHeaders, timeout: Option<Duration>) -> u64 {
+        let (status, refused) = match head {
+            ParsedHeaders::Known(AcceptedCallHeaders {
+                method,
+                has_version,
+                is_go_client,
+                wants_leader,
+                address,
+                mut span_context,
+                credentials,
+            }) if self.accepts(method) => {
+                let now = net.now();
+                if let Some(span_context) = &mut span_context {
+                    span_context.address = net.local_address(call.connection);
+                }
+                let caller = self.calls.insert(CallState {
+                    deadline: timeout.map(|timeout| now.saturating_add(timeout)),
+                    has_version,
+                    is_go_client,
+                    wants_leader,
+                    address,
+                    certificate: net.peer(call.connection).and_then(|peer| peer.common_name.clone()),
+                    span_context,
+                    ..CallState::new(call, method, now, credentials)
+                });
+                self.metrics.count_started(method);
+                if method == Method::Watch {
+                    self.watches.open(caller, now, &self.metrics);
+                }
+                return caller.tag;
+            }
+            ParsedHeaders::Known(AcceptedCallHeaders {
+                method, credentials, ..
+            }) => (error::stopped(), Some(RefusedCall { method, credentials })),
+            ParsedHeaders::Refused(status, refused) => (status, refused),
+        };
+        if let Some((refused, client)) = refused.zip(net.peer(call.connection)) {
+            self.observe_refusal(&refused, client, &status);
+        }
+        let _ = net.finish(call, &status);
+        REFUSED
+    }
+
+    fn message(&mut self, net: &mut Net, call: Call, tag: u64, message: Bytes, last: bool) {
+        let caller = Caller { call, tag };
+        let now = net.now();
+        self.authenticator.set_time(now);
+        if !self.admission.is_ready() && self.settings.raft_status.is_ready() {
+            self.resume_delayed(net);
+        }
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
+        let (method, has_version) = (state.method, state.has_version);
+        // etcd's Go client never gets "no leader" from a starting etcd, and ends a watch whose login fails that way.
+        let wants_leader = state.wants_leader && (!state.is_go_client || self.admission.may_serve(method, now));
+        (state.times.received, state.request_length) = (now, message.len());
+        let is_first = state.request.receive();
+        if !is_first && !method.streams_requests() {
+            let status = decode_error(method, &message).unwrap_or_else(Status::second_stream_message);
+            return self.fail(net, caller, &status);
+        }
+        if method.is_unary() && !last {
+            // grpc-go ignores whatever follows the message of a unary call.
+            net.ignore_input(call);
+        }
+        self.metrics.count_received(method, message.len());
+        self.calls.slow_log.record_request(tag as usize, method, &message);
+        if self.observers.inspects_requests(method) {
+            self.observe_request(caller, method, &message);
+        }
+        if method.is_unary() {
+            let admitted = self.admission.check_learner(method, Some(&message));
+            let admitted = admitted.and_then(|()| has_version.then_some(()).ok_or_else(error::unknown_version));
+            if let Err(status) = admitted.and_then(|()| self.admission.check_leader(wants_leader)) {
+                return self.fail(net, caller, &status);
+            }
+        } else if is_first && let Err(status) = self.admission.check_learner(method, None) {
+            // The stream may have been opened before this member knew that it is a learner.
+            return self.fail(net, caller, &status);
+        }
+        let is_whole = last || method.is_unary() || method.streams_requests();
+        if !is_whole {
+            // A malformed message is rejected without waiting for the half-close.
+            let held = decode_error(method, &message).map_or_else(|| self.calls.hold(caller, &message), Err);
+            return self.fail_if(net, caller, held);
+        }
+        self.dispatch(net, caller, method, message);
+        if last {
+            self.half_closed(net, call, tag);
+        }
+    }
+
+    fn half_closed(&mut self, net: &mut Net, call: Call, tag: u64) {
+        let caller = Caller { call, tag };
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
+        let (method, has_message) = (state.method, !matches!(state.request, RequestState::Awaiting));
+        if let Some(message) = self.calls.release(caller) {
+            return self.dispatch(net, caller, method, message);
+        }
+        if method.streams_requests() {
+            if !self.delayed.push_half_close(caller) {
+                let services = self.services;
+                services.half_closed(self, net, caller, method);
+            }
+        } else if !has_message {
+            let status = match method.is_unary() {
+                true => Status::no_unary_message(),
+                false => Status::no_stream_message(),
+            };
+            self.fail(net, caller, &status);
+        }
+    }
+
+    fn truncated(&mut self, net: &mut Net, call: Call, tag: u64) {
+        let caller = Caller { call, tag };
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
+        let status = match state.method.is_unary() {
+            true => Status::truncated_unary(),
+            false => Status::truncated_stream(),
+        };
+        self.fail(net, caller, &status);
+    }
+
+    fn cancelled(&mut self, net: &mut Net, call: Call, tag: u64) {
+        let caller = Caller { call, tag };
+        let now = net.now();
+        let deadline = self.calls.get_mut(caller).and_then(|state| state.deadline);
+        let expired = deadline.is_some_and(|deadline| deadline <= now);
+        let status = match expired {
+            true => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
+            false => error::canceled(),
+        };
+        if let Some(auditor) = &mut self.observers.auditor {
+            auditor.canceled(call, now);
+        }
+        self.complete(net, caller, Err(&status));
+    }
+
+    fn writable(&mut self, net: &mut Net, call: Call, tag: u64) {
+        let caller = Caller { call, tag };
+        let Some(state) = self.calls.get_mut(caller) else {
+            return;
+        };
+        if let Some(writable) = &state.writable {
+            writable.notify();
+        }
+        let method = state.method;
+        if method.streams_requests() {
+            let services = self.services;
+            services.writable(self, net, caller, method);
+        }
+    }
+
+    fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
+        let role = self.settings.listener_roles.get(listener).copied().unwrap_or_default();
+        role == ListenerRole::Peer && self.peers.transport_serves(request)
+    }
+
+    fn streams_body(&self, request: &http1::Request) -> bool {
+        self.services.streams_body(request)
+    }
+
+    fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
+        self.peers.hand_over(stream, connection, request);
+    }
+
+    fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
+        self.follow_store();
+        let services = self.services;
+        services.http(self, net, exchange, &request, &body);
+    }
+
+    fn turn_end(&mut self, net: &mut Net) {
+        let services = self.services;
+        services.turn_end(self, net);
+        self.calls.flush_metrics(net.now());
+        if let Some(pressure) = self.watches.changed_pressure() {
+            self.log.report_watch_pressure(pressure);
+        }
+        if let Some(subscription) = self
+            .watches
+            .changed_subscription(self.admission.is_ready() && !self.delayed.is_empty())
+        {
+            self.log.post(Request::Subscribe(subscription));
+        }
+        self.send_hints();
+        self.log.flush();
+        self.log
+            .writes
+            .resume(net.now(), |connection| net.resume_reading(connection));
+    }
+
+    fn shutting_down(&mut self, net: &mut Net) {
+        self.stopping_since = Some(net.instant());
+        // Send the published events before their streams are closed.
+        let services = self.services;
+        services.turn_end(self, net);
+        for caller in self.calls.matching(|state| state.method.is_endless()) {
+            net.set_expendable(caller.call);
+            self.fail(net, caller, &error::stopped());
+        }
+        for delayed in self.delayed.take_if(|_| true) {
+            self.fail(net, delayed.caller, &self.not_ready(delayed.caller));
+        }
+    }
+}
+
+/// Rejects a call because of its headers, before it has a `CallState`.
+#[cold]
+fn refuse(method: Method, credentials: Rc<Credentials>, status: Status) -> ParsedHeaders {
+    ParsedHeaders::Refused(status, Some(RefusedCall { method, credentials }))
+}
+
+impl ApiCore {
+    /// Whether a new call is served. During a shutdown, clients have calls on the way that GOAWAY does not refuse.
+    fn accepts(&self, method: Method) -> bool {
+        !self.is_stopping() || !method.is_endless() && self.admission.is_ready()
+    }
+
+    /// Authorizes a request message and passes it to its handler.
+    fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
+        self.follow_store();
+        if !self.admission.may_serve(method, net.now()) {
+            if !self
+                .delayed
+                .push(Awaited::Readiness, net.now(), caller, method, &message)
+            {
+                self.fail(net, caller, &self.not_ready(caller));
+            }
+            return;
+        }
+        if let Some(index) = self.auth(caller).awaited_login()
+            && self
+                .delayed
+                .push(Awaited::Login(index), net.now(), caller, method, &message)
+        {
+            return;
+        }
+        if self.observers.auditor.is_some() {
+            self.observe_dispatch(caller, method);
+        }
+        let services = self.services;
+        let mut admitted = self.auth(caller).authorize(method.permission());
+        if has_keys(method) {
+            let key = first_key(method, &message).unwrap_or_default();
+            self.classify(caller, key);
+            admitted = admitted.and_then(|()| self.check_rate(net, caller, key, message.len()));
+        } else if method != Method::Watch {
+            self.classify(caller, b"");
+        }
+        self.add_cpu_wait(caller);
+        let result = match admitted {
+            Ok(()) => services.call(self, net, caller, method, message),
+            Err(status) => Err(status),
+        };
+        self.fail_if(net, caller, result);
+    }
+
+    /// Dispatches the delayed requests that can be served now, and fails those that have waited too long.
+    pub(in crate::api) fn resume_delayed(&mut self, net: &mut Net) {
+        self.admission.update_readiness();
+        if self.delayed.is_empty() {
+            return;
+        }
+        let (now, timeout) = (net.now(), self.settings.request_timeout);
+        let applied_index = self.reads.index.pin().view().applied_index;
+        let can_serve = |admission: &CallAdmission, request: &DelayedRequest| match request.awaited {
+            Awaited::Readiness => admission.may_serve(request.method, now),
+            Awaited::Login(index) => index < applied_index,
+        };
+        let due = self.delayed.take_if(|request| {
+            let Some(state) = self.calls.get(request.caller) else {
+                return true;
+            };
+            let waited = now.saturating_sub(request.since);
+            let may_redirect = state.is_go_client && request.awaited == Awaited::Readiness;
+            can_serve(&self.admission, request)
+                || waited >= timeout
+                || may_redirect && self.admission.should_redirect(request.method, waited)
+        });
+        for request in due {
+            let caller = request.caller;
+            if self.calls.get(caller).is_none() {
+                continue;
+            }
+            match request.awaited {
+                _ if can_serve(&self.admission, &request) => self.resume(net, request),
+                Awaited::Readiness => self.fail(net, caller, &self.not_ready(caller)),
+                Awaited::Login(_) => self.fail(net, caller, &error::auth(AuthError::InvalidToken)),
+            }
+        }
+    }
+
+    fn resume(&mut self, net: &mut Net, request: DelayedRequest) {
+        let (caller, method) = (request.caller, request.method);
+        let Some(message) = request.message else {
+            return self.half_closed(net, caller.call, caller.tag);
+        };
+        // The member may have found out in the meantime that it is a learner.
+        let unary_request = method.is_unary().then_some(&message);
+        match self.admission.check_learner(method, unary_request) {
+            Ok(()) => self.dispatch(net, caller, method, message),
+            Err(status) => self.fail(net, caller, &status),
+        }
+    }
+
+    /// The status for a call that is refused because this member has not caught up.
+    fn not_ready(&self, caller: Caller) -> Status {
+        if self.calls.get(caller).is_some_and(|state| state.is_go_client) {
+            error::no_connection()
+        } else {
+            error::not_ready()
+        }
+    }
+
+    /// Switches to the newest store, if a raft snapshot has replaced the one that this thread reads. Called before
+    /// anything is read for a request or a reply.
+    pub(in crate::api) fn follow_store(&mut self) {
+        while self.reads.switch_store() {
+            let services = self.services;
+            services.store_replaced(self);
+            self.watches.store_replaced();
+            let Some(connections) = self.connections() else {
+                continue;
+            };
+            // After the grace period, wake reads of the old store that are blocked on flow control, so they fail.
+            serve::spawn(async move {
+                serve::sleep(REPLACED_STORE_GRACE).await;
+                connections.with(|core, _| core.calls.wake_tasks());
+            });
+        }
+    }
+
+    /// Fails the streams that require a leader, once there has been no leader for a while. Called periodically.
+    pub fn end_leaderless(&mut self, net: &mut Net) {
+        if self.admission.poll_leaderless(net.now()) {
+            for caller in self
+                .calls
+                .matching(|state| state.wants_leader && !state.method.is_unary())
+            {
+                self.fail(net, caller, &error::no_leader());
+            }
+        }
+    }
+}
+
+/// The status for a malformed request of a server-streaming call.
+fn decode_error(method: Method, message: &Bytes) -> Option<Status> {
+    let decoded = match method {
+        Method::RangeStream => decode::<RangeRequest>(message.clone()).map(drop),
+        Method::Observe => decode::<LeaderRequest>(message.clone()).map(drop),
+        _ => decode::<HealthCheckRequest>(message.clone()).map(drop),
+    };
+    decoded.err().map(|error| error::stream_status(&error))
+}

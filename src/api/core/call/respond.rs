@@ -1,0 +1,76 @@
+//! Completes calls: sends the response or the error, and releases the call's state.
+
+use super::caller::Caller;
+use crate::api::core::ApiCore;
+use crate::api::error;
+use crate::api::method::Method;
+use crate::grpc::Status;
+use crate::limits::API_PART_BYTES;
+use crate::net::Net;
+use prost::Message;
+
+impl ApiCore {
+    /// Completes a unary call with a response of any length.
+    pub(in crate::api) fn respond(&mut self, net: &mut Net, caller: Caller, message: &impl Message) {
+        let length = message.encoded_len();
+        if length > API_PART_BYTES {
+            let sent = self.respond_bytes(net, caller, &message.encode_to_vec());
+            // If this call is a write, it has already taken effect, and "too many requests" would imply otherwise.
+            let is_write = self
+                .calls
+                .get(caller)
+                .is_some_and(|state| state.method.has_long_write_response());
+            let sent = sent.map_err(|status| if is_write { error::timed_out() } else { status });
+            return self.fail_if(net, caller, sent);
+        }
+        self.reply(net, caller, length, |out| message.encode_raw(out));
+    }
+
+    /// Completes a unary call immediately with a short message of `length` bytes, which `write` appends.
+    pub(in crate::api) fn reply(
+        &mut self,
+        net: &mut Net,
+        caller: Caller,
+        length: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        // Fails only if the call has been closed.
+        let _ = caller.reply(net, length, |out| {
+            write(out);
+            if self.observers.inspects_responses() {
+                self.observers.response_encoded(caller, &out[out.len() - length..]);
+            }
+        });
+        self.complete_ok(net, caller, length);
+    }
+
+    /// Completes a call with a status and no further message.
+    pub(in crate::api) fn fail(&mut self, net: &mut Net, caller: Caller, status: &Status) {
+        let _ = caller.finish(net, status);
+        self.complete(net, caller, Err(status));
+    }
+
+    /// Fails the call if `result` is an error.
+    pub(in crate::api) fn fail_if(&mut self, net: &mut Net, caller: Caller, result: Result<(), Status>) {
+        if let Err(status) = result {
+            self.fail(net, caller, &status);
+        }
+    }
+
+    /// Releases the state of a call whose response has been sent. `length` is the number of response bytes not yet
+    /// counted in the metrics.
+    pub(in crate::api::core) fn complete_ok(&mut self, net: &Net, caller: Caller, length: usize) {
+        self.metrics.count_sent_bytes(length);
+        self.complete(net, caller, Ok(length));
+    }
+
+    /// Releases a call's state, and its watches if it is a watch stream.
+    pub(in crate::api::core) fn complete(&mut self, net: &Net, caller: Caller, result: Result<usize, &Status>) {
+        if self.observers.is_active() {
+            self.observe_completion(caller, net.now(), result);
+        }
+        if self.calls.complete(caller, net.now(), result) == Some(Method::Watch) {
+            self.watches.close(caller, &self.metrics);
+        }
+    }
+}

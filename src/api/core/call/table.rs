@@ -1,0 +1,297 @@
+//! The table of a serve core's open gRPC calls.
+
+use super::caller::Caller;
+use super::keep_alives::KeepAlives;
+use crate::api::core::access::credentials::Credentials;
+use crate::api::core::observers::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
+use crate::api::core::observers::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
+use crate::api::core::observers::spans::{SpanContext, Tracer};
+use crate::api::method::Method;
+use crate::flow::Flow;
+use crate::grpc::{Code, Status};
+use crate::io::ordered_slab::OrderedSlab;
+use crate::limits::API_HELD_BYTES;
+use crate::net::Call;
+use crate::reactor::serve::Notify;
+use bytes::Bytes;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How much of a call's request side has arrived.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::api) enum RequestState {
+    /// No request message has arrived yet.
+    Awaiting,
+    /// At least one request message has arrived.
+    Received,
+    /// The only message of a server-streaming call. As in grpc-go, it is dispatched once the client has half-closed.
+    Held(Bytes),
+    /// The client has closed a request stream, and the call completes after its last response.
+    HalfClosed,
+}
+
+impl RequestState {
+    /// Records the arrival of a message. Returns whether it is the first.
+    pub(in crate::api::core) fn receive(&mut self) -> bool {
+        let is_first = matches!(self, RequestState::Awaiting);
+        if is_first {
+            *self = RequestState::Received;
+        }
+        is_first
+    }
+
+    fn take_held(&mut self) -> Option<Bytes> {
+        let RequestState::Held(message) = self else { return None };
+        let message = std::mem::take(message);
+        *self = RequestState::Received;
+        Some(message)
+    }
+}
+
+/// The state of an open call.
+pub(in crate::api) struct CallState {
+    pub(in crate::api::core) call: Call,
+    pub method: Method,
+    /// The flow of the latest request message.
+    pub(in crate::api::core) flow: Flow,
+    pub request: RequestState,
+    /// Lease keep-alive requests that have no response yet.
+    pub keep_alives: KeepAlives,
+    /// Whether the delivery of this stream's further request messages is paused, for backpressure.
+    pub paused: bool,
+    pub(in crate::api::core) times: CallTimestamps,
+    pub(in crate::api::core) progress: RaftWaitProgress,
+    /// The client's address; `None` on a Unix socket. Kept here, because a call can outlive its connection.
+    pub(in crate::api::core) address: Option<SocketAddr>,
+    /// The common name of the connection's client certificate. Only for logs: `credentials` decide what is allowed.
+    pub(in crate::api::core) certificate: Option<Rc<str>>,
+    /// The size of the latest request message.
+    pub(in crate::api::core) request_length: usize,
+    /// The size of a response that is being sent in parts, or the total size of the messages a stream has sent so far.
+    pub(in crate::api::core) response_length: usize,
+    /// The call's deadline, from the client's `grpc-timeout`.
+    pub(in crate::api::core) deadline: Option<Duration>,
+    /// Wakes the call's task when there is send capacity or the call completes.
+    pub(in crate::api::core) writable: Option<Rc<Notify>>,
+    /// Whether the `client-api-version` metadata is absent or valid UTF-8.
+    pub(in crate::api::core) has_version: bool,
+    /// Whether the call has that metadata, which etcd's Go client sends.
+    pub(in crate::api::core) is_go_client: bool,
+    /// Whether the call has `hasleader: true` in its metadata.
+    pub(in crate::api::core) wants_leader: bool,
+    /// The trace context, if the call is traced.
+    pub(in crate::api::core) span_context: Option<Box<SpanContext>>,
+    pub(in crate::api::core) credentials: Rc<Credentials>,
+    /// The user who owns the stream's watches; set once authentication has required a user.
+    pub watcher: Option<Box<str>>,
+}
+
+impl CallState {
+    /// The state of a call that starts `now`.
+    pub(in crate::api::core) fn new(
+        call: Call,
+        method: Method,
+        now: Duration,
+        credentials: Rc<Credentials>,
+    ) -> CallState {
+        CallState {
+            call,
+            method,
+            request: RequestState::Awaiting,
+            flow: Flow::default(),
+            keep_alives: KeepAlives::default(),
+            paused: false,
+            times: CallTimestamps::new(now),
+            progress: RaftWaitProgress::Pending,
+            address: None,
+            certificate: None,
+            request_length: 0,
+            response_length: 0,
+            deadline: None,
+            writable: None,
+            has_version: true,
+            is_go_client: false,
+            wants_leader: false,
+            span_context: None,
+            credentials,
+            watcher: None,
+        }
+    }
+
+    /// The caller's name for logs and load reports: its user if that has been verified, or else its certificate's name.
+    pub(in crate::api::core) fn known_user(&self) -> &str {
+        match self.credentials.known_user() {
+            "" => self.certificate.as_deref().unwrap_or_default(),
+            user => user,
+        }
+    }
+}
+
+/// Formats a client's address for logs and load reports.
+pub(in crate::api::core) fn address_text(address: Option<SocketAddr>) -> String {
+    match address {
+        Some(address) => SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
+        None => "unix".to_string(),
+    }
+}
+
+/// The open calls of a serve core, with the metrics, slow log and tracing of their completion.
+pub(in crate::api) struct Calls {
+    states: OrderedSlab<CallState>,
+    /// Total size of the messages in [`RequestState::Held`].
+    held_bytes: usize,
+    /// Calls that completed in this loop iteration.
+    completed: Vec<CompletedCall>,
+    pub(in crate::api::core) slow_log: SlowLog,
+    pub(in crate::api::core) tracer: Option<Tracer>,
+    metrics: LocalMetrics,
+}
+
+impl Calls {
+    pub(in crate::api::core) fn new(slow_request_threshold: Duration, metrics: LocalMetrics) -> Calls {
+        Calls {
+            states: OrderedSlab::default(),
+            held_bytes: 0,
+            completed: Vec::new(),
+            slow_log: SlowLog::new(slow_request_threshold),
+            tracer: None,
+            metrics,
+        }
+    }
+
+    /// Adds a call that has started.
+    pub(in crate::api::core) fn insert(&mut self, state: CallState) -> Caller {
+        let call = state.call;
+        let tag = self.states.insert(state) as u64;
+        Caller { call, tag }
+    }
+
+    /// The state of a call; `None` once the call has completed, even if another call has reused its table key.
+    pub fn get(&self, caller: Caller) -> Option<&CallState> {
+        let state = self.states.get(caller.tag as usize);
+        state.filter(|state| state.call == caller.call)
+    }
+
+    /// Like [`Calls::get`], but returns the call's state mutably.
+    pub fn get_mut(&mut self, caller: Caller) -> Option<&mut CallState> {
+        let state = self.states.get_mut(caller.tag as usize);
+        state.filter(|state| state.call == caller.call)
+    }
+
+    /// The state of the call that currently has this key in the call table.
+    pub fn by_tag(&self, tag: u64) -> Option<&CallState> {
+        self.states.get(tag as usize)
+    }
+
+    /// The open calls that match `predicate`.
+    pub fn matching(&self, predicate: impl Fn(&CallState) -> bool) -> Vec<Caller> {
+        let matches = self.states.iter().filter(|(_, state)| predicate(state));
+        let callers = matches.map(|(key, state)| Caller {
+            call: state.call,
+            tag: key as u64,
+        });
+        callers.collect()
+    }
+
+    /// Wakes all tasks that wait for send capacity, so that they check their deadlines.
+    pub(in crate::api::core) fn wake_tasks(&self) {
+        let tasks = self.states.iter().filter_map(|(_, state)| state.writable.as_ref());
+        tasks.for_each(|task| task.notify());
+    }
+
+    /// Records the end of a call's wait for raft, for the slow request log.
+    pub fn set_progress(&mut self, caller: Caller, progress: RaftWaitProgress) {
+        if let Some(state) = self.get_mut(caller) {
+            state.progress = progress;
+        }
+    }
+
+    /// Buffers a call's message until its client half-closes. Fails if too many bytes are buffered.
+    pub(in crate::api::core) fn hold(&mut self, caller: Caller, message: &[u8]) -> Result<(), Status> {
+        if self.held_bytes + message.len() > API_HELD_BYTES {
+            let text = "grpc: too many bytes buffered for calls whose clients have not closed their send direction";
+            return Err(Status::new(Code::ResourceExhausted, text));
+        }
+        self.held_bytes += message.len();
+        if let Some(state) = self.get_mut(caller) {
+            // Copied, because the message may be a slice of a much larger buffer.
+            state.request = RequestState::Held(Bytes::copy_from_slice(message));
+        }
+        Ok(())
+    }
+
+    /// Takes the request message that `hold` buffered until the client half-closed.
+    pub(in crate::api::core) fn release(&mut self, caller: Caller) -> Option<Bytes> {
+        let message = self.get_mut(caller)?.request.take_held()?;
+        self.held_bytes -= message.len();
+        Some(message)
+    }
+
+    /// Records that a unary response of `length` bytes starts `now`, to be sent in parts.
+    pub fn response_started(&mut self, caller: Caller, now: Duration, length: usize) {
+        self.metrics.count_sent_bytes(length);
+        if let Some(state) = self.get_mut(caller) {
+            state.times.responded = Some(now);
+            state.response_length = length;
+        }
+    }
+
+    /// Counts a message of a `RangeStream` or a `Snapshot`.
+    pub fn count_streamed(&mut self, caller: Caller, method: Method, length: usize) {
+        self.metrics.count_streamed(method, length);
+        if let Some(state) = self.get_mut(caller) {
+            state.response_length += length;
+        }
+    }
+
+    /// Removes a completed call and wakes its task; `result` is the response size in bytes, or the error. Returns the
+    /// call's method, or `None` if the call had already completed.
+    pub(in crate::api::core) fn complete(
+        &mut self,
+        caller: Caller,
+        now: Duration,
+        result: Result<usize, &Status>,
+    ) -> Option<Method> {
+        let state = self.get_mut(caller)?;
+        let (method, writable, times) = (state.method, state.writable.take(), state.times);
+        let (progress, response_length) = (state.progress, state.response_length);
+        let has_request = !matches!(state.request, RequestState::Awaiting);
+        let (held, span_context) = (state.request.take_held(), state.span_context.take());
+        self.held_bytes -= held.map_or(0, |message| message.len());
+        let tag = caller.tag as usize;
+        if self.slow_log.is_slow(&times, now) {
+            if !has_request {
+                // No request arrived, so clear the slow log's entry, which still holds that of an earlier call.
+                self.slow_log.record_request(tag, method, &[]);
+            }
+            let result = result.map(|length| length.max(response_length));
+            let state = self.states.get(tag).expect("a completed call keeps its state");
+            let call = SlowCall {
+                tag,
+                remote: &|| address_text(state.address),
+                user: state.known_user(),
+                method,
+                times,
+                progress,
+                result,
+            };
+            self.slow_log.log(call, now, &self.metrics);
+        }
+        self.states.remove(tag);
+        if let (Some(span_context), Some(tracer)) = (span_context, &mut self.tracer) {
+            tracer.end_span(span_context, method, &times, now, result.err());
+        }
+        let code = result.err().map_or(Code::Ok, |status| status.code);
+        self.completed.push(CompletedCall { method, code, times });
+        if let Some(writable) = writable {
+            writable.notify();
+        }
+        Some(method)
+    }
+
+    /// Moves the calls completed in this loop iteration into the metrics.
+    pub(in crate::api::core) fn flush_metrics(&mut self, now: Duration) {
+        self.metrics.count_completed(self.completed.drain(..), now);
+    }
+}

@@ -1,0 +1,225 @@
+//! The client through which a serve core uses the log core. It sends
+//! requests, matches replies to their waiters, and bounds what is in flight.
+
+use super::read_index::ReadIndexQueue;
+use super::waiter::Waiter;
+use crate::api::core::ApiServerSettings;
+use crate::api::error;
+use crate::flow::{WatchPressure, WriteBacklog};
+use crate::grpc::Status;
+use crate::io::ordered_slab::OrderedSlab;
+use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
+use crate::log_core::mailbox::messages::Request;
+use crate::net::ConnectionKey;
+use crate::pages::prefetch::prefetch_ahead_of;
+use crate::proto::etcdserverpb::RequestHeader;
+use crate::proto::wire::{put_varint, varint_length};
+use crate::reactor::mailbox::{SendError, Sender};
+use crate::state::delta::GuardedPut;
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The bits of a request id that hold the counter. The rest identify the member.
+const REQUEST_ID_MASK: u64 = (1 << 48) - 1;
+
+/// The protobuf field number of `InternalRaftRequest.header`.
+const HEADER_FIELD: u32 = 100;
+
+/// A client's write, to be wrapped in an `InternalRaftRequest` without being encoded again.
+pub(in crate::api) struct Proposal<'a> {
+    /// The request's protobuf field number in `InternalRaftRequest`.
+    pub field: u32,
+    /// The encoded request.
+    pub message: &'a [u8],
+    /// The cost against the backend quota; 0 if the quota does not apply.
+    pub quota_bytes: usize,
+    /// The position in `message` of a put to make a delta entry for.
+    pub guarded_put: Option<GuardedPut>,
+}
+
+/// A request to the log core that has no reply yet.
+struct PendingRaftRequest {
+    /// Part of the reply token, so that a late reply does not match a later request with the same in-flight table key.
+    generation: u32,
+    waiter: Waiter,
+    since: Duration,
+    /// The size of a client's write; 0 for other requests.
+    bytes: usize,
+}
+
+/// Sends one serve core's requests to the log core, and tracks them until their replies arrive.
+pub(in crate::api) struct LogClient {
+    to_log_core: Sender<Request, 1>,
+    /// Requests that did not fit into the log core's mailbox. There are at most as many as are in flight, plus a few
+    /// that expect no reply.
+    backlog: VecDeque<Request>,
+    in_flight: OrderedSlab<PendingRaftRequest>,
+    generation: u32,
+    timeout: Duration,
+
+    pub(in crate::api::core) writes: WriteBacklog<ConnectionKey>,
+    pub(in crate::api::core) read_index: ReadIndexQueue,
+
+    member_id: u64,
+    last_id: u64,
+    max_request_bytes: usize,
+    /// Log entries are split off this buffer, to avoid an allocation for each.
+    entry_buffer: BytesMut,
+}
+
+impl LogClient {
+    /// Creates the client through which serve core number `core` sends requests to the log core.
+    pub(in crate::api::core) fn new(
+        to_log_core: Sender<Request, 1>,
+        settings: &ApiServerSettings,
+        core: usize,
+    ) -> LogClient {
+        LogClient {
+            to_log_core,
+            backlog: VecDeque::new(),
+            in_flight: OrderedSlab::default(),
+            generation: 0,
+            timeout: settings.request_timeout + API_LOG_CORE_GRACE,
+            writes: WriteBacklog::new(settings.write_limits),
+            read_index: ReadIndexQueue::default(),
+            member_id: settings.identity.member_id,
+            last_id: settings.first_request_id.wrapping_add((core as u64) << 40),
+            max_request_bytes: settings.max_request_bytes,
+            entry_buffer: BytesMut::with_capacity(API_PROPOSALS_BYTES),
+        }
+    }
+
+    /// A request id that is unique in the cluster: the low bits of the member id, then a counter whose start differs
+    /// between serve cores and between restarts.
+    pub fn next_request_id(&mut self) -> u64 {
+        self.last_id = self.last_id.wrapping_add(1);
+        (self.member_id << 48) | (self.last_id & REQUEST_ID_MASK)
+    }
+
+    /// Encodes the log entry for a proposal. Fails if it exceeds `--max-request-bytes`.
+    pub(in crate::api::core) fn encode_entry(
+        &mut self,
+        header: &RequestHeader,
+        proposal: &Proposal<'_>,
+    ) -> Result<Bytes, Status> {
+        let Proposal { field, message, .. } = *proposal;
+        let header_length = header.encoded_len();
+        let length = field_length(HEADER_FIELD, header_length) + field_length(field, message.len());
+        if length > self.max_request_bytes {
+            return Err(error::too_large());
+        }
+        let entry = &mut self.entry_buffer;
+        entry.reserve(length);
+        put_varint(entry, u64::from(HEADER_FIELD) << 3 | 2);
+        put_varint(entry, header_length as u64);
+        header.encode_raw(entry);
+        put_varint(entry, u64::from(field) << 3 | 2);
+        put_varint(entry, message.len() as u64);
+        entry.put_slice(message);
+        prefetch_ahead_of(entry);
+        Ok(entry.split().freeze())
+    }
+
+    /// Whether a request of `bytes` bytes may be sent to the log core. The limit bounds memory use when that thread
+    /// falls behind.
+    pub(in crate::api::core) fn has_capacity(&self, bytes: usize) -> bool {
+        let used = self.writes.bytes();
+        (used == 0 || used + bytes <= API_WAITING_BYTES) && self.in_flight.len() < API_WAITING
+    }
+
+    /// Sends the request that `request` builds from a token. The reply with that token goes to `waiter`.
+    pub(in crate::api::core) fn send(
+        &mut self,
+        now: Duration,
+        waiter: Waiter,
+        bytes: usize,
+        request: impl FnOnce(u64) -> Request,
+    ) {
+        self.generation = self.generation.wrapping_add(1);
+        if let Waiter::Write { flow, .. } = &waiter {
+            self.writes.add(*flow, bytes, now);
+        }
+        let key = self.in_flight.insert(PendingRaftRequest {
+            generation: self.generation,
+            waiter,
+            since: now,
+            bytes,
+        });
+        self.post(request((u64::from(self.generation) << 32) | key as u64));
+    }
+
+    /// Reports a change of the watches' lag. It replaces a report that still waits, so that they cannot pile up.
+    pub(in crate::api::core) fn report_watch_pressure(&mut self, pressure: WatchPressure) {
+        self.backlog
+            .retain(|request| !matches!(request, Request::WatchPressure(_)));
+        self.post(Request::WatchPressure(pressure));
+    }
+
+    /// Sends a request to the log core without waiting for a reply.
+    pub fn post(&mut self, request: Request) {
+        if !self.backlog.is_empty() {
+            self.backlog.push_back(request);
+            return;
+        }
+        match self.to_log_core.push(API_MAILBOX_LANE, request) {
+            Ok(()) | Err(SendError::Closed(_)) => {}
+            Err(SendError::Full(request)) => self.backlog.push_back(request),
+        }
+    }
+
+    /// Like `post`, for a request that may be lost: it is dropped if the log core is behind.
+    pub(in crate::api::core) fn post_or_drop(&mut self, request: Request) {
+        if self.backlog.is_empty() {
+            self.post(request);
+        }
+    }
+
+    /// Moves as many backlogged requests as fit into the log core's mailbox, and wakes that thread.
+    pub(in crate::api::core) fn flush(&mut self) {
+        while let Some(request) = self.backlog.pop_front() {
+            if let Err(SendError::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
+                self.backlog.push_front(request);
+                break;
+            }
+        }
+        self.to_log_core.ring();
+    }
+
+    /// Takes the call or task that waits for the reply with this token; `None` if the request has timed out.
+    pub(in crate::api::core) fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
+        let key = token as u32 as usize;
+        let request = self.in_flight.get(key)?;
+        (u64::from(request.generation) == token >> 32).then(|| self.remove(key, now))
+    }
+
+    /// The table keys of all requests in flight to the log core.
+    pub(in crate::api::core) fn keys(&self) -> Vec<usize> {
+        self.in_flight.iter().map(|(key, _)| key).collect()
+    }
+
+    /// The table keys of the in-flight requests that have timed out.
+    pub(in crate::api::core) fn expired_keys(&self, now: Duration, compact_revision: i64) -> Vec<usize> {
+        let expired = self.in_flight.iter().filter(|(_, request)| {
+            request.since + self.timeout <= now && request.waiter.can_time_out(compact_revision)
+        });
+        expired.map(|(key, _)| key).collect()
+    }
+
+    /// Removes an in-flight request, and returns the call or task that waits for its reply.
+    pub(in crate::api::core) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
+        let PendingRaftRequest {
+            waiter, since, bytes, ..
+        } = self.in_flight.remove(key).expect("the key of a request in flight");
+        if let Waiter::Write { flow, .. } = &waiter {
+            self.writes.remove(*flow, bytes, since, now);
+        }
+        waiter
+    }
+}
+
+/// The encoded size of a length-delimited field with `length` bytes of content.
+fn field_length(number: u32, length: usize) -> usize {
+    varint_length(u64::from(number) << 3) + varint_length(length as u64) + length
+}

@@ -1,0 +1,37 @@
+//! Makes the delta entry for a client's guarded put, from the base in this serve core's memory.
+
+use crate::api::core::ApiCore;
+use crate::api::core::call::caller::Caller;
+use crate::pages::RecordId;
+use crate::state::delta::{GuardedPut, find_base};
+use bytes::Bytes;
+
+impl ApiCore {
+    /// The delta entry for `entry`, if it is worth proposing. A base that is not in memory is not waited for.
+    pub(in crate::api::core) fn encode_delta(
+        &mut self,
+        caller: Caller,
+        entry: &[u8],
+        put: &GuardedPut,
+    ) -> Option<Bytes> {
+        let pinned = self.reads.index.pin();
+        let (view, key) = (pinned.view(), &entry[put.key.clone()]);
+        // Apply refuses a caller who may not read the key, but the size of its delta, which shows in the metrics, would
+        // let it guess the value piece by piece (safety rule 47).
+        if let Some(permissions) = &view.permissions {
+            let principal = self.auth(caller).principal(permissions).ok()?;
+            principal.may_read(key, b"").ok()?;
+        }
+        // A base that is superseded serves too, so an update that will fail for a conflict is just as small.
+        let Some(base) = find_base(&pinned, key, put.revision, put.revision.min(view.revision)) else {
+            return self.deltas.encode(entry, put, None);
+        };
+        if let Some(recent) = view.window.get(base) {
+            return self.deltas.encode(entry, put, Some(recent.fields().value));
+        }
+        let id = RecordId::new(base.main, base.sub);
+        let stored = view.pages.record(&mut self.reads.pages.cache(), id).ok().flatten();
+        let value = stored.as_ref().map(|record| record.view().value);
+        self.deltas.encode(entry, put, value)
+    }
+}

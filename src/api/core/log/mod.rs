@@ -1,0 +1,8 @@
+//! A serve core's requests to the log core: proposals, ReadIndex rounds, queries and lease renewals.
+
+pub(super) mod client;
+pub(super) mod deltas;
+pub(super) mod read_index;
+pub(super) mod renewers;
+pub(super) mod submit;
+pub(super) mod waiter;

@@ -1,0 +1,217 @@
+//! Submits requests to the log core on behalf of calls and tasks, and fails them if they are rejected or time out.
+
+use super::client::Proposal;
+use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter, WriteRequest};
+use crate::api::core::ApiCore;
+use crate::api::core::call::caller::Caller;
+use crate::api::error;
+use crate::flow::{Backpressure, Flow};
+use crate::grpc::Status;
+use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
+use crate::net::{Connections, Net};
+use bytes::Bytes;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Sends a query to the log core and waits for the reply.
+pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
+    round_trip(connections, question, TaskRequestKind::Query).await
+}
+
+/// Like [`query`], without the request timeout.
+pub(in crate::api::core) async fn long_query<Q: RaftLoopRequest>(
+    connections: &Connections<ApiCore>,
+    question: Q,
+) -> Result<Q::Response, Status> {
+    round_trip(connections, question, TaskRequestKind::LongQuery).await
+}
+
+/// Proposes an entry and waits until it is applied.
+pub(in crate::api::core) async fn propose(
+    connections: &Connections<ApiCore>,
+    proposal: Propose,
+    kind: TaskRequestKind,
+) -> Result<AppliedProposal, Status> {
+    round_trip(connections, proposal, kind).await
+}
+
+async fn round_trip<Q: RaftLoopRequest>(
+    connections: &Connections<ApiCore>,
+    question: Q,
+    kind: TaskRequestKind,
+) -> Result<Q::Response, Status> {
+    let result = Oneshot::new();
+    let waiter = Waiter::Task {
+        result: result.clone(),
+        kind,
+    };
+    connections.with(|core, net| core.send_request(net, waiter, |token| question.request(token)));
+    rpc::response::<Q>(result.wait().await?).map_err(error::dropped)
+}
+
+/// Waits until the published store view contains everything that was committed before this call.
+pub async fn read_index(connections: &Connections<ApiCore>) -> Result<(), Status> {
+    let result = Oneshot::new();
+    connections.with(|core, net| match core.reads.is_multi_voter() {
+        true => core.enqueue_read(net, PendingRead::Task { result: result.clone() }),
+        false => result.complete(Ok(())),
+    });
+    result.wait().await
+}
+
+impl ApiCore {
+    /// Sends the log core a request whose reply goes to `waiter`, or fails the waiter if too many are in flight.
+    pub(in crate::api) fn send_request(&mut self, net: &mut Net, waiter: Waiter, request: impl FnOnce(u64) -> Request) {
+        self.send_sized(net, waiter, 0, request);
+    }
+
+    fn send_sized(&mut self, net: &mut Net, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
+        match self.log.has_capacity(bytes) {
+            true => self.log.send(net.now(), waiter, bytes, request),
+            false => self.fail_waiter(net, waiter, &error::dropped(RequestDropReason::TooManyRequests)),
+        }
+    }
+
+    /// Proposes a client's write. `payload` gets the log entry and the request's range in it, and returns what the
+    /// response needs. Keeping the received bytes instead would prevent the reuse of their buffer.
+    pub(in crate::api) fn propose(
+        &mut self,
+        net: &mut Net,
+        caller: Caller,
+        proposal: &Proposal<'_>,
+        payload: impl FnOnce(&Bytes, Range<usize>) -> WriteRequest,
+    ) -> Result<(), Status> {
+        let flow = self.flow_of(caller);
+        match self
+            .log
+            .writes
+            .check(flow, proposal.message.len(), caller.call.connection, net.now())
+        {
+            Backpressure::Accept => {}
+            Backpressure::Pause => {
+                self.metrics.pauses.add(1);
+                net.pause_reading(caller.call.connection);
+            }
+            Backpressure::Refuse => return Err(error::dropped(RequestDropReason::TooManyRequests)),
+        }
+        let id = self.log.next_request_id();
+        let header = self.auth(caller).request_header(id)?;
+        let entry = self.log.encode_entry(&header, proposal)?;
+        let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
+        let start = length - proposal.message.len();
+        let delta =
+            (proposal.guarded_put.as_ref()).and_then(|put| self.encode_delta(caller, &entry, &put.shifted(start)));
+        let payload = payload(&entry, start..length);
+        let deadline = self.deadline_for_log_core(net, caller);
+        let request = |token| {
+            Propose {
+                id,
+                flow: Some(flow),
+                payload: entry,
+                delta,
+                quota_bytes,
+                deadline,
+            }
+            .request(token)
+        };
+        self.send_sized(net, Waiter::Write { caller, flow, payload }, length, request);
+        Ok(())
+    }
+
+    /// The flow of a call.
+    pub(in crate::api::core) fn flow_of(&self, caller: Caller) -> Flow {
+        self.calls.get(caller).map(|state| state.flow).unwrap_or_default()
+    }
+
+    /// The deadline of a call on the log core's clock.
+    pub(in crate::api::core) fn deadline_for_log_core(&self, net: &Net, caller: Caller) -> Option<Duration> {
+        let left = self.calls.get(caller)?.deadline?.saturating_sub(net.now());
+        let now = net.instant().saturating_duration_since(self.settings.log_core_epoch);
+        now.checked_add(left)
+    }
+
+    /// Queues a linearizable read for the next ReadIndex round.
+    pub(in crate::api) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
+        let bytes = read.bytes();
+        if !self.log.read_index.has_capacity(bytes) {
+            return self.fail_read(net, read, &error::dropped(RequestDropReason::TooManyRequests));
+        }
+        self.log.read_index.push(read, bytes);
+        self.start_read_index(net);
+    }
+
+    fn start_read_index(&mut self, net: &mut Net) {
+        if let Some(reads) = self.log.read_index.start_round() {
+            self.send_request(net, Waiter::Reads { reads }, |token| Request::ReadIndex { token });
+        }
+    }
+
+    /// Ends the ReadIndex round in flight, and starts the next if reads are queued.
+    pub(in crate::api) fn read_index_completed(&mut self, net: &mut Net) {
+        self.log.read_index.finish_round();
+        self.start_read_index(net);
+    }
+
+    /// Finds the waiter for a reply from the log core. `None` if the request has timed out, or if the reply was
+    /// delivered to a task.
+    pub(in crate::api) fn take_waiter(&mut self, net: &Net, reply: Reply) -> Option<(Waiter, Reply)> {
+        let waiter = self.log.take(reply.token()?, net.now())?;
+        if let Reply::Dropped { reason, .. } = reply
+            && !matches!(
+                reason,
+                RequestDropReason::TooManyRequests | RequestDropReason::NoSpace | RequestDropReason::Stopping
+            )
+        {
+            self.metrics.proposals_failed.add(u64::from(waiter.is_write()));
+        }
+        match waiter {
+            Waiter::Task { result, .. } => {
+                result.complete(Ok(reply));
+                None
+            }
+            waiter => Some((waiter, reply)),
+        }
+    }
+
+    /// Fails the calls or tasks that wait for a reply from the log core.
+    pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
+        match waiter {
+            Waiter::Write { caller, .. } | Waiter::KeepAlive { caller, .. } => self.fail(net, caller, status),
+            Waiter::Reads { reads } => {
+                self.read_index_completed(net);
+                reads.into_iter().for_each(|read| self.fail_read(net, read, status));
+            }
+            Waiter::Task { result, .. } => result.complete(Err(status.clone())),
+        }
+    }
+
+    fn fail_read(&mut self, net: &mut Net, read: PendingRead, status: &Status) {
+        match read {
+            PendingRead::Range { caller, .. }
+            | PendingRead::RangeStream { caller, .. }
+            | PendingRead::Txn { caller, .. } => self.fail(net, caller, status),
+            PendingRead::Task { result } => result.complete(Err(status.clone())),
+        }
+    }
+
+    /// Fails all requests in flight after the log core has exited, so that their connections can
+    /// close. Requests that are sent as a consequence fail the next time this function is called.
+    pub fn log_core_ended(&mut self, net: &mut Net) {
+        for key in self.log.keys() {
+            let waiter = self.log.remove(key, net.now());
+            self.fail_waiter(net, waiter, &error::stopped());
+        }
+    }
+
+    /// Fails the requests that have exceeded the request timeout. Called periodically.
+    pub fn expire_requests(&mut self, net: &mut Net) {
+        let now = net.now();
+        self.resume_delayed(net);
+        for key in self.log.expired_keys(now, self.reads.compact_revision()) {
+            let waiter = self.log.remove(key, now);
+            self.metrics.proposals_failed.add(u64::from(waiter.is_write()));
+            self.fail_waiter(net, waiter, &error::timed_out());
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The recipients of the log core's replies. Hot-path calls have their own `Waiter` variants and need no async task.
+
+use crate::api::core::call::caller::Caller;
+use crate::flow::Flow;
+use crate::grpc::Status;
+use crate::log_core::mailbox::messages::Reply;
+use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
+use crate::reactor::serve::Notify;
+use bytes::Bytes;
+use prost::Message;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// The recipient of a reply from the log core.
+pub(in crate::api) enum Waiter {
+    /// A put, deletion or transaction.
+    Write {
+        caller: Caller,
+        flow: Flow,
+        payload: WriteRequest,
+    },
+    /// Keep-alive number `nth` of a stream, for the lease `id`.
+    KeepAlive { caller: Caller, nth: u64, id: i64 },
+    /// The reads of one ReadIndex round, in order of arrival.
+    Reads { reads: Vec<PendingRead> },
+    /// An async task that waits for the result of a query or proposal.
+    Task {
+        result: Rc<Oneshot<Reply>>,
+        kind: TaskRequestKind,
+    },
+}
+
+/// The kind of request that a task has sent to the log core.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum TaskRequestKind {
+    Query,
+    /// A query for work whose duration grows with the store.
+    LongQuery,
+    Proposal,
+    /// A compaction whose reply waits until its records are removed.
+    PhysicalCompaction {
+        revision: i64,
+    },
+}
+
+impl Waiter {
+    pub(in crate::api::core) fn is_write(&self) -> bool {
+        match self {
+            Waiter::Write { .. } => true,
+            Waiter::Task { kind, .. } => !matches!(kind, TaskRequestKind::Query | TaskRequestKind::LongQuery),
+            Waiter::KeepAlive { .. } | Waiter::Reads { .. } => false,
+        }
+    }
+
+    /// Whether the request timeout applies. As in etcd, it does not cover a defragmentation, or the removal of a
+    /// physical compaction, which begins when the store is compacted to its revision.
+    pub(in crate::api::core) fn can_time_out(&self, compact_revision: i64) -> bool {
+        match self {
+            Waiter::Task {
+                kind: TaskRequestKind::PhysicalCompaction { revision },
+                ..
+            } => compact_revision < *revision,
+            Waiter::Task { kind, .. } => *kind != TaskRequestKind::LongQuery,
+            _ => true,
+        }
+    }
+}
+
+/// A linearizable read that waits for ReadIndex.
+pub(in crate::api) enum PendingRead {
+    Range {
+        caller: Caller,
+        request: RangeRequest,
+    },
+    RangeStream {
+        caller: Caller,
+        request: RangeRequest,
+    },
+    /// A read-only transaction.
+    Txn {
+        caller: Caller,
+        request: TxnRequest,
+    },
+    /// A task that waits for ReadIndex and then reads by itself.
+    Task {
+        result: Rc<Oneshot<()>>,
+    },
+}
+
+impl PendingRead {
+    /// Approximate memory use.
+    pub(in crate::api::core) fn bytes(&self) -> usize {
+        let request = match self {
+            PendingRead::Range { request, .. } | PendingRead::RangeStream { request, .. } => request.encoded_len(),
+            PendingRead::Txn { request, .. } => request.encoded_len(),
+            PendingRead::Task { .. } => 0,
+        };
+        request + size_of::<PendingRead>()
+    }
+}
+
+/// The part of a write's request that is needed to encode its response.
+pub(in crate::api) enum WriteRequest {
+    Put,
+    Delete,
+    /// A transaction in flight. Most responses do not need the request, so its decoded form is freed at once, while
+    /// that memory is still in the CPU cache.
+    EncodedTxn(Bytes),
+    Txn(Box<TxnRequest>),
+}
+
+/// A single-threaded channel for one result.
+pub(in crate::api) struct Oneshot<T> {
+    result: RefCell<Option<Result<T, Status>>>,
+    arrived: Notify,
+}
+
+impl<T> Oneshot<T> {
+    pub(in crate::api::core) fn new() -> Rc<Oneshot<T>> {
+        Rc::new(Oneshot {
+            result: RefCell::new(None),
+            arrived: Notify::new(),
+        })
+    }
+
+    /// Stores the result and wakes the task.
+    pub fn complete(&self, result: Result<T, Status>) {
+        self.result.replace(Some(result));
+        self.arrived.notify();
+    }
+
+    pub(in crate::api::core) async fn wait(&self) -> Result<T, Status> {
+        loop {
+            if let Some(result) = self.result.take() {
+                return result;
+            }
+            self.arrived.notified().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn physical_compaction_can_time_out_until_it_is_applied() {
+        let waiter = Waiter::Task {
+            result: Oneshot::new(),
+            kind: TaskRequestKind::PhysicalCompaction { revision: 8 },
+        };
+        assert!(waiter.can_time_out(5));
+        assert!(!waiter.can_time_out(8));
+    }
+}

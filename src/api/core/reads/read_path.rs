@@ -1,0 +1,80 @@
+//! A serve core's state for reads: the current store, with the thread's own page cache for it.
+
+use super::store::MvccStoreHandle;
+use crate::api::core::call::caller::Caller;
+use crate::api::read::memory::{ReadMemoryBudget, ScanKind};
+use crate::api::read::pagination::ListRemainders;
+use crate::api::read::records::PageReader;
+use crate::api::read::scan_queue::ScanQueue;
+use crate::injected_bug::is_injected;
+use crate::mvcc::index::SharedKeyIndex;
+use crate::mvcc::view::{ClusterRole, View};
+use crate::proto::etcdserverpb::RangeRequest;
+use std::sync::Arc;
+
+/// The store and page cache that one serve core reads from, and its queued gets.
+pub(in crate::api) struct ReadPath {
+    pub store: Arc<MvccStoreHandle>,
+    /// The key index of `store`, which also holds the published store view.
+    pub index: Arc<SharedKeyIndex<View>>,
+    /// Reads the page file of `store`.
+    pub pages: PageReader,
+    pub remainders: ListRemainders,
+    /// By [`ScanKind`].
+    pub scans: [ScanQueue; 2],
+    /// Gets that arrived in this loop iteration, to be served as a batch.
+    pub gets: Vec<(Caller, RangeRequest)>,
+}
+
+impl ReadPath {
+    pub(in crate::api::core) fn new(
+        store: Arc<MvccStoreHandle>,
+        pages: PageReader,
+        memory: &ReadMemoryBudget,
+    ) -> ReadPath {
+        ReadPath {
+            index: store.index().clone(),
+            store,
+            pages,
+            remainders: ListRemainders::default(),
+            scans: [ScanKind::Backup, ScanKind::Summary].map(|kind| ScanQueue::new(memory.scan_tickets(kind))),
+            gets: Vec::new(),
+        }
+    }
+
+    /// Switches to the new store if a raft snapshot has replaced the current one. Returns whether it switched.
+    pub(in crate::api::core) fn switch_store(&mut self) -> bool {
+        let Some(next) = self.store.successor().cloned() else {
+            return false;
+        };
+        self.index = next.index().clone();
+        self.pages = self.pages.of_file(next.file());
+        self.store = next;
+        true
+    }
+
+    /// Whether there are other voters, so that linearizable reads need ReadIndex.
+    pub fn is_multi_voter(&self) -> bool {
+        !self.index.pin().view().sole_voter && !is_injected!(StaleReads)
+    }
+
+    pub fn role(&self) -> ClusterRole {
+        self.index.pin().view().role
+    }
+
+    pub fn is_auth_enabled(&self) -> bool {
+        self.index.pin().view().permissions.is_some()
+    }
+
+    /// The auth revision of the newest view; 0 while authentication is disabled.
+    pub fn auth_revision(&self) -> u64 {
+        let pinned = self.index.pin();
+        let permissions = pinned.view().permissions.as_ref();
+        permissions.map_or(0, |permissions| permissions.revision())
+    }
+
+    /// The compact revision of the newest store view.
+    pub fn compact_revision(&self) -> i64 {
+        self.index.pin().view().compact_revision
+    }
+}

@@ -1,0 +1,80 @@
+//! The store that serve cores read (index and page file), and its replacement by a snapshot from another member.
+//!
+//! Each store links to its successor, so all threads switch at the same moment: a client that has seen data of the new
+//! store on one thread finds it on every other. Reads in flight may finish on the old store for a limited time.
+
+use crate::io::disk::DiskError;
+use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
+use crate::mvcc::index::SharedKeyIndex;
+use crate::mvcc::view::View;
+use crate::reactor::roles::CpuSet;
+use crate::reactor::serve::PageFile;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+/// A key index with its page file.
+pub struct MvccStoreHandle {
+    index: Arc<SharedKeyIndex<View>>,
+    file: PageFile,
+    /// The applied index when the store was opened. A store view with a lower applied index belongs to an earlier
+    /// store.
+    since: u64,
+    next: OnceLock<(Arc<MvccStoreHandle>, Instant)>,
+}
+
+impl MvccStoreHandle {
+    /// Opens the page file at `path` for reading, and pairs it with the key index built from it. Blocks on disk I/O.
+    pub fn open(index: &Arc<SharedKeyIndex<View>>, path: &Path) -> Result<Arc<MvccStoreHandle>, DiskError> {
+        let (file, _) = PageFile::open(path)?;
+        Ok(Arc::new(MvccStoreHandle {
+            index: index.clone(),
+            file,
+            since: index.pin().view().applied_index,
+            next: OnceLock::new(),
+        }))
+    }
+
+    /// Makes all serve cores switch to the store `next`. A separate thread frees this store after the last of them
+    /// has dropped it, because freeing the index takes too long for a thread that serves clients.
+    pub fn replace(self: Arc<MvccStoreHandle>, next: Arc<MvccStoreHandle>) {
+        let replaced = self.next.set((next, Instant::now()));
+        assert!(replaced.is_ok(), "the store was already replaced");
+        let free = move || {
+            // The thread inherits the log core's single CPU, and would delay writes.
+            CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
+            while Arc::strong_count(&self) > 1 || Arc::strong_count(&self.index) > 1 {
+                std::thread::sleep(REPLACED_STORE_POLL_INTERVAL);
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("free".to_string()).spawn(free) {
+            tracing::warn!("failed to spawn the cleanup thread; a serve core frees the replaced store: {error}");
+        }
+    }
+
+    /// The key index.
+    pub fn index(&self) -> &Arc<SharedKeyIndex<View>> {
+        &self.index
+    }
+
+    /// The page file.
+    pub fn file(&self) -> &PageFile {
+        &self.file
+    }
+
+    /// Whether `view` belongs to this store rather than to an earlier one.
+    pub(in crate::api) fn owns(&self, view: &View) -> bool {
+        view.applied_index >= self.since
+    }
+
+    /// Whether a raft snapshot replaced this store so long ago that reads on it must stop.
+    pub(in crate::api) fn is_expired(&self) -> bool {
+        let next = self.next.get();
+        next.is_some_and(|(_, since)| since.elapsed() >= REPLACED_STORE_GRACE)
+    }
+
+    /// The store that has replaced this one, if any.
+    pub(in crate::api) fn successor(&self) -> Option<&Arc<MvccStoreHandle>> {
+        self.next.get().map(|(next, _)| next)
+    }
+}

@@ -1,0 +1,5 @@
+//! Connects a serve core's watch hub to its gRPC streams.
+
+pub(super) mod progress_hints;
+pub(super) mod sink;
+pub(super) mod watches;

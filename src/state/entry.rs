@@ -1,0 +1,22 @@
+//! Decodes the request in a log entry.
+
+use crate::proto::depth::{self, DecodeError};
+use crate::proto::etcdserverpb::InternalRaftRequest;
+use crate::proto::plain;
+use crate::state::legacy::V2Request;
+use bytes::Bytes;
+use prost::Message;
+
+/// Decodes in place, because the type is too large to move cheaply. Also accepts the v2 API requests that etcd 3.5
+/// members write. One that concerns only the v2 store leaves the request empty, so that applying it changes nothing.
+pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), DecodeError> {
+    if let Some(request) = V2Request::decode(bytes) {
+        *empty = request.translate().unwrap_or_default();
+        return Ok(());
+    }
+    if plain::fill(empty, bytes).is_some() {
+        return Ok(());
+    }
+    empty.clear();
+    depth::merge(bytes.clone(), empty)
+}
