@@ -31,7 +31,7 @@ spec:
           effect: NoSchedule
       containers:
         - name: backup
-          image: ringd:0.1.0
+          image: ringd:0.2.0
           command:
             - ringctl
             - backup

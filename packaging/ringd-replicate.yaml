@@ -25,7 +25,7 @@ spec:
         fsGroup: 65532
       containers:
         - name: replicate
-          image: ringd:0.1.0
+          image: ringd:0.2.0
           command:
             - ringctl
             - replicate

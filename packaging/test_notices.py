@@ -1,6 +1,8 @@
 """Tests the third-party licence notices: `python3 packaging/test_notices.py`. Needs cargo, but no build."""
 
+import hashlib
 import io
+import json
 import platform
 import shutil
 import subprocess
@@ -119,7 +121,7 @@ def image_layer(image: bytes) -> bytes:
 
 
 class Packages(unittest.TestCase):
-    def test_every_package_has_the_notices_of_ringds_dependencies(self) -> None:
+    def test_packages_have_notices_checksums_and_an_sbom(self) -> None:
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
             # The notices do not depend on the binaries, so any executable can stand in for them.
@@ -130,6 +132,16 @@ class Packages(unittest.TestCase):
             tarballs, [deb], images = (
                 [file.read_bytes() for file in directory.glob(pattern)] for pattern in ("*.tar.gz", "*.deb", "*.tar")
             )
+            subprocess.run(["sha256sum", "--check", "--quiet", "SHA256SUMS"], cwd=directory, check=True)
+            summed = {line.split()[1] for line in (directory / "SHA256SUMS").read_text().splitlines()}
+            self.assertEqual({file.name for file in directory.iterdir()} - summed, {"SHA256SUMS", "ringd", "ringctl"})
+            [sbom] = (json.loads(file.read_text()) for file in directory.glob("*.cdx.json"))
+        components = {component["name"]: component for component in sbom["components"]}
+        digest = hashlib.sha256(Path("/bin/true").read_bytes()).hexdigest()
+        self.assertEqual(components["ringd"]["hashes"], [{"alg": "SHA-256", "content": digest}])
+        self.assertEqual(components["ringd-raft"]["purl"], "pkg:cargo/raft@0.7.0")
+        self.assertIn(components["rustls"]["hashes"][0]["content"], (ROOT / "Cargo.lock").read_text())
+        self.assertNotIn("proptest", components)
         expected = notices(ROOT, ["ringd", "ringctl"], f"{platform.machine()}-unknown-linux-gnu")
         self.assertEqual((len(tarballs), len(images)), (2, 3))
         for tarball in tarballs:

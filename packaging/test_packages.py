@@ -296,7 +296,7 @@ class Builds(unittest.TestCase):
             self.assertEqual([ROOT / "scripts/optimize", "--glibc", "2.28"] in commands, is_optimized)
             self.assertEqual(built["ringd"] == TARGET / "optimized/ringd", is_optimized)
             self.assertEqual("ringd" in commands[-1], not is_optimized)
-            self.assertEqual(built["ringctl"], TARGET / f"{architecture}-unknown-linux-gnu/release/ringctl")
+            self.assertEqual(built["ringctl"], TARGET / f"{architecture}-unknown-linux-gnu/dist/ringctl")
 
 
 if __name__ == "__main__":

@@ -35,6 +35,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: "20"
+      - uses: mamba-org/setup-micromamba@v2
       - name: Install the remaining tools
         run: |
           apt-get -q update

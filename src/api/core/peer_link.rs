@@ -1,6 +1,6 @@
 //! A serve core's access to the other members.
 
-use super::slots::{InFlightPermit, InFlightSemaphore};
+use super::call::slots::{InFlightPermit, InFlightSemaphore};
 use crate::http::http1;
 use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
 use crate::peers::transport::identity::LocalMemberIdentity;

@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// Fewer random seeds than this may miss a rare event by chance.
+const COVERING_SEEDS: usize = 500;
+
 /// The seeds to run when no environment variable selects any.
 #[derive(Clone, Copy, Debug)]
 pub struct DefaultSeeds {
@@ -41,7 +44,8 @@ pub struct SimulationSuite {
 pub struct PassedSeedReports<R> {
     pub reports: Vec<R>,
     elapsed: Duration,
-    is_single: bool,
+    /// Whether the seeds are the default ones, or so many that each kind of event should occur.
+    must_cover_all: bool,
 }
 
 /// Runs a seed, converting a panic into a [`SimulationFailure`].
@@ -119,7 +123,7 @@ impl SimulationSuite {
         let (reports, failures) = done.into_inner().expect("the lock is not poisoned");
         if let Some(SimulationFailure { seed, reason }) = failures.first() {
             panic!(
-                "{} of {} seeds failed; seed {seed}: {reason}\nreproduce with: {}_SEED={seed} cargo test {}",
+                "{} of {} seeds failed; seed {seed}: {reason}\nreproduce with: {}_SEED={seed} cargo test -p ringd-sim {}",
                 failures.len(),
                 failures.len() + reports.len(),
                 self.env_prefix,
@@ -129,7 +133,7 @@ impl SimulationSuite {
         PassedSeedReports {
             reports,
             elapsed: started.elapsed(),
-            is_single: seeds.len() == 1,
+            must_cover_all: is_time_limited || seeds.len() >= COVERING_SEEDS,
         }
     }
 }
@@ -147,7 +151,7 @@ impl<R> PassedSeedReports<R> {
         println!("{} seeds in {:.1?}: {sums:?}", self.reports.len(), self.elapsed);
         for (label, count) in sums {
             assert!(
-                self.is_single || count > 0,
+                !self.must_cover_all || count > 0,
                 "no {label} in {} seeds",
                 self.reports.len()
             );

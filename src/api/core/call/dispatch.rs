@@ -501,5 +501,5 @@ fn decode_error(method: Method, message: &Bytes) -> Option<Status> {
         Method::Observe => decode::<LeaderRequest>(message.clone()).map(drop),
         _ => decode::<HealthCheckRequest>(message.clone()).map(drop),
     };
-    decoded.err().map(|error| error::stream_status(&error))
+    decoded.err().map(|error| error::stream_status(&error.into()))
 }

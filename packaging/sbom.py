@@ -1,0 +1,50 @@
+"""Generates the software bill of materials of the packaged programs, as CycloneDX 1.5 JSON.
+
+It lists the same crates as the licence notices. The system files in the container images are not part of it.
+"""
+
+import hashlib
+import json
+import subprocess
+import tomllib
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+
+from notices import Crate, linked_crates
+
+
+def sha256(digest: str) -> list[dict[str, str]]:
+    return [{"alg": "SHA-256", "content": digest}]
+
+
+def crate_component(crate: Crate, checksum: str | None) -> dict[str, object]:
+    """A crate without a checksum is vendored, under another name than it has in the registry."""
+    component: dict[str, object] = {"type": "library", "name": crate.name, "version": crate.version}
+    # Old crates separate alternatives with a slash, which SPDX does not allow.
+    component["licenses"] = [{"expression": " OR ".join(part.strip() for part in crate.licence.split("/"))}]
+    name = crate.name if checksum else crate.name.removeprefix("ringd-")
+    component["purl"] = f"pkg:cargo/{name}@{crate.version.replace('+', '%2B')}"
+    if checksum:
+        component["hashes"] = sha256(checksum)
+    return component
+
+
+def sbom(root: Path, version: str, architecture: str, programs: Mapping[str, bytes], time: int) -> bytes:
+    """Returns the SBOM of `programs`, which are named after their packages in the workspace at `root`."""
+    locked = tomllib.loads((root / "Cargo.lock").read_text(encoding="utf-8"))["package"]
+    checksums = {(package["name"], package["version"]): package.get("checksum") for package in locked}
+    rustc = subprocess.run(["rustc", "--version"], cwd=root, check=True, stdout=subprocess.PIPE, text=True)
+    components: list[dict[str, object]] = [
+        {"type": "application", "name": name, "version": version, "hashes": sha256(hashlib.sha256(content).hexdigest())}
+        for name, content in programs.items()
+    ]
+    components.append({"type": "library", "name": "rust-std", "version": rustc.stdout.split()[1]})
+    for crate in linked_crates(root, list(programs), f"{architecture}-unknown-linux-gnu"):
+        components.append(crate_component(crate, checksums[crate.name, crate.version]))
+    metadata = {
+        "timestamp": datetime.fromtimestamp(time, UTC).isoformat(),
+        "component": {"type": "application", "name": f"ringd-linux-{architecture}", "version": version},
+    }
+    document = {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1}
+    return json.dumps(document | {"metadata": metadata, "components": components}, indent=1).encode() + b"\n"
