@@ -7,7 +7,7 @@ use crate::call::{CallOptions, is_transient};
 use crate::limits::RECONNECT_DELAYS;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{Event, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, revision_of};
-use crate::transport::{AttemptFailure, PickedConnection, ResponseMessages, encode};
+use crate::transport::{AttemptFailure, ResponseMessages, Route, encode};
 use crate::{Client, Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff};
 use bytes::Bytes;
 use futures_util::{Stream, stream::try_unfold};
@@ -82,14 +82,14 @@ impl Client {
         let request_union = Some(RequestUnion::CreateRequest(request.clone()));
         let frame = &encode(&WatchRequest { request_union }, self.shared.max_send_bytes)?;
         // With require-leader, a member that loses its quorum ends the stream, and the watch fails over.
-        let plan = CallOptions {
+        let options = CallOptions {
             checks_leader: true,
             ..CallOptions::stream(WATCH, deadline)
         };
         let mut may_log_in = self.shared.authenticator.has_password();
         loop {
             let token = self.token(deadline).await?;
-            let opening = self.execute(plan, |exchange, route| {
+            let opening = self.execute(options, |exchange, route| {
                 let route = route.clone();
                 async move {
                     let (requests, rest) = mpsc::channel(1);
@@ -181,7 +181,7 @@ fn cancellation(response: &WatchResponse) -> Option<Error> {
 
 /// One gRPC stream of a watch.
 struct WatchStream {
-    route: PickedConnection,
+    route: Route,
     requests: mpsc::Sender<Bytes>,
     responses: ResponseMessages<WatchResponse>,
     /// The events of an incomplete fragmented response. They are dropped with the stream; the next stream repeats them.

@@ -2,7 +2,7 @@
 
 use super::{CallOptions, Request, retry::timed_out};
 use crate::proto::{AuthenticateRequest, AuthenticateResponse};
-use crate::transport::{GrpcCallAttempt, PickedConnection, encode};
+use crate::transport::{Exchange, Route, encode};
 use crate::{Client, Error, Reason, Result, Status, task::until};
 use http::HeaderValue;
 use std::fmt;
@@ -111,8 +111,7 @@ impl Client {
             password: password.clone(),
         };
         let frame = encode(&request, usize::MAX)?;
-        let attempt =
-            |exchange: GrpcCallAttempt, _: &PickedConnection| exchange.unary::<AuthenticateResponse>(frame.clone());
+        let attempt = |exchange: Exchange, _: &Route| exchange.unary::<AuthenticateResponse>(frame.clone());
         let header = match self
             .execute_with_token(CallOptions::unary(request.method(), deadline), None, &attempt)
             .await

@@ -48,8 +48,8 @@ impl Client {
         A: Message + Default + 'static,
     {
         let frame = encode(request, self.shared.max_send_bytes)?;
-        let plan = CallOptions::unary(method, self.deadline());
-        self.execute(plan, |exchange, _| exchange.unary(frame.clone())).await
+        let options = CallOptions::unary(method, self.deadline());
+        self.execute(options, |exchange, _| exchange.unary(frame.clone())).await
     }
 
     /// Calls any server-streaming gRPC method.
@@ -62,9 +62,9 @@ impl Client {
         A: Message + Default + 'static,
     {
         let frame = encode(request, self.shared.max_send_bytes)?;
-        let plan = CallOptions::stream(method, self.deadline());
+        let options = CallOptions::stream(method, self.deadline());
         let responses = self
-            .execute(plan, |exchange, _| exchange.open(frame.clone(), None))
+            .execute(options, |exchange, _| exchange.open(frame.clone(), None))
             .await?;
         Ok(into_stream(responses, method))
     }

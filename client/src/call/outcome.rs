@@ -16,8 +16,8 @@ pub(super) enum RetryDecision {
     Fail(Error),
 }
 
-pub(super) fn decide(failure: AttemptFailure, plan: CallOptions) -> RetryDecision {
-    let is_read = plan.method.is_repeatable;
+pub(super) fn decide(failure: AttemptFailure, options: CallOptions) -> RetryDecision {
+    let is_read = options.method.is_repeatable;
     match failure {
         AttemptFailure::Unsent(status) => RetryDecision::Retry(status),
         AttemptFailure::Interrupted(status) if is_read => RetryDecision::Retry(status),
@@ -27,7 +27,9 @@ pub(super) fn decide(failure: AttemptFailure, plan: CallOptions) -> RetryDecisio
         }
         AttemptFailure::Status(status) => match Reason::from_message(status.message()) {
             // `NoLeader` can also end a stream that was already running, so the outcome of its writes is unknown.
-            Some(Reason::NoLeader) if plan.is_stream && !is_read => RetryDecision::Fail(Error::OutcomeUnknown(status)),
+            Some(Reason::NoLeader) if options.is_stream && !is_read => {
+                RetryDecision::Fail(Error::OutcomeUnknown(status))
+            }
             // Members return these errors before they propose the request to Raft.
             Some(
                 Reason::NoLeader

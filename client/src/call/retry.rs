@@ -3,7 +3,7 @@
 use super::Method;
 use super::outcome::{RetryDecision, decide};
 use crate::limits::{LOGINS_PER_CALL, RETRY_DELAYS, STALL_DELAY, STALL_DELAY_MAX};
-use crate::transport::{AttemptFailure, GrpcCallAttempt, PickedConnection};
+use crate::transport::{AttemptFailure, Exchange, Route};
 use crate::{Client, Error, Reason, Result, Status, backoff::Backoff, task::until};
 use http::HeaderValue;
 use std::{convert::Infallible, pin::pin};
@@ -41,7 +41,7 @@ impl CallOptions {
 }
 
 /// Requests a health check if an attempt is dropped, so callers with short timeouts also reveal a stalled endpoint.
-struct HealthCheckOnDrop<'a>(Option<&'a PickedConnection>);
+struct HealthCheckOnDrop<'a>(Option<&'a Route>);
 
 impl Drop for HealthCheckOnDrop<'_> {
     fn drop(&mut self) {
@@ -51,18 +51,14 @@ impl Drop for HealthCheckOnDrop<'_> {
 
 impl Client {
     /// Runs a call with a valid auth token. `attempt` sends it on the connection that the balancer chose.
-    pub(crate) async fn execute<T, F>(
-        &self,
-        plan: CallOptions,
-        attempt: impl Fn(GrpcCallAttempt, &PickedConnection) -> F,
-    ) -> Result<T>
+    pub(crate) async fn execute<T, F>(&self, options: CallOptions, attempt: impl Fn(Exchange, &Route) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, AttemptFailure>>,
     {
         let mut logins = 0;
         loop {
-            let token = self.token(plan.deadline).await?;
-            match self.execute_with_token(plan, token.header.as_ref(), &attempt).await {
+            let token = self.token(options.deadline).await?;
+            match self.execute_with_token(options, token.header.as_ref(), &attempt).await {
                 Err(error @ Error::Rejected(_))
                     if logins < LOGINS_PER_CALL && self.shared.authenticator.can_recover(&error, &token) =>
                 {
@@ -76,9 +72,9 @@ impl Client {
 
     pub(super) async fn execute_with_token<T, F>(
         &self,
-        plan: CallOptions,
+        options: CallOptions,
         token: Option<&HeaderValue>,
-        attempt: &impl Fn(GrpcCallAttempt, &PickedConnection) -> F,
+        attempt: &impl Fn(Exchange, &Route) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T, AttemptFailure>>,
@@ -87,28 +83,28 @@ impl Client {
         loop {
             let route = match self.balancer().pick() {
                 Some(route) => Some(route),
-                None => Box::pin(until(plan.deadline, self.balancer().ready())).await,
+                None => Box::pin(until(options.deadline, self.balancer().ready())).await,
             };
             let route = route.ok_or_else(|| Error::Unavailable(timed_out(&self.balancer().describe())))?;
-            let mut exchange = route.exchange(plan.method.path);
+            let mut exchange = route.exchange(options.method.path);
             exchange.token = token.cloned();
-            exchange.checks_leader = plan.checks_leader || self.require_leader;
+            exchange.checks_leader = options.checks_leader || self.require_leader;
             exchange.max_receive_bytes = self.shared.max_receive_bytes;
-            let status = match self.supervise(plan, &route, attempt(exchange, &route)).await? {
+            let status = match self.supervise(options, &route, attempt(exchange, &route)).await? {
                 Ok(response) => return Ok(response),
-                Err(failure) => self.check_retry(plan, &route, failure)?,
+                Err(failure) => self.check_retry(options, &route, failure)?,
             };
             tracing::debug!(
                 endpoint = route.endpoint(),
-                plan.method.path,
+                options.method.path,
                 error = status.message(),
                 "retrying a call"
             );
             // Each endpoint is tried once without a delay.
             attempts += 1;
-            let is_expired = plan.deadline.is_some_and(|deadline| deadline <= Instant::now());
+            let is_expired = options.deadline.is_some_and(|deadline| deadline <= Instant::now());
             let needs_delay = attempts >= self.balancer().endpoint_count();
-            if is_expired || (needs_delay && Box::pin(until(plan.deadline, backoff.wait())).await.is_none()) {
+            if is_expired || (needs_delay && Box::pin(until(options.deadline, backoff.wait())).await.is_none()) {
                 return Err(Error::Unavailable(timed_out(&format!(
                     "{}: {}",
                     route.endpoint(),
@@ -121,14 +117,14 @@ impl Client {
     /// Waits for one attempt of a call. The outer error is the call's timeout.
     async fn supervise<T>(
         &self,
-        plan: CallOptions,
-        route: &PickedConnection,
+        options: CallOptions,
+        route: &Route,
         attempt: impl Future<Output = Result<T, AttemptFailure>>,
     ) -> Result<Result<T, AttemptFailure>> {
         let (mut attempt, mut guard) = (pin!(attempt), HealthCheckOnDrop(Some(route)));
         // Fast path: a call that completes within `STALL_DELAY` needs one timer and no health checks.
         let stall = Instant::now() + STALL_DELAY;
-        if let Ok(result) = timeout_at(plan.deadline.map_or(stall, |end| end.min(stall)), &mut attempt).await {
+        if let Ok(result) = timeout_at(options.deadline.map_or(stall, |end| end.min(stall)), &mut attempt).await {
             guard.0 = None;
             return Ok(result);
         }
@@ -137,15 +133,15 @@ impl Client {
                 biased;
                 result = attempt => result,
                 // Only repeatable calls fail over: a write must await its response, which alone tells its outcome.
-                () = self.balancer().superseded(route), if plan.method.is_repeatable => {
+                () = self.balancer().superseded(route), if options.method.is_repeatable => {
                     Err(AttemptFailure::Interrupted(Status::unavailable("the endpoint became unhealthy")))
                 }
                 never = keep_probing(route) => match never {},
             }
         };
-        Box::pin(until(plan.deadline, stalled)).await.ok_or_else(|| {
+        Box::pin(until(options.deadline, stalled)).await.ok_or_else(|| {
             let status = timed_out(&format!("{}: no response", route.endpoint()));
-            if plan.method.is_repeatable {
+            if options.method.is_repeatable {
                 Error::Unavailable(status)
             } else {
                 Error::OutcomeUnknown(status)
@@ -154,9 +150,9 @@ impl Client {
     }
 
     /// Records a failure with the balancer. Returns its status if the call should be retried, or else the call's error.
-    fn check_retry(&self, plan: CallOptions, route: &PickedConnection, failure: AttemptFailure) -> Result<Status> {
+    fn check_retry(&self, options: CallOptions, route: &Route, failure: AttemptFailure) -> Result<Status> {
         let reason = self.report_failure(route, &failure);
-        match (decide(failure, plan), reason) {
+        match (decide(failure, options), reason) {
             (RetryDecision::Fail(error), _) => Err(error),
             (RetryDecision::Retry(status), Some(Reason::NotSupportedForLearner))
                 if self.balancer().endpoint_count() == 1 =>
@@ -173,7 +169,7 @@ impl Client {
     }
 
     /// Updates the endpoint's health after a failure, and returns the server's reason for it.
-    pub(crate) fn report_failure(&self, route: &PickedConnection, failure: &AttemptFailure) -> Option<Reason> {
+    pub(crate) fn report_failure(&self, route: &Route, failure: &AttemptFailure) -> Option<Reason> {
         let reason = match failure {
             AttemptFailure::Status(status) => Reason::from_message(status.message()),
             AttemptFailure::Oversized(_) => None,
@@ -192,7 +188,7 @@ impl Client {
     }
 }
 
-async fn keep_probing(route: &PickedConnection) -> Infallible {
+async fn keep_probing(route: &Route) -> Infallible {
     let mut interval = STALL_DELAY;
     loop {
         route.request_probe();

@@ -1,7 +1,7 @@
 //! Chooses an endpoint for each attempt: round-robin among those with the best health.
 
 use super::dialer::{Connection, DialTarget, Dialer};
-use super::{GrpcCallAttempt, monitor::HealthMonitor};
+use super::{Exchange, monitor::HealthMonitor};
 use crate::{Error, Result, task::AbortOnDropTask};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ pub(super) struct EndpointHandle {
 }
 
 /// An endpoint and its current state.
-pub(super) struct TrackedEndpoint {
+pub(super) struct Slot {
     pub handle: Arc<EndpointHandle>,
     /// The connection, or why there is none.
     pub connection: Result<Arc<Connection>, String>,
@@ -32,7 +32,7 @@ pub(super) struct TrackedEndpoint {
     _monitor: AbortOnDropTask,
 }
 
-impl TrackedEndpoint {
+impl Slot {
     /// The endpoint's health, or `None` if it has no open connection.
     fn usable_health(&self) -> Option<EndpointHealth> {
         let is_open = self
@@ -42,7 +42,7 @@ impl TrackedEndpoint {
         is_open.then_some(self.health)
     }
 
-    fn carries(&self, route: &PickedConnection) -> bool {
+    fn carries(&self, route: &Route) -> bool {
         self.connection
             .as_ref()
             .is_ok_and(|connection| Arc::ptr_eq(connection, &route.connection))
@@ -55,18 +55,18 @@ impl TrackedEndpoint {
 
 /// The connection that the balancer chose for one attempt of a call.
 #[derive(Clone)]
-pub(crate) struct PickedConnection {
+pub(crate) struct Route {
     handle: Arc<EndpointHandle>,
     connection: Arc<Connection>,
 }
 
-impl PickedConnection {
+impl Route {
     pub fn endpoint(&self) -> &str {
         &self.handle.target.endpoint.text
     }
 
-    pub fn exchange(&self, path: &'static str) -> GrpcCallAttempt {
-        GrpcCallAttempt::new(self.connection.clone(), path)
+    pub fn exchange(&self, path: &'static str) -> Exchange {
+        Exchange::new(self.connection.clone(), path)
     }
 
     /// Has the endpoint's health checked soon. Concurrent requests share one probe.
@@ -77,7 +77,7 @@ impl PickedConnection {
 
 pub(crate) struct Balancer {
     dialer: Arc<Dialer>,
-    slots: watch::Sender<Vec<TrackedEndpoint>>,
+    slots: watch::Sender<Vec<Slot>>,
     turn: AtomicUsize,
 }
 
@@ -122,7 +122,7 @@ impl Balancer {
         self.slots.send_modify(|slots| {
             let mut previous = std::mem::take(slots);
             for target in targets {
-                let is_same = |slot: &TrackedEndpoint| slot.handle.target.endpoint.text == target.endpoint.text;
+                let is_same = |slot: &Slot| slot.handle.target.endpoint.text == target.endpoint.text;
                 if let Some(index) = previous.iter().position(is_same) {
                     slots.push(previous.swap_remove(index));
                 } else if !slots.iter().any(is_same) {
@@ -133,7 +133,7 @@ impl Balancer {
         Ok(())
     }
 
-    fn new_slot(&self, target: DialTarget) -> TrackedEndpoint {
+    fn new_slot(&self, target: DialTarget) -> Slot {
         let handle = Arc::new(EndpointHandle {
             target,
             probe_requested: Notify::new(),
@@ -143,7 +143,7 @@ impl Balancer {
             handle: handle.clone(),
             slots: self.slots.clone(),
         };
-        TrackedEndpoint {
+        Slot {
             handle,
             connection: Err("no response yet".into()),
             health: EndpointHealth::Unresponsive,
@@ -152,23 +152,23 @@ impl Balancer {
     }
 
     /// The next of the healthiest connections, if any endpoint is connected.
-    pub fn pick(&self) -> Option<PickedConnection> {
+    pub fn pick(&self) -> Option<Route> {
         let slots = self.slots.borrow();
-        let best = slots.iter().filter_map(TrackedEndpoint::usable_health).min()?;
+        let best = slots.iter().filter_map(Slot::usable_health).min()?;
         let mut candidates = slots.iter().filter(|slot| slot.usable_health() == Some(best));
         let turn = self
             .turn
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(candidates.clone().count())?;
         let slot = candidates.nth(turn)?;
-        Some(PickedConnection {
+        Some(Route {
             handle: slot.handle.clone(),
             connection: slot.connection.as_ref().ok()?.clone(),
         })
     }
 
     /// Like [`Self::pick`], but waits for a connection.
-    pub async fn ready(&self) -> PickedConnection {
+    pub async fn ready(&self) -> Route {
         let mut changes = self.slots.subscribe();
         loop {
             if let Some(route) = self.pick() {
@@ -180,11 +180,11 @@ impl Balancer {
     }
 
     pub fn has_healthy_endpoint(&self) -> bool {
-        self.slots.borrow().iter().any(TrackedEndpoint::is_healthy)
+        self.slots.borrow().iter().any(Slot::is_healthy)
     }
 
     /// Makes the balancer avoid the endpoint that `route` connects to, until a health check finds it healthy.
-    pub fn mark_degraded(&self, route: &PickedConnection) {
+    pub fn mark_degraded(&self, route: &Route) {
         self.slots.send_if_modified(|slots| {
             let slot = slots
                 .iter_mut()
@@ -195,9 +195,9 @@ impl Balancer {
     }
 
     /// Completes when the route's endpoint is unhealthy or removed, and a healthy connection could take over its call.
-    pub async fn superseded(&self, route: &PickedConnection) {
+    pub async fn superseded(&self, route: &Route) {
         let mut changes = self.slots.subscribe();
-        let is_superseded = |slots: &Vec<TrackedEndpoint>| {
+        let is_superseded = |slots: &Vec<Slot>| {
             let mut healthy = slots.iter().filter(|slot| slot.is_healthy()).peekable();
             healthy.peek().is_some() && !healthy.any(|slot| slot.carries(route))
         };
@@ -206,7 +206,7 @@ impl Balancer {
 
     /// The state of every endpoint, for an error message.
     pub fn describe(&self) -> String {
-        let describe = |slot: &TrackedEndpoint| {
+        let describe = |slot: &Slot| {
             let state = slot.connection.as_ref().map_or_else(String::as_str, |_| "connected");
             format!("{}: {state}", slot.handle.target.endpoint.text)
         };

@@ -88,7 +88,7 @@ impl Body for RequestBody {
 }
 
 /// One attempt of a gRPC call, about to be sent on a connection.
-pub(crate) struct GrpcCallAttempt {
+pub(crate) struct Exchange {
     pub(super) connection: Arc<Connection>,
     pub path: &'static str,
     pub token: Option<HeaderValue>,
@@ -97,7 +97,7 @@ pub(crate) struct GrpcCallAttempt {
     pub max_receive_bytes: usize,
 }
 
-impl GrpcCallAttempt {
+impl Exchange {
     pub(super) fn new(connection: Arc<Connection>, path: &'static str) -> Self {
         Self {
             connection,

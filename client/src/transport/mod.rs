@@ -8,9 +8,9 @@ mod monitor;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 
-pub(crate) use balancer::{Balancer, PickedConnection};
+pub(crate) use balancer::{Balancer, Route};
 pub(crate) use dialer::{DialOptions, Dialer};
-pub(crate) use exchange::{AttemptFailure, GrpcCallAttempt, ResponseMessages, encode};
+pub(crate) use exchange::{AttemptFailure, Exchange, ResponseMessages, encode};
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;
 

@@ -4,9 +4,9 @@
 //! one is probed until it recovers. A probe is a gRPC health check with the require-leader flag: it needs no token,
 //! and both ringd and etcd refuse it on a learner and on a member without a leader.
 
-use super::balancer::{EndpointHandle, EndpointHealth, TrackedEndpoint};
+use super::balancer::{EndpointHandle, EndpointHealth, Slot};
 use super::dialer::{Connection, Dialer};
-use super::{AttemptFailure, GrpcCallAttempt, describe_error};
+use super::{AttemptFailure, Exchange, describe_error};
 use crate::limits::{PROBE_TIMEOUT, RECONNECT_DELAYS};
 use crate::{Code, Reason, backoff::Backoff};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ struct HealthCheckResponse {
 pub(super) struct HealthMonitor {
     pub dialer: Arc<Dialer>,
     pub handle: Arc<EndpointHandle>,
-    pub slots: watch::Sender<Vec<TrackedEndpoint>>,
+    pub slots: watch::Sender<Vec<Slot>>,
 }
 
 impl HealthMonitor {
@@ -101,7 +101,7 @@ impl HealthMonitor {
     }
 
     /// Updates this endpoint's state in the balancer. `change` returns whether waiting calls need to be woken.
-    fn update(&self, change: impl FnOnce(&mut TrackedEndpoint) -> bool) {
+    fn update(&self, change: impl FnOnce(&mut Slot) -> bool) {
         self.slots.send_if_modified(|slots| {
             slots
                 .iter_mut()
@@ -112,7 +112,7 @@ impl HealthMonitor {
 }
 
 async fn probe(connection: &Arc<Connection>) -> Result<EndpointHealth, String> {
-    let mut exchange = GrpcCallAttempt::new(connection.clone(), "/grpc.health.v1.Health/Check");
+    let mut exchange = Exchange::new(connection.clone(), "/grpc.health.v1.Health/Check");
     exchange.checks_leader = true;
     let is_degraded = match exchange.unary::<HealthCheckResponse>(EMPTY_REQUEST).await {
         Ok(response) => response.status == NOT_SERVING,
