@@ -3,7 +3,7 @@
 //! An abbreviation that names an offline command keeps that meaning, even if an online command starts with it too.
 
 use crate::offline::arguments::{first_operand, subcommand};
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use crate::{offline, online};
 use clap::Command;
 use std::ffi::OsString;
@@ -12,11 +12,11 @@ use std::os::unix::ffi::OsStrExt;
 /// Flags that select the offline form of a command that has both forms, such as `defrag`.
 const OFFLINE_FLAGS: [&[u8]; 3] = [b"--data-dir", b"--wal-dir", b"--timeout"];
 
-pub fn is_offline(program: ToolInvocationName, arguments: &[OsString]) -> bool {
+pub fn is_offline(program: Program, arguments: &[OsString]) -> bool {
     match program {
-        ToolInvocationName::Etcdctl => false,
-        ToolInvocationName::Etcdutl => true,
-        ToolInvocationName::Ringctl => {
+        Program::Etcdctl => false,
+        Program::Etcdutl => true,
+        Program::Ringctl => {
             let (offline, online) = (offline::command_tree(), online::command_tree());
             let root = program.command_tree();
             names_offline_command(&root, [&root, &offline, &online], arguments.to_vec())

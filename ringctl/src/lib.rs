@@ -17,14 +17,14 @@ mod program;
 mod progress;
 mod table;
 
-use program::ToolInvocationName;
+use program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
     let mut arguments = std::env::args_os();
-    let program = ToolInvocationName::invoked_as(&arguments.next().unwrap_or_default());
+    let program = Program::invoked_as(&arguments.next().unwrap_or_default());
     let arguments: Vec<OsString> = arguments.collect();
     match dispatch::is_offline(program, &arguments) {
         true => offline::main(program, arguments),

@@ -11,7 +11,7 @@ const WRITE_OUT_HELP: &str =
     "Output format: fields, json, protobuf, simple or table; yaml for get, watch, history, dump-db and revert";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ToolInvocationName {
+pub enum Program {
     /// Invoked as `ringctl`, which has the commands of both etcdctl and etcdutl.
     Ringctl,
     /// Invoked as `etcdctl`: only the online commands, for a running cluster.
@@ -20,21 +20,21 @@ pub enum ToolInvocationName {
     Etcdutl,
 }
 
-impl ToolInvocationName {
+impl Program {
     /// Selects the program by `argv[0]`.
-    pub fn invoked_as(path: &OsStr) -> ToolInvocationName {
+    pub fn invoked_as(path: &OsStr) -> Program {
         match Path::new(path).file_name().and_then(OsStr::to_str) {
-            Some("etcdctl") => ToolInvocationName::Etcdctl,
-            Some("etcdutl") => ToolInvocationName::Etcdutl,
-            _ => ToolInvocationName::Ringctl,
+            Some("etcdctl") => Program::Etcdctl,
+            Some("etcdutl") => Program::Etcdutl,
+            _ => Program::Ringctl,
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            ToolInvocationName::Ringctl => "ringctl",
-            ToolInvocationName::Etcdctl => "etcdctl",
-            ToolInvocationName::Etcdutl => "etcdutl",
+            Program::Ringctl => "ringctl",
+            Program::Etcdctl => "etcdctl",
+            Program::Etcdutl => "etcdutl",
         }
     }
 
@@ -42,8 +42,8 @@ impl ToolInvocationName {
     /// flags.
     pub fn version(self) -> String {
         let version = match self {
-            ToolInvocationName::Ringctl => env!("CARGO_PKG_VERSION"),
-            ToolInvocationName::Etcdctl | ToolInvocationName::Etcdutl => ETCD_VERSION,
+            Program::Ringctl => env!("CARGO_PKG_VERSION"),
+            Program::Etcdctl | Program::Etcdutl => ETCD_VERSION,
         };
         let (api, _) = CLUSTER_VERSION.rsplit_once('.').unwrap_or((CLUSTER_VERSION, ""));
         format!("{} version: {version}\nAPI version: {api}\n", self.name())
@@ -59,12 +59,12 @@ impl ToolInvocationName {
     /// All commands of the program.
     pub fn command_tree(self) -> Command {
         let tree = match self {
-            ToolInvocationName::Ringctl => merge(online::command_tree(), &offline::command_tree())
+            Program::Ringctl => merge(online::command_tree(), &offline::command_tree())
                 .mut_subcommand("compaction", |command| command.override_usage("<revision | latest>"))
                 .mut_arg("write_out", |flag| flag.help(WRITE_OUT_HELP))
                 .about("Client and offline tool for ringd and etcd"),
-            ToolInvocationName::Etcdctl => online::etcdctl_command_tree(),
-            ToolInvocationName::Etcdutl => offline::command_tree(),
+            Program::Etcdctl => online::etcdctl_command_tree(),
+            Program::Etcdutl => offline::command_tree(),
         };
         tree.name(self.name())
     }

@@ -28,7 +28,7 @@ mod status;
 pub mod usage;
 mod verify;
 
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use arguments::RefusedFlag;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -108,7 +108,7 @@ pub fn command_tree() -> clap::Command {
 }
 
 /// Runs an offline command. `arguments` exclude the program name.
-pub fn main(program: ToolInvocationName, arguments: Vec<OsString>) -> ExitCode {
+pub fn main(program: Program, arguments: Vec<OsString>) -> ExitCode {
     let mut root = command_tree().name(program.name());
     root.build();
     let arguments = match arguments::normalize(&root, arguments) {
@@ -164,7 +164,7 @@ fn exit_code(error: &clap::Error, command: Option<&OsString>) -> u8 {
     }
 }
 
-fn run(program: ToolInvocationName, line: &CommandLine) -> Result<(), Box<dyn Error>> {
+fn run(program: Program, line: &CommandLine) -> Result<(), Box<dyn Error>> {
     match &line.command {
         Command::Snapshot(Snapshot::Status(arguments)) => status::run(arguments, line.write_out, line.timeout),
         Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(arguments, line.timeout),

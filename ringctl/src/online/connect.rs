@@ -1,6 +1,6 @@
 //! Turns the global flags into connected clients.
 
-use super::cli::{CommandContext, GlobalFlags};
+use super::cli::{GlobalFlags, Invocation};
 use super::failure::{Failure, Result, exit};
 use super::print::Printer;
 use super::{go, terminal};
@@ -46,7 +46,7 @@ pub struct Connector {
     pub credentials: Credentials,
 }
 
-impl CommandContext {
+impl Invocation {
     /// Checks the environment and the global flags, discovers the endpoints and prompts for the password.
     pub fn connector(&self) -> Result<(Connector, Printer)> {
         self.report_environment()?;

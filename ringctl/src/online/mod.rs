@@ -15,20 +15,20 @@ mod terminal;
 
 pub use cli::{command_tree, etcdctl_command_tree, find_subcommand};
 
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use failure::{Failure, Result};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs an online command. `arguments` exclude the program name.
-pub fn main(program: ToolInvocationName, arguments: Vec<OsString>) -> ExitCode {
+pub fn main(program: Program, arguments: Vec<OsString>) -> ExitCode {
     match run(program, arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
 }
 
-fn run(program: ToolInvocationName, arguments: Vec<OsString>) -> Result {
+fn run(program: Program, arguments: Vec<OsString>) -> Result {
     let Some((command, invocation)) = cli::parse(program, arguments)? else {
         return Ok(());
     };

@@ -14,7 +14,7 @@ use super::commands::extension::RingdOnlyCommand;
 use super::failure::{Failure, Result, exit};
 use super::print::Printer;
 use super::{go, terminal};
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use clap::{CommandFactory, FromArgMatches, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use environment::EnvVarProblems;
@@ -37,8 +37,8 @@ struct CommandLine {
 }
 
 /// The input of a command, apart from its own flags.
-pub struct CommandContext {
-    pub program: ToolInvocationName,
+pub struct Invocation {
+    pub program: Program,
     /// Whether the command has the output format `yaml`. The others must refuse it before they write anything.
     accepts_yaml: bool,
     pub globals: GlobalFlags,
@@ -48,7 +48,7 @@ pub struct CommandContext {
     environment: EnvVarProblems,
 }
 
-impl CommandContext {
+impl Invocation {
     pub fn printer(&self) -> Result<Printer> {
         match self.globals.write_out.as_str() {
             "yaml" if self.accepts_yaml && self.globals.hex => {
@@ -90,7 +90,7 @@ pub fn etcdctl_command_tree() -> clap::Command {
 }
 
 /// Parses a command line. Returns `None` if it needed no cluster, as for help, and is complete.
-pub fn parse(program: ToolInvocationName, mut arguments: Vec<OsString>) -> Result<Option<(Command, CommandContext)>> {
+pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(Command, Invocation)>> {
     let root = program.command_tree();
     let path = CommandPath::resolve(&root, &mut arguments);
     if let Some(position) = path.first_operand(&arguments).filter(|_| path.is_root()) {
@@ -113,9 +113,9 @@ pub fn parse(program: ToolInvocationName, mut arguments: Vec<OsString>) -> Resul
             let environment = environment::apply(&path, &mut scanned);
             let line: CommandLine = convert(path.matches(&scanned)).map_err(Failure::error)?;
             let has_timeout = !scanned.values("command-timeout").is_empty();
-            let invocation = CommandContext {
+            let invocation = Invocation {
                 program,
-                accepts_yaml: program == ToolInvocationName::Ringctl && YAML_COMMANDS.contains(&path.names()[1]),
+                accepts_yaml: program == Program::Ringctl && YAML_COMMANDS.contains(&path.names()[1]),
                 explicit_timeout: has_timeout.then_some(line.globals.command_timeout),
                 globals: line.globals,
                 operands: scanned.operands,
@@ -153,7 +153,7 @@ fn convert<T: FromArgMatches>(matches: Result<clap::ArgMatches, clap::Error>) ->
         })
 }
 
-fn shell(program: ToolInvocationName, operands: &[String]) -> Result<Shell, String> {
+fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
     let [name] = operands else {
         return Err(format!("accepts 1 arg(s), received {}", operands.len()));
     };
@@ -167,7 +167,7 @@ fn shell(program: ToolInvocationName, operands: &[String]) -> Result<Shell, Stri
     Shell::from_str(name, false).map_err(invalid)
 }
 
-fn help_topic(program: ToolInvocationName, root: &clap::Command, words: &[Bytes]) -> Result<String> {
+fn help_topic(program: Program, root: &clap::Command, words: &[Bytes]) -> Result<String> {
     let path = CommandPath::resolve(root, &mut to_arguments(words));
     if !path.is_root() || words.is_empty() {
         return Ok(help::help(&path));
@@ -175,7 +175,7 @@ fn help_topic(program: ToolInvocationName, root: &clap::Command, words: &[Bytes]
     let words = words.iter().map(|word| format!("`{}`", String::from_utf8_lossy(word)));
     let topic = go::list(&words.collect::<Vec<_>>());
     let text = format!("Unknown help topic {topic}\n{}", help::usage(&path));
-    if program == ToolInvocationName::Etcdctl {
+    if program == Program::Etcdctl {
         return Ok(text);
     }
     stderr_line!("{}", text.strip_suffix('\n').unwrap_or(&text));

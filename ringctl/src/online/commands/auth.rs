@@ -1,6 +1,6 @@
 //! The `auth` commands.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::Result;
 use crate::online::terminal;
 use ringd_client::proto::{
@@ -19,7 +19,7 @@ pub enum Auth {
 }
 
 impl Auth {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let name = match self {
             Auth::Enable => "enable",
             Auth::Disable => "disable",

@@ -3,7 +3,7 @@
 //! Both hold a key that is attached to a session's lease. They revoke the lease when they exit, so that a waiter that
 //! is interrupted leaves the queue at once.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result, describe};
 use crate::online::print::Printer;
 use crate::online::terminal::StopSignals;
@@ -42,7 +42,7 @@ struct LockOrElectSession {
 }
 
 impl Lock {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let Some((name, command)) = invocation.operands.values.split_first() else {
             let message = "lock takes a lock name argument and an optional command to execute";
             return Err(Failure::bad_arguments(message));
@@ -59,7 +59,7 @@ impl Lock {
 }
 
 impl Elect {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let problem = match (&invocation.operands.values[..], self.listen) {
             ([name], true) => return observe(invocation, name).await,
             ([name, proposal], false) => {
@@ -77,7 +77,7 @@ impl Elect {
 }
 
 impl LockOrElectSession {
-    async fn start(invocation: &CommandContext, ttl: Duration) -> Result<LockOrElectSession> {
+    async fn start(invocation: &Invocation, ttl: Duration) -> Result<LockOrElectSession> {
         let (client, printer) = invocation.connect_without_timeout().await?;
         Ok(LockOrElectSession {
             session: client.session(ttl).await?,
@@ -153,7 +153,7 @@ async fn run_locked(guard: &LockGuard, program: &[u8], arguments: &[Bytes]) -> R
     exec::run(program, arguments, environment).await
 }
 
-async fn observe(invocation: &CommandContext, name: &Bytes) -> Result {
+async fn observe(invocation: &Invocation, name: &Bytes) -> Result {
     let (client, printer) = invocation.connect_without_timeout().await?;
     let mut signals = StopSignals::install()?;
     let mut leaders = client.observe(name.clone());

@@ -1,12 +1,12 @@
 //! The commands that address each member separately: `endpoint` and `defrag`.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use ringd_client::proto::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
 };
@@ -46,7 +46,7 @@ pub struct Defrag {
 }
 
 impl Endpoint {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (connector, printer) = invocation.connector()?;
         let endpoints = select_endpoints(&connector, self.cluster).await?;
         match self.report {
@@ -58,7 +58,7 @@ impl Endpoint {
 }
 
 impl Defrag {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (connector, _) = invocation.connector()?;
         let mut result = Ok(());
         for endpoint in select_endpoints(&connector, self.cluster).await? {
@@ -150,19 +150,14 @@ async fn describe_alarms(client: &Client) -> String {
     format!("Active Alarm(s): {}", names.collect::<String>())
 }
 
-async fn status(
-    connector: &Connector,
-    printer: Printer,
-    endpoints: Vec<String>,
-    program: ToolInvocationName,
-) -> Result {
+async fn status(connector: &Connector, printer: Printer, endpoints: Vec<String>, program: Program) -> Result {
     let (mut statuses, mut result) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
         let client = connector.to(&endpoint).connect().await?;
         match client.call(StatusRequest {}).await.map_err(describe) {
             Ok(response) => {
                 let roles = match program {
-                    ToolInvocationName::Ringctl => MemberRaftRoles::fetch(&client).await,
+                    Program::Ringctl => MemberRaftRoles::fetch(&client).await,
                     _ => None,
                 };
                 let features = roles.map(|roles| roles.0.cluster_features).unwrap_or_default();

@@ -2,7 +2,7 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, history, quota, revert, standby, top, usage};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, Printer};
 use ringd_client::{Code, Error};
@@ -53,7 +53,7 @@ pub enum RingdOnlyCommand {
 }
 
 impl RingdOnlyCommand {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         match self {
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,
@@ -69,7 +69,7 @@ impl RingdOnlyCommand {
 }
 
 /// Whether `--write-out` selects JSON rather than text.
-pub fn is_json(invocation: &CommandContext) -> Result<bool> {
+pub fn is_json(invocation: &Invocation) -> Result<bool> {
     let name = &invocation.globals.write_out;
     match Printer::new(name, false)?.format {
         Format::Json => Ok(true),

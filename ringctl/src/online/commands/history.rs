@@ -3,7 +3,7 @@
 use super::backup::RestorePointFlags;
 use crate::kubernetes::object::{Metadata, last_recorded_time};
 use crate::kubernetes::stored::{self, Documents, StoredValue};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::Format;
 use crate::online::{go, terminal};
@@ -48,7 +48,7 @@ pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, goal: RestorePo
 }
 
 impl History {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (key, keys) = match &invocation.operands.values[..] {
             [key] if self.prefix => (key, KeySelection::prefix(key)),
             [key] if !key.is_empty() => (key, KeySelection::key(key)),

@@ -1,11 +1,11 @@
 //! `get`, `put`, `del` and `compaction`.
 
 use super::within;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::Format;
 use crate::online::{go, terminal};
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
@@ -107,7 +107,7 @@ pub struct Compaction {
 }
 
 impl Get {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let request = self.request(&invocation.operands.values)?;
         let (client, mut printer) = invocation.connect().await?;
         let response = match self.stream {
@@ -204,7 +204,7 @@ async fn collect_stream(client: &Client, request: &RangeRequest) -> Result<Range
 }
 
 impl Put {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let from_stdin = || terminal::read_to_end().ok().filter(|value| !value.is_empty());
         let request = self.request(&invocation.operands.values, from_stdin)?;
         let (client, printer) = invocation.connect().await?;
@@ -238,7 +238,7 @@ impl Put {
 }
 
 impl Del {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let request = self.request(&invocation.operands.values).await?;
         let (client, printer) = invocation.connect().await?;
         printer.print(&client.call(request).await?)
@@ -269,9 +269,9 @@ impl Del {
 }
 
 impl Compaction {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [revision] = invocation.operands.exactly("compaction command needs 1 argument")?;
-        let is_latest = revision == "latest" && invocation.program == ToolInvocationName::Ringctl;
+        let is_latest = revision == "latest" && invocation.program == Program::Ringctl;
         let given = (!is_latest).then(|| go::parse_int(&revision, 10).map_err(Failure::error));
         let given = given.transpose()?;
         let (client, _) = invocation.connect().await?;

@@ -1,6 +1,6 @@
 //! The `lease` commands.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::print::{Format, HeaderOnlyOutput, LeaseDetails};
 use crate::online::{go, terminal};
@@ -36,7 +36,7 @@ pub enum Lease {
 }
 
 impl Lease {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         match *self {
             Lease::Grant => grant(invocation).await,
             Lease::Revoke => revoke(invocation).await,
@@ -64,7 +64,7 @@ impl Lease {
     }
 }
 
-async fn grant(invocation: &CommandContext) -> Result {
+async fn grant(invocation: &Invocation) -> Result {
     let [ttl] = invocation.operands.exactly("lease grant command needs TTL argument")?;
     let ttl = go::parse_int(&ttl, 10).map_err(|error| Failure::bad_arguments(format!("bad TTL ({error})")))?;
     let (client, printer) = invocation.connect().await?;
@@ -72,7 +72,7 @@ async fn grant(invocation: &CommandContext) -> Result {
     printer.print(&response.map_err(|error| Failure::error(format!("failed to grant lease ({})", describe(error))))?)
 }
 
-async fn revoke(invocation: &CommandContext) -> Result {
+async fn revoke(invocation: &Invocation) -> Result {
     let id = lease_operand(invocation, "lease revoke command needs 1 argument")?;
     let (client, printer) = invocation.connect().await?;
     let response = client.call(LeaseRevokeRequest { id }).await;
@@ -81,7 +81,7 @@ async fn revoke(invocation: &CommandContext) -> Result {
     printer.print(&HeaderOnlyOutput::new(response.header, message))
 }
 
-async fn renew_once(invocation: &CommandContext, id: i64) -> Result {
+async fn renew_once(invocation: &Invocation, id: i64) -> Result {
     let (client, printer) = invocation.connect_without_default_timeout().await?;
     let response = client.call(LeaseKeepAliveRequest { id }).await;
     match response.map_err(connection_failure)? {
@@ -93,7 +93,7 @@ async fn renew_once(invocation: &CommandContext, id: i64) -> Result {
     }
 }
 
-async fn keep_alive(invocation: &CommandContext, id: i64) -> Result {
+async fn keep_alive(invocation: &Invocation, id: i64) -> Result {
     let (client, printer) = invocation.connect_without_timeout().await?;
     let error = match client.keep_alive(id).await {
         Ok(mut renewals) => loop {
@@ -114,7 +114,7 @@ async fn keep_alive(invocation: &CommandContext, id: i64) -> Result {
     }
 }
 
-fn lease_operand(invocation: &CommandContext, wrong_count: &str) -> Result<i64> {
+fn lease_operand(invocation: &Invocation, wrong_count: &str) -> Result<i64> {
     let [id] = invocation.operands.exactly(wrong_count)?;
     go::parse_int(&id, 16)
         .map_err(|error| Failure::bad_arguments(format!("bad lease ID arg ({error}), expecting ID in Hex")))

@@ -1,6 +1,6 @@
 //! `alarm`, `move-leader` and `downgrade`.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::online::print::{DowngradeResult, HeaderOnlyOutput};
@@ -29,7 +29,7 @@ pub enum Downgrade {
 }
 
 impl Alarm {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let name = match self {
             Alarm::Disarm => "disarm",
             Alarm::List => "list",
@@ -54,7 +54,7 @@ impl Alarm {
 }
 
 impl Downgrade {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (name, action) = match self {
             Downgrade::Validate => ("validate", DowngradeAction::Validate),
             Downgrade::Enable => ("enable", DowngradeAction::Enable),
@@ -75,7 +75,7 @@ impl Downgrade {
 }
 
 /// Sends the `MoveLeader` request to the leader, which must be among the endpoints.
-pub async fn move_leader(invocation: &CommandContext) -> Result {
+pub async fn move_leader(invocation: &Invocation) -> Result {
     let [target] = invocation.operands.exactly("move-leader command needs 1 argument")?;
     let target_id = go::parse_uint(&target, 16).map_err(Failure::bad_arguments)?;
     let (connector, printer) = invocation.connector()?;

@@ -2,12 +2,12 @@
 
 use super::kv::is_serializable;
 use super::replace;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{Format, MemberList, MembershipChange};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use crate::program::ToolInvocationName;
+use crate::program::Program;
 use ringd_client::proto::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
@@ -59,7 +59,7 @@ pub enum Member {
 }
 
 impl Member {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         match self {
             Member::Add { peer_urls, learner } => add(invocation, peer_urls, *learner).await,
             Member::Remove => {
@@ -79,7 +79,7 @@ impl Member {
                 let (client, printer) = invocation.connect().await?;
                 let list = client.call(MemberListRequest { linearizable }).await?;
                 let roles = match invocation.program {
-                    ToolInvocationName::Ringctl => MemberRaftRoles::fetch(&client)
+                    Program::Ringctl => MemberRaftRoles::fetch(&client)
                         .await
                         .filter(|MemberRaftRoles(roles)| roles.in_use),
                     _ => None,
@@ -97,7 +97,7 @@ impl Member {
     }
 }
 
-async fn add(invocation: &CommandContext, peer_urls: &str, is_learner: bool) -> Result {
+async fn add(invocation: &Invocation, peer_urls: &str, is_learner: bool) -> Result {
     let operands = invocation.operands.texts()?;
     let name = match &operands[..] {
         [] => return Err(Failure::bad_arguments("member name not provided")),
@@ -136,7 +136,7 @@ pub(super) fn startup_settings(name: &str, peer_urls: &str, response: &MemberAdd
     format!("\n{}", lines.concat())
 }
 
-fn member_operand(invocation: &CommandContext) -> Result<u64> {
+fn member_operand(invocation: &Invocation) -> Result<u64> {
     let [id] = invocation.operands.exactly("member ID is not provided")?;
     go::parse_uint(&id, 16)
         .map_err(|error| Failure::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex")))

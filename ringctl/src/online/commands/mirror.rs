@@ -1,7 +1,7 @@
 //! `make-mirror`: copies a prefix to another cluster at one revision, then replays every later revision.
 
 use super::kv::{check_exclusive, prefix_range};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::connect::{Connector, Credentials, TlsFlags};
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
@@ -69,7 +69,7 @@ struct Mirror {
 }
 
 impl MakeMirror {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [endpoint] = invocation
             .operands
             .exactly("make-mirror takes one destination argument")?;

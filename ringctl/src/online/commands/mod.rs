@@ -25,7 +25,7 @@ mod user;
 mod watch;
 mod words;
 
-use super::cli::CommandContext;
+use super::cli::Invocation;
 use super::failure::{DEADLINE_EXCEEDED, Failure, Result};
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         match self {
             Command::Get(command) => command.run(invocation).await,
             Command::Put(command) => command.run(invocation).await,

@@ -2,7 +2,7 @@
 
 use super::extension::{call_failure, is_json};
 use crate::columns::align;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
 use ringd::config::values;
@@ -45,7 +45,7 @@ pub enum Quota {
 }
 
 impl Quota {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let is_json = is_json(invocation)?;
         let (text, json) = match self {
             Quota::Set { bytes, keys } => set(invocation, bytes.as_deref(), keys.as_deref()).await?,
@@ -69,7 +69,7 @@ fn failure(error: Error) -> Failure {
     call_failure(error, "quotas need this release of ringd on every member")
 }
 
-fn prefix_operand(invocation: &CommandContext, command: &str) -> Result<Bytes> {
+fn prefix_operand(invocation: &Invocation, command: &str) -> Result<Bytes> {
     let [prefix] = &invocation.operands.values[..] else {
         let message = format!("quota {command} takes one prefix; quote it if it has a *");
         return Err(Failure::bad_arguments(message));
@@ -89,7 +89,7 @@ fn limit(flag: &str, text: Option<&str>, parse: fn(&str) -> std::result::Result<
     }
 }
 
-async fn set(invocation: &CommandContext, bytes: Option<&str>, keys: Option<&str>) -> Result<(String, Value)> {
+async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>) -> Result<(String, Value)> {
     let count = |text: &str| {
         let parsed = text.replace('_', "").parse();
         parsed.map_err(|_| format!("{text:?} is not a whole number such as 100000"))
@@ -116,7 +116,7 @@ async fn set(invocation: &CommandContext, bytes: Option<&str>, keys: Option<&str
     Ok(output)
 }
 
-async fn list(invocation: &CommandContext, limit: u64) -> Result<(String, Value)> {
+async fn list(invocation: &Invocation, limit: u64) -> Result<(String, Value)> {
     let prefix = match &invocation.operands.values[..] {
         [] => Bytes::new(),
         // The matches of a `*` all begin with the part before it.

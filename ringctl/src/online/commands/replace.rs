@@ -5,7 +5,7 @@
 //! the old member's URLs, and its name may already belong to the successor.
 
 use super::member::startup_settings;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
@@ -71,7 +71,7 @@ struct MemberReplacement {
     target_index: Option<u64>,
 }
 
-pub async fn run(invocation: &CommandContext, peer_urls: &str) -> Result {
+pub async fn run(invocation: &Invocation, peer_urls: &str) -> Result {
     let operands = invocation.operands.texts()?;
     let Some(old) = operands.first() else {
         return Err(Failure::bad_arguments("member ID is not provided"));

@@ -1,7 +1,7 @@
 //! The `role` commands.
 
 use super::kv::{ZERO_KEY, prefix_range};
-use crate::online::cli::{CommandContext, PositionalArgs};
+use crate::online::cli::{Invocation, PositionalArgs};
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{HeaderOnlyOutput, RolePermissions};
 use ringd_client::Bytes;
@@ -43,7 +43,7 @@ pub struct RangeFlags {
 }
 
 impl Role {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let operands = &invocation.operands;
         match self {
             Role::Add => {
@@ -77,7 +77,7 @@ impl Role {
     }
 }
 
-async fn grant(invocation: &CommandContext, flags: &RangeFlags) -> Result {
+async fn grant(invocation: &Invocation, flags: &RangeFlags) -> Result {
     let [role, access, key, rest @ ..] = &invocation.operands.values[..] else {
         let message = "role grant command requires role name, permission type, and key [endkey] as its argument";
         return Err(Failure::bad_arguments(message));
@@ -97,7 +97,7 @@ async fn grant(invocation: &CommandContext, flags: &RangeFlags) -> Result {
     printer.print(&HeaderOnlyOutput::new(response.header, message))
 }
 
-async fn revoke(invocation: &CommandContext, flags: &RangeFlags) -> Result {
+async fn revoke(invocation: &Invocation, flags: &RangeFlags) -> Result {
     let [role, given_key, rest @ ..] = &invocation.operands.values[..] else {
         let message = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::bad_arguments(message));

@@ -4,7 +4,7 @@
 //! `FILE` is only ever replaced by a complete backup.
 
 use super::within;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::{go, log, terminal};
 use crate::progress::Progress;
@@ -41,7 +41,7 @@ struct PartialBackup {
 }
 
 impl Snapshot {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [path] = &invocation.operands.values[..] else {
             return Err(Failure::bad_arguments("snapshot save expects one argument <filename>"));
         };

@@ -1,7 +1,7 @@
 //! `txn`: reads a transaction from standard input.
 
 use super::{kv, words};
-use crate::online::cli::{CommandContext, parse_line};
+use crate::online::cli::{Invocation, parse_line};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
 use ringd_client::proto::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -24,7 +24,7 @@ enum TxnOperation {
 }
 
 impl Txn {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [] = invocation.operands.exactly("txn command does not accept argument")?;
         let (client, printer) = invocation.connect_without_default_timeout().await?;
         let mut request = TxnRequest::default();

@@ -4,7 +4,7 @@ use super::extension::{call_failure, is_json};
 use super::quota;
 use crate::columns::align;
 use crate::offline::usage as files;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
 use crate::table::size;
@@ -46,7 +46,7 @@ pub struct PrefixUsageArgs {
 }
 
 impl PrefixUsageArgs {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let is_json = is_json(invocation)?;
         let prefix = match &invocation.operands.values[..] {
             [] => Bytes::new(),
@@ -85,7 +85,7 @@ impl PrefixUsageArgs {
         })
     }
 
-    fn read(&self, path: &Path, tally: KeyspaceUsageTotals, invocation: &CommandContext) -> Result<UsageResponse> {
+    fn read(&self, path: &Path, tally: KeyspaceUsageTotals, invocation: &Invocation) -> Result<UsageResponse> {
         let file = match path.is_dir() {
             true => files::database_of(path),
             false => Ok(path.to_path_buf()),
@@ -100,7 +100,7 @@ impl PrefixUsageArgs {
     }
 }
 
-async fn query(invocation: &CommandContext, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
+async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
     let (client, _) = invocation.connect().await?;
     let method = || Method::read("/ringdpb.Diagnostics/Usage").local();
     let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");

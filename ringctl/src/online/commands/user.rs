@@ -1,6 +1,6 @@
 //! The `user` commands.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::terminal;
@@ -58,7 +58,7 @@ pub struct PasswordInput {
 }
 
 impl User {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let operands = &invocation.operands;
         match self {
             User::Add(add) => add.run(invocation).await,
@@ -109,7 +109,7 @@ impl User {
 }
 
 impl UserAddArgs {
-    async fn run(&self, invocation: &CommandContext) -> Result {
+    async fn run(&self, invocation: &Invocation) -> Result {
         let [operand] = (invocation.operands).exactly("user add command requires user name as its argument")?;
         let (name, password) = match operand.split_once(':') {
             _ if self.no_password => (operand.as_str(), String::new()),
@@ -151,7 +151,7 @@ impl PasswordInput {
     }
 }
 
-async fn get(invocation: &CommandContext, is_detailed: bool) -> Result {
+async fn get(invocation: &Invocation, is_detailed: bool) -> Result {
     let [user] = (invocation.operands).exactly("user get command requires user name as its argument")?;
     let (client, printer) = invocation.connect_without_default_timeout().await?;
     let response = client.call(AuthUserGetRequest { name: user.clone() }).await?;

@@ -1,7 +1,7 @@
 //! `watch`: prints the events of a key range, and optionally runs a command for each.
 
 use super::{kv, words};
-use crate::online::cli::{CommandContext, PositionalArgs, parse_line};
+use crate::online::cli::{Invocation, PositionalArgs, parse_line};
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::print::{Format, Printer};
 use crate::online::{exec, go, terminal};
@@ -40,7 +40,7 @@ struct WatchEventPrinter {
 }
 
 impl Watch {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let default_range = range_from_environment()?;
         if self.interactive {
             let (client, printer) = invocation.connect_without_timeout().await?;

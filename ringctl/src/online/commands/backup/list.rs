@@ -1,7 +1,7 @@
 //! `backup list` and `backup verify`.
 
 use super::{IdentityFlags, TargetFlags};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::terminal;
@@ -26,7 +26,7 @@ pub struct BackupVerifyArgs {
 }
 
 impl List {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         let is_json = extension::is_json(invocation)?;
         let target = self.target.open(url)?;
         report(&target, &catalog::load(&target).await?, is_json).await
@@ -34,7 +34,7 @@ impl List {
 }
 
 impl BackupVerifyArgs {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         let is_json = extension::is_json(invocation)?;
         let (target, identities) = (self.target.open(url)?, DecryptionKeys::load(&self.identities.identity)?);
         let mut timelines = catalog::load(&target).await?;

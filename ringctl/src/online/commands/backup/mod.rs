@@ -4,7 +4,7 @@ mod list;
 mod restore;
 mod run;
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
 use ringd_backup::{BackupLocation, DecryptionKeys, S3Options, Timestamp};
@@ -32,7 +32,7 @@ pub enum Backup {
 }
 
 impl Backup {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [url] = (invocation.operands).exactly("expected one URL: a directory or s3://BUCKET/PREFIX")?;
         match self {
             Backup::Run(command) => command.run(invocation, &url).await,

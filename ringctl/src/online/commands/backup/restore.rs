@@ -1,7 +1,7 @@
 //! `backup restore`.
 
 use super::{RestorePointFlags, print_warnings};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::terminal::{self, StopSignals};
@@ -27,7 +27,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         let output = self
             .output
             .as_ref()

@@ -1,7 +1,7 @@
 //! `backup run`.
 
 use super::TargetFlags;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal::StopSignals;
 use ringd_backup::EncryptionPublicKeys;
@@ -42,7 +42,7 @@ pub struct BackupRunArgs {
 }
 
 impl BackupRunArgs {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         // The database copy defaults to /var/tmp rather than /tmp, which is often in memory.
         let temporary = || std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
         let options = Options {

@@ -4,7 +4,7 @@ mod load;
 mod memory;
 
 use super::kv::prefix_range;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::go;
@@ -94,7 +94,7 @@ impl WorkloadSize {
 }
 
 impl Check {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (Check::Perf { prefix, flags } | Check::Datascale { prefix, flags }) = self;
         let workload = WORKLOADS.iter().find(|workload| workload.names.contains(&&*flags.load));
         let workload = workload.ok_or_else(|| Failure::bad_feature(format!("unknown load option {}", flags.load)))?;

@@ -12,7 +12,7 @@ mod report;
 use super::backup::RestorePointFlags;
 use crate::kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
 use crate::kubernetes::recovery::Namespace;
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::online::print::Format;
@@ -61,7 +61,7 @@ pub struct Revert {
 }
 
 impl Revert {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [] = (invocation.operands).exactly("revert takes no arguments; use --prefix, --key or --namespace")?;
         let namespace = self.namespace()?;
         let goal = self.moment.goal()?;

@@ -1,6 +1,6 @@
 //! The flags and texts that the commands for standby clusters share.
 
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::connect::{Connector, Credentials, TlsFlags};
 use crate::online::failure::{Failure, Result};
 use clap::ArgAction;
@@ -46,7 +46,7 @@ pub struct DestinationFlags {
 
 impl DestinationFlags {
     /// Creates the clients, which connect when they are first used.
-    pub fn clusters(&self, invocation: &CommandContext) -> Result<Clusters> {
+    pub fn clusters(&self, invocation: &Invocation) -> Result<Clusters> {
         let listed = self.to.iter().flat_map(|list| list.split(','));
         let endpoints = Vec::from_iter(listed.map(str::trim).filter(|one| !one.is_empty()).map(String::from));
         if endpoints.is_empty() {
@@ -118,7 +118,7 @@ pub fn bump(value: Option<i64>) -> Result<i64> {
     }
 }
 
-pub fn check_no_operands(invocation: &CommandContext, command: &str) -> Result {
+pub fn check_no_operands(invocation: &Invocation, command: &str) -> Result {
     let [] = (invocation.operands).exactly(&format!("{command} takes only flags"))?;
     Ok(())
 }

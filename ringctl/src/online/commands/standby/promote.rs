@@ -1,7 +1,7 @@
 //! `promote`.
 
 use super::flags::{self, describe};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
@@ -22,7 +22,7 @@ pub struct Promote {
 }
 
 impl Promote {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         flags::check_no_operands(invocation, "promote")?;
         let (prefixes, bump) = (flags::prefixes(&self.prefix)?, flags::bump(self.bump_revision)?);
         let (client, _) = invocation.connect().await?;

@@ -1,7 +1,7 @@
 //! `replicate`.
 
 use super::flags::{self, DestinationFlags, describe};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal::{self, StopSignals};
 use ringd_backup::standby::{self, RoleStatus};
@@ -25,7 +25,7 @@ pub struct Replicate {
 }
 
 impl Replicate {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         flags::check_no_operands(invocation, "replicate")?;
         if self.status {
             if self.destination.to.is_some() || !self.prefix.is_empty() || self.listen_metrics.is_some() {

@@ -1,7 +1,7 @@
 //! `switchover`.
 
 use super::flags::{self, DestinationFlags, describe};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::terminal;
 use ringd_backup::standby::{FenceKind, Switchover, SwitchoverStep};
@@ -41,7 +41,7 @@ pub struct SwitchoverArgs {
 }
 
 impl SwitchoverArgs {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         flags::check_no_operands(invocation, "switchover")?;
         let (prefixes, limit) = (flags::prefixes(&self.prefix)?, self.limit()?);
         let bump = flags::bump(self.bump_revision)?;

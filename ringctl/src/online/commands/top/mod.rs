@@ -6,7 +6,7 @@ mod screen;
 
 use super::endpoint::select_endpoints;
 use super::extension::{call_failure, is_json};
-use crate::online::cli::CommandContext;
+use crate::online::cli::Invocation;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
@@ -47,7 +47,7 @@ pub struct Top {
 }
 
 impl Top {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         invocation.operands.exactly::<0>("top takes no arguments")?;
         let (is_json, request) = (is_json(invocation)?, self.request()?);
         let order = SortOrder::ALL.into_iter().find(|order| order.name() == self.sort);
