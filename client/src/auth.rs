@@ -1,16 +1,9 @@
 //! The Auth service: users, roles and permissions.
 
 use crate::proto::*;
-use crate::{Client, Result};
+use crate::{Result, call::Channel};
 
-impl Client {
-    /// Manages users, roles and permissions. To log in, see [`ClientBuilder::user`](crate::ClientBuilder::user).
-    pub fn auth(&self) -> Auth<'_> {
-        Auth(self)
-    }
-}
-
-/// The access control calls of a [`Client`].
+/// The access control calls of a [`Client`](crate::Client).
 ///
 /// ```
 /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -26,7 +19,7 @@ impl Client {
 /// # Ok(()) }) }
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct Auth<'a>(&'a Client);
+pub struct Auth<'a>(pub(crate) &'a Channel);
 
 impl Auth<'_> {
     /// Turns authentication on. The user `root` must exist and have the role `root`.

@@ -1,18 +1,11 @@
 //! The Cluster service: membership.
 
 use crate::proto::*;
-use crate::{Client, Result};
+use crate::{Result, call::Channel};
 
-impl Client {
-    /// Lists and changes the cluster's members.
-    pub fn cluster(&self) -> Cluster<'_> {
-        Cluster(self)
-    }
-}
-
-/// The membership calls of a [`Client`].
+/// The membership calls of a [`Client`](crate::Client).
 #[derive(Clone, Copy, Debug)]
-pub struct Cluster<'a>(&'a Client);
+pub struct Cluster<'a>(pub(crate) &'a Channel);
 
 impl Cluster<'_> {
     /// Lists the members, as confirmed by a quorum.

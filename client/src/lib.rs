@@ -53,7 +53,6 @@
 
 mod auth;
 mod backoff;
-mod builder;
 mod call;
 mod client;
 mod cluster;
@@ -62,6 +61,7 @@ mod error;
 mod kv;
 mod lease;
 mod limits;
+mod list;
 mod maintenance;
 pub mod proto;
 mod stream;
@@ -70,10 +70,9 @@ mod transport;
 mod watch;
 
 pub use auth::Auth;
-pub use builder::ClientBuilder;
 pub use bytes::Bytes;
 pub use call::{Method, Request};
-pub use client::Client;
+pub use client::{Client, ClientBuilder};
 pub use cluster::Cluster;
 pub use concurrency::{Leadership, LockGuard, Session};
 pub use error::{Error, Reason, Result};

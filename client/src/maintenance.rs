@@ -1,19 +1,12 @@
 //! The Maintenance service: status, alarms, backups and upkeep.
 
 use crate::proto::{alarm_request::AlarmAction, downgrade_request::DowngradeAction, *};
-use crate::{Client, Method, ResponseStream, Result};
+use crate::{Method, ResponseStream, Result, call::Channel};
 
 const SNAPSHOT: Method = Method::read("/etcdserverpb.Maintenance/Snapshot").local();
 
-impl Client {
-    /// Inspects and maintains members.
-    pub fn maintenance(&self) -> Maintenance<'_> {
-        Maintenance(self)
-    }
-}
-
-/// The maintenance calls of a [`Client`]. Most concern the member that serves them, so choose it with
-/// [`Client::with_endpoint`].
+/// The maintenance calls of a [`Client`](crate::Client). Most concern the member that serves them, so choose it with
+/// [`Client::with_endpoint`](crate::Client::with_endpoint).
 ///
 /// ```
 /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
@@ -26,7 +19,7 @@ impl Client {
 /// # Ok(()) }) }
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct Maintenance<'a>(&'a Client);
+pub struct Maintenance<'a>(pub(crate) &'a Channel);
 
 impl Maintenance<'_> {
     /// Returns the member's version, sizes and Raft state.

@@ -3,12 +3,12 @@
 //! Each watcher has a gRPC stream of its own and no background task. HTTP/2 flow control therefore bounds the memory
 //! of a slow reader without delaying other watchers, and dropping the watcher cancels exactly its stream.
 
-use crate::call::{CallOptions, is_transient};
+use crate::call::{CallOptions, Channel, is_transient};
 use crate::limits::RECONNECT_DELAYS;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{Event, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, revision_of};
 use crate::transport::{AttemptFailure, ResponseMessages, Route, encode};
-use crate::{Client, Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff};
+use crate::{Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff};
 use bytes::Bytes;
 use futures_util::{Stream, stream::try_unfold};
 use std::{
@@ -23,38 +23,31 @@ const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
 /// The watch ID of the response to a progress request.
 const ALL_WATCHES: i64 = -1;
 
-impl Client {
-    /// Watches a key, or the keys that a [`WatchCreateRequest`] selects. Returns once a member that has a leader has
-    /// created the watch.
-    ///
-    /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
-    /// # fn main() { run(async |client| {
-    /// use ringd_client::proto::{WatchCreateRequest, event::EventType};
-    ///
-    /// let revision = client.put("jobs/1", "queued").await?.revision();
-    /// client.delete("jobs/1").await?;
-    ///
-    /// let mut watcher = client.watch(WatchCreateRequest::prefix("jobs/").with_start_revision(revision)).await?;
-    /// let mut seen = Vec::new();
-    /// while let Some(response) = watcher.next().await.transpose()? {
-    ///     seen.extend(response.events.iter().map(|event| event.r#type()));
-    /// #   if seen.len() == 2 { break }
-    /// }
-    /// # assert_eq!(seen, [EventType::Put, EventType::Delete]);
-    /// # Ok(()) }) }
-    /// ```
-    pub async fn watch(&self, request: impl Into<WatchCreateRequest>) -> Result<Watcher> {
-        let mut request = request.into();
-        self.apply_namespace(&mut request);
+/// The changes of the watched keys, in revision order. Dropping the watcher cancels the watch.
+///
+/// Each response holds the events of whole revisions, or is a progress notification without events. When the
+/// connection breaks, or the member loses its quorum, the watch resumes on a healthy endpoint after the last revision
+/// that it returned. It keeps trying for as long as it is polled, and ends only after an error such as
+/// [`Error::Compacted`] or [`Error::WatchCanceled`].
+#[derive(Debug)]
+#[must_use = "dropping the watcher cancels the watch"]
+pub struct Watcher {
+    responses: ResponseStream<WatchResponse>,
+    progress_requested: Arc<Notify>,
+    start_revision: i64,
+}
+
+impl Watcher {
+    pub(crate) async fn start(channel: &Channel, mut request: WatchCreateRequest) -> Result<Watcher> {
+        channel.apply_namespace(&mut request);
         // Periodic progress notifications keep the resume revision of a quiet watch ahead of compactions.
         let reports_progress = std::mem::replace(&mut request.progress_notify, true);
         let progress_requested = Arc::new(Notify::new());
-        let (stream, created) = self.open_watch(&request, self.deadline()).await?;
+        let (stream, created) = WatchStream::open(channel, &request, channel.deadline()).await?;
         let position = WatchPosition::new(request.start_revision, revision_of(&created.header));
         let start_revision = position.next;
         let driver = WatchDriver {
-            client: self.clone(),
+            channel: channel.clone(),
             request,
             position,
             stream: Some(stream),
@@ -74,66 +67,6 @@ impl Client {
         })
     }
 
-    async fn open_watch(
-        &self,
-        request: &WatchCreateRequest,
-        deadline: Option<Instant>,
-    ) -> Result<(WatchStream, WatchResponse)> {
-        let request_union = Some(RequestUnion::CreateRequest(request.clone()));
-        let frame = &encode(&WatchRequest { request_union }, self.shared.max_send_bytes)?;
-        // With require-leader, a member that loses its quorum ends the stream, and the watch fails over.
-        let options = CallOptions {
-            checks_leader: true,
-            ..CallOptions::stream(WATCH, deadline)
-        };
-        let mut may_log_in = self.shared.authenticator.has_password();
-        loop {
-            let token = self.token(deadline).await?;
-            let opening = self.execute(options, |exchange, route| {
-                let route = route.clone();
-                async move {
-                    let (requests, rest) = mpsc::channel(1);
-                    let responses = exchange.open(frame.clone(), Some(rest)).await?;
-                    let mut stream = WatchStream {
-                        route,
-                        requests,
-                        responses,
-                        fragments: Vec::new(),
-                    };
-                    let created = stream.next().await?;
-                    Ok((stream, created))
-                }
-            });
-            let (stream, created) = opening.await?;
-            let Some(error) = cancellation(&created) else {
-                return Ok((stream, created));
-            };
-            // A stale token cancels the watch instead of failing the call. etcd 3.5 reports it as a denied permission.
-            let may_be_stale = error.reason() == Some(Reason::PermissionDenied)
-                || self.shared.authenticator.can_recover(&error, &token);
-            if !(may_be_stale && std::mem::take(&mut may_log_in)) {
-                return Err(error);
-            }
-            self.shared.authenticator.invalidate(&token);
-        }
-    }
-}
-
-/// The changes of the watched keys, in revision order. Dropping the watcher cancels the watch.
-///
-/// Each response holds the events of whole revisions, or is a progress notification without events. When the
-/// connection breaks, or the member loses its quorum, the watch resumes on a healthy endpoint after the last revision
-/// that it returned. It keeps trying for as long as it is polled, and ends only after an error such as
-/// [`Error::Compacted`] or [`Error::WatchCanceled`].
-#[derive(Debug)]
-#[must_use = "dropping the watcher cancels the watch"]
-pub struct Watcher {
-    responses: ResponseStream<WatchResponse>,
-    progress_requested: Arc<Notify>,
-    start_revision: i64,
-}
-
-impl Watcher {
     /// Waits for the next response.
     ///
     /// # Cancel safety
@@ -189,6 +122,51 @@ struct WatchStream {
 }
 
 impl WatchStream {
+    /// Returns the stream with the response that confirms the watch.
+    async fn open(
+        channel: &Channel,
+        request: &WatchCreateRequest,
+        deadline: Option<Instant>,
+    ) -> Result<(WatchStream, WatchResponse)> {
+        let request_union = Some(RequestUnion::CreateRequest(request.clone()));
+        let frame = &encode(&WatchRequest { request_union }, channel.shared.max_send_bytes)?;
+        // With require-leader, a member that loses its quorum ends the stream, and the watch fails over.
+        let options = CallOptions {
+            checks_leader: true,
+            ..CallOptions::stream(WATCH, deadline)
+        };
+        let mut may_log_in = channel.shared.authenticator.has_password();
+        loop {
+            let token = channel.token(deadline).await?;
+            let opening = channel.execute(options, |exchange, route| {
+                let route = route.clone();
+                async move {
+                    let (requests, rest) = mpsc::channel(1);
+                    let responses = exchange.open(frame.clone(), Some(rest)).await?;
+                    let mut stream = WatchStream {
+                        route,
+                        requests,
+                        responses,
+                        fragments: Vec::new(),
+                    };
+                    let created = stream.next().await?;
+                    Ok((stream, created))
+                }
+            });
+            let (stream, created) = opening.await?;
+            let Some(error) = cancellation(&created) else {
+                return Ok((stream, created));
+            };
+            // A stale token cancels the watch instead of failing the call. etcd 3.5 reports it as a denied permission.
+            let may_be_stale = error.reason() == Some(Reason::PermissionDenied)
+                || channel.shared.authenticator.can_recover(&error, &token);
+            if !(may_be_stale && std::mem::take(&mut may_log_in)) {
+                return Err(error);
+            }
+            channel.shared.authenticator.invalidate(&token);
+        }
+    }
+
     /// The next complete response. Cancel safe.
     async fn next(&mut self) -> Result<WatchResponse, AttemptFailure> {
         loop {
@@ -259,7 +237,7 @@ impl WatchPosition {
 
 /// The state behind a [`Watcher`].
 struct WatchDriver {
-    client: Client,
+    channel: Channel,
     request: WatchCreateRequest,
     position: WatchPosition,
     stream: Option<WatchStream>,
@@ -284,7 +262,7 @@ impl WatchDriver {
             self.awaits_progress &= !is_requested;
             let is_wanted = !response.events.is_empty() || is_requested || self.reports_progress;
             if self.position.advance(&mut response) && is_wanted {
-                self.client.apply_namespace(&mut response);
+                self.channel.apply_namespace(&mut response);
                 return Ok(response);
             }
         }
@@ -307,12 +285,12 @@ impl WatchDriver {
                 Ok(response) => return Ok(Some(response)),
                 Err(failure) => failure,
             },
-            () = self.client.balancer().superseded(&route) => {
+            () = self.channel.balancer().superseded(&route) => {
                 AttemptFailure::Interrupted(Status::unavailable("the endpoint became unhealthy or was removed"))
             }
         };
         self.stream = None;
-        self.client.report_failure(&route, &failure);
+        self.channel.report_failure(&route, &failure);
         // A stream that is cut off within a message or without a status fails with `Internal` or `Unknown`.
         let is_resumable =
             |status: &Status| is_transient(status) || matches!(status.code(), Code::Internal | Code::Unknown);
@@ -336,7 +314,7 @@ impl WatchDriver {
         self.backoff.wait().await;
         self.request.start_revision = self.position.next;
         self.position.is_exact = true;
-        let (stream, _) = self.client.open_watch(&self.request, None).await?;
+        let (stream, _) = WatchStream::open(&self.channel, &self.request, None).await?;
         if self.awaits_progress {
             stream.request_progress();
         }

@@ -1,9 +1,10 @@
 //! Obtains the auth token that calls carry, and replaces it when the server rejects it.
 
-use super::{CallOptions, Request, retry::timed_out};
+use super::{CallOptions, Channel, Request, retry::timed_out};
+use crate::limits::LOGINS_PER_CALL;
 use crate::proto::{AuthenticateRequest, AuthenticateResponse};
-use crate::transport::{Exchange, Route, encode};
-use crate::{Client, Error, Reason, Result, Status, task::until};
+use crate::transport::{AttemptFailure, Exchange, Route, encode};
+use crate::{Error, Reason, Result, Status, task::until};
 use http::HeaderValue;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,7 +88,27 @@ impl Authenticator {
     }
 }
 
-impl Client {
+impl Channel {
+    /// Runs a call with a valid auth token. `attempt` sends it on the connection that the balancer chose.
+    pub(crate) async fn execute<T, F>(&self, options: CallOptions, attempt: impl Fn(Exchange, &Route) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, AttemptFailure>>,
+    {
+        let mut logins = 0;
+        loop {
+            let token = self.token(options.deadline).await?;
+            match self.execute_with_token(options, token.header.as_ref(), &attempt).await {
+                Err(error @ Error::Rejected(_))
+                    if logins < LOGINS_PER_CALL && self.shared.authenticator.can_recover(&error, &token) =>
+                {
+                    self.shared.authenticator.invalidate(&token);
+                    logins += 1;
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// The current token, after a login if necessary.
     pub(crate) async fn token(&self, deadline: Option<Instant>) -> Result<Arc<Token>> {
         let current = self.shared.authenticator.current().clone();

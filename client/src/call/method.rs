@@ -1,4 +1,6 @@
-//! Describes a gRPC method to the retry logic.
+//! Describes a gRPC method, and a call of it, to the retry logic.
+
+use tokio::time::Instant;
 
 /// A gRPC method, by its path, and whether calls to it may be repeated.
 ///
@@ -53,6 +55,37 @@ impl Method {
         Self {
             needs_leader: false,
             ..self
+        }
+    }
+}
+
+/// The parameters that all attempts of a call share.
+#[derive(Clone, Copy)]
+pub(crate) struct CallOptions {
+    pub method: Method,
+    pub deadline: Option<Instant>,
+    pub is_stream: bool,
+    /// Whether a member without a leader should refuse the call, instead of letting it time out.
+    pub checks_leader: bool,
+}
+
+impl CallOptions {
+    pub fn unary(method: Method, deadline: Option<Instant>) -> Self {
+        Self {
+            method,
+            deadline,
+            is_stream: false,
+            checks_leader: method.needs_leader,
+        }
+    }
+
+    /// The parameters of a streaming call. It omits require-leader, which would end the stream during a long election.
+    pub fn stream(method: Method, deadline: Option<Instant>) -> Self {
+        Self {
+            method,
+            deadline,
+            is_stream: true,
+            checks_leader: false,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! gRPC calls: their public entry points, and below them authentication, retries and key namespaces.
+//! The channel that all gRPC calls go through, with their authentication, retries and key namespaces.
 
 mod authenticator;
 mod method;
@@ -8,32 +8,69 @@ mod request;
 mod retry;
 
 pub(crate) use authenticator::{Authenticator, Credentials};
+pub(crate) use method::CallOptions;
 pub use method::Method;
 pub(crate) use outcome::is_transient;
 pub use request::Request;
-pub(crate) use retry::CallOptions;
 
-use crate::limits::QUEUED_REQUESTS;
-use crate::transport::{ResponseMessages, encode};
-use crate::{Client, RequestSender, ResponseStream, Result};
+use crate::transport::{Balancer, ResponseMessages, encode};
+use crate::{ResponseStream, Result, task::deadline_after};
+use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use namespace::Namespaced;
 use prost::Message;
-use tokio::sync::mpsc;
+use std::{fmt, sync::Arc, time::Duration};
+use tokio::time::Instant;
 
-impl Client {
-    /// Sends any request of the etcd API that has a single response.
-    ///
-    /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
-    /// # fn main() { run(async |client| {
-    /// use ringd_client::proto::PutRequest;
-    ///
-    /// client.put("key", "old").await?;
-    /// let response = client.call(PutRequest::new("key", "new").with_prev_kv()).await?;
-    /// assert_eq!(response.prev_kv.unwrap().value, "old");
-    /// # Ok(()) }) }
-    /// ```
+/// The connections to a cluster, and the options of the calls on them. Clones share the connections.
+#[derive(Clone)]
+pub(crate) struct Channel {
+    pub shared: Arc<SharedChannelState>,
+    pub namespace: Bytes,
+    pub timeout: Option<Duration>,
+    pub require_leader: bool,
+}
+
+pub(crate) struct SharedChannelState {
+    pub balancer: Balancer,
+    pub authenticator: Arc<Authenticator>,
+    pub max_send_bytes: usize,
+    pub max_receive_bytes: usize,
+}
+
+impl Channel {
+    pub fn new(shared: Arc<SharedChannelState>, timeout: Option<Duration>) -> Self {
+        Self {
+            shared,
+            namespace: Bytes::new(),
+            timeout,
+            require_leader: false,
+        }
+    }
+
+    pub fn with_timeout(&self, timeout: Option<Duration>) -> Self {
+        Self {
+            timeout,
+            ..self.clone()
+        }
+    }
+
+    pub fn with_require_leader(&self, require_leader: bool) -> Self {
+        Self {
+            require_leader,
+            ..self.clone()
+        }
+    }
+
+    pub fn balancer(&self) -> &Balancer {
+        &self.shared.balancer
+    }
+
+    /// The deadline of a call that starts now.
+    pub fn deadline(&self) -> Option<Instant> {
+        deadline_after(self.timeout)
+    }
+
     pub async fn call<R: Request>(&self, mut request: R) -> Result<R::Response> {
         self.apply_namespace(&mut request);
         let mut response = self.unary(request.method(), &request).await?;
@@ -41,7 +78,6 @@ impl Client {
         Ok(response)
     }
 
-    /// Calls any unary gRPC method, with the same balancing, retries and authentication as [`Client::call`].
     pub async fn unary<Q, A>(&self, method: Method, request: &Q) -> Result<A>
     where
         Q: Message,
@@ -52,10 +88,6 @@ impl Client {
         self.execute(options, |exchange, _| exchange.unary(frame.clone())).await
     }
 
-    /// Calls any server-streaming gRPC method.
-    ///
-    /// The timeout and the retries apply until the server starts to respond, which for etcd is with its first message.
-    /// A stream that fails after that is not resumed.
     pub async fn server_stream<Q, A>(&self, method: Method, request: &Q) -> Result<ResponseStream<A>>
     where
         Q: Message,
@@ -69,34 +101,28 @@ impl Client {
         Ok(into_stream(responses, method))
     }
 
-    /// Calls any bidirectional gRPC method. It opens like a [`server_stream`](Self::server_stream), and needs the first
-    /// request at once because servers do not respond before it.
-    pub async fn bidi_stream<Q, A>(&self, method: Method, first: &Q) -> Result<(RequestSender<Q>, ResponseStream<A>)>
-    where
-        Q: Message,
-        A: Message + Default + 'static,
-    {
-        let frame = &encode(first, self.shared.max_send_bytes)?;
-        let opening = self.execute(CallOptions::stream(method, self.deadline()), |exchange, _| async move {
-            let (sender, rest) = mpsc::channel(QUEUED_REQUESTS);
-            Ok((sender, exchange.open(frame.clone(), Some(rest)).await?))
-        });
-        let (sender, responses) = opening.await?;
-        Ok((
-            RequestSender::new(sender, self.shared.max_send_bytes),
-            into_stream(responses, method),
-        ))
-    }
-
     /// Adds the namespace to the keys of a request, or removes it from those of a response.
-    pub(crate) fn apply_namespace(&self, message: &mut impl Namespaced) {
+    pub fn apply_namespace(&self, message: &mut impl Namespaced) {
         if !self.namespace.is_empty() {
             message.translate_keys(&self.namespace);
         }
     }
 }
 
-fn into_stream<T: Send + 'static>(responses: ResponseMessages<T>, method: Method) -> ResponseStream<T> {
+/// Shown as the `Client` that users know.
+impl fmt::Debug for Channel {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("Client")
+            .field("endpoints", &self.balancer().endpoints())
+            .field("namespace", &self.namespace)
+            .field("timeout", &self.timeout)
+            .field("require_leader", &self.require_leader)
+            .finish_non_exhaustive()
+    }
+}
+
+pub(crate) fn into_stream<T: Send + 'static>(responses: ResponseMessages<T>, method: Method) -> ResponseStream<T> {
     ResponseStream::new(try_unfold(responses, move |mut responses| async move {
         match responses.next().await {
             Ok(message) => Ok(message.map(|message| (message, responses))),

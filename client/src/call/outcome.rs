@@ -10,26 +10,26 @@ const NOT_READY: &str = "etcdserver: member has not caught up with its cluster y
 /// The start of ringd's refusal of a write that exceeds the quota of a prefix.
 const PREFIX_QUOTA_EXCEEDED: &str = "etcdserver: mvcc: database space exceeded: prefix ";
 
-#[derive(Debug)]
-pub(super) enum RetryDecision {
+/// How an attempt ends for its call.
+pub(super) enum Attempt<T> {
+    Done(T),
     Retry(Status),
     Fail(Error),
 }
 
-pub(super) fn decide(failure: AttemptFailure, options: CallOptions) -> RetryDecision {
+/// Retries a read after any transient failure, and a write only if the failure proves that it was not proposed.
+pub(super) fn decide<T>(failure: AttemptFailure, options: CallOptions) -> Attempt<T> {
     let is_read = options.method.is_repeatable;
     match failure {
-        AttemptFailure::Unsent(status) => RetryDecision::Retry(status),
-        AttemptFailure::Interrupted(status) if is_read => RetryDecision::Retry(status),
-        AttemptFailure::Oversized(status) if is_read => RetryDecision::Fail(Error::Rejected(status)),
+        AttemptFailure::Unsent(status) => Attempt::Retry(status),
+        AttemptFailure::Interrupted(status) if is_read => Attempt::Retry(status),
+        AttemptFailure::Oversized(status) if is_read => Attempt::Fail(Error::Rejected(status)),
         AttemptFailure::Interrupted(status) | AttemptFailure::Oversized(status) => {
-            RetryDecision::Fail(Error::OutcomeUnknown(status))
+            Attempt::Fail(Error::OutcomeUnknown(status))
         }
         AttemptFailure::Status(status) => match Reason::from_message(status.message()) {
             // `NoLeader` can also end a stream that was already running, so the outcome of its writes is unknown.
-            Some(Reason::NoLeader) if options.is_stream && !is_read => {
-                RetryDecision::Fail(Error::OutcomeUnknown(status))
-            }
+            Some(Reason::NoLeader) if options.is_stream && !is_read => Attempt::Fail(Error::OutcomeUnknown(status)),
             // Members return these errors before they propose the request to Raft.
             Some(
                 Reason::NoLeader
@@ -37,13 +37,22 @@ pub(super) fn decide(failure: AttemptFailure, options: CallOptions) -> RetryDeci
                 | Reason::NotSupportedForLearner
                 | Reason::ProposalDropped
                 | Reason::TooManyRequests,
-            ) => RetryDecision::Retry(status),
-            _ if status.message() == NOT_READY => RetryDecision::Retry(status),
-            _ if is_read && is_transient(&status) => RetryDecision::Retry(status),
-            _ if is_read || is_refusal(&status) => RetryDecision::Fail(Error::Rejected(status)),
-            _ => RetryDecision::Fail(Error::OutcomeUnknown(status)),
+            ) => Attempt::Retry(status),
+            _ if status.message() == NOT_READY => Attempt::Retry(status),
+            _ if is_read && is_transient(&status) => Attempt::Retry(status),
+            _ if is_read || is_refusal(&status) => Attempt::Fail(Error::Rejected(status)),
+            _ => Attempt::Fail(Error::OutcomeUnknown(status)),
         },
     }
+}
+
+/// The end of an attempt that has no response at the call's deadline.
+pub(super) fn after_timeout<T>(status: Status, method: Method) -> Attempt<T> {
+    Attempt::Fail(if method.is_repeatable {
+        Error::Unavailable(status)
+    } else {
+        Error::OutcomeUnknown(status)
+    })
 }
 
 /// The error of a stream that failed after the server had started to respond.
@@ -102,9 +111,10 @@ mod tests {
 
     fn summary(failure: AttemptFailure, method: Method) -> &'static str {
         match decide(failure, CallOptions::unary(method, None)) {
-            RetryDecision::Retry(_) => "retry",
-            RetryDecision::Fail(Error::OutcomeUnknown(_)) => "unknown",
-            RetryDecision::Fail(_) => "rejected",
+            Attempt::Done(()) => "done",
+            Attempt::Retry(_) => "retry",
+            Attempt::Fail(Error::OutcomeUnknown(_)) => "unknown",
+            Attempt::Fail(_) => "rejected",
         }
     }
 

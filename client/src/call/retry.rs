@@ -1,44 +1,13 @@
 //! Runs the attempts of a call: picks an endpoint, watches for stalls, and retries until the deadline.
 
-use super::Method;
-use super::outcome::{RetryDecision, decide};
-use crate::limits::{LOGINS_PER_CALL, RETRY_DELAYS, STALL_DELAY, STALL_DELAY_MAX};
+use super::outcome::{Attempt, after_timeout, decide};
+use super::{CallOptions, Channel};
+use crate::limits::{RETRY_DELAYS, STALL_DELAY, STALL_DELAY_MAX};
 use crate::transport::{AttemptFailure, Exchange, Route};
-use crate::{Client, Error, Reason, Result, Status, backoff::Backoff, task::until};
+use crate::{Error, Reason, Result, Status, backoff::Backoff, task::until};
 use http::HeaderValue;
 use std::{convert::Infallible, pin::pin};
 use tokio::time::{Instant, sleep, timeout_at};
-
-/// The parameters that all attempts of a call share.
-#[derive(Clone, Copy)]
-pub(crate) struct CallOptions {
-    pub method: Method,
-    pub deadline: Option<Instant>,
-    pub is_stream: bool,
-    /// Whether a member without a leader should refuse the call, instead of letting it time out.
-    pub checks_leader: bool,
-}
-
-impl CallOptions {
-    pub fn unary(method: Method, deadline: Option<Instant>) -> Self {
-        Self {
-            method,
-            deadline,
-            is_stream: false,
-            checks_leader: method.needs_leader,
-        }
-    }
-
-    /// The parameters of a streaming call. It omits require-leader, which would end the stream during a long election.
-    pub fn stream(method: Method, deadline: Option<Instant>) -> Self {
-        Self {
-            method,
-            deadline,
-            is_stream: true,
-            checks_leader: false,
-        }
-    }
-}
 
 /// Requests a health check if an attempt is dropped, so callers with short timeouts also reveal a stalled endpoint.
 struct HealthCheckOnDrop<'a>(Option<&'a Route>);
@@ -49,27 +18,7 @@ impl Drop for HealthCheckOnDrop<'_> {
     }
 }
 
-impl Client {
-    /// Runs a call with a valid auth token. `attempt` sends it on the connection that the balancer chose.
-    pub(crate) async fn execute<T, F>(&self, options: CallOptions, attempt: impl Fn(Exchange, &Route) -> F) -> Result<T>
-    where
-        F: Future<Output = Result<T, AttemptFailure>>,
-    {
-        let mut logins = 0;
-        loop {
-            let token = self.token(options.deadline).await?;
-            match self.execute_with_token(options, token.header.as_ref(), &attempt).await {
-                Err(error @ Error::Rejected(_))
-                    if logins < LOGINS_PER_CALL && self.shared.authenticator.can_recover(&error, &token) =>
-                {
-                    self.shared.authenticator.invalidate(&token);
-                    logins += 1;
-                }
-                result => return result,
-            }
-        }
-    }
-
+impl Channel {
     pub(super) async fn execute_with_token<T, F>(
         &self,
         options: CallOptions,
@@ -90,9 +39,11 @@ impl Client {
             exchange.token = token.cloned();
             exchange.checks_leader = options.checks_leader || self.require_leader;
             exchange.max_receive_bytes = self.shared.max_receive_bytes;
-            let status = match self.supervise(options, &route, attempt(exchange, &route)).await? {
-                Ok(response) => return Ok(response),
-                Err(failure) => self.check_retry(options, &route, failure)?,
+            let result = self.supervise(options, &route, attempt(exchange, &route)).await;
+            let status = match self.conclude(options, &route, result) {
+                Attempt::Done(response) => return Ok(response),
+                Attempt::Retry(status) => status,
+                Attempt::Fail(error) => return Err(error),
             };
             tracing::debug!(
                 endpoint = route.endpoint(),
@@ -114,19 +65,19 @@ impl Client {
         }
     }
 
-    /// Waits for one attempt of a call. The outer error is the call's timeout.
+    /// Waits for one attempt of a call. Returns `None` at the call's deadline.
     async fn supervise<T>(
         &self,
         options: CallOptions,
         route: &Route,
         attempt: impl Future<Output = Result<T, AttemptFailure>>,
-    ) -> Result<Result<T, AttemptFailure>> {
+    ) -> Option<Result<T, AttemptFailure>> {
         let (mut attempt, mut guard) = (pin!(attempt), HealthCheckOnDrop(Some(route)));
         // Fast path: a call that completes within `STALL_DELAY` needs one timer and no health checks.
         let stall = Instant::now() + STALL_DELAY;
         if let Ok(result) = timeout_at(options.deadline.map_or(stall, |end| end.min(stall)), &mut attempt).await {
             guard.0 = None;
-            return Ok(result);
+            return Some(result);
         }
         let stalled = async {
             tokio::select! {
@@ -139,32 +90,33 @@ impl Client {
                 never = keep_probing(route) => match never {},
             }
         };
-        Box::pin(until(options.deadline, stalled)).await.ok_or_else(|| {
-            let status = timed_out(&format!("{}: no response", route.endpoint()));
-            if options.method.is_repeatable {
-                Error::Unavailable(status)
-            } else {
-                Error::OutcomeUnknown(status)
-            }
-        })
+        Box::pin(until(options.deadline, stalled)).await
     }
 
-    /// Records a failure with the balancer. Returns its status if the call should be retried, or else the call's error.
-    fn check_retry(&self, options: CallOptions, route: &Route, failure: AttemptFailure) -> Result<Status> {
+    /// Records the result of [`Self::supervise`] with the balancer, and decides how the call goes on.
+    fn conclude<T>(
+        &self,
+        options: CallOptions,
+        route: &Route,
+        result: Option<Result<T, AttemptFailure>>,
+    ) -> Attempt<T> {
+        let failure = match result {
+            Some(Ok(response)) => return Attempt::Done(response),
+            Some(Err(failure)) => failure,
+            None => return after_timeout(timed_out(&format!("{}: no response", route.endpoint())), options.method),
+        };
         let reason = self.report_failure(route, &failure);
+        // A retry that is safe is still not made if no other endpoint could do better.
         match (decide(failure, options), reason) {
-            (RetryDecision::Fail(error), _) => Err(error),
-            (RetryDecision::Retry(status), Some(Reason::NotSupportedForLearner))
-                if self.balancer().endpoint_count() == 1 =>
-            {
-                Err(Error::Rejected(status))
+            (Attempt::Retry(status), Some(Reason::NotSupportedForLearner)) if self.balancer().endpoint_count() == 1 => {
+                Attempt::Fail(Error::Rejected(status))
             }
-            (RetryDecision::Retry(status), Some(Reason::NoLeader))
+            (Attempt::Retry(status), Some(Reason::NoLeader))
                 if self.require_leader && !self.balancer().has_healthy_endpoint() =>
             {
-                Err(Error::Unavailable(status))
+                Attempt::Fail(Error::Unavailable(status))
             }
-            (RetryDecision::Retry(status), _) => Ok(status),
+            (attempt, _) => attempt,
         }
     }
 

@@ -1,47 +1,16 @@
 //! Leader elections.
 
-use super::Session;
 use super::queue::{LockWaiterKey, owner_request, prefix_of};
 use crate::proto::{event::EventType, *};
-use crate::{Client, Error, ResponseStream, Result, Watcher};
+use crate::{Error, ResponseStream, Result, Watcher, call::Channel};
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use std::collections::VecDeque;
 
-impl Session {
-    /// Waits, without a timeout, to become the leader of the election `name`, and publishes `value` as the leader.
-    ///
-    /// Candidates lead in the order in which they arrived. The election is shared with `etcdctl elect` and clientv3's
-    /// `Election`. What [`Session::lock`] says about names and fencing applies here too.
-    ///
-    /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
-    /// # fn main() { run(async |client| {
-    /// # async fn schedule_jobs() {}
-    /// let session = client.session(std::time::Duration::from_secs(60)).await?;
-    /// let leadership = session.campaign("elections/scheduler", "node-1").await?;
-    /// assert_eq!(client.leader("elections/scheduler").await?.unwrap().kv.unwrap().value, "node-1");
-    ///
-    /// tokio::select! {
-    ///     () = schedule_jobs() => leadership.resign().await?,
-    ///     () = leadership.lost() => eprintln!("no longer the leader"),
-    /// }
-    /// # Ok(()) }) }
-    /// ```
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future withdraws the candidacy, and deletes the session's key in the background.
-    pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Leadership> {
-        let value = Bytes::copy_from_slice(value.as_ref());
-        LockWaiterKey::acquire(self, name.as_ref(), value).await.map(Leadership)
-    }
-}
-
 /// A won election. Dropping it resigns in the background.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
-pub struct Leadership(LockWaiterKey);
+pub struct Leadership(pub(super) LockWaiterKey);
 
 impl Leadership {
     /// The key that holds the leadership.
@@ -80,36 +49,8 @@ impl Leadership {
     }
 }
 
-impl Client {
-    /// Reads the current leader of the election `name`, if there is one.
-    pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<LeaderResponse>> {
-        let mut response = self.get(owner_request(&prefix_of(name.as_ref()))).await?;
-        Ok(response.kvs.pop().map(|pair| LeaderResponse {
-            header: response.header,
-            kv: Some(pair),
-        }))
-    }
-
-    /// Follows the election `name`: yields the current leader, and then each new leader and proclaimed value. It waits
-    /// while there is no leader or no connection. A leader that has already resigned again can be skipped.
-    pub fn observe(&self, name: impl AsRef<[u8]>) -> ResponseStream<LeaderResponse> {
-        let observer = ElectionObserver {
-            client: self.with_timeout(None),
-            prefix: prefix_of(name.as_ref()),
-            watcher: None,
-            has_leader: false,
-            pending: VecDeque::new(),
-            last_seen: None,
-        };
-        ResponseStream::new(try_unfold(observer, |mut observer| async move {
-            let leader = observer.next().await?;
-            Ok(Some((leader, observer)))
-        }))
-    }
-}
-
-struct ElectionObserver {
-    client: Client,
+pub(crate) struct ElectionObserver {
+    channel: Channel,
     prefix: Bytes,
     /// Watches the leader's key, or the whole prefix if there is no leader. `None` when the leader has to be read.
     watcher: Option<Watcher>,
@@ -121,6 +62,21 @@ struct ElectionObserver {
 }
 
 impl ElectionObserver {
+    pub fn start(channel: &Channel, name: &[u8]) -> ResponseStream<LeaderResponse> {
+        let observer = ElectionObserver {
+            channel: channel.with_timeout(None),
+            prefix: prefix_of(name),
+            watcher: None,
+            has_leader: false,
+            pending: VecDeque::new(),
+            last_seen: None,
+        };
+        ResponseStream::new(try_unfold(observer, |mut observer| async move {
+            let leader = observer.next().await?;
+            Ok(Some((leader, observer)))
+        }))
+    }
+
     async fn next(&mut self) -> Result<LeaderResponse> {
         loop {
             match self.pending.pop_front() {
@@ -155,7 +111,7 @@ impl ElectionObserver {
     }
 
     async fn read_leader(&mut self) -> Result<()> {
-        let mut response = self.client.get(owner_request(&self.prefix)).await?;
+        let mut response = self.channel.call(owner_request(&self.prefix)).await?;
         let leader = response.kvs.pop();
         let request = match &leader {
             Some(pair) => WatchCreateRequest::key(&pair.key),
@@ -166,11 +122,8 @@ impl ElectionObserver {
             header: response.header,
             kv: Some(pair),
         }));
-        self.watcher = Some(
-            self.client
-                .watch(request.with_start_revision(response.revision() + 1))
-                .await?,
-        );
+        let request = request.with_start_revision(response.revision() + 1);
+        self.watcher = Some(Watcher::start(&self.channel, request).await?);
         Ok(())
     }
 }

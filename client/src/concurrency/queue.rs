@@ -6,21 +6,23 @@
 //! Joining and leaving run as tasks of their own. A dropped future therefore cannot leave a put in flight that would be
 //! applied after the delete that was meant to undo it.
 
-use super::Session;
+use super::SessionState;
+use crate::call::Channel;
 use crate::limits::RECONNECT_DELAYS;
 use crate::proto::compare::CompareResult::Equal;
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::{watch_create_request::FilterType, *};
-use crate::{Client, Error, Reason, Result, Status, backoff::Backoff};
+use crate::{Error, Reason, Result, Status, Watcher, backoff::Backoff};
 use bytes::Bytes;
+use std::sync::Arc;
 use tokio::{sync::OwnedMutexGuard, task::JoinHandle};
 
-pub(super) fn prefix_of(name: &[u8]) -> Bytes {
+pub(crate) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
 /// The request that reads the current holder of the lock or election with this key prefix.
-pub(super) fn owner_request(prefix: &[u8]) -> RangeRequest {
+pub(crate) fn owner_request(prefix: &[u8]) -> RangeRequest {
     RangeRequest::prefix(prefix)
         .with_sort(SortTarget::Create, SortOrder::Ascend)
         .with_limit(1)
@@ -29,7 +31,7 @@ pub(super) fn owner_request(prefix: &[u8]) -> RangeRequest {
 /// A session's key in the wait queue of a lock or election. Dropping it deletes the key in the background.
 #[derive(Debug)]
 pub(super) struct LockWaiterKey {
-    session: Session,
+    session: Arc<SessionState>,
     prefix: Bytes,
     pub key: Bytes,
     /// The key's create revision, or 0 while it is unknown.
@@ -43,7 +45,7 @@ pub(super) struct LockWaiterKey {
 
 impl LockWaiterKey {
     /// Joins the wait queue of the lock or election `name`, and waits to become its holder.
-    pub async fn acquire(session: &Session, name: &[u8], value: Bytes) -> Result<Self> {
+    pub async fn acquire(session: &Arc<SessionState>, name: &[u8], value: Bytes) -> Result<Self> {
         let acquiring = async {
             let mut entry = Self::new(session, name);
             entry.turn = Some(session.turn(&entry.key).lock_owned().await);
@@ -57,7 +59,7 @@ impl LockWaiterKey {
     }
 
     /// Joins the wait queue of the lock `name`, and leaves it again unless the lock is acquired at once.
-    pub async fn try_acquire(session: &Session, name: &[u8]) -> Result<Option<Self>> {
+    pub async fn try_acquire(session: &Arc<SessionState>, name: &[u8]) -> Result<Option<Self>> {
         let mut entry = Self::new(session, name);
         let Ok(turn) = session.turn(&entry.key).try_lock_owned() else {
             return Ok(None);
@@ -69,11 +71,11 @@ impl LockWaiterKey {
         }
     }
 
-    fn new(session: &Session, name: &[u8]) -> Self {
+    fn new(session: &Arc<SessionState>, name: &[u8]) -> Self {
         let prefix = prefix_of(name);
         // Go formats a negative ID with a sign.
-        let sign = if session.lease() < 0 { "-" } else { "" };
-        let lease = format!("{sign}{:x}", session.lease().unsigned_abs());
+        let sign = if session.lease < 0 { "-" } else { "" };
+        let lease = format!("{sign}{:x}", session.lease.unsigned_abs());
         Self {
             session: session.clone(),
             key: [&prefix[..], lease.as_bytes()].concat().into(),
@@ -85,7 +87,7 @@ impl LockWaiterKey {
     }
 
     async fn spawn_join(mut self, value: Bytes) -> Result<(Self, bool)> {
-        let runtime = self.session.runtime().clone();
+        let runtime = self.session.runtime.clone();
         finish(runtime.spawn(async move { self.join(value).await.map(|is_owner| (self, is_owner)) })).await
     }
 
@@ -100,7 +102,7 @@ impl LockWaiterKey {
         let response = match repeat_until_known(&self.session, txn).await {
             Err(error) if error.reason() == Some(Reason::LeaseNotFound) => {
                 return Err(Error::LeaseExpired {
-                    lease: self.session.lease(),
+                    lease: self.session.lease,
                 });
             }
             result => result?,
@@ -115,7 +117,7 @@ impl LockWaiterKey {
     }
 
     async fn wait_for_predecessors(&mut self) -> Result<()> {
-        let client = self.session.client().with_timeout(None);
+        let channel = self.session.channel.with_timeout(None);
         // One range reads this waiter's key and its predecessor. A transaction must not be used here: dropping this
         // future cancels the request, and etcd 3.5.1 can panic when a read-only transaction is canceled.
         let last_two = RangeRequest::prefix(&self.prefix)
@@ -123,7 +125,7 @@ impl LockWaiterKey {
             .with_sort(SortTarget::Create, SortOrder::Descend)
             .with_limit(2);
         loop {
-            let response = client.get(last_two.clone()).await?;
+            let response = channel.call(last_two.clone()).await?;
             if response
                 .kvs
                 .first()
@@ -135,12 +137,12 @@ impl LockWaiterKey {
                 self.header = response.header.unwrap_or_default();
                 return Ok(());
             };
-            wait_for_delete(&client, &predecessor.key, response.revision()).await?;
+            wait_for_delete(&channel, &predecessor.key, response.revision()).await?;
         }
     }
 
     fn put_request(&self, value: &[u8]) -> PutRequest {
-        PutRequest::new(&self.key, value).with_lease(self.session.lease())
+        PutRequest::new(&self.key, value).with_lease(self.session.lease)
     }
 
     fn update_request(&self, value: &[u8]) -> TxnRequest {
@@ -157,7 +159,7 @@ impl LockWaiterKey {
     }
 
     pub async fn set_value(&self, value: &[u8]) -> Result<()> {
-        let response = self.session.client().txn(self.update_request(value)).await?;
+        let response = self.session.channel.call(self.update_request(value)).await?;
         if response.succeeded {
             Ok(())
         } else {
@@ -167,13 +169,13 @@ impl LockWaiterKey {
 
     /// Completes when the key has been deleted or the session has ended.
     pub async fn lost(&self) {
-        let client = self.session.client().with_timeout(None);
+        let channel = self.session.channel.with_timeout(None);
         let watching = async {
             let mut backoff = Backoff::new(RECONNECT_DELAYS);
             loop {
-                match client.get(&self.key).await {
+                match channel.call(RangeRequest::key(&self.key)).await {
                     Ok(read) if read.kvs.iter().all(|pair| pair.create_revision != self.revision) => return Ok(()),
-                    Ok(read) if wait_for_delete(&client, &self.key, read.revision()).await.is_ok() => {}
+                    Ok(read) if wait_for_delete(&channel, &self.key, read.revision()).await.is_ok() => {}
                     _ => backoff.wait().await,
                 }
             }
@@ -194,7 +196,7 @@ impl LockWaiterKey {
         let mut txn = TxnRequest::new().then(DeleteRangeRequest::key(&self.key));
         txn.compare.extend((self.revision != 0).then(|| self.is_present()));
         let session = self.session.clone();
-        Some(self.session.runtime().spawn(async move {
+        Some(self.session.runtime.spawn(async move {
             let result = repeat_until_known(&session, txn).await;
             drop(turn);
             result
@@ -215,12 +217,12 @@ fn first_pair(response: &TxnResponse, operation: usize) -> Option<&KeyValue> {
 }
 
 /// Repeats an idempotent transaction until its result is known or the session ends.
-async fn repeat_until_known(session: &Session, txn: TxnRequest) -> Result<TxnResponse> {
-    let client = session.client().with_require_leader(false);
+async fn repeat_until_known(session: &SessionState, txn: TxnRequest) -> Result<TxnResponse> {
+    let channel = session.channel.with_require_leader(false);
     let repeating = async {
         let mut backoff = Backoff::new(RECONNECT_DELAYS);
         loop {
-            match client.txn(txn.clone()).await {
+            match channel.call(txn.clone()).await {
                 Err(Error::OutcomeUnknown(status) | Error::Unavailable(status))
                     if crate::call::is_transient(&status) =>
                 {
@@ -234,11 +236,11 @@ async fn repeat_until_known(session: &Session, txn: TxnRequest) -> Result<TxnRes
 }
 
 /// Returns when `key` may have been deleted after `revision`. The caller has to read it again.
-async fn wait_for_delete(client: &Client, key: &[u8], revision: i64) -> Result<()> {
+async fn wait_for_delete(channel: &Channel, key: &[u8], revision: i64) -> Result<()> {
     let request = WatchCreateRequest::key(key)
         .with_start_revision(revision + 1)
         .with_filter(FilterType::Noput);
-    let deleted = async { client.watch(request).await?.next().await.transpose() };
+    let deleted = async { Watcher::start(channel, request).await?.next().await.transpose() };
     match deleted.await {
         Ok(_) | Err(Error::Compacted { .. }) => Ok(()),
         Err(error) => Err(error),

@@ -1,79 +1,12 @@
 //! Chooses an endpoint for each attempt: round-robin among those with the best health.
 
-use super::dialer::{Connection, DialTarget, Dialer};
-use super::{Exchange, monitor::HealthMonitor};
+use super::dialer::{DialTarget, Dialer};
+use super::monitor::HealthMonitor;
+use super::slot::{EndpointHandle, EndpointHealth, Route, Slot};
 use crate::{Error, Result, task::AbortOnDropTask};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Notify, watch};
-
-/// The state of a connected endpoint, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum EndpointHealth {
-    Healthy,
-    /// The member responds, but has no leader, is a learner, or reports that it is not serving.
-    Degraded,
-    /// The endpoint has not responded to a health check in time.
-    Unresponsive,
-}
-
-/// The endpoint state that the balancer, the endpoint's monitor task and its calls share.
-pub(super) struct EndpointHandle {
-    pub target: DialTarget,
-    pub probe_requested: Notify,
-}
-
-/// An endpoint and its current state.
-pub(super) struct Slot {
-    pub handle: Arc<EndpointHandle>,
-    /// The connection, or why there is none.
-    pub connection: Result<Arc<Connection>, String>,
-    pub health: EndpointHealth,
-    _monitor: AbortOnDropTask,
-}
-
-impl Slot {
-    /// The endpoint's health, or `None` if it has no open connection.
-    fn usable_health(&self) -> Option<EndpointHealth> {
-        let is_open = self
-            .connection
-            .as_ref()
-            .is_ok_and(|connection| !connection.sender.is_closed());
-        is_open.then_some(self.health)
-    }
-
-    fn carries(&self, route: &Route) -> bool {
-        self.connection
-            .as_ref()
-            .is_ok_and(|connection| Arc::ptr_eq(connection, &route.connection))
-    }
-
-    fn is_healthy(&self) -> bool {
-        self.usable_health() == Some(EndpointHealth::Healthy)
-    }
-}
-
-/// The connection that the balancer chose for one attempt of a call.
-#[derive(Clone)]
-pub(crate) struct Route {
-    handle: Arc<EndpointHandle>,
-    connection: Arc<Connection>,
-}
-
-impl Route {
-    pub fn endpoint(&self) -> &str {
-        &self.handle.target.endpoint.text
-    }
-
-    pub fn exchange(&self, path: &'static str) -> Exchange {
-        Exchange::new(self.connection.clone(), path)
-    }
-
-    /// Has the endpoint's health checked soon. Concurrent requests share one probe.
-    pub fn request_probe(&self) {
-        self.handle.probe_requested.notify_one();
-    }
-}
 
 pub(crate) struct Balancer {
     dialer: Arc<Dialer>,

@@ -1,7 +1,7 @@
 //! Opens HTTP/2 connections over TCP or Unix sockets, with or without TLS.
 
+use super::body::RequestBody;
 use super::endpoint::{Address, Endpoint};
-use super::exchange::RequestBody;
 use super::tls::{TlsContext, TlsOptions, TlsTarget};
 use crate::Result;
 use crate::limits::{CONNECTION_WINDOW, STREAM_WINDOW};

@@ -3,20 +3,13 @@
 //! Requests are encoded once and sent through hyper directly, because only hyper reports whether a failed request
 //! ever left the client. That fact decides whether a write may be retried. tonic decodes the responses.
 
-use super::{describe_error, dialer::Connection};
+use super::{body::RequestBody, describe_error, dialer::Connection};
 use crate::{Error, Reason, Result};
 use bytes::{BufMut, Bytes};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TE, USER_AGENT};
 use http::{Uri, uri::PathAndQuery};
-use hyper::body::{Body, Frame};
 use prost::Message;
-use std::{
-    convert::Infallible,
-    error::Error as _,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{error::Error as _, sync::Arc};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming, codec::BufferSettings};
 use tonic_prost::ProstDecoder;
@@ -59,32 +52,6 @@ pub(crate) fn encode(request: &impl Message, max_bytes: usize) -> Result<Bytes> 
         .encode(&mut frame)
         .map_err(|error| Error::Rejected(Status::internal(error.to_string())))?;
     Ok(frame.into())
-}
-
-/// The request frames of a call: the first, and for a bidirectional stream those that follow.
-pub(super) struct RequestBody {
-    first: Option<Bytes>,
-    rest: Option<mpsc::Receiver<Bytes>>,
-}
-
-impl Body for RequestBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let next = match (self.first.take(), &mut self.rest) {
-            (None, Some(rest)) => rest.poll_recv(context),
-            (first, _) => Poll::Ready(first),
-        };
-        next.map(|frame| frame.map(|frame| Ok(Frame::data(frame))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.first.is_none() && self.rest.is_none()
-    }
 }
 
 /// One attempt of a gRPC call, about to be sent on a connection.

@@ -1,16 +1,19 @@
 //! Everything below a call: endpoints, TLS, HTTP/2 connections, their health, and one gRPC exchange on a connection.
 
 mod balancer;
+mod body;
 mod dialer;
 mod endpoint;
 mod exchange;
 mod monitor;
+mod slot;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 
-pub(crate) use balancer::{Balancer, Route};
+pub(crate) use balancer::Balancer;
 pub(crate) use dialer::{DialOptions, Dialer};
 pub(crate) use exchange::{AttemptFailure, Exchange, ResponseMessages, encode};
+pub(crate) use slot::Route;
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;
 

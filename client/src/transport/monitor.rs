@@ -4,8 +4,8 @@
 //! one is probed until it recovers. A probe is a gRPC health check with the require-leader flag: it needs no token,
 //! and both ringd and etcd refuse it on a learner and on a member without a leader.
 
-use super::balancer::{EndpointHandle, EndpointHealth, Slot};
 use super::dialer::{Connection, Dialer};
+use super::slot::{EndpointHandle, EndpointHealth, Slot};
 use super::{AttemptFailure, Exchange, describe_error};
 use crate::limits::{PROBE_TIMEOUT, RECONNECT_DELAYS};
 use crate::{Code, Reason, backoff::Backoff};

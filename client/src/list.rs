@@ -3,51 +3,16 @@
 //! The first part is always an ordinary `Range` call. It fixes the revision, which `RangeStream` reports only in its
 //! last message, so that a list can continue on another member after any failure.
 
-use crate::limits::LIST_PAGE_KEYS;
+use crate::call::Channel;
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
-use crate::{Client, Code, Error, Method, Reason, ResponseStream, Result, Status, task::until};
+use crate::{Code, Error, Method, Reason, ResponseStream, Result, Status, task::until};
 use futures_util::stream::try_unfold;
 
 const RANGE_STREAM: Method = Method::read("/etcdserverpb.KV/RangeStream");
 
-impl Client {
-    /// Reads a range in key order, in pages of at most `page_size` keys.
-    ///
-    /// All pages are from one revision, which is in their headers; watch from the next one to follow the changes. Each
-    /// page has the `count` of the whole range, and its own timeout. The request's limit applies to all pages together.
-    /// The stream fails with [`Reason::Compacted`] if that revision is compacted before the last page.
-    pub fn get_pages(&self, request: RangeRequest, page_size: u32) -> ResponseStream<RangeResponse> {
-        RangeCursor::start(self, request, page_size, false)
-    }
-
-    /// Like [`get_pages`](Self::get_pages), but the server chooses the size of the parts and sends them without waiting
-    /// for further requests. On servers before etcd 3.7, and with revision filters, it falls back to pages.
-    ///
-    /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
-    /// # fn main() { run(async |client| {
-    /// use ringd_client::proto::{RangeRequest, WatchCreateRequest};
-    /// use std::collections::BTreeMap;
-    ///
-    /// # client.put("pods/a", "1").await?;
-    /// let (mut cache, mut revision) = (BTreeMap::new(), 0);
-    /// let mut parts = client.get_stream(RangeRequest::prefix("pods/"));
-    /// while let Some(part) = parts.next().await.transpose()? {
-    ///     revision = part.revision();
-    ///     cache.extend(part.kvs.into_iter().map(|pair| (pair.key, pair.value)));
-    /// }
-    /// let changes = client.watch(WatchCreateRequest::prefix("pods/").with_start_revision(revision + 1)).await?;
-    /// # assert_eq!(cache.len(), 1); drop(changes);
-    /// # Ok(()) }) }
-    /// ```
-    pub fn get_stream(&self, request: RangeRequest) -> ResponseStream<RangeResponse> {
-        RangeCursor::start(self, request, LIST_PAGE_KEYS, true)
-    }
-}
-
-struct RangeCursor {
-    client: Client,
+pub(crate) struct RangeCursor {
+    channel: Channel,
     /// The part of the range that is still unread, with the remaining limit.
     rest: RangeRequest,
     page_size: i64,
@@ -59,9 +24,14 @@ struct RangeCursor {
 }
 
 impl RangeCursor {
-    fn start(client: &Client, rest: RangeRequest, page_size: u32, may_stream: bool) -> ResponseStream<RangeResponse> {
+    pub fn start(
+        channel: &Channel,
+        rest: RangeRequest,
+        page_size: u32,
+        may_stream: bool,
+    ) -> ResponseStream<RangeResponse> {
         let cursor = Self {
-            client: client.clone(),
+            channel: channel.clone(),
             rest,
             page_size: page_size.into(),
             summary: None,
@@ -108,19 +78,19 @@ impl RangeCursor {
                     sort_order: SortOrder::None.into(),
                     ..self.rest.clone()
                 };
-                self.client.apply_namespace(&mut request);
-                let opened = self.client.server_stream(RANGE_STREAM, &request).await;
+                self.channel.apply_namespace(&mut request);
+                let opened = self.channel.server_stream(RANGE_STREAM, &request).await;
                 opened.inspect_err(|error| self.note_stream_error(error)).ok()?
             }
         };
-        let message = until(self.client.deadline(), stream.next()).await??;
+        let message = until(self.channel.deadline(), stream.next()).await??;
         let mut part = message
             .inspect_err(|error| self.note_stream_error(error))
             .ok()?
             .range_response?;
         // Only the last `RangeStream` message has a header and a valid `more` flag; after any other, more keys follow.
         part.more |= part.header.is_none();
-        self.client.apply_namespace(&mut part);
+        self.channel.apply_namespace(&mut part);
         self.stream = Some(stream);
         Some(part)
     }
@@ -137,11 +107,11 @@ impl RangeCursor {
             self.page_size
         };
         let page = self.rest.clone().with_limit(limit);
-        match self.client.get(page.clone()).await {
+        match self.channel.call(page.clone()).await {
             // This member lags behind the one that served the first page. A linearizable read makes it catch up first.
             Err(error) if error.reason() == Some(Reason::FutureRevision) && self.summary.is_some() => {
-                self.client
-                    .get(RangeRequest {
+                self.channel
+                    .call(RangeRequest {
                         serializable: false,
                         ..page
                     })

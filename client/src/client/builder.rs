@@ -1,6 +1,6 @@
 //! The options with which a client connects.
 
-use crate::call::{Authenticator, Credentials};
+use crate::call::{Authenticator, Channel, Credentials, SharedChannelState};
 use crate::task::{deadline_after, until};
 use crate::transport::{Balancer, DialOptions, Dialer};
 use crate::{Client, Error, Result, Status};
@@ -35,7 +35,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    pub(crate) fn new(endpoints: Vec<String>) -> Self {
+    pub(super) fn new(endpoints: Vec<String>) -> Self {
         Self {
             endpoints,
             dial: DialOptions {
@@ -125,14 +125,18 @@ impl ClientBuilder {
     pub async fn connect(self) -> Result<Client> {
         let timeout = self.dial.timeout;
         let client = self.connect_lazy()?;
-        if until(deadline_after(Some(timeout)), client.balancer().ready())
+        let channel = &client.channel;
+        if until(deadline_after(Some(timeout)), channel.balancer().ready())
             .await
             .is_none()
         {
-            let message = format!("failed to connect within {timeout:?}: {}", client.balancer().describe());
+            let message = format!(
+                "failed to connect within {timeout:?}: {}",
+                channel.balancer().describe()
+            );
             return Err(Error::Unavailable(Status::deadline_exceeded(message)));
         }
-        client.token(client.deadline()).await?;
+        channel.token(channel.deadline()).await?;
         Ok(client)
     }
 
@@ -151,10 +155,14 @@ impl ClientBuilder {
             let message = "the dial timeout, the keep-alive times and the sync interval must be greater than zero";
             return Err(Error::Config(message.into()));
         }
-        let authenticator = Arc::new(Authenticator::new(self.credentials)?);
-        let balancer = Balancer::new(Arc::new(Dialer::new(self.dial)), self.endpoints)?;
-        let sizes = (self.max_send_bytes, self.max_receive_bytes);
-        let client = Client::new(balancer, authenticator, sizes, self.timeout);
+        let shared = SharedChannelState {
+            authenticator: Arc::new(Authenticator::new(self.credentials)?),
+            balancer: Balancer::new(Arc::new(Dialer::new(self.dial)), self.endpoints)?,
+            max_send_bytes: self.max_send_bytes,
+            max_receive_bytes: self.max_receive_bytes,
+        };
+        let channel = Channel::new(Arc::new(shared), self.timeout);
+        let client = Client { channel };
         if let Some(interval) = self.sync_interval {
             client.spawn_endpoint_sync(interval);
         }

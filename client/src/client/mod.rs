@@ -1,11 +1,17 @@
-//! The client handle, its per-handle options and its endpoints.
+//! The client handle, its per-handle options and its endpoints. Its methods are the entry points of the other modules,
+//! which know only its [`Channel`].
 
-use crate::call::Authenticator;
+mod builder;
+mod calls;
+mod kv;
+mod leases;
+
+pub use builder::ClientBuilder;
+
+use crate::call::{Channel, SharedChannelState};
 use crate::transport::Balancer;
-use crate::{ClientBuilder, Result, task::deadline_after};
-use bytes::Bytes;
+use crate::{Auth, Cluster, Maintenance, Result};
 use std::{fmt, sync::Arc, time::Duration};
-use tokio::time::Instant;
 
 /// A handle on the connections to a cluster, one for each endpoint.
 ///
@@ -13,17 +19,7 @@ use tokio::time::Instant;
 /// the calls on them have finished.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<SharedClientState>,
-    pub(crate) namespace: Bytes,
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) require_leader: bool,
-}
-
-pub(crate) struct SharedClientState {
-    balancer: Balancer,
-    pub authenticator: Arc<Authenticator>,
-    pub max_send_bytes: usize,
-    pub max_receive_bytes: usize,
+    channel: Channel,
 }
 
 impl Client {
@@ -43,47 +39,19 @@ impl Client {
         ClientBuilder::new(endpoints.into_iter().map(Into::into).collect())
     }
 
-    pub(crate) fn new(
-        balancer: Balancer,
-        authenticator: Arc<Authenticator>,
-        (max_send_bytes, max_receive_bytes): (usize, usize),
-        timeout: Option<Duration>,
-    ) -> Self {
-        let shared = SharedClientState {
-            balancer,
-            authenticator,
-            max_send_bytes,
-            max_receive_bytes,
-        };
-        Self::with_defaults(Arc::new(shared), timeout)
-    }
-
-    fn with_defaults(shared: Arc<SharedClientState>, timeout: Option<Duration>) -> Self {
-        Self {
-            shared,
-            namespace: Bytes::new(),
-            timeout,
-            require_leader: false,
-        }
-    }
-
     /// Returns a handle whose calls have this [timeout](ClientBuilder::timeout), or none.
     #[must_use]
     pub fn with_timeout(&self, timeout: impl Into<Option<Duration>>) -> Self {
-        Self {
-            timeout: timeout.into(),
-            ..self.clone()
-        }
+        let channel = self.channel.with_timeout(timeout.into());
+        Self { channel }
     }
 
     /// Returns a handle whose calls and watches fail with [`Reason::NoLeader`](crate::Reason::NoLeader) as soon as no
     /// endpoint has a leader. By default they wait for an election.
     #[must_use]
     pub fn with_require_leader(&self, require_leader: bool) -> Self {
-        Self {
-            require_leader,
-            ..self.clone()
-        }
+        let channel = self.channel.with_require_leader(require_leader);
+        Self { channel }
     }
 
     /// Returns a handle that prepends `prefix` to keys, lock names and election names, and removes it from responses.
@@ -100,11 +68,9 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_namespace(&self, prefix: impl AsRef<[u8]>) -> Self {
-        let namespace = [&self.namespace[..], prefix.as_ref()].concat().into();
-        Self {
-            namespace,
-            ..self.clone()
-        }
+        let mut channel = self.channel.clone();
+        channel.namespace = [&channel.namespace[..], prefix.as_ref()].concat().into();
+        Self { channel }
     }
 
     /// Returns a client that calls only `endpoint`, on a new connection, with this handle's options and token. Use it
@@ -114,20 +80,18 @@ impl Client {
     ///
     /// Outside a tokio runtime.
     pub fn with_endpoint(&self, endpoint: &str) -> Result<Self> {
-        let shared = SharedClientState {
-            balancer: Balancer::new(self.balancer().dialer(), vec![endpoint.to_string()])?,
-            authenticator: self.shared.authenticator.clone(),
-            ..*self.shared
-        };
-        Ok(Self {
-            shared: Arc::new(shared),
-            ..self.clone()
-        })
+        let mut channel = self.channel.clone();
+        channel.shared = Arc::new(SharedChannelState {
+            balancer: Balancer::new(channel.balancer().dialer(), vec![endpoint.to_string()])?,
+            authenticator: channel.shared.authenticator.clone(),
+            ..*channel.shared
+        });
+        Ok(Self { channel })
     }
 
     /// The current endpoints.
     pub fn endpoints(&self) -> Vec<String> {
-        self.balancer().endpoints()
+        self.channel.balancer().endpoints()
     }
 
     /// Replaces the endpoints of this client and its clones. Calls in flight on a removed endpoint finish, its watches
@@ -137,7 +101,8 @@ impl Client {
     ///
     /// Outside a tokio runtime.
     pub fn set_endpoints(&self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<()> {
-        self.balancer()
+        self.channel
+            .balancer()
             .set_endpoints(endpoints.into_iter().map(Into::into).collect())
     }
 
@@ -148,39 +113,40 @@ impl Client {
         self.set_endpoints(voters.flat_map(|member| member.client_ur_ls))
     }
 
-    pub(crate) fn spawn_endpoint_sync(&self, interval: Duration) {
+    /// Lists and changes the cluster's members.
+    pub fn cluster(&self) -> Cluster<'_> {
+        Cluster(&self.channel)
+    }
+
+    /// Inspects and maintains members.
+    pub fn maintenance(&self) -> Maintenance<'_> {
+        Maintenance(&self.channel)
+    }
+
+    /// Manages users, roles and permissions. To log in, see [`ClientBuilder::user`].
+    pub fn auth(&self) -> Auth<'_> {
+        Auth(&self.channel)
+    }
+
+    fn spawn_endpoint_sync(&self, interval: Duration) {
         // A weak reference, and a timeout on each endpoint sync, let the task end once the last `Client` is dropped.
-        let shared = Arc::downgrade(&self.shared);
-        let timeout = self.timeout.unwrap_or(interval.max(Duration::from_secs(10)));
+        let shared = Arc::downgrade(&self.channel.shared);
+        let timeout = self.channel.timeout.unwrap_or(interval.max(Duration::from_secs(10)));
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(interval).await;
                 let Some(shared) = shared.upgrade() else { return };
-                if let Err(error) = Self::with_defaults(shared, Some(timeout)).sync_endpoints().await {
+                let channel = Channel::new(shared, Some(timeout));
+                if let Err(error) = (Self { channel }).sync_endpoints().await {
                     tracing::warn!(%error, "failed to sync endpoints; keeping the previous ones");
                 }
             }
         });
     }
-
-    pub(crate) fn balancer(&self) -> &Balancer {
-        &self.shared.balancer
-    }
-
-    /// The deadline of a call that starts now.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        deadline_after(self.timeout)
-    }
 }
 
 impl fmt::Debug for Client {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("Client")
-            .field("endpoints", &self.endpoints())
-            .field("namespace", &self.namespace)
-            .field("timeout", &self.timeout)
-            .field("require_leader", &self.require_leader)
-            .finish_non_exhaustive()
+        self.channel.fmt(formatter)
     }
 }
