@@ -1,4 +1,4 @@
-//! Decides whether a command line is for an offline or an online command.
+//! Joins the offline and the online commands, and decides whether a command line is for the former or the latter.
 //!
 //! An abbreviation that names an offline command keeps that meaning, even if an online command starts with it too.
 
@@ -12,14 +12,16 @@ use std::os::unix::ffi::OsStrExt;
 /// Flags that select the offline form of a command that has both forms, such as `defrag`.
 const OFFLINE_FLAGS: [&[u8]; 3] = [b"--data-dir", b"--wal-dir", b"--timeout"];
 
-pub fn is_offline(program: Program, arguments: &[OsString]) -> bool {
+const WRITE_OUT_HELP: &str =
+    "Output format: fields, json, protobuf, simple or table; yaml for get, watch, history, dump-db and revert";
+
+pub fn is_offline(program: Program, root: &Command, arguments: &[OsString]) -> bool {
     match program {
         Program::Etcdctl => false,
         Program::Etcdutl => true,
         Program::Ringctl => {
             let (offline, online) = (offline::command_tree(), online::command_tree());
-            let root = program.command_tree();
-            names_offline_command(&root, [&root, &offline, &online], arguments.to_vec())
+            names_offline_command(root, [root, &offline, &online], arguments.to_vec())
         }
     }
 }
@@ -52,4 +54,36 @@ fn has_offline_flag(arguments: &[OsString]) -> bool {
     flags
         .filter_map(|argument| argument.as_bytes().split(|byte| *byte == b'=').next())
         .any(|name| OFFLINE_FLAGS.contains(&name))
+}
+
+/// All commands of the program.
+pub fn command_tree(program: Program) -> Command {
+    let tree = match program {
+        Program::Ringctl => merge(online::command_tree(), &offline::command_tree())
+            .mut_subcommand("compaction", |command| command.override_usage("<revision | latest>"))
+            .mut_arg("write_out", |flag| flag.help(WRITE_OUT_HELP))
+            .about("Client and offline tool for ringd and etcd"),
+        Program::Etcdctl => online::etcdctl_command_tree(),
+        Program::Etcdutl => offline::command_tree(),
+    };
+    tree.name(program.name())
+}
+
+/// Adds the offline commands to the online tree, for help, suggestions and completion.
+fn merge(mut tree: Command, offline: &Command) -> Command {
+    for command in offline.get_subcommands() {
+        let name = command.get_name();
+        tree = match tree.find_subcommand(name) {
+            None => {
+                let timeout = offline.get_arguments().filter(|flag| flag.get_id() == "timeout");
+                tree.subcommand(command.clone().args(timeout))
+            }
+            Some(_) => tree.mut_subcommand(name, |shared| {
+                let flags = command.get_arguments().filter(|flag| !flag.is_positional());
+                let flags = flags.map(|flag| flag.clone().required(false));
+                shared.args(flags).subcommands(command.get_subcommands())
+            }),
+        };
+    }
+    tree
 }

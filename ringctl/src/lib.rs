@@ -26,8 +26,9 @@ pub fn main() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = Program::invoked_as(&arguments.next().unwrap_or_default());
     let arguments: Vec<OsString> = arguments.collect();
-    match dispatch::is_offline(program, &arguments) {
-        true => offline::main(program, arguments),
-        false => online::main(program, arguments),
+    let tree = dispatch::command_tree(program);
+    match dispatch::is_offline(program, &tree, &arguments) {
+        true => offline::main(program, &tree, arguments),
+        false => online::main(program, &tree, arguments),
     }
 }

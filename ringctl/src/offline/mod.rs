@@ -107,8 +107,8 @@ pub fn command_tree() -> clap::Command {
     CommandLine::command()
 }
 
-/// Runs an offline command. `arguments` exclude the program name.
-pub fn main(program: Program, arguments: Vec<OsString>) -> ExitCode {
+/// Runs an offline command. `tree` has all commands of the program, and `arguments` exclude its name.
+pub fn main(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> ExitCode {
     let mut root = command_tree().name(program.name());
     root.build();
     let arguments = match arguments::normalize(&root, arguments) {
@@ -130,7 +130,7 @@ pub fn main(program: Program, arguments: Vec<OsString>) -> ExitCode {
             return ExitCode::from(exit_code(&error, arguments.get(1)));
         }
     };
-    match run(program, &line) {
+    match run(program, tree, &line) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<salvage::IncompleteBackup>() => {
             stderr_line!("Warning: {error}");
@@ -164,7 +164,7 @@ fn exit_code(error: &clap::Error, command: Option<&OsString>) -> u8 {
     }
 }
 
-fn run(program: Program, line: &CommandLine) -> Result<(), Box<dyn Error>> {
+fn run(program: Program, tree: &clap::Command, line: &CommandLine) -> Result<(), Box<dyn Error>> {
     match &line.command {
         Command::Snapshot(Snapshot::Status(arguments)) => status::run(arguments, line.write_out, line.timeout),
         Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(arguments, line.timeout),
@@ -177,6 +177,6 @@ fn run(program: Program, line: &CommandLine) -> Result<(), Box<dyn Error>> {
         Command::DumpDb(arguments) => dump_db::run(arguments, line.write_out, line.timeout),
         Command::DumpLogs(arguments) => dump_logs::run(arguments, line.timeout),
         Command::Version => output::print(&program.version()),
-        Command::Completion { shell } => output::print(&String::from_utf8(program.completion(*shell))?),
+        Command::Completion { shell } => output::print(&String::from_utf8(program.completion(*shell, tree.clone()))?),
     }
 }

@@ -1,9 +1,9 @@
 //! Turns the global flags into connected clients.
 
-use super::cli::{GlobalFlags, Invocation};
+use super::cli::GlobalFlags;
 use super::failure::{Failure, Result, exit};
-use super::print::Printer;
 use super::{go, terminal};
+use clap::ArgAction;
 use ringd::reactor::lookup::dns::Resolver;
 use ringd_client::{Client, ClientBuilder, Error, TlsOptions};
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -30,6 +30,34 @@ pub struct TlsFlags {
     pub skips_verification: bool,
 }
 
+#[derive(clap::Args)]
+pub struct DestinationTlsFlags {
+    /// Like --cert, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_cert: String,
+    /// Like --key, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_key: String,
+    /// Like --cacert, for the destination cluster
+    #[arg(long, default_value = "")]
+    dest_cacert: String,
+    /// Like --insecure-transport, for the destination cluster
+    #[arg(long, default_value = "true", action = ArgAction::Set)]
+    dest_insecure_transport: bool,
+}
+
+impl DestinationTlsFlags {
+    pub fn flags(&self) -> TlsFlags {
+        TlsFlags {
+            cert: self.dest_cert.clone(),
+            key: self.dest_key.clone(),
+            cacert: self.dest_cacert.clone(),
+            is_required: !self.dest_insecure_transport,
+            ..TlsFlags::default()
+        }
+    }
+}
+
 #[derive(Clone)]
 pub enum Credentials {
     Anonymous,
@@ -44,47 +72,6 @@ pub struct Connector {
     pub endpoints: Vec<String>,
     pub tls: TlsFlags,
     pub credentials: Credentials,
-}
-
-impl Invocation {
-    /// Checks the environment and the global flags, discovers the endpoints and prompts for the password.
-    pub fn connector(&self) -> Result<(Connector, Printer)> {
-        self.report_environment()?;
-        let globals = self.globals.clone();
-        let endpoints = endpoints(&globals)?;
-        let tls = TlsFlags::of(&globals)?;
-        let credentials = match globals.auth_jwt_token.as_str() {
-            "" => Credentials::from_flags(&globals.user, &globals.password, "Password: ")?,
-            token => Credentials::Token(token.to_string()),
-        };
-        let printer = self.printer()?;
-        let connector = Connector {
-            globals,
-            endpoints,
-            tls,
-            credentials,
-        };
-        Ok((connector, printer))
-    }
-
-    /// Connects a client whose calls are limited by `--command-timeout`.
-    pub async fn connect(&self) -> Result<(Client, Printer)> {
-        let (connector, printer) = self.connector()?;
-        Ok((connector.connect().await?, printer))
-    }
-
-    /// Connects for a command to which etcdctl applies no timeout. Scripts rely on that to wait for a starting server,
-    /// so only an explicit `--command-timeout` applies.
-    pub async fn connect_without_default_timeout(&self) -> Result<(Client, Printer)> {
-        let (client, printer) = self.connect().await?;
-        Ok((client.with_timeout(self.explicit_timeout), printer))
-    }
-
-    /// Connects for a command that runs until it is stopped.
-    pub async fn connect_without_timeout(&self) -> Result<(Client, Printer)> {
-        let (client, printer) = self.connect().await?;
-        Ok((client.with_timeout(None), printer))
-    }
 }
 
 impl Connector {
@@ -173,7 +160,7 @@ impl Credentials {
 }
 
 impl TlsFlags {
-    fn of(globals: &GlobalFlags) -> Result<TlsFlags> {
+    pub fn of(globals: &GlobalFlags) -> Result<TlsFlags> {
         let path = |name: &str, value: &Option<String>| match value.as_deref() {
             Some("") => Err(Failure::bad_arguments(format!(
                 "empty string is passed to --{name} option"
@@ -249,7 +236,7 @@ fn read_repeatably(path: &str) -> io::Result<Vec<u8>> {
 }
 
 /// The endpoints from DNS if there are any, otherwise those of `--endpoints`.
-fn endpoints(globals: &GlobalFlags) -> Result<Vec<String>> {
+pub fn endpoints(globals: &GlobalFlags) -> Result<Vec<String>> {
     let discovered = match globals.discovery_srv.is_empty() {
         true => Vec::new(),
         false => discover(globals)?,

@@ -76,6 +76,16 @@ impl From<Error> for Failure {
     }
 }
 
+impl From<ringd_backup::Error> for Failure {
+    fn from(error: ringd_backup::Error) -> Failure {
+        match error {
+            ringd_backup::Error::Client(error) => error.into(),
+            ringd_backup::Error::Config(message) => Failure::bad_arguments(message),
+            error => Failure::error(error.to_string()),
+        }
+    }
+}
+
 /// Returns etcdctl's text for a client error. That text hides the cause of a timeout and whether a write may have been
 /// applied, so both are logged.
 pub fn describe(error: Error) -> String {
@@ -108,5 +118,13 @@ fn is_printed_bare(error: &Error, message: &str) -> bool {
         Some("cluster ID mismatch" | "cluster version not found during downgrade") => true,
         Some("permission not given" | "request timed out, waiting for the applied index took too long") | None => false,
         Some(_) => error.reason().is_some(),
+    }
+}
+
+/// The failure of a call to a ringd-only gRPC service. `remedy` is appended if the server lacks that service.
+pub fn call_failure(error: Error, remedy: &str) -> Failure {
+    match error.code() {
+        Code::Unimplemented => Failure::error(format!("the server is etcd or an older ringd; {remedy}")),
+        _ => error.into(),
     }
 }

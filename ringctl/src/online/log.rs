@@ -1,6 +1,6 @@
 //! Log lines on standard error, in etcdctl's JSON form.
 
-use super::print::json::JsonObjectBuilder;
+use super::json::JsonObjectBuilder;
 use ringd::http::date::UtcDateTime;
 use std::time::SystemTime;
 

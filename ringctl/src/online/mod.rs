@@ -1,6 +1,6 @@
 //! The online commands, for a running cluster.
 //!
-//! `cli` parses the command line, `commands` has one file per group of commands, and `print` has the output formats.
+//! `parse` reads the command line, `commands` has one file per group of commands, and `print` has the output formats.
 
 mod cli;
 mod commands;
@@ -8,28 +8,32 @@ mod connect;
 mod exec;
 mod failure;
 mod go;
+mod invocation;
+mod json;
 mod log;
+mod own_flags;
+mod parse;
 mod print;
 mod roles;
 mod terminal;
 
-pub use cli::{command_tree, etcdctl_command_tree, find_subcommand};
+pub use parse::{command_tree, etcdctl_command_tree, find_subcommand};
 
 use crate::program::Program;
 use failure::{Failure, Result};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Runs an online command. `arguments` exclude the program name.
-pub fn main(program: Program, arguments: Vec<OsString>) -> ExitCode {
-    match run(program, arguments) {
+/// Runs an online command. `tree` has all commands of the program, and `arguments` exclude its name.
+pub fn main(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> ExitCode {
+    match run(program, tree, arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
 }
 
-fn run(program: Program, arguments: Vec<OsString>) -> Result {
-    let Some((command, invocation)) = cli::parse(program, arguments)? else {
+fn run(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> Result {
+    let Some((command, invocation)) = parse::parse(program, tree, arguments)? else {
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

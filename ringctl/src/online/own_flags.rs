@@ -3,9 +3,9 @@
 //! These checks see only the command line. An `ETCDCTL_*` variable is meant for many commands, and applies to those
 //! that can use it.
 
-use super::syntax::{CommandPath, ScannedArgs};
-use crate::online::commands::extension::RingdOnlyCommand;
-use crate::online::failure::{Failure, Result};
+use super::cli::syntax::{CommandPath, ScannedArgs};
+use super::commands::extension::RingdOnlyCommand;
+use super::failure::{Failure, Result};
 use clap::Subcommand;
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,28 +1,17 @@
 //! Parses the command line and the environment of an online command, and runs the commands that need no cluster.
 
-mod environment;
-mod globals;
-mod help;
-mod own_flags;
-mod syntax;
-
-pub use globals::GlobalFlags;
-pub use syntax::{PositionalArgs, find_subcommand};
-
+use super::cli::syntax::{self, CommandPath};
+use super::cli::{GlobalFlags, convert, environment, help, to_arguments};
 use super::commands::Command;
 use super::commands::extension::RingdOnlyCommand;
 use super::failure::{Failure, Result, exit};
-use super::print::Printer;
-use super::{go, terminal};
+use super::invocation::Invocation;
+use super::{go, own_flags, terminal};
 use crate::program::Program;
-use clap::{CommandFactory, FromArgMatches, Subcommand, ValueEnum};
+use clap::{CommandFactory, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use environment::EnvVarProblems;
 use ringd_client::Bytes;
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
-use syntax::CommandPath;
 
 const YAML_COMMANDS: [&str; 4] = ["get", "history", "revert", "watch"];
 
@@ -34,34 +23,6 @@ struct CommandLine {
     globals: GlobalFlags,
     #[command(subcommand)]
     command: Command,
-}
-
-/// The input of a command, apart from its own flags.
-pub struct Invocation {
-    pub program: Program,
-    /// Whether the command has the output format `yaml`. The others must refuse it before they write anything.
-    accepts_yaml: bool,
-    pub globals: GlobalFlags,
-    pub operands: PositionalArgs,
-    /// `--command-timeout`, if a flag or an environment variable sets it.
-    pub explicit_timeout: Option<Duration>,
-    environment: EnvVarProblems,
-}
-
-impl Invocation {
-    pub fn printer(&self) -> Result<Printer> {
-        match self.globals.write_out.as_str() {
-            "yaml" if self.accepts_yaml && self.globals.hex => {
-                Err(Failure::bad_feature("--hex does not apply to --write-out=yaml"))
-            }
-            "yaml" if self.accepts_yaml => Ok(Printer::YAML),
-            format => Printer::new(format, self.globals.hex),
-        }
-    }
-
-    pub fn report_environment(&self) -> Result {
-        self.environment.print(self.globals.debug)
-    }
 }
 
 /// The online commands and their flags.
@@ -89,13 +50,26 @@ pub fn etcdctl_command_tree() -> clap::Command {
         .subcommands(commands)
 }
 
+/// A [`RingdOnlyCommand`] has no abbreviation, and neither has `salvage`, so that `s` is `snapshot` as in etcdctl.
+fn may_abbreviate(name: &str) -> bool {
+    !RingdOnlyCommand::has_subcommand(name) && name != "salvage"
+}
+
+/// The subcommand that `word` names or abbreviates.
+pub fn find_subcommand<'a>(command: &'a clap::Command, word: &OsStr) -> Option<&'a clap::Command> {
+    syntax::find_subcommand(command, word, may_abbreviate)
+}
+
 /// Parses a command line. Returns `None` if it needed no cluster, as for help, and is complete.
-pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(Command, Invocation)>> {
-    let root = program.command_tree();
-    let path = CommandPath::resolve(&root, &mut arguments);
+pub fn parse(
+    program: Program,
+    root: &clap::Command,
+    mut arguments: Vec<OsString>,
+) -> Result<Option<(Command, Invocation)>> {
+    let path = CommandPath::resolve(root, &mut arguments, may_abbreviate);
     if let Some(position) = path.first_operand(&arguments).filter(|_| path.is_root()) {
         return Err(Failure::error(help::unknown_command(
-            &root,
+            root,
             &arguments[position].to_string_lossy(),
         )));
     }
@@ -105,9 +79,9 @@ pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(C
     let output = match path.names()[1..] {
         _ if scanned.wants_help || path.command.has_subcommands() => help::help(&path).into_bytes(),
         ["version"] => program.version().into_bytes(),
-        ["options"] => help::options(&root).into_bytes(),
-        ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?),
-        ["help"] => help_topic(program, &root, &operands.values)?.into_bytes(),
+        ["options"] => help::options(root).into_bytes(),
+        ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?, root.clone()),
+        ["help"] => help_topic(program, root, &operands.values)?.into_bytes(),
         _ => {
             own_flags::check(&path, &mut scanned)?;
             let environment = environment::apply(&path, &mut scanned);
@@ -127,32 +101,6 @@ pub fn parse(program: Program, mut arguments: Vec<OsString>) -> Result<Option<(C
     terminal::write(output).map(|()| None)
 }
 
-/// Parses the words of a line that `txn` or `watch` read from standard input.
-pub fn parse_line<T: clap::Parser>(words: &[Bytes]) -> Result<(T, PositionalArgs), String> {
-    let root = T::command();
-    let mut arguments = to_arguments(words);
-    let path = CommandPath::resolve(&root, &mut arguments);
-    let scanned = path.scan(arguments)?;
-    if scanned.wants_help {
-        return Err("pflag: help requested".to_string());
-    }
-    Ok((convert(path.matches(&scanned))?, scanned.operands))
-}
-
-fn to_arguments(words: &[Bytes]) -> Vec<OsString> {
-    words.iter().map(|word| OsStr::from_bytes(word).into()).collect()
-}
-
-fn convert<T: FromArgMatches>(matches: Result<clap::ArgMatches, clap::Error>) -> Result<T, String> {
-    matches
-        .and_then(|matches| T::from_arg_matches(&matches))
-        .map_err(|error| {
-            let text = error.to_string();
-            let line = text.lines().next().unwrap_or_default();
-            line.trim_start_matches("error: ").to_string()
-        })
-}
-
 fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
     let [name] = operands else {
         return Err(format!("accepts 1 arg(s), received {}", operands.len()));
@@ -168,7 +116,7 @@ fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
 }
 
 fn help_topic(program: Program, root: &clap::Command, words: &[Bytes]) -> Result<String> {
-    let path = CommandPath::resolve(root, &mut to_arguments(words));
+    let path = CommandPath::resolve(root, &mut to_arguments(words), may_abbreviate);
     if !path.is_root() || words.is_empty() {
         return Ok(help::help(&path));
     }

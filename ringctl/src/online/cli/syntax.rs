@@ -2,10 +2,9 @@
 //!
 //! clap declares the commands and converts the flag values, but its own syntax and errors differ from etcdctl's.
 
-use crate::online::commands::extension::RingdOnlyCommand;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
-use clap::{Arg, ArgAction, ArgMatches, Command, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use ringd_client::Bytes;
 use std::any::TypeId;
 use std::collections::BTreeSet;
@@ -74,11 +73,13 @@ impl FlagType {
     }
 }
 
-/// The subcommand with this name or unique prefix. A [`RingdOnlyCommand`] has no abbreviation, and neither has
-/// `salvage`, so that `s` is `snapshot` as in etcdctl.
-pub fn find_subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command> {
-    let is_abbreviated = |name: &str| !RingdOnlyCommand::has_subcommand(name) && name != "salvage";
-    let abbreviated = (command.get_subcommands()).filter(|next| is_abbreviated(next.get_name()));
+/// The subcommand with this name or unique prefix. Only the names that `may_abbreviate` accepts match a prefix.
+pub fn find_subcommand<'a>(
+    command: &'a Command,
+    word: &OsStr,
+    may_abbreviate: fn(&str) -> bool,
+) -> Option<&'a Command> {
+    let abbreviated = (command.get_subcommands()).filter(|next| may_abbreviate(next.get_name()));
     let mut candidates = abbreviated.filter(|next| next.get_name().as_bytes().starts_with(word.as_bytes()));
     let unique = candidates.next().filter(|_| candidates.next().is_none());
     command.find_subcommand(word).or(unique)
@@ -86,13 +87,17 @@ pub fn find_subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Com
 
 impl<'a> CommandPath<'a> {
     /// Finds the command that `arguments` name, and removes its names from them.
-    pub fn resolve(root: &'a Command, arguments: &mut Vec<OsString>) -> CommandPath<'a> {
+    pub fn resolve(
+        root: &'a Command,
+        arguments: &mut Vec<OsString>,
+        may_abbreviate: fn(&str) -> bool,
+    ) -> CommandPath<'a> {
         let mut path = CommandPath {
             ancestors: Vec::new(),
             command: root,
         };
         while let Some(position) = path.first_operand(arguments)
-            && let Some(next) = find_subcommand(path.command, &arguments[position])
+            && let Some(next) = find_subcommand(path.command, &arguments[position], may_abbreviate)
         {
             arguments.remove(position);
             path.ancestors.push(std::mem::replace(&mut path.command, next));

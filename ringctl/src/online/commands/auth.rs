@@ -1,7 +1,7 @@
 //! The `auth` commands.
 
-use crate::online::cli::Invocation;
 use crate::online::failure::Result;
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_client::proto::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,

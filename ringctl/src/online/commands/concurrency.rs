@@ -3,8 +3,8 @@
 //! Both hold a key that is attached to a session's lease. They revoke the lease when they exit, so that a waiter that
 //! is interrupted leaves the queue at once.
 
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result, describe};
+use crate::online::invocation::Invocation;
 use crate::online::print::Printer;
 use crate::online::terminal::StopSignals;
 use crate::online::{exec, log};

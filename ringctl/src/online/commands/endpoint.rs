@@ -1,8 +1,8 @@
 //! The commands that address each member separately: `endpoint` and `defrag`.
 
-use crate::online::cli::Invocation;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
+use crate::online::invocation::Invocation;
 use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};

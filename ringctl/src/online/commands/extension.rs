@@ -2,10 +2,8 @@
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
 use super::{backup, history, quota, revert, standby, top, usage};
-use crate::online::cli::Invocation;
-use crate::online::failure::{Failure, Result};
-use crate::online::print::{Format, Printer};
-use ringd_client::{Code, Error};
+use crate::online::failure::Result;
+use crate::online::invocation::Invocation;
 
 #[derive(clap::Subcommand)]
 pub enum RingdOnlyCommand {
@@ -65,25 +63,5 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Switchover(command) => command.run(invocation).await,
             RingdOnlyCommand::Promote(command) => command.run(invocation).await,
         }
-    }
-}
-
-/// Whether `--write-out` selects JSON rather than text.
-pub fn is_json(invocation: &Invocation) -> Result<bool> {
-    let name = &invocation.globals.write_out;
-    match Printer::new(name, false)?.format {
-        Format::Json => Ok(true),
-        Format::Simple | Format::Table => Ok(false),
-        Format::Fields | Format::Protobuf | Format::Yaml => {
-            Err(Failure::bad_feature(format!("{name} not supported as output format")))
-        }
-    }
-}
-
-/// The failure of a call to a ringd-only gRPC service. `remedy` is appended if the server lacks that service.
-pub fn call_failure(error: Error, remedy: &str) -> Failure {
-    match error.code() {
-        Code::Unimplemented => Failure::error(format!("the server is etcd or an older ringd; {remedy}")),
-        _ => error.into(),
     }
 }

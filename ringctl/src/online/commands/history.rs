@@ -3,8 +3,8 @@
 use super::backup::RestorePointFlags;
 use crate::kubernetes::object::{Metadata, last_recorded_time};
 use crate::kubernetes::stored::{self, Documents, StoredValue};
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::print::Format;
 use crate::online::{go, terminal};
 use crate::table::size;

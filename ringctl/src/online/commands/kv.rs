@@ -1,8 +1,8 @@
 //! `get`, `put`, `del` and `compaction`.
 
 use super::within;
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::print::Format;
 use crate::online::{go, terminal};
 use crate::program::Program;

@@ -1,7 +1,7 @@
 //! The `lease` commands.
 
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result, describe, exit};
+use crate::online::invocation::Invocation;
 use crate::online::print::{Format, HeaderOnlyOutput, LeaseDetails};
 use crate::online::{go, terminal};
 use ringd_client::Error;

@@ -1,8 +1,8 @@
 //! `alarm`, `move-leader` and `downgrade`.
 
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
+use crate::online::invocation::Invocation;
 use crate::online::print::{DowngradeResult, HeaderOnlyOutput};
 use ringd_client::proto::alarm_request::AlarmAction;
 use ringd_client::proto::downgrade_request::DowngradeAction;

@@ -2,15 +2,15 @@
 
 use super::kv::is_serializable;
 use super::replace;
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
-use crate::online::print::{Format, MemberList, MembershipChange};
+use crate::online::invocation::Invocation;
+use crate::online::print::{Format, MemberList, MembershipChange, startup_settings};
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
 use crate::program::Program;
 use ringd_client::proto::{
-    self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-    MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
+    self, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, ResponseHeader,
 };
 
 #[derive(clap::Subcommand)]
@@ -116,24 +116,6 @@ async fn add(invocation: &Invocation, peer_urls: &str, is_learner: bool) -> Resu
         Format::Simple => terminal::write(startup_settings(name, peer_urls, &response)),
         _ => Ok(()),
     }
-}
-
-/// The environment variables with which an added member joins.
-pub(super) fn startup_settings(name: &str, peer_urls: &str, response: &MemberAddResponse) -> String {
-    let added = response.member.as_ref().map(|member| member.id);
-    let mut cluster = Vec::new();
-    for member in &response.members {
-        let name = if Some(member.id) == added { name } else { &member.name };
-        cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
-    }
-    let settings = [
-        ("NAME", name),
-        ("INITIAL_CLUSTER", &cluster.join(",")),
-        ("INITIAL_ADVERTISE_PEER_URLS", peer_urls),
-        ("INITIAL_CLUSTER_STATE", "existing"),
-    ];
-    let lines = settings.map(|(variable, value)| format!("ETCD_{variable}={}\n", go::quote(value)));
-    format!("\n{}", lines.concat())
 }
 
 fn member_operand(invocation: &Invocation) -> Result<u64> {

@@ -1,11 +1,10 @@
 //! `make-mirror`: copies a prefix to another cluster at one revision, then replays every later revision.
 
 use super::kv::{check_exclusive, prefix_range};
-use crate::online::cli::Invocation;
-use crate::online::connect::{Connector, Credentials, TlsFlags};
+use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use clap::ArgAction;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{
@@ -39,18 +38,8 @@ pub struct MakeMirror {
     /// Remove --prefix from the destination cluster's keys
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Like --cert, for the destination cluster
-    #[arg(long, default_value = "")]
-    dest_cert: String,
-    /// Like --key, for the destination cluster
-    #[arg(long, default_value = "")]
-    dest_key: String,
-    /// Like --cacert, for the destination cluster
-    #[arg(long, default_value = "")]
-    dest_cacert: String,
-    /// Like --insecure-transport, for the destination cluster
-    #[arg(long, default_value = "true", action = ArgAction::Set)]
-    dest_insecure_transport: bool,
+    #[command(flatten)]
+    dest_tls: DestinationTlsFlags,
     /// Like --user, for the destination cluster
     #[arg(long, default_value = "")]
     dest_user: String,
@@ -81,13 +70,7 @@ impl MakeMirror {
         let destination = Connector {
             globals: invocation.globals.clone(),
             endpoints: vec![endpoint],
-            tls: TlsFlags {
-                cert: self.dest_cert.clone(),
-                key: self.dest_key.clone(),
-                cacert: self.dest_cacert.clone(),
-                is_required: !self.dest_insecure_transport,
-                ..TlsFlags::default()
-            },
+            tls: self.dest_tls.flags(),
             credentials: Credentials::from_flags(&self.dest_user, &self.dest_password, "Destination Password: ")?,
         };
         let destination_prefix = match has_destination_prefix || self.no_dest_prefix {

@@ -25,8 +25,8 @@ mod user;
 mod watch;
 mod words;
 
-use super::cli::Invocation;
 use super::failure::{DEADLINE_EXCEEDED, Failure, Result};
+use super::invocation::Invocation;
 use std::time::Duration;
 
 #[derive(clap::Subcommand)]

@@ -1,9 +1,8 @@
 //! The `quota` commands, and the table of use against quota that `usage` shows too.
 
-use super::extension::{call_failure, is_json};
 use crate::columns::align;
-use crate::online::cli::Invocation;
-use crate::online::failure::{Failure, Result};
+use crate::online::failure::{Failure, Result, call_failure};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd::config::values;
 use ringd::proto::keys::printable;
@@ -46,7 +45,7 @@ pub enum Quota {
 
 impl Quota {
     pub async fn run(&self, invocation: &Invocation) -> Result {
-        let is_json = is_json(invocation)?;
+        let is_json = invocation.is_json()?;
         let (text, json) = match self {
             Quota::Set { bytes, keys } => set(invocation, bytes.as_deref(), keys.as_deref()).await?,
             Quota::List { limit } => list(invocation, *limit).await?,

@@ -4,9 +4,9 @@
 //! and run again. That is why it needs the old ID and the new peer URLs: after the removal, the cluster no longer has
 //! the old member's URLs, and its name may already belong to the successor.
 
-use super::member::startup_settings;
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
+use crate::online::print::startup_settings;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
 use ringd::config::urls::strict_url;

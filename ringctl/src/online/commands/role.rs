@@ -1,8 +1,9 @@
 //! The `role` commands.
 
 use super::kv::{ZERO_KEY, prefix_range};
-use crate::online::cli::{Invocation, PositionalArgs};
+use crate::online::cli::PositionalArgs;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions};
 use ringd_client::Bytes;
 use ringd_client::proto::permission::Type;

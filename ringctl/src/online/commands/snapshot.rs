@@ -4,8 +4,8 @@
 //! `FILE` is only ever replaced by a complete backup.
 
 use super::within;
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result, describe, exit};
+use crate::online::invocation::Invocation;
 use crate::online::{go, log, terminal};
 use crate::progress::Progress;
 use crate::table::size;

@@ -1,8 +1,9 @@
 //! `txn`: reads a transaction from standard input.
 
 use super::{kv, words};
-use crate::online::cli::{Invocation, parse_line};
+use crate::online::cli::parse_line;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::{go, terminal};
 use ringd_client::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd_client::proto::request_op::Request;

@@ -1,11 +1,10 @@
 //! `usage`: what fills the database, as a tree of key prefixes and lists of keys.
 
-use super::extension::{call_failure, is_json};
 use super::quota;
 use crate::columns::align;
 use crate::offline::usage as files;
-use crate::online::cli::Invocation;
-use crate::online::failure::{Failure, Result};
+use crate::online::failure::{Failure, Result, call_failure};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::table::size;
 use ringd::mvcc::usage::KeyspaceUsageTotals;
@@ -47,7 +46,7 @@ pub struct PrefixUsageArgs {
 
 impl PrefixUsageArgs {
     pub async fn run(&self, invocation: &Invocation) -> Result {
-        let is_json = is_json(invocation)?;
+        let is_json = invocation.is_json()?;
         let prefix = match &invocation.operands.values[..] {
             [] => Bytes::new(),
             [prefix] => prefix.clone(),

@@ -1,7 +1,7 @@
 //! The `user` commands.
 
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::terminal;
 use clap::ArgAction;

@@ -1,8 +1,9 @@
 //! `watch`: prints the events of a key range, and optionally runs a command for each.
 
 use super::{kv, words};
-use crate::online::cli::{Invocation, PositionalArgs, parse_line};
+use crate::online::cli::{PositionalArgs, parse_line};
 use crate::online::failure::{Failure, Result, describe, exit};
+use crate::online::invocation::Invocation;
 use crate::online::print::{Format, Printer};
 use crate::online::{exec, go, terminal};
 use ringd_client::proto::{WatchCreateRequest, WatchResponse};

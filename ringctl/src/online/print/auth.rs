@@ -1,9 +1,9 @@
 //! The output of the `auth`, `user` and `role` commands that return more than a header.
 
 use super::Output;
-use super::json::{Json, JsonObjectBuilder};
 use super::text::TextOutputBuffer;
 use crate::online::go;
+use crate::online::json::{Json, JsonObjectBuilder};
 use prost::Message;
 use ringd_client::prefix_end;
 use ringd_client::proto::permission::Type;

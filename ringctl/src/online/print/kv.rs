@@ -1,9 +1,9 @@
 //! The output of `get`, `put`, `del`, `txn` and `watch`.
 
 use super::Output;
-use super::json::{Json, JsonObjectBuilder};
 use super::text::TextOutputBuffer;
 use crate::kubernetes::stored::Documents;
+use crate::online::json::{Json, JsonObjectBuilder};
 use prost::Message;
 use ringd_client::proto::event::EventType;
 use ringd_client::proto::response_op::Response;

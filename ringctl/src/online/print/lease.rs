@@ -4,9 +4,9 @@
 //! and the `protobuf` format is only the header.
 
 use super::Output;
-use super::json::{JsonArray, JsonObjectBuilder};
 use super::text::TextOutputBuffer;
 use crate::online::go::lease_id;
+use crate::online::json::{JsonArray, JsonObjectBuilder};
 use prost::Message;
 use ringd_client::proto::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, ResponseHeader,

@@ -1,9 +1,9 @@
 //! The output of the `endpoint`, `alarm` and `downgrade` commands.
 
 use super::Output;
-use super::json::{Json, JsonObjectBuilder};
 use super::text::TextOutputBuffer;
 use crate::online::go;
+use crate::online::json::{Json, JsonObjectBuilder};
 use crate::table::{Table, size};
 use prost::Message;
 use ringd_client::proto::{AlarmMember, AlarmResponse, DowngradeResponse, HashKvResponse, StatusResponse};

@@ -1,8 +1,9 @@
 //! The output of the `member` commands.
 
 use super::Output;
-use super::json::{JsonArray, JsonObjectBuilder};
 use super::text::TextOutputBuffer;
+use crate::online::go;
+use crate::online::json::{JsonArray, JsonObjectBuilder};
 use crate::online::roles::MemberRaftRoles;
 use crate::table::Table;
 use prost::Message;
@@ -170,4 +171,22 @@ impl Output for MembershipChange {
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(self.list.encode_to_vec())
     }
+}
+
+/// The environment variables with which an added member joins.
+pub fn startup_settings(name: &str, peer_urls: &str, response: &MemberAddResponse) -> String {
+    let added = response.member.as_ref().map(|member| member.id);
+    let mut cluster = Vec::new();
+    for member in &response.members {
+        let name = if Some(member.id) == added { name } else { &member.name };
+        cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
+    }
+    let settings = [
+        ("NAME", name),
+        ("INITIAL_CLUSTER", &cluster.join(",")),
+        ("INITIAL_ADVERTISE_PEER_URLS", peer_urls),
+        ("INITIAL_CLUSTER_STATE", "existing"),
+    ];
+    let lines = settings.map(|(variable, value)| format!("ETCD_{variable}={}\n", go::quote(value)));
+    format!("\n{}", lines.concat())
 }

@@ -3,7 +3,6 @@
 //! Each response implements [`Output`]. Not every response has every format, exactly as in etcdctl.
 
 mod auth;
-pub mod json;
 mod kv;
 mod lease;
 mod maintenance;
@@ -13,13 +12,13 @@ mod text;
 pub use auth::{RolePermissions, UserRoles};
 pub use lease::LeaseDetails;
 pub use maintenance::{DowngradeResult, EndpointHash, EndpointHealth, EndpointStatus};
-pub use member::{MemberList, MembershipChange};
+pub use member::{MemberList, MembershipChange, startup_settings};
 
 use super::failure::{Failure, Result};
+use super::json::JsonObjectBuilder;
 use super::terminal;
 use crate::kubernetes::stored::{self, Documents};
 use crate::table::Table;
-use json::JsonObjectBuilder;
 use prost::Message;
 use ringd_client::proto::{LeaseRevokeResponse, ResponseHeader};
 use text::TextOutputBuffer;

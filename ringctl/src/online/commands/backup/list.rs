@@ -1,9 +1,8 @@
 //! `backup list` and `backup verify`.
 
 use super::{IdentityFlags, TargetFlags};
-use crate::online::cli::Invocation;
-use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
@@ -27,7 +26,7 @@ pub struct BackupVerifyArgs {
 
 impl List {
     pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
-        let is_json = extension::is_json(invocation)?;
+        let is_json = invocation.is_json()?;
         let target = self.target.open(url)?;
         report(&target, &catalog::load(&target).await?, is_json).await
     }
@@ -35,7 +34,7 @@ impl List {
 
 impl BackupVerifyArgs {
     pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
-        let is_json = extension::is_json(invocation)?;
+        let is_json = invocation.is_json()?;
         let (target, identities) = (self.target.open(url)?, DecryptionKeys::load(&self.identities.identity)?);
         let mut timelines = catalog::load(&target).await?;
         let mut progress = Progress::of("verifying", timelines.iter().map(BackupTimeline::size).sum());

@@ -4,8 +4,8 @@ mod list;
 mod restore;
 mod run;
 
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
 use ringd_backup::{BackupLocation, DecryptionKeys, S3Options, Timestamp};
 use std::path::PathBuf;
@@ -114,15 +114,5 @@ impl RestorePointFlags {
 pub fn print_warnings(restored: &RestoreOutcome) {
     for warning in &restored.warnings {
         stderr_line!("Warning: {warning}");
-    }
-}
-
-impl From<ringd_backup::Error> for Failure {
-    fn from(error: ringd_backup::Error) -> Failure {
-        match error {
-            ringd_backup::Error::Client(error) => error.into(),
-            ringd_backup::Error::Config(message) => Failure::bad_arguments(message),
-            error => Failure::error(error.to_string()),
-        }
     }
 }

@@ -1,9 +1,8 @@
 //! `backup restore`.
 
 use super::{RestorePointFlags, print_warnings};
-use crate::online::cli::Invocation;
-use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
+use crate::online::invocation::Invocation;
 use crate::online::terminal::{self, StopSignals};
 use crate::progress::Progress;
 use ringd_backup::restore::StaleUsers;
@@ -35,11 +34,7 @@ impl Restore {
         if output.as_os_str() == "-" {
             return Err(Failure::bad_arguments("--output must be a file, not standard output"));
         }
-        let (is_json, goal, source) = (
-            extension::is_json(invocation)?,
-            self.moment.goal()?,
-            self.moment.source(url)?,
-        );
+        let (is_json, goal, source) = (invocation.is_json()?, self.moment.goal()?, self.moment.source(url)?);
         let stale_users = match self.allow_stale_users {
             true => StaleUsers::Warn,
             false => StaleUsers::Refuse,

@@ -1,8 +1,8 @@
 //! `backup run`.
 
 use super::TargetFlags;
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal::StopSignals;
 use ringd_backup::EncryptionPublicKeys;
 use ringd_backup::run::Options;

@@ -4,10 +4,10 @@ mod load;
 mod memory;
 
 use super::kv::prefix_range;
-use crate::online::cli::Invocation;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::go;
+use crate::online::invocation::Invocation;
 use crate::online::terminal::{StopSignals, write_line};
 use load::{WriteLoad, WriteLoadLimit, WriteLoadStats};
 use ringd_client::Client;

@@ -1,9 +1,8 @@
 //! The flags and texts that the commands for standby clusters share.
 
-use crate::online::cli::Invocation;
-use crate::online::connect::{Connector, Credentials, TlsFlags};
+use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
 use crate::online::failure::{Failure, Result};
-use clap::ArgAction;
+use crate::online::invocation::Invocation;
 use ringd::limits::standby::STANDBY_NUMBER_MAX;
 use ringd::proto::keys::printable;
 use ringd::state::standby::normalize_prefixes;
@@ -21,18 +20,8 @@ pub struct DestinationFlags {
     /// Endpoints of the destination cluster, separated by commas; --endpoints names the source
     #[arg(long)]
     pub to: Option<String>,
-    /// Like --cert, for the destination cluster
-    #[arg(long, default_value = "")]
-    dest_cert: String,
-    /// Like --key, for the destination cluster
-    #[arg(long, default_value = "")]
-    dest_key: String,
-    /// Like --cacert, for the destination cluster
-    #[arg(long, default_value = "")]
-    dest_cacert: String,
-    /// Like --insecure-transport, for the destination cluster
-    #[arg(long, default_value = "true", action = ArgAction::Set)]
-    dest_insecure_transport: bool,
+    #[command(flatten)]
+    dest_tls: DestinationTlsFlags,
     /// Like --user, for the destination cluster; by default the source's user, which a standby cluster has too
     #[arg(long, default_value = "")]
     dest_user: String,
@@ -58,13 +47,7 @@ impl DestinationFlags {
         let destination = Connector {
             globals: invocation.globals.clone(),
             endpoints,
-            tls: TlsFlags {
-                cert: self.dest_cert.clone(),
-                key: self.dest_key.clone(),
-                cacert: self.dest_cacert.clone(),
-                is_required: !self.dest_insecure_transport,
-                ..TlsFlags::default()
-            },
+            tls: self.dest_tls.flags(),
             credentials: match self.dest_user.as_str() {
                 "" => source.credentials.clone(),
                 user => Credentials::from_flags(user, &self.dest_password, "Destination Password: ")?,

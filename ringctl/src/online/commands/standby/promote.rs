@@ -1,8 +1,8 @@
 //! `promote`.
 
 use super::flags::{self, describe};
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
 use ringd_client::{Bytes, Client};

@@ -1,8 +1,8 @@
 //! `replicate`.
 
 use super::flags::{self, DestinationFlags, describe};
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal::{self, StopSignals};
 use ringd_backup::standby::{self, RoleStatus};
 use std::ffi::OsString;

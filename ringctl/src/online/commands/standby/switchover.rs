@@ -1,8 +1,8 @@
 //! `switchover`.
 
 use super::flags::{self, DestinationFlags, describe};
-use crate::online::cli::Invocation;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_backup::standby::{FenceKind, Switchover, SwitchoverStep};
 use std::cell::Cell;

@@ -5,10 +5,9 @@ mod report;
 mod screen;
 
 use super::endpoint::select_endpoints;
-use super::extension::{call_failure, is_json};
-use crate::online::cli::Invocation;
 use crate::online::connect::Connector;
-use crate::online::failure::{Failure, Result};
+use crate::online::failure::{Failure, Result, call_failure};
+use crate::online::invocation::Invocation;
 use crate::online::{go, terminal};
 use report::{LoadReport, SortOrder};
 use ringd::limits::diagnostics::{LOAD_DURATION_MAX, LOAD_DURATION_MIN, PREFIX_DEPTH_MAX};
@@ -49,7 +48,7 @@ pub struct Top {
 impl Top {
     pub async fn run(&self, invocation: &Invocation) -> Result {
         invocation.operands.exactly::<0>("top takes no arguments")?;
-        let (is_json, request) = (is_json(invocation)?, self.request()?);
+        let (is_json, request) = (invocation.is_json()?, self.request()?);
         let order = SortOrder::ALL.into_iter().find(|order| order.name() == self.sort);
         let order = order.ok_or_else(|| Failure::bad_arguments("--sort must be calls, bytes or latency"))?;
         let (connector, _) = invocation.connector()?;
