@@ -1,6 +1,6 @@
 //! The errors of backups, restores and reverts.
 
-use crate::catalog::PointInTime;
+use crate::PointInTime;
 use std::fmt::Display;
 use std::path::Path;
 

@@ -31,7 +31,7 @@ pub use format::encryption::{DecryptionKeys, EncryptionPublicKeys};
 pub use secret::hide_private_keys;
 pub use selection::KeySelection;
 pub use target::{BackupLocation, S3Options};
-pub use time::{Timestamp, parse_duration};
+pub use time::{PointInTime, Timestamp, parse_duration};
 
 /// Runs work that blocks or computes for long on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

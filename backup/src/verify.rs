@@ -3,7 +3,7 @@
 use crate::catalog::BackupTimeline;
 use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
-use crate::restore::replay::read_segment;
+use crate::restore::segment::read_segment;
 use crate::{BackupLocation, DecryptionKeys, Error, Result, catalog};
 use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;

@@ -12,22 +12,8 @@ pub(crate) mod users;
 use crate::format::name::{self, FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupHeadMetadata, BackupPosition, FullBackupMetadata};
-use crate::{BackupLocation, Error, Result, Timestamp};
+use crate::{BackupLocation, Error, PointInTime, Result, Timestamp};
 use std::collections::BTreeMap;
-use std::fmt;
-
-/// A point in the cluster's history: a revision and a time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PointInTime {
-    pub revision: i64,
-    pub time: Timestamp,
-}
-
-impl fmt::Display for PointInTime {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "revision {} at {}", self.revision, self.time)
-    }
-}
 
 /// A range of points in the cluster's history that can all be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -267,7 +253,7 @@ impl BackupTimeline {
     pub fn spans(&self) -> Vec<RestorableHistoryRange> {
         let mut spans: Vec<RestorableHistoryRange> = Vec::new();
         for chain in self.chains() {
-            let first = PointInTime::of_full(&chain.full.name);
+            let first = chain.full.name.moment();
             match spans.last_mut() {
                 Some(span) if span.gap.is_none() || first <= span.last => {
                     span.full_backups += 1;
@@ -309,15 +295,6 @@ impl BackupTimeline {
     }
 }
 
-impl PointInTime {
-    pub(crate) fn of_full(name: &FullBackupName) -> PointInTime {
-        PointInTime {
-            revision: name.revision,
-            time: name.time,
-        }
-    }
-}
-
 impl ListedBackupFile<FullBackupName> {
     pub(crate) async fn metadata(&self, target: &BackupLocation, timeline: &str) -> Result<FullBackupMetadata> {
         BackupFileReader::read_metadata(target, &self.name.path(timeline), self.size).await
@@ -327,7 +304,7 @@ impl ListedBackupFile<FullBackupName> {
 impl ChainEnd {
     fn of_full(name: &FullBackupName) -> ChainEnd {
         ChainEnd {
-            moment: PointInTime::of_full(name),
+            moment: name.moment(),
             time_sequence: name.sequence,
             period_start: name.sequence,
         }

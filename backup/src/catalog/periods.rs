@@ -3,9 +3,9 @@
 //! A period ends when the backup's clock steps or its process restarts. Periods can overlap in time, or leave times
 //! out, so a time identifies a moment only together with a period.
 
-use super::{BackupTimeline, PointInTime};
-use crate::Timestamp;
+use super::BackupTimeline;
 use crate::format::name::{PeriodStart, SegmentName};
+use crate::{PointInTime, Timestamp};
 use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl BackupTimeline {
         let mut periods = Vec::new();
         let mut current = ClockPeriod {
             sequences: 0..u64::MAX,
-            first: PointInTime::of_full(&full),
+            first: full.moment(),
             last: full.time,
             cause: None,
         };

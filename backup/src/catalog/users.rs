@@ -2,11 +2,11 @@
 //!
 //! Only full backups hold users. Each segment's header counts the changes so far, which shows if one came later.
 
-use super::{BackupTimeline, ListedBackupFile, PointInTime};
+use super::{BackupTimeline, ListedBackupFile};
 use crate::format::BackupPosition;
 use crate::format::name::{FullBackupName, SegmentName};
 use crate::format::object::BackupFileReader;
-use crate::{BackupLocation, Result};
+use crate::{BackupLocation, PointInTime, Result};
 
 impl BackupTimeline {
     /// If users or roles changed after the newest full backup, the last moment before that.

@@ -1,6 +1,7 @@
 //! The names of backup objects. They hold all that is needed to plan a restore, so planning reads only a listing.
 
-use crate::Timestamp;
+use crate::target::{FULL_EXTENSION, SEGMENT_EXTENSION};
+use crate::{PointInTime, Timestamp};
 
 /// The name of the object that identifies the one process that may write to the backup target.
 pub const WRITER: &str = "writer";
@@ -63,13 +64,13 @@ impl SegmentName {
 
     pub fn path(&self, timeline: &str) -> String {
         format!(
-            "{timeline}/{:012}-{}-{}-{}-{}-{}.segment",
+            "{timeline}/{:012}-{}-{}-{}-{}-{}{SEGMENT_EXTENSION}",
             self.sequence, self.after, self.last, self.compact_revision, self.synced.0, self.sealed.0
         )
     }
 
     pub fn parse(timeline: &str, path: &str) -> Option<SegmentName> {
-        let [sequence, after, last, compact_revision, synced, sealed] = numbers(path, ".segment")?;
+        let [sequence, after, last, compact_revision, synced, sealed] = numbers(path, SEGMENT_EXTENSION)?;
         let name = SegmentName {
             sequence: sequence as u64,
             after,
@@ -83,15 +84,22 @@ impl SegmentName {
 }
 
 impl FullBackupName {
+    pub fn moment(&self) -> PointInTime {
+        PointInTime {
+            revision: self.revision,
+            time: self.time,
+        }
+    }
+
     pub fn path(&self, timeline: &str) -> String {
         format!(
-            "{timeline}/{:012}-{}-{}-{}.full",
+            "{timeline}/{:012}-{}-{}-{}{FULL_EXTENSION}",
             self.sequence, self.revision, self.compact_revision, self.time.0
         )
     }
 
     pub fn parse(timeline: &str, path: &str) -> Option<FullBackupName> {
-        let [sequence, revision, compact_revision, time] = numbers(path, ".full")?;
+        let [sequence, revision, compact_revision, time] = numbers(path, FULL_EXTENSION)?;
         let name = FullBackupName {
             sequence: sequence as u64,
             revision,
@@ -100,11 +108,6 @@ impl FullBackupName {
         };
         (name.path(timeline) == path).then_some(name)
     }
-}
-
-/// Whether a file name has the extension of a segment or a full backup.
-pub fn has_object_extension(name: &str) -> bool {
-    name.ends_with(".segment") || name.ends_with(".full")
 }
 
 /// Parses the numbers in a file name. No number is negative, and each can be incremented without overflow.

@@ -2,7 +2,8 @@
 //! backup.
 
 use super::plan::RestorePlan;
-use super::replay::{ReplayedBackupItem, read_segment, replay};
+use super::replay::{ReplayedBackupItem, replay};
+use super::segment::read_segment;
 use super::{RestorePoint, SourceBackup};
 use crate::catalog::{self, BackupChain, BackupTimeline, ListedBackupFile};
 use crate::format::record::{BackupRecord, RevisionRecord};

@@ -8,7 +8,8 @@ mod goal;
 mod history;
 mod leases;
 pub(crate) mod plan;
-pub(crate) mod replay;
+mod replay;
+pub(crate) mod segment;
 mod select;
 
 pub use goal::RestorePoint;

@@ -1,12 +1,12 @@
 //! Chooses the revision and the backup objects that a restore uses.
 
 use super::goal::{Goal, RestorePoint};
-use super::replay::read_segment;
+use super::segment::read_segment;
 use super::{RestoreOutcome, SourceBackup};
-use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, PointInTime, users};
+use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, users};
 use crate::format::name::{FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::record::{BackupRecord, RevisionRecord};
-use crate::{Result, Timestamp};
+use crate::{PointInTime, Result, Timestamp};
 use std::time::Duration;
 
 /// A restore by time warns if the next revision may have been committed more than this before that time.

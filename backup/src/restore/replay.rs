@@ -3,12 +3,12 @@
 
 use super::SourceBackup;
 use super::plan::RestorePlan;
+use super::segment::read_segment;
 use crate::catalog::ListedBackupFile;
-use crate::format::name::SegmentName;
 use crate::format::object::BackupFileReader;
 use crate::format::record::{BackupRecord, BucketEntry, LeaseChanges, RevisionRecord};
 use crate::limits::{LEASE_LOOKAHEAD_SEGMENTS, PREFETCH_SEGMENTS};
-use crate::{BackupLocation, DecryptionKeys, Error, Result, Timestamp};
+use crate::{Error, Result, Timestamp};
 use futures_util::{StreamExt, stream};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
@@ -41,29 +41,6 @@ impl<'a> KeyVersion<'a> {
             stored,
             fields: KeyValueView::decode(stored).ok_or_else(invalid)?,
         }))
-    }
-}
-
-/// Reads a backup segment, and checks that it has exactly the revisions that its name states.
-pub async fn read_segment(
-    target: &BackupLocation,
-    timeline: &str,
-    segment: ListedBackupFile<SegmentName>,
-    identities: &DecryptionKeys,
-) -> Result<Vec<BackupRecord>> {
-    let path = segment.name.path(timeline);
-    let (mut reader, IgnoredAny) = BackupFileReader::open(target, &path, segment.size).await?;
-    let mut records = Vec::new();
-    while let Some(block) = reader.next_block(identities).await? {
-        records.extend(block);
-    }
-    let revisions = records.iter().filter_map(|record| match record {
-        BackupRecord::Revision(record) => Some(record.revision),
-        _ => None,
-    });
-    match revisions.eq(segment.name.after + 1..=segment.name.last) {
-        true => Ok(records),
-        false => Err(Error::corrupt(&path, "segment revisions differ from the file name")),
     }
 }
 

@@ -75,11 +75,13 @@ impl<'a> RevertWriter<'a> {
             let Some(batch) = rest.get(..fitting.count().max(1)) else {
                 break;
             };
-            let request = (batch.iter()).fold(TxnRequest::new(), |request, change| request.then(change.request()));
+            let request = (batch.iter()).fold(TxnRequest::new(), |request, change| {
+                request.then(conditional_write(change))
+            });
             match self.client.txn(request).await {
                 Ok(response) if response.responses.len() == batch.len() => {
                     for (change, response) in batch.iter().zip(&response.responses) {
-                        match change.is_in_effect(response) {
+                        match is_in_effect(change, response) {
                             true => outcome.applied += 1,
                             false => outcome.conflicts.push(change.key.clone()),
                         }
@@ -142,30 +144,28 @@ fn is_caused_by_a_key(error: &ClientError) -> bool {
     exceeds_grpc_limit || matches!(error.reason(), Some(Reason::RequestTooLarge | Reason::LeaseNotFound))
 }
 
-impl KeyChange {
-    fn request(&self) -> TxnRequest {
-        let is_unchanged = Compare::mod_revision(&self.key, CompareResult::Equal, self.mod_revision);
-        let request = TxnRequest::new()
-            .when(is_unchanged)
-            .otherwise(RangeRequest::key(&self.key));
-        match &self.wanted {
-            Some(stored) => request.then(PutRequest {
-                lease: stored.lease,
-                ..PutRequest::new(&self.key, &stored.value)
-            }),
-            None => request.then(DeleteRangeRequest::key(&self.key)),
-        }
+fn conditional_write(change: &KeyChange) -> TxnRequest {
+    let is_unchanged = Compare::mod_revision(&change.key, CompareResult::Equal, change.mod_revision);
+    let request = TxnRequest::new()
+        .when(is_unchanged)
+        .otherwise(RangeRequest::key(&change.key));
+    match &change.wanted {
+        Some(stored) => request.then(PutRequest {
+            lease: stored.lease,
+            ..PutRequest::new(&change.key, &stored.value)
+        }),
+        None => request.then(DeleteRangeRequest::key(&change.key)),
     }
+}
 
-    /// Whether the revert of this key was applied, or the key already had the wanted value, as after an earlier
-    /// attempt.
-    fn is_in_effect(&self, response: &ResponseOp) -> bool {
-        let Some(Response::ResponseTxn(response)) = &response.response else {
-            return false;
-        };
-        match response.responses.first().and_then(|first| first.response.as_ref()) {
-            Some(Response::ResponseRange(current)) => current.kvs.first().map(ValueWithLease::of) == self.wanted,
-            _ => response.succeeded,
-        }
+/// Whether the revert of this key was applied, or the key already had the wanted value, as after an earlier
+/// attempt.
+fn is_in_effect(change: &KeyChange, response: &ResponseOp) -> bool {
+    let Some(Response::ResponseTxn(response)) = &response.response else {
+        return false;
+    };
+    match response.responses.first().and_then(|first| first.response.as_ref()) {
+        Some(Response::ResponseRange(current)) => current.kvs.first().map(ValueWithLease::of) == change.wanted,
+        _ => response.succeeded,
     }
 }

@@ -1,8 +1,7 @@
 //! A directory as a backup target. Files are private to their owner, and are synced before they get their final names.
 
-use super::{Storage, Upload, unless_missing};
+use super::{FULL_EXTENSION, SEGMENT_EXTENSION, Storage, Upload, unless_missing};
 use crate::blocking;
-use crate::format::name::has_object_extension;
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File};
@@ -109,11 +108,12 @@ impl BackupDirectory {
         let mut files = Vec::new();
         for entry in unless_missing(fs::read_dir(self.0.join(folder)))?.into_iter().flatten() {
             let entry = entry?;
+            let name = entry.file_name().display().to_string();
             // A foreign entry is not examined, because that can fail, as for a link that loops.
-            if has_object_extension(&entry.file_name().to_string_lossy())
+            if (name.ends_with(SEGMENT_EXTENSION) || name.ends_with(FULL_EXTENSION))
                 && let Some(metadata) = unless_missing(fs::metadata(entry.path()))?
             {
-                files.push((format!("{folder}/{}", entry.file_name().display()), metadata.len()));
+                files.push((format!("{folder}/{name}"), metadata.len()));
             }
         }
         Ok(files)

@@ -16,6 +16,10 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The extensions of the objects that a listing must include.
+pub(crate) const SEGMENT_EXTENSION: &str = ".segment";
+pub(crate) const FULL_EXTENSION: &str = ".full";
+
 #[derive(Clone)]
 pub struct BackupLocation {
     url: String,

@@ -65,6 +65,19 @@ impl fmt::Display for Timestamp {
     }
 }
 
+/// A point in the cluster's history: a revision and a time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PointInTime {
+    pub revision: i64,
+    pub time: Timestamp,
+}
+
+impl fmt::Display for PointInTime {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "revision {} at {}", self.revision, self.time)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

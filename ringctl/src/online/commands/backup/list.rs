@@ -6,7 +6,8 @@ use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
-use ringd_backup::catalog::{self, BackupTimeline, PointInTime};
+use ringd_backup::PointInTime;
+use ringd_backup::catalog::{self, BackupTimeline};
 use ringd_backup::{BackupLocation, DecryptionKeys};
 use serde_json::json;
 
