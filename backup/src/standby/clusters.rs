@@ -5,7 +5,7 @@ use crate::{Error, Result};
 use ringd_client::proto::admin::{
     Fence, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
 };
-use ringd_client::proto::{AlarmType, MemberListRequest};
+use ringd_client::proto::{AlarmType, AuthStatusRequest, MemberListRequest, RangeRequest};
 use ringd_client::{Client, Code, Reason};
 use std::path::PathBuf;
 
@@ -109,4 +109,53 @@ pub fn explain_destination(error: Error) -> Error {
         )),
         error => error,
     }
+}
+
+/// The cluster ID and the revision of a cluster of ringd or etcd.
+pub async fn identify(client: &Client) -> Result<(u64, i64)> {
+    let header = client
+        .with_timeout(STANDBY_CALL_TIMEOUT)
+        .get(RangeRequest::key([0]))
+        .await?
+        .header;
+    Ok(header
+        .map(|header| (header.cluster_id, header.revision))
+        .unwrap_or_default())
+}
+
+/// Fails if making `destination` the standby of the source would harm either.
+pub async fn check_new_standby(clusters: &Clusters, destination: &RoleStatus) -> Result<()> {
+    let (source_id, source_revision) = identify(&clusters.source).await?;
+    let refuse = |reason: &str| Err(Error::Refused(reason.to_string()));
+    if source_id == destination.cluster_id {
+        return refuse(
+            "the source and the destination have the same cluster ID; if they are two clusters, start the destination \
+             with another --initial-cluster-token",
+        );
+    }
+    let source = RoleStatus::read_if_supported(&clusters.source).await?;
+    let followed = source.and_then(|source| source.state.source);
+    if followed.is_some_and(|followed| followed.cluster_id == destination.cluster_id) {
+        return refuse("the source is the standby of the destination; finish or undo the switchover first");
+    }
+    if destination.fence_for(source_id).is_some() && source_revision < destination.revision {
+        return refuse(
+            "the source has lost revisions that the destination has; to use the destination again, promote it",
+        );
+    }
+    let is_protected = async |client: &Client| {
+        let status = client
+            .with_timeout(STANDBY_CALL_TIMEOUT)
+            .call(AuthStatusRequest {})
+            .await?;
+        Ok::<_, Error>(status.enabled)
+    };
+    let is_empty = destination.state.epoch == 0;
+    if is_empty && is_protected(&clusters.destination).await? && !is_protected(&clusters.source).await? {
+        return refuse(
+            "the destination has authentication enabled and the source does not, so copying the users would disable \
+             it; enable it in the source, or disable it in the destination",
+        );
+    }
+    Ok(())
 }

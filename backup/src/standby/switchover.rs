@@ -4,8 +4,8 @@
 //! undo reads the source's epoch, *then* takes the destination's, and removes the fence in the epoch that it read. So
 //! of any two that run at once, or whose calls arrive late, one fails before both clusters accept writes.
 
-use super::clusters::{Clusters, RoleStatus, alarm_fences, change, explain_destination, is_transient};
-use super::replicator::{Replicator, identify};
+use super::clusters::{Clusters, RoleStatus, alarm_fences, change, explain_destination, identify, is_transient};
+use super::replicator::Replicator;
 use crate::limits::{HASH_ATTEMPTS, HASH_TIMEOUT, RECONNECT_DELAY, STANDBY_CALL_TIMEOUT};
 use crate::{Error, Result};
 use bytes::Bytes;

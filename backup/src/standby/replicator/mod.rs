@@ -1,0 +1,211 @@
+//! Follows one member of the source at a time, and queues its changes for the destination.
+
+mod events;
+mod polls;
+mod start;
+
+use super::clusters::{Clusters, RoleStatus, change, check_new_standby, identify, is_denied};
+use super::leases::LeaseTracker;
+use super::metrics::ReplicationMetrics;
+use super::outbox::Outbox;
+use super::sender::Sender;
+use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, SOURCE_DENIALS_MAX, STANDBY_BATCH_BYTES_MIN};
+use crate::run::grpc::GrpcConnection;
+use crate::run::journal::Interruption;
+use crate::run::reader::closed;
+use crate::run::session::FailureLog;
+use crate::{Error, Result};
+use bytes::Bytes;
+use ringd::state::standby::normalize_prefixes;
+use ringd_client::proto::WatchCreateRequest;
+use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin::{ReplicatedChanges, StandbyChangeRequest, StandbySource};
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+/// The holder of one epoch of the destination.
+pub struct Replicator<'a> {
+    clusters: &'a Clusters,
+    pub epoch: u64,
+    pub outbox: Outbox,
+    /// The destination when the epoch began.
+    initial: StandbySource,
+    is_copying: Cell<bool>,
+    copy_compact_revision: Cell<i64>,
+    leases: RefCell<LeaseTracker>,
+    /// The numbers of the last round of polls that has begun, that has been queued, and that is waited for.
+    begun_round: Cell<u64>,
+    queued_round: Cell<u64>,
+    wanted_round: Cell<u64>,
+    round_wanted: Notify,
+}
+
+impl<'a> Replicator<'a> {
+    /// Displaces any other replicator. With `may_begin`, first makes the destination a standby if it is not one.
+    pub async fn attach(
+        clusters: &'a Clusters,
+        prefixes: &[Bytes],
+        may_begin: bool,
+        metrics: Arc<ReplicationMetrics>,
+    ) -> Result<Replicator<'a>> {
+        let prefixes = normalize_prefixes(prefixes).map_err(|error| Error::Config(error.to_string()))?;
+        let (source_id, _) = identify(&clusters.source).await?;
+        let read = async || {
+            RoleStatus::read(&clusters.destination)
+                .await
+                .map_err(explain_destination)
+        };
+        let before = read().await?;
+        match &before.state.source {
+            None if may_begin => check_new_standby(clusters, &before).await?,
+            None => return Err(Error::Displaced),
+            Some(source) if source.cluster_id != source_id => {
+                let old = source.cluster_id;
+                return Err(Error::Diverged(format!(
+                    "the source's cluster ID is {source_id:x}, not {old:x}"
+                )));
+            }
+            Some(_) => {}
+        }
+        if before.max_batch_bytes < STANDBY_BATCH_BYTES_MIN {
+            return Err(Error::Refused(
+                "the destination's --max-request-bytes is too small".to_string(),
+            ));
+        }
+        let follow = StandbyChangeRequest {
+            action: Action::Follow.into(),
+            epoch: before.state.epoch,
+            cluster_id: source_id,
+            prefixes,
+            ..Default::default()
+        };
+        let epoch = change(&clusters.destination, follow).await?.epoch;
+        let state = read().await?.state;
+        let initial = state.source.filter(|_| state.epoch == epoch).ok_or(Error::Displaced)?;
+        Ok(Replicator {
+            clusters,
+            epoch,
+            outbox: Outbox::new(&initial, before.max_batch_bytes, metrics),
+            is_copying: initial.is_copying.into(),
+            copy_compact_revision: initial.copy_compact_revision.into(),
+            initial,
+            leases: RefCell::default(),
+            begun_round: Cell::new(0),
+            queued_round: Cell::new(0),
+            wanted_round: Cell::new(0),
+            round_wanted: Notify::new(),
+        })
+    }
+
+    /// Replicates until a failure that retrying cannot cure, or until another process takes over.
+    pub async fn run(&self) -> Error {
+        tokio::select! {
+            biased;
+            error = Sender::new(&self.outbox, self.epoch).run(&self.clusters.destination) => error,
+            error = self.follow() => error,
+        }
+    }
+
+    /// While [`Self::run`] runs: waits until the destination has all that the source has now, leases and users too.
+    pub async fn sync(&self) {
+        let round = self.begun_round.get() + 1;
+        self.wanted_round.set(round);
+        self.round_wanted.notify_waiters();
+        self.outbox.wait_until(|_| self.queued_round.get() >= round).await;
+        self.outbox.flush().await;
+    }
+
+    async fn follow(&self) -> Error {
+        let (metrics, mut failures) = (&self.outbox.metrics, FailureLog::default());
+        let mut denials = 0;
+        for endpoint in self.clusters.source.endpoints().iter().cycle() {
+            let Err(interruption) = self.follow_member(endpoint).await;
+            denials = match &interruption {
+                Interruption::Failed(Error::Client(error)) if is_denied(error) => denials + 1,
+                _ => 0,
+            };
+            metrics.following.set(0);
+            metrics.source_errors.add(1);
+            match interruption {
+                Interruption::Diverged(reason) => return Error::Diverged(reason),
+                Interruption::Failed(error @ Error::Diverged(_)) => return error,
+                // The standby would keep users that the source no longer has, unnoticed.
+                Interruption::Failed(error) if denials == SOURCE_DENIALS_MAX => {
+                    return Error::Refused(format!(
+                        "the source refuses the credentials ({error}); replication needs a user with the root role, \
+                         and until it resumes the standby keeps its present users"
+                    ));
+                }
+                Interruption::Failed(error) if failures.is_due() => {
+                    warn!(%error, endpoint, "failed to follow the source; trying its endpoints in turn");
+                }
+                Interruption::Failed(_) => {}
+            }
+            // Without a batch, this process would not notice that it is displaced, or that the destination is open.
+            if let Ok(status) = RoleStatus::read(&self.clusters.destination).await
+                && status.state.epoch != self.epoch
+            {
+                return Error::Displaced;
+            }
+            sleep(RECONNECT_DELAY).await;
+        }
+        Error::Config("the source has no endpoint".to_string())
+    }
+
+    async fn follow_member(&self, endpoint: &str) -> Result<Infallible, Interruption> {
+        let client = self.clusters.source.with_endpoint(endpoint)?;
+        let client = client.with_require_leader(true).with_timeout(CALL_TIMEOUT);
+        let member = GrpcConnection::new(client.clone(), self.clusters.spool_directory.clone());
+        // A watch reports refused credentials only as a text.
+        identify(&client).await?;
+        // As in the backup, this idle watch shows that every response comes from the process that gave the proof.
+        let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
+        let follow = async {
+            let snapshot = tokio::select! {
+                biased;
+                error = closed(&mut *idle) => return Err(error.into()),
+                result = self.prepare(&member) => result?,
+            };
+            // A copy needs the member no more, and might not be resumable if it were interrupted.
+            if let Some(database) = snapshot {
+                self.copy(database).await?;
+            }
+            info!(
+                endpoint,
+                revision = self.revision(),
+                "replicating changes from a member"
+            );
+            self.outbox.metrics.following.set(1);
+            tokio::select! {
+                biased;
+                error = closed(&mut *idle) => Err(error.into()),
+                result = self.measure_lag(&member) => result,
+                result = self.poll_repeatedly(&member, &client) => result,
+                result = self.receive(&member) => result,
+            }
+        };
+        tokio::select! {
+            biased;
+            result = self.send_heartbeats() => result,
+            result = follow => result,
+        }
+    }
+
+    /// The revision of the last change that is queued.
+    fn revision(&self) -> i64 {
+        self.outbox.state().revision
+    }
+
+    /// Shows a spare replicator that this one is alive and connected to the source.
+    async fn send_heartbeats(&self) -> Result<Infallible, Interruption> {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            self.outbox.push(&ReplicatedChanges::default())?;
+            self.outbox.flush().await;
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Polls the source for its revision, users, leases and compactions.
+
+use super::Replicator;
+use crate::format::BackedUpAuthStatus;
+use crate::limits::{LEASE_LOOKUPS_REMOTE, POLL_INTERVAL, STANDBY_POLL_INTERVAL};
+use crate::run::cluster::Member;
+use crate::run::journal::Interruption;
+use crate::run::reader::poll;
+use crate::standby::copy::SnapshotMetadata;
+use crate::{Error, Result};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringd_client::proto::admin::{AccountsExportRequest, ReplicatedChanges};
+use ringd_client::{Client, Code};
+use std::collections::HashSet;
+use std::convert::Infallible;
+use tokio::time::{Instant, sleep_until};
+
+impl Replicator<'_> {
+    pub(super) async fn measure_lag(&self, member: &dyn Member) -> Result<Infallible, Interruption> {
+        let mut compact_revision = 0;
+        loop {
+            let started = Instant::now();
+            let status = member.status(compact_revision).await?;
+            compact_revision = status.compact_revision;
+            self.outbox.note_moment(started, status.revision);
+            sleep_until(started + STANDBY_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Polls for what a watch does not show: users, leases and compactions.
+    pub(super) async fn poll_repeatedly(
+        &self,
+        member: &dyn Member,
+        client: &Client,
+    ) -> Result<Infallible, Interruption> {
+        let (mut auth, mut compact_revision) = (None, 0);
+        loop {
+            let round = self.begun_round.get() + 1;
+            self.begun_round.set(round);
+            let first = poll(member, compact_revision).await?;
+            if auth != Some(first.auth) {
+                self.copy_accounts(member, client, first.auth).await?;
+                auth = Some(first.auth);
+            }
+            self.outbox
+                .wait_until(|state| state.revision >= first.status.revision)
+                .await;
+            let known = self.leases.borrow().ids();
+            let alive = HashSet::from_iter(member.leases().await?);
+            let ttls = self.look_up_leases(member, &alive).await?;
+            // A lease ends after its keys are deleted, and a compaction follows its revision.
+            let last = member.status(first.status.compact_revision).await?;
+            self.outbox.wait_until(|state| state.revision >= last.revision).await;
+            let changes = ReplicatedChanges {
+                leases: self.leases.borrow_mut().update(&known, &alive, ttls),
+                compact_revision: last.compact_revision,
+                ..Default::default()
+            };
+            if !changes.leases.is_empty() || compact_revision != last.compact_revision {
+                self.outbox.push(&changes)?;
+            }
+            compact_revision = last.compact_revision;
+            self.queued_round.set(round);
+            self.outbox.changed.notify_waiters();
+            if self.wanted_round.get() <= round {
+                let _ = tokio::time::timeout_at(first.started + POLL_INTERVAL, self.round_wanted.notified()).await;
+            }
+        }
+    }
+
+    async fn look_up_leases(&self, member: &dyn Member, alive: &HashSet<i64>) -> Result<Vec<(i64, i64)>> {
+        let needs_ttl = |id: &i64| self.leases.borrow().needs_ttl(*id, self.initial.prefixes.is_empty());
+        let ids = Vec::from_iter(alive.iter().copied().filter(needs_ttl));
+        let look_up = async |id: i64| member.granted_ttl(id).await.map(|ttl| (id, ttl));
+        let lookups = stream::iter(ids).map(look_up).buffer_unordered(LEASE_LOOKUPS_REMOTE);
+        lookups.try_collect().await
+    }
+
+    /// Queues the member's users and roles. etcd returns the password hashes only in a snapshot.
+    async fn copy_accounts(&self, member: &dyn Member, client: &Client, auth: BackedUpAuthStatus) -> Result<()> {
+        let accounts = match client.call(AccountsExportRequest {}).await {
+            Err(error) if error.code() == Code::Unimplemented && !auth.has_had_users() => Some(Default::default()),
+            Err(error) if error.code() == Code::Unimplemented => {
+                Some(SnapshotMetadata::read(&member.snapshot().await?.await?).await?.accounts)
+            }
+            response => response?.accounts,
+        };
+        self.outbox.push(&ReplicatedChanges {
+            accounts: vec![accounts.ok_or_else(|| Error::Cluster("a response has no users".to_string()))?],
+            ..Default::default()
+        })
+    }
+}
