@@ -1,6 +1,6 @@
 //! The errors of backups, restores and reverts.
 
-use crate::PointInTime;
+use crate::Moment;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -34,7 +34,7 @@ pub enum Error {
          return; the last moment that can be restored whole is {last_whole}; restore that revision with \
          --to-revision, or pass --allow-stale-users"
     )]
-    StaleUsers { last_whole: PointInTime },
+    StaleUsers { last_whole: Moment },
     #[error("another `ringctl backup run` took over the backup at {0}; run only one for each backup URL")]
     Superseded(String),
     /// A cluster is in a state that does not allow the command.

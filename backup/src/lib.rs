@@ -1,6 +1,6 @@
 //! Continuous backup and point-in-time restore, for `ringctl`. This library has no stable API.
 //!
-//! [`run`] follows a cluster as a client and writes immutable objects to a [`BackupLocation`]. [`catalog`] derives the
+//! [`run`] follows a cluster as a client and writes immutable objects to a [`BackupTarget`]. [`catalog`] derives the
 //! restorable revisions and times from the objects' names, [`restore`] replays the objects, and [`revert`] writes an
 //! earlier state of a prefix back to a cluster. `docs/backup-format.md` describes the stored format.
 //! [`standby`] follows a cluster in the same way, and keeps a second one equal to it.
@@ -27,11 +27,11 @@ pub mod verify;
 mod watch;
 
 pub use error::{Error, Result};
-pub use format::encryption::{DecryptionKeys, EncryptionPublicKeys};
+pub use format::encryption::{Identities, Recipients};
 pub use secret::hide_private_keys;
 pub use selection::KeySelection;
-pub use target::{BackupLocation, S3Options};
-pub use time::{PointInTime, Timestamp, parse_duration};
+pub use target::{BackupTarget, S3Options};
+pub use time::{Moment, Timestamp, parse_duration};
 
 /// Runs work that blocks or computes for long on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

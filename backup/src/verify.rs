@@ -4,16 +4,16 @@ use crate::catalog::BackupTimeline;
 use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::restore::segment::read_segment;
-use crate::{BackupLocation, DecryptionKeys, Error, Result, catalog};
+use crate::{BackupTarget, Error, Identities, Result, catalog};
 use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 
 /// Marks the damaged objects of `timeline`. Without identities, only the checksums of encrypted objects are verified.
 /// `progress` gets the size of each object that was read.
 pub async fn verify(
-    target: &BackupLocation,
+    target: &BackupTarget,
     timeline: &mut BackupTimeline,
-    identities: &DecryptionKeys,
+    identities: &Identities,
     mut progress: impl FnMut(u64),
 ) -> Result<()> {
     let id = &timeline.id.clone();
@@ -47,7 +47,7 @@ pub async fn verify(
     Ok(())
 }
 
-async fn verify_object(target: &BackupLocation, path: &str, size: u64, identities: &DecryptionKeys) -> Result<()> {
+async fn verify_object(target: &BackupTarget, path: &str, size: u64, identities: &Identities) -> Result<()> {
     let (mut reader, IgnoredAny) = BackupFileReader::open(target, path, size).await?;
     if reader.is_encrypted && identities.is_empty() {
         return reader.verify_checksums().await;
@@ -65,7 +65,7 @@ fn damage(result: Result<()>) -> Result<Option<Error>> {
 }
 
 /// Forgets the backup objects that retention has removed since they were listed; they do not count as damage.
-async fn forget_expired(target: &BackupLocation, timeline: &mut BackupTimeline) -> Result<()> {
+async fn forget_expired(target: &BackupTarget, timeline: &mut BackupTimeline) -> Result<()> {
     let current = catalog::load_any(target).await?;
     let current = current.iter().find(|other| other.id == timeline.id);
     if let Some(oldest) = current.and_then(|current| current.fulls.first()).map(|full| full.name)

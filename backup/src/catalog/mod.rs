@@ -12,14 +12,14 @@ pub(crate) mod users;
 use crate::format::name::{self, FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupHeadMetadata, BackupPosition, FullBackupMetadata};
-use crate::{BackupLocation, Error, PointInTime, Result, Timestamp};
+use crate::{BackupTarget, Error, Moment, Result, Timestamp};
 use std::collections::BTreeMap;
 
 /// A range of points in the cluster's history that can all be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestorableHistoryRange {
-    pub first: PointInTime,
-    pub last: PointInTime,
+pub struct RestorableSpan {
+    pub first: Moment,
+    pub last: Moment,
     pub full_backups: usize,
     /// Describes the missing or damaged backup object that ends this restorable range early, if any.
     pub gap: Option<String>,
@@ -47,7 +47,7 @@ pub struct BackupTimeline {
 pub(crate) struct BackupChain {
     pub full: ListedBackupFile<FullBackupName>,
     pub segments: Vec<ListedBackupFile<SegmentName>>,
-    pub last: PointInTime,
+    pub last: Moment,
     /// A sequence number in the clock period of `last.time`.
     pub last_sequence: u64,
     pub gap: Option<String>,
@@ -56,7 +56,7 @@ pub(crate) struct BackupChain {
 /// The last moment of consecutive objects. Its time is the latest one in the last clock period that has any.
 #[derive(Default)]
 struct ChainEnd {
-    moment: PointInTime,
+    moment: Moment,
     /// A sequence number in the clock period of `moment.time`.
     time_sequence: u64,
     /// The first sequence number of the last clock period.
@@ -64,7 +64,7 @@ struct ChainEnd {
 }
 
 /// Reads the timelines (unbroken cluster histories) of a backup target, oldest first. Fails if there are none.
-pub async fn load(target: &BackupLocation) -> Result<Vec<BackupTimeline>> {
+pub async fn load(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
     let timelines = load_any(target).await?;
     match timelines.is_empty() {
         true => Err(Error::NotRestorable(format!("{} has no backup", target.url()))),
@@ -72,7 +72,7 @@ pub async fn load(target: &BackupLocation) -> Result<Vec<BackupTimeline>> {
     }
 }
 
-pub(crate) async fn load_any(target: &BackupLocation) -> Result<Vec<BackupTimeline>> {
+pub(crate) async fn load_any(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
     let mut ids = target.folders().await?;
     ids.retain(|id| name::timeline_number(id).is_some());
     ids.sort_by_key(|id| (name::timeline_number(id), id.clone()));
@@ -87,7 +87,7 @@ pub(crate) async fn load_any(target: &BackupLocation) -> Result<Vec<BackupTimeli
 }
 
 impl BackupTimeline {
-    async fn load(target: &BackupLocation, id: String) -> Result<BackupTimeline> {
+    async fn load(target: &BackupTarget, id: String) -> Result<BackupTimeline> {
         let mut timeline = BackupTimeline {
             id,
             ..Default::default()
@@ -157,7 +157,7 @@ impl BackupTimeline {
     }
 
     /// The last revision and time that were backed up, whether or not they can still be restored.
-    pub(crate) fn end(&self) -> PointInTime {
+    pub(crate) fn end(&self) -> Moment {
         let newest = self.fulls.last().map(|full| full.name);
         let mut end = newest.as_ref().map(ChainEnd::of_full).unwrap_or_default();
         for segment in &self.segments {
@@ -250,8 +250,8 @@ impl BackupTimeline {
     }
 
     /// The restorable ranges of revisions and times, oldest first.
-    pub fn spans(&self) -> Vec<RestorableHistoryRange> {
-        let mut spans: Vec<RestorableHistoryRange> = Vec::new();
+    pub fn spans(&self) -> Vec<RestorableSpan> {
+        let mut spans: Vec<RestorableSpan> = Vec::new();
         for chain in self.chains() {
             let first = chain.full.name.moment();
             match spans.last_mut() {
@@ -261,7 +261,7 @@ impl BackupTimeline {
                         (span.last, span.gap) = (chain.last, chain.gap);
                     }
                 }
-                _ => spans.push(RestorableHistoryRange {
+                _ => spans.push(RestorableSpan {
                     first,
                     last: chain.last,
                     full_backups: 1,
@@ -296,7 +296,7 @@ impl BackupTimeline {
 }
 
 impl ListedBackupFile<FullBackupName> {
-    pub(crate) async fn metadata(&self, target: &BackupLocation, timeline: &str) -> Result<FullBackupMetadata> {
+    pub(crate) async fn metadata(&self, target: &BackupTarget, timeline: &str) -> Result<FullBackupMetadata> {
         BackupFileReader::read_metadata(target, &self.name.path(timeline), self.size).await
     }
 }

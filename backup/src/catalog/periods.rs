@@ -5,14 +5,14 @@
 
 use super::BackupTimeline;
 use crate::format::name::{PeriodStart, SegmentName};
-use crate::{PointInTime, Timestamp};
+use crate::{Moment, Timestamp};
 use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockPeriod {
     /// The sequence numbers of its segments and full backups. It includes the segment that starts the next period.
     pub sequences: Range<u64>,
-    pub first: PointInTime,
+    pub first: Moment,
     /// The last time that it is known to have lasted to.
     pub last: Timestamp,
     /// `None` for the oldest period that can be restored.
@@ -39,7 +39,7 @@ impl BackupTimeline {
             if let Some((cause, sequence)) = starts_period(previous.replace(name), &name) {
                 let next = ClockPeriod {
                     sequences: sequence..u64::MAX,
-                    first: PointInTime {
+                    first: Moment {
                         revision: name.after,
                         time: name.sealed,
                     },

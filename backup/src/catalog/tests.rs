@@ -45,7 +45,7 @@ fn timeline(fulls: &[i64], missing: &[u64]) -> BackupTimeline {
 }
 
 fn ranges(timeline: &BackupTimeline) -> Vec<(i64, i64, i64)> {
-    let range = |span: &RestorableHistoryRange| (span.first.revision, span.last.revision, span.last.time.0);
+    let range = |span: &RestorableSpan| (span.first.revision, span.last.revision, span.last.time.0);
     timeline.spans().iter().map(range).collect()
 }
 

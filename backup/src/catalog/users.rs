@@ -6,11 +6,11 @@ use super::{BackupTimeline, ListedBackupFile};
 use crate::format::BackupPosition;
 use crate::format::name::{FullBackupName, SegmentName};
 use crate::format::object::BackupFileReader;
-use crate::{BackupLocation, PointInTime, Result};
+use crate::{BackupTarget, Moment, Result};
 
 impl BackupTimeline {
     /// If users or roles changed after the newest full backup, the last moment before that.
-    pub async fn last_moment_with_users(&self, target: &BackupLocation) -> Result<Option<PointInTime>> {
+    pub async fn last_moment_with_users(&self, target: &BackupTarget) -> Result<Option<Moment>> {
         match self.chains().next_back() {
             Some(chain) => last_whole_moment(target, &self.id, chain.full, &chain.segments).await,
             None => Ok(None),
@@ -20,11 +20,11 @@ impl BackupTimeline {
 
 /// The last moment before users or roles changed, if they did in `segments`, which follow `full`.
 pub async fn last_whole_moment(
-    target: &BackupLocation,
+    target: &BackupTarget,
     timeline: &str,
     full: ListedBackupFile<FullBackupName>,
     segments: &[ListedBackupFile<SegmentName>],
-) -> Result<Option<PointInTime>> {
+) -> Result<Option<Moment>> {
     let Some(last) = segments.last() else { return Ok(None) };
     let included = full.metadata(target, timeline).await?.auth_changes;
     let is_changed = async |segment: &ListedBackupFile<SegmentName>| -> Result<bool> {

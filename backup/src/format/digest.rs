@@ -2,7 +2,7 @@
 //!
 //! It is the sum of one hash for each key, so a revision updates it without reading the other keys.
 
-use super::encryption::EncryptionPublicKeys;
+use super::encryption::Recipients;
 use aws_lc_rs::digest::Context;
 use ringd::mvcc::record::KeyValueView;
 use ringd_client::proto::KeyValue;
@@ -16,7 +16,7 @@ pub struct KeysDigest {
 }
 
 impl KeysDigest {
-    pub fn new(recipients: &EncryptionPublicKeys) -> KeysDigest {
+    pub fn new(recipients: &Recipients) -> KeysDigest {
         KeysDigest {
             keyed_hash: recipients.keyed_hash(),
             versions: HashMap::new(),

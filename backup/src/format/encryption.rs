@@ -10,23 +10,23 @@ use std::sync::Arc;
 
 /// The public keys that a backup is encrypted to. Without any, it is not encrypted.
 #[derive(Clone, Default)]
-pub struct EncryptionPublicKeys(Arc<BTreeMap<String, Recipient>>);
+pub struct Recipients(Arc<BTreeMap<String, Recipient>>);
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
 
 /// The private keys that decrypt a backup.
 #[derive(Clone, Default)]
-pub struct DecryptionKeys(Arc<Vec<Box<dyn age::Identity + Send + Sync>>>);
+pub struct Identities(Arc<Vec<Box<dyn age::Identity + Send + Sync>>>);
 
-impl EncryptionPublicKeys {
+impl Recipients {
     /// Parses keys, and files with one key on each line.
-    pub fn load(keys: &[String], files: &[PathBuf]) -> Result<EncryptionPublicKeys> {
+    pub fn load(keys: &[String], files: &[PathBuf]) -> Result<Recipients> {
         let mut keys = keys.to_vec();
         for file in files {
             keys.extend(key_lines(file)?);
         }
         let parsed = keys.iter().map(|key| parse_recipient(key.trim()));
-        let recipients = EncryptionPublicKeys(Arc::new(parsed.collect::<Result<_>>()?));
+        let recipients = Recipients(Arc::new(parsed.collect::<Result<_>>()?));
         match recipients.encryptor() {
             Err(error) if !recipients.is_empty() => Err(Error::Config(format!("invalid recipients: {error}"))),
             _ => Ok(recipients),
@@ -68,9 +68,9 @@ impl EncryptionPublicKeys {
     }
 }
 
-impl DecryptionKeys {
+impl Identities {
     /// Reads private key files as `age-keygen` writes them.
-    pub fn load(files: &[PathBuf]) -> Result<DecryptionKeys> {
+    pub fn load(files: &[PathBuf]) -> Result<Identities> {
         let mut identities = Vec::new();
         for file in files {
             let invalid = |cause: String| Error::file(file, format!("{cause}; expected a file from age-keygen"));
@@ -79,7 +79,7 @@ impl DecryptionKeys {
                 age::IdentityFile::from_buffer(lines.as_bytes()).map_err(|error| invalid(error.to_string()))?;
             identities.extend(parsed.into_identities().map_err(|error| invalid(error.to_string()))?);
         }
-        Ok(DecryptionKeys(Arc::new(identities)))
+        Ok(Identities(Arc::new(identities)))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -151,9 +151,9 @@ mod tests {
     #[test]
     fn post_quantum_key_encrypts_and_decrypts() {
         let identity = age::pq::Identity::generate();
-        let recipients = EncryptionPublicKeys::load(&[identity.to_public().to_string()], &[]).unwrap();
+        let recipients = Recipients::load(&[identity.to_public().to_string()], &[]).unwrap();
         let encrypted = recipients.encrypt(b"secret".to_vec());
-        let identities = DecryptionKeys(Arc::new(vec![Box::new(identity)]));
+        let identities = Identities(Arc::new(vec![Box::new(identity)]));
         assert_eq!(identities.decrypt("a", &encrypted).unwrap(), b"secret");
     }
 }

@@ -1,7 +1,7 @@
 //! The names of backup objects. They hold all that is needed to plan a restore, so planning reads only a listing.
 
 use crate::target::{FULL_EXTENSION, SEGMENT_EXTENSION};
-use crate::{PointInTime, Timestamp};
+use crate::{Moment, Timestamp};
 
 /// The name of the object that identifies the one process that may write to the backup target.
 pub const WRITER: &str = "writer";
@@ -84,8 +84,8 @@ impl SegmentName {
 }
 
 impl FullBackupName {
-    pub fn moment(&self) -> PointInTime {
-        PointInTime {
+    pub fn moment(&self) -> Moment {
+        Moment {
             revision: self.revision,
             time: self.time,
         }

@@ -4,10 +4,10 @@
 //! checksum continues that of the previous one, so frames cannot be dropped or reordered unnoticed. Checksums and
 //! headers are not encrypted, so the backup process can verify and continue a backup without the private key.
 
-use super::encryption::DecryptionKeys;
+use super::encryption::Identities;
 use super::record::{BackupRecord, decode_block};
 use crate::limits::{HEADER_BYTES, TRANSFER_BYTES};
-use crate::{BackupLocation, Error, Result, blocking};
+use crate::{BackupTarget, Error, Result, blocking};
 use bytes::{Buf, Bytes};
 use crc32c::{crc32c, crc32c_append};
 use serde::de::DeserializeOwned;
@@ -70,7 +70,7 @@ impl BackupFileEncoder {
 
 /// Reads a backup object block by block.
 pub struct BackupFileReader<'a> {
-    target: &'a BackupLocation,
+    target: &'a BackupTarget,
     path: String,
     size: u64,
     /// The offset of the first byte after `buffer`.
@@ -84,18 +84,18 @@ pub struct BackupFileReader<'a> {
 
 impl<'a> BackupFileReader<'a> {
     /// Opens an immutable object, whose size is known from a listing. Also returns its metadata.
-    pub async fn open<M: DeserializeOwned>(target: &'a BackupLocation, path: &str, size: u64) -> Result<(Self, M)> {
+    pub async fn open<M: DeserializeOwned>(target: &'a BackupTarget, path: &str, size: u64) -> Result<(Self, M)> {
         Self::start(target, path, size, Bytes::new(), TRANSFER_BYTES).await
     }
 
     /// Returns the metadata of an immutable object, without reading its blocks.
-    pub async fn read_metadata<M: DeserializeOwned>(target: &'a BackupLocation, path: &str, size: u64) -> Result<M> {
+    pub async fn read_metadata<M: DeserializeOwned>(target: &'a BackupTarget, path: &str, size: u64) -> Result<M> {
         let (_, metadata) = Self::start(target, path, size, Bytes::new(), HEADER_BYTES).await?;
         Ok(metadata)
     }
 
     /// Returns the metadata of a backup object that has only a header, or `None` if it does not exist.
-    pub async fn read_mutable<M: DeserializeOwned>(target: &'a BackupLocation, path: &str) -> Result<Option<M>> {
+    pub async fn read_mutable<M: DeserializeOwned>(target: &'a BackupTarget, path: &str) -> Result<Option<M>> {
         let Some(bytes) = target.read(path, None).await? else {
             return Ok(None);
         };
@@ -104,7 +104,7 @@ impl<'a> BackupFileReader<'a> {
     }
 
     async fn start<M: DeserializeOwned>(
-        target: &'a BackupLocation,
+        target: &'a BackupTarget,
         path: &str,
         size: u64,
         buffer: Bytes,
@@ -145,7 +145,7 @@ impl<'a> BackupFileReader<'a> {
     }
 
     /// The records of the next block, or `None` at the end of the object.
-    pub async fn next_block(&mut self, identities: &DecryptionKeys) -> Result<Option<Vec<BackupRecord>>> {
+    pub async fn next_block(&mut self, identities: &Identities) -> Result<Option<Vec<BackupRecord>>> {
         let Some(payload) = self.next_payload().await? else {
             return Ok(None);
         };
@@ -208,15 +208,15 @@ impl<'a> BackupFileReader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::EncryptionPublicKeys;
-    use crate::format::record::{BackupBlockBuilder, BucketEntry};
+    use crate::Recipients;
+    use crate::format::record::{BackupBlockBuilder, BucketRow};
 
     async fn read(bytes: &[u8]) -> Result<Vec<BackupRecord>> {
-        let target = BackupLocation::open("unused", &Default::default())?;
+        let target = BackupTarget::open("unused", &Default::default())?;
         let (size, bytes) = (bytes.len() as u64, Bytes::copy_from_slice(bytes));
         let (mut reader, ()) = BackupFileReader::start(&target, "a", size, bytes, 0).await?;
         let mut records = Vec::new();
-        while let Some(block) = reader.next_block(&DecryptionKeys::default()).await? {
+        while let Some(block) = reader.next_block(&Identities::default()).await? {
             records.extend(block);
         }
         Ok(records)
@@ -226,8 +226,8 @@ mod tests {
         let mut encoder = BackupFileEncoder::new(path, false, &());
         for _ in 0..2 {
             let mut block = BackupBlockBuilder::default();
-            block.push(BackupRecord::Row(BucketEntry::default()));
-            encoder.frame(&block.seal(&EncryptionPublicKeys::default()));
+            block.push(BackupRecord::Row(BucketRow::default()));
+            encoder.frame(&block.seal(&Recipients::default()));
         }
         encoder.finish().to_vec()
     }

@@ -1,6 +1,6 @@
 //! The contents of a block of a backup object: protobuf records, compressed with zstd and optionally encrypted.
 
-use super::encryption::{DecryptionKeys, EncryptionPublicKeys};
+use super::encryption::{Identities, Recipients};
 use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
@@ -13,7 +13,7 @@ const WINDOW_LOG: u32 = 24;
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum BackupRecord {
     #[prost(message, tag = "1")]
-    Row(BucketEntry),
+    Row(BucketRow),
     #[prost(message, tag = "2")]
     Revision(RevisionRecord),
     #[prost(message, tag = "3")]
@@ -28,7 +28,7 @@ struct BackupRecordEnvelope {
 
 /// A key-value pair of etcd's database, in a full backup.
 #[derive(Clone, PartialEq, Message)]
-pub struct BucketEntry {
+pub struct BucketRow {
     #[prost(bytes = "bytes", tag = "1")]
     pub bucket: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -103,7 +103,7 @@ impl BackupBlockBuilder {
     }
 
     /// Compresses and optionally encrypts the collected backup records as one block, and starts the next block.
-    pub fn seal(&mut self, recipients: &EncryptionPublicKeys) -> Vec<u8> {
+    pub fn seal(&mut self, recipients: &Recipients) -> Vec<u8> {
         let compress = |records: &[u8]| {
             let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL)?;
             compressor.set_parameter(CParameter::WindowLog(WINDOW_LOG))?;
@@ -117,7 +117,7 @@ impl BackupBlockBuilder {
 }
 
 /// Decodes a block's payload. `identities` is `None` if it is not encrypted.
-pub fn decode_block(object: &str, payload: Bytes, identities: Option<&DecryptionKeys>) -> Result<Vec<BackupRecord>> {
+pub fn decode_block(object: &str, payload: Bytes, identities: Option<&Identities>) -> Result<Vec<BackupRecord>> {
     let compressed = match identities {
         Some(identities) => identities.decrypt(object, &payload)?.into(),
         None => payload,

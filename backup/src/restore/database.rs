@@ -7,7 +7,7 @@ use super::SourceBackup;
 use super::leases::LeaseTable;
 use super::plan::RestorePlan;
 use super::replay::{KeyVersion, ReplayedBackupItem, replay};
-use crate::format::record::{BucketEntry, Lease};
+use crate::format::record::{BucketRow, Lease};
 use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
 use aws_lc_rs::digest::{Context, SHA256};
@@ -45,7 +45,7 @@ pub async fn write(
     let mut file = NamedTempFile::with_prefix_in(".ringctl-restore-", directory).map_err(failed)?;
     let size = plan.size();
 
-    let mut survey = DatabaseSizingPass::new(plan.summary.compact_revision);
+    let mut survey = Survey::new(plan.summary.compact_revision);
     let visit = |item: ReplayedBackupItem<'_>| survey.visit(item).map_err(|error| Error::file(output, error));
     replay(source, plan, &|bytes| progress(bytes, 2 * size), visit).await?;
     let contents = survey.finish().map_err(|error| Error::file(output, error))?;
@@ -71,7 +71,7 @@ pub async fn write(
 }
 
 /// The first pass over the backup, which finds and measures the contents of the restored database file.
-struct DatabaseSizingPass {
+struct Survey {
     compact_revision: i64,
     buckets: Buckets,
     leases: LeaseTable,
@@ -92,9 +92,9 @@ struct DatabaseContents {
     unknown_leases: usize,
 }
 
-impl DatabaseSizingPass {
-    fn new(compact_revision: i64) -> DatabaseSizingPass {
-        DatabaseSizingPass {
+impl Survey {
+    fn new(compact_revision: i64) -> Survey {
+        Survey {
             compact_revision,
             buckets: names::BUCKETS.map(|name| (name.to_vec(), BTreeMap::new())).into(),
             leases: LeaseTable::default(),
@@ -115,7 +115,7 @@ impl DatabaseSizingPass {
         Ok(())
     }
 
-    fn row(&mut self, row: &BucketEntry) {
+    fn row(&mut self, row: &BucketRow) {
         match &row.bucket[..] {
             // Alarms are not restored: they concern the old cluster's members, and would block writes.
             names::ALARM => {}

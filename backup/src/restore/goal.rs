@@ -2,7 +2,7 @@
 
 use crate::Error;
 use crate::Timestamp;
-use crate::catalog::{BackupChain, BackupTimeline, RestorableHistoryRange};
+use crate::catalog::{BackupChain, BackupTimeline, RestorableSpan};
 use std::fmt;
 use std::ops::Range;
 
@@ -73,7 +73,7 @@ impl RestorePoint {
     /// Explains why this point cannot be restored, and names the nearest one that can.
     pub(super) fn not_restorable(self, timelines: &[BackupTimeline]) -> Error {
         let spans: Vec<_> = timelines.iter().flat_map(BackupTimeline::spans).collect();
-        let ends_before = |span: &&RestorableHistoryRange| match self {
+        let ends_before = |span: &&RestorableSpan| match self {
             RestorePoint::Latest => true,
             RestorePoint::Revision(revision) => span.last.revision <= revision,
             RestorePoint::Time(time) => span.last.time <= time,

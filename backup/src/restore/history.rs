@@ -27,15 +27,15 @@ struct HistoryReader<'a> {
 }
 
 impl SourceBackup {
-    /// Reads the history of `keys` up to `goal`, in the timeline that a restore of `goal` would use.
+    /// Reads the history of `keys` up to `point`, in the timeline that a restore of `point` would use.
     pub async fn read_history(
         &self,
         keys: &KeySelection,
-        goal: RestorePoint,
+        point: RestorePoint,
         extent: HistoryExtent,
         visitor: HistoryVisitor<'_>,
     ) -> Result<HistorySummary> {
-        let (end, ()) = self.with_plan(goal, async |_: &RestorePlan| Ok(())).await?;
+        let (end, ()) = self.with_plan(point, async |_: &RestorePlan| Ok(())).await?;
         let mut timelines = catalog::load(&self.target).await?;
         let mut warnings = end.warnings;
         if timelines.len() > 1 && self.timeline.is_none() {

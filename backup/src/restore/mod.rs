@@ -17,7 +17,7 @@ pub use goal::RestorePoint;
 use crate::format::digest::KeysDigest;
 use crate::revert::{Listing, ValueWithLease};
 use crate::safeguard::Safeguard;
-use crate::{BackupLocation, DecryptionKeys, EncryptionPublicKeys, Error, KeySelection, Result};
+use crate::{BackupTarget, Error, Identities, KeySelection, Recipients, Result};
 use bytes::Bytes;
 use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
@@ -32,8 +32,8 @@ pub enum StaleUsers {
 
 /// A backup to restore from.
 pub struct SourceBackup {
-    pub target: BackupLocation,
-    pub identities: DecryptionKeys,
+    pub target: BackupTarget,
+    pub identities: Identities,
     /// The ID or number of the backup timeline to use, if several contain the requested revision or time.
     pub timeline: Option<String>,
 }
@@ -53,7 +53,7 @@ impl SourceBackup {
     /// Writes a file like that of `etcdctl snapshot save`. `progress` gets the bytes read so far and in total.
     pub async fn restore_file(
         &self,
-        goal: RestorePoint,
+        point: RestorePoint,
         stale_users: StaleUsers,
         output: &Path,
         progress: &dyn Fn(u64, u64),
@@ -64,7 +64,7 @@ impl SourceBackup {
             warnings.extend(warning);
             Ok(warnings)
         };
-        let (mut restored, warnings) = self.with_plan(goal, write).await?;
+        let (mut restored, warnings) = self.with_plan(point, write).await?;
         restored.warnings.extend(warnings);
         Ok(restored)
     }
@@ -82,7 +82,7 @@ impl SourceBackup {
     }
 
     /// Computes the digest of the keys at `revision`, for an early backup that has not stored it.
-    pub(crate) async fn keys_digest(&self, revision: i64, recipients: &EncryptionPublicKeys) -> Result<String> {
+    pub(crate) async fn keys_digest(&self, revision: i64, recipients: &Recipients) -> Result<String> {
         let compute = async |plan: &RestorePlan| {
             let mut keys = KeysDigest::new(recipients);
             let visit = |item: ReplayedBackupItem<'_>| {
@@ -101,7 +101,7 @@ impl SourceBackup {
     }
 
     /// Returns the selected keys and their values as they were at the requested revision or time.
-    pub async fn restore_keys(&self, goal: RestorePoint, keys: &KeySelection) -> Result<(RestoreOutcome, Listing)> {
+    pub async fn restore_keys(&self, point: RestorePoint, keys: &KeySelection) -> Result<(RestoreOutcome, Listing)> {
         let list = async |plan: &RestorePlan| {
             let mut listing = Listing::new();
             let visit = |item: ReplayedBackupItem<'_>| {
@@ -121,15 +121,15 @@ impl SourceBackup {
             replay(self, plan, &|_| {}, visit).await?;
             Ok(listing)
         };
-        self.with_plan(goal, list).await
+        self.with_plan(point, list).await
     }
 
     pub(crate) async fn with_plan<T>(
         &self,
-        goal: RestorePoint,
+        point: RestorePoint,
         restore: impl AsyncFn(&RestorePlan) -> Result<T>,
     ) -> Result<(RestoreOutcome, T)> {
-        let mut selection = select::select(self, goal).await?;
+        let mut selection = select::select(self, point).await?;
         loop {
             let attempt = async {
                 let plan = RestorePlan::new(self, &selection.timeline, selection.goal.clone()).await?;

@@ -6,7 +6,7 @@ use super::{RestoreOutcome, SourceBackup};
 use crate::catalog::{BackupChain, BackupTimeline, ListedBackupFile, users};
 use crate::format::name::{FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::record::{BackupRecord, RevisionRecord};
-use crate::{PointInTime, Result, Timestamp};
+use crate::{Moment, Result, Timestamp};
 use std::time::Duration;
 
 /// A restore by time warns if the next revision may have been committed more than this before that time.
@@ -79,7 +79,7 @@ impl RestorePlan {
     }
 
     /// If users or roles may have changed between the full backup and the goal, the last moment before that.
-    pub async fn last_whole_moment(&self, source: &SourceBackup) -> Result<Option<PointInTime>> {
+    pub async fn last_whole_moment(&self, source: &SourceBackup) -> Result<Option<Moment>> {
         let is_before_goal = |ListedBackupFile { name, .. }: &ListedBackupFile<SegmentName>| {
             name.after < self.summary.revision || self.goal.compare(name.sequence, name.synced).is_lt()
         };

@@ -6,7 +6,7 @@ use super::plan::RestorePlan;
 use super::segment::read_segment;
 use crate::catalog::ListedBackupFile;
 use crate::format::object::BackupFileReader;
-use crate::format::record::{BackupRecord, BucketEntry, LeaseChanges, RevisionRecord};
+use crate::format::record::{BackupRecord, BucketRow, LeaseChanges, RevisionRecord};
 use crate::limits::{LEASE_LOOKAHEAD_SEGMENTS, PREFETCH_SEGMENTS};
 use crate::{Error, Result, Timestamp};
 use futures_util::{StreamExt, stream};
@@ -17,7 +17,7 @@ use serde::de::IgnoredAny;
 
 pub enum ReplayedBackupItem<'a> {
     /// A key-value pair of any bbolt bucket except `key`. These are replayed first.
-    Row(&'a BucketEntry),
+    Row(&'a BucketRow),
     /// A key-value pair of the `key` bucket. These are replayed in revision order.
     Version(KeyVersion<'a>),
     Leases(&'a LeaseChanges),

@@ -4,15 +4,15 @@ use crate::catalog::ListedBackupFile;
 use crate::format::name::SegmentName;
 use crate::format::object::BackupFileReader;
 use crate::format::record::BackupRecord;
-use crate::{BackupLocation, DecryptionKeys, Error, Result};
+use crate::{BackupTarget, Error, Identities, Result};
 use serde::de::IgnoredAny;
 
 /// Reads a backup segment, and checks that it has exactly the revisions that its name states.
 pub async fn read_segment(
-    target: &BackupLocation,
+    target: &BackupTarget,
     timeline: &str,
     segment: ListedBackupFile<SegmentName>,
-    identities: &DecryptionKeys,
+    identities: &Identities,
 ) -> Result<Vec<BackupRecord>> {
     let path = segment.name.path(timeline);
     let (mut reader, IgnoredAny) = BackupFileReader::open(target, &path, segment.size).await?;

@@ -2,7 +2,7 @@
 
 use crate::Result;
 use crate::format::BackedUpAuthStatus;
-use crate::format::record::BucketEntry;
+use crate::format::record::BucketRow;
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
 use ringd_client::proto::{RangeResponse, WatchCreateRequest, WatchResponse};
@@ -46,7 +46,7 @@ pub trait Database: Send + Sync {
     fn rows(&self) -> Result<Rows>;
 }
 
-pub type Rows = Box<dyn Iterator<Item = Result<BucketEntry>> + Send>;
+pub type Rows = Box<dyn Iterator<Item = Result<BucketRow>> + Send>;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterStatus {

@@ -6,7 +6,7 @@
 //! never stalls a gRPC stream from the cluster. When the cluster's history no longer continues the timeline, the
 //! session ends and the next one starts a new timeline.
 //!
-//! The tasks reach the cluster, the target and the wall clock only through [`BackupProcessState`], so that the
+//! The tasks reach the cluster, the target and the wall clock only through [`BackupContext`], so that the
 //! simulation can replace all three.
 
 pub(crate) mod backlog;
@@ -29,13 +29,13 @@ mod startup;
 mod uploader;
 
 use crate::limits::SHUTDOWN_TIMEOUT;
-use crate::{BackupLocation, EncryptionPublicKeys, Error, Result, Timestamp};
+use crate::{BackupTarget, Error, Recipients, Result, Timestamp};
 use clock::Clock;
 use follower::Follower;
 use grpc::GrpcConnection;
 use metrics::Metrics;
 use ringd_client::Client;
-use session::{BackupProcessState, BackupUploadSession};
+use session::{BackupContext, BackupUploadSession};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -51,19 +51,14 @@ pub struct Options {
     pub retention: Option<Duration>,
     /// How long the last state of a timeline is kept after the next timeline has started. `None` keeps it.
     pub timeline_retention: Option<Duration>,
-    pub recipients: EncryptionPublicKeys,
+    pub recipients: Recipients,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,
     pub metrics_address: Option<SocketAddr>,
 }
 
 /// Runs the continuous backup until `stop` completes. Failures of the cluster and of the backup target are retried.
-pub async fn run(
-    client: Client,
-    target: BackupLocation,
-    options: Options,
-    stop: impl Future<Output = ()>,
-) -> Result<()> {
+pub async fn run(client: Client, target: BackupTarget, options: Options, stop: impl Future<Output = ()>) -> Result<()> {
     spool::create(&options.spool_directory)?;
     let metrics = Arc::new(Metrics::default());
     if let Some(address) = options.metrics_address {
@@ -71,11 +66,11 @@ pub async fn run(
         metrics::serve(address, move || metrics.render()).await?;
     }
     let cluster = Box::new(GrpcConnection::new(client, options.spool_directory.clone()));
-    let context = BackupProcessState::new(cluster, target, Clock::new(Timestamp::now), options, metrics);
+    let context = BackupContext::new(cluster, target, Clock::new(Timestamp::now), options, metrics);
     run_process(&context, stop).await
 }
 
-pub(crate) async fn run_process(context: &BackupProcessState, stop: impl Future<Output = ()>) -> Result<()> {
+pub(crate) async fn run_process(context: &BackupContext, stop: impl Future<Output = ()>) -> Result<()> {
     let mut stop = pin!(stop);
     let mut session = tokio::select! {
         biased;

@@ -12,7 +12,7 @@ use crate::format::BackupPosition;
 use crate::format::digest::KeysDigest;
 use crate::limits::{PROOF_PAGE_BYTES, PROOF_PAGE_KEYS_FIRST, PROOF_PAGE_KEYS_MAX};
 use crate::safeguard::Safeguard;
-use crate::{EncryptionPublicKeys, Error, Result};
+use crate::{Error, Recipients, Result};
 use bytes::Bytes;
 use ringd::state::standby::covers;
 use ringd_client::Code;
@@ -65,7 +65,7 @@ pub async fn compare_keys(
     backlog: &Backlog,
     prefixes: &[Bytes],
 ) -> Result<(), Interruption> {
-    let (no_recipients, unchanging) = (EncryptionPublicKeys::default(), Backlog::after(backlog.revision));
+    let (no_recipients, unchanging) = (Recipients::default(), Backlog::after(backlog.revision));
     let (keys, copied) = tokio::try_join!(
         read_keys(member, backlog, &no_recipients, prefixes),
         read_keys(standby, &unchanging, &no_recipients, prefixes),
@@ -84,7 +84,7 @@ pub async fn compare_keys(
 pub async fn read_keys(
     member: &dyn Member,
     backlog: &Backlog,
-    recipients: &EncryptionPublicKeys,
+    recipients: &Recipients,
     prefixes: &[Bytes],
 ) -> Result<KeysDigest> {
     let (mut keys, mut limit) = (KeysDigest::new(recipients), PROOF_PAGE_KEYS_FIRST);

@@ -4,14 +4,14 @@
 //! The last state of an ended timeline may be the only copy of a lost cluster, so it has a period of its own. That
 //! counts from the start of the next timeline, however long the cluster was down before.
 
-use super::session::BackupProcessState;
+use super::session::BackupContext;
 use crate::catalog::{BackupTimeline, ListedBackupFile};
 use crate::format::Runtime;
 use crate::format::name::{self, FullBackupName};
 use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::safeguard::Safeguard;
-use crate::{BackupLocation, Result};
+use crate::{BackupTarget, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::IgnoredAny;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 /// Removes expired backup objects. A timeline is removed entirely only if a later one is `restorable`.
 pub async fn apply(
-    context: &BackupProcessState,
+    context: &BackupContext,
     mut timelines: Vec<BackupTimeline>,
     restorable: Option<&str>,
 ) -> Result<()> {
@@ -42,7 +42,7 @@ pub async fn apply(
 
 /// Whether even the last state of an ended timeline has expired.
 fn has_expired(
-    context: &BackupProcessState,
+    context: &BackupContext,
     timeline: &BackupTimeline,
     later: &[BackupTimeline],
     retention: Duration,
@@ -73,7 +73,7 @@ fn has_expired(
 /// The newest intact full backup that is older than the retention period, if there are objects before it. No restore
 /// to a later time needs those. Its checksums are verified first, because nothing can replace it once they are deleted.
 async fn verified_base(
-    context: &BackupProcessState,
+    context: &BackupContext,
     timeline: &mut BackupTimeline,
     retention: Duration,
 ) -> Result<Option<FullBackupName>> {
@@ -112,13 +112,13 @@ async fn verified_base(
     Ok(None)
 }
 
-async fn verify(target: &BackupLocation, timeline: &str, full: &ListedBackupFile<FullBackupName>) -> Result<()> {
+async fn verify(target: &BackupTarget, timeline: &str, full: &ListedBackupFile<FullBackupName>) -> Result<()> {
     let (reader, IgnoredAny) = BackupFileReader::open(target, &full.name.path(timeline), full.size).await?;
     reader.verify_checksums().await
 }
 
 /// Removes the objects before the full backup `base`, or the whole timeline if `base` is `None`.
-async fn remove(context: &BackupProcessState, timeline: &BackupTimeline, base: Option<FullBackupName>) -> Result<()> {
+async fn remove(context: &BackupContext, timeline: &BackupTimeline, base: Option<FullBackupName>) -> Result<()> {
     if context.has_claimed.get() {
         context.check_claim().await?;
     }

@@ -1,6 +1,6 @@
 //! Decides when to take a full backup, and when to list the backup target and remove expired objects.
 
-use super::session::{BackupProcessState, BackupUploadSession, BaseFullBackup};
+use super::session::{BackupContext, BackupUploadSession, BaseFullBackup};
 use super::{full, retention};
 use crate::catalog::{self, BackupTimeline, users};
 use crate::limits::{FULL_RETRY_DELAY_MAX, POLL_INTERVAL, TARGET_RETRY_DELAY};
@@ -91,7 +91,7 @@ async fn inspect(session: &BackupUploadSession<'_>) -> Result<()> {
 }
 
 /// Sets the age metric from what the target holds: at startup, and when objects were lost.
-async fn correct_age(context: &BackupProcessState, timelines: &[BackupTimeline]) -> Result<()> {
+async fn correct_age(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
     let newest = (timelines.iter().rev()).find_map(|timeline| Some((&timeline.id, timeline.chains().next_back()?)));
     let mut moment = None;
     if let Some((id, chain)) = newest {
@@ -116,7 +116,7 @@ async fn keep_inspecting(session: &BackupUploadSession<'_>) -> Result<Infallible
 }
 
 /// Removes expired backup objects at startup, when the storage is too full for this process to register as its writer.
-pub async fn free_space(context: &BackupProcessState) -> Result<()> {
+pub async fn free_space(context: &BackupContext) -> Result<()> {
     let timelines = catalog::load_any(&context.target).await?;
     context.resume_runtime(&timelines);
     let Some(newest) = timelines.last() else { return Ok(()) };
@@ -125,7 +125,7 @@ pub async fn free_space(context: &BackupProcessState) -> Result<()> {
 }
 
 async fn find_base(
-    context: &BackupProcessState,
+    context: &BackupContext,
     timeline: &BackupTimeline,
     known: Option<BaseFullBackup>,
 ) -> Result<Option<BaseFullBackup>> {

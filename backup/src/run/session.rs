@@ -10,7 +10,7 @@ use crate::format::object::{BackupFileEncoder, BackupFileReader};
 use crate::format::{BackupPosition, FullBackupMetadata, TimelineOrigin};
 use crate::limits::{FAILURE_LOG_INTERVAL, INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
 use crate::safeguard::Safeguard;
-use crate::{BackupLocation, Error, Result};
+use crate::{BackupTarget, Error, Result};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
@@ -21,9 +21,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 /// The state of a backup process that is kept when it starts a new backup timeline.
-pub struct BackupProcessState {
+pub struct BackupContext {
     cluster: Box<dyn Cluster>,
-    pub target: BackupLocation,
+    pub target: BackupTarget,
     pub clock: Clock,
     pub options: Options,
     pub metrics: Arc<Metrics>,
@@ -36,7 +36,7 @@ pub struct BackupProcessState {
 }
 
 pub struct BackupUploadSession<'a> {
-    pub context: &'a BackupProcessState,
+    pub context: &'a BackupContext,
     pub timeline: String,
     /// Why the previous timeline ended, if this one is new.
     reason: Option<String>,
@@ -115,15 +115,15 @@ impl FailureLog {
     }
 }
 
-impl BackupProcessState {
+impl BackupContext {
     pub fn new(
         cluster: Box<dyn Cluster>,
-        target: BackupLocation,
+        target: BackupTarget,
         clock: Clock,
         options: Options,
         metrics: Arc<Metrics>,
-    ) -> BackupProcessState {
-        BackupProcessState {
+    ) -> BackupContext {
+        BackupContext {
             cluster,
             target,
             clock,
@@ -211,7 +211,7 @@ impl BackupProcessState {
 }
 
 impl<'a> BackupUploadSession<'a> {
-    pub fn new(context: &'a BackupProcessState, timeline: String, reason: Option<String>) -> BackupUploadSession<'a> {
+    pub fn new(context: &'a BackupContext, timeline: String, reason: Option<String>) -> BackupUploadSession<'a> {
         BackupUploadSession {
             context,
             timeline,
@@ -222,12 +222,12 @@ impl<'a> BackupUploadSession<'a> {
     }
 
     /// The session of a target's first timeline.
-    pub fn first(context: &'a BackupProcessState) -> BackupUploadSession<'a> {
+    pub fn first(context: &'a BackupContext) -> BackupUploadSession<'a> {
         BackupUploadSession::new(context, name::new_timeline(1), None)
     }
 
     /// The session of a new timeline, after `previous` has ended for `reason`.
-    pub fn after(context: &'a BackupProcessState, previous: &str, reason: String) -> BackupUploadSession<'a> {
+    pub fn after(context: &'a BackupContext, previous: &str, reason: String) -> BackupUploadSession<'a> {
         let number = name::timeline_number(previous).unwrap_or(0).saturating_add(1);
         context.metrics.set_last_break(Some(Instant::now()));
         BackupUploadSession::new(context, name::new_timeline(number), Some(reason))

@@ -4,14 +4,14 @@ use super::cluster::{Database, Rows};
 use crate::format::hexadecimal;
 use crate::format::record::{BackupBlockBuilder, BackupRecord};
 use crate::limits::BLOCK_BYTES;
-use crate::{EncryptionPublicKeys, Error, Result, blocking};
+use crate::{Error, Recipients, Result, blocking};
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
 use std::sync::Arc;
 
 pub struct Snapshot {
     database: Arc<dyn Database>,
-    recipients: EncryptionPublicKeys,
+    recipients: Recipients,
     pub revision: i64,
     pub compact_revision: i64,
     /// The digest of the users and roles. It includes the password hashes, which no other RPC returns.
@@ -21,7 +21,7 @@ pub struct Snapshot {
 /// The blocks of a full backup that are still to be encoded.
 pub struct Blocks {
     rows: Rows,
-    recipients: EncryptionPublicKeys,
+    recipients: Recipients,
 }
 
 pub fn invalid(cause: impl std::fmt::Display) -> Error {
@@ -29,12 +29,12 @@ pub fn invalid(cause: impl std::fmt::Display) -> Error {
 }
 
 impl Snapshot {
-    pub async fn open(database: Arc<dyn Database>, recipients: &EncryptionPublicKeys) -> Result<Snapshot> {
+    pub async fn open(database: Arc<dyn Database>, recipients: &Recipients) -> Result<Snapshot> {
         let recipients = recipients.clone();
         blocking(move || Snapshot::summarize(database, recipients)).await
     }
 
-    fn summarize(database: Arc<dyn Database>, recipients: EncryptionPublicKeys) -> Result<Snapshot> {
+    fn summarize(database: Arc<dyn Database>, recipients: Recipients) -> Result<Snapshot> {
         let (mut revision, mut compact_revision, mut users) = (1, 0, recipients.keyed_hash());
         let main = |bytes: &[u8]| Revision::from_bytes(bytes).map(|(revision, _)| revision.main);
         for row in database.rows()? {

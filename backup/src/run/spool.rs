@@ -5,7 +5,7 @@
 
 use super::cluster::{Database, Download, Rows};
 use super::snapshot::invalid;
-use crate::format::record::BucketEntry;
+use crate::format::record::BucketRow;
 use crate::limits::{STALL_TIMEOUT, TRANSFER_BYTES};
 use crate::{Error, Result, blocking};
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
@@ -101,7 +101,7 @@ impl Database for SpooledDatabase {
 }
 
 impl SpooledRows {
-    fn next_row(&mut self) -> Result<Option<BucketEntry>> {
+    fn next_row(&mut self) -> Result<Option<BucketRow>> {
         while let Some((name, cursor)) = self.buckets.last_mut() {
             let Some(element) = cursor.next(&mut self.file).map_err(invalid)? else {
                 self.buckets.pop();
@@ -110,7 +110,7 @@ impl SpooledRows {
             let ValueOrBucket::Value(value) = element.content else {
                 return Err(invalid("it has a nested bucket"));
             };
-            return Ok(Some(BucketEntry {
+            return Ok(Some(BucketRow {
                 bucket: name.clone(),
                 key: Bytes::copy_from_slice(element.key),
                 value: Bytes::copy_from_slice(value),

@@ -1,18 +1,18 @@
 //! Becomes the backup target's only writer, and finds the timeline to resume.
 
 use super::scheduler;
-use super::session::{BackupProcessState, BackupUploadSession, SealedPosition};
+use super::session::{BackupContext, BackupUploadSession, SealedPosition};
 use crate::catalog::{self, BackupTimeline};
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupPosition, FullBackupMetadata};
 use crate::restore::SourceBackup;
-use crate::{BackupLocation, Error, Result};
+use crate::{BackupTarget, Error, Result};
 use std::cell::Cell;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 /// Returns the session of the newest timeline if that can be resumed, and otherwise of a new one.
-pub async fn first_session(context: &BackupProcessState) -> Result<BackupUploadSession<'_>> {
+pub async fn first_session(context: &BackupContext) -> Result<BackupUploadSession<'_>> {
     let next_cleanup = Cell::new(Instant::now());
     let attempt = async || {
         claim(context, &next_cleanup).await?;
@@ -26,7 +26,7 @@ pub async fn first_session(context: &BackupProcessState) -> Result<BackupUploadS
     context.retry(attempt).await
 }
 
-async fn claim(context: &BackupProcessState, next_cleanup: &Cell<Instant>) -> Result<()> {
+async fn claim(context: &BackupContext, next_cleanup: &Cell<Instant>) -> Result<()> {
     let claimed = context.claim_target().await;
     // Becoming the backup's writer needs a write, so if the storage is full, remove expired objects to make space.
     if matches!(claimed, Err(Error::Target { operation: "write", .. })) && Instant::now() >= next_cleanup.get() {
@@ -38,7 +38,7 @@ async fn claim(context: &BackupProcessState, next_cleanup: &Cell<Instant>) -> Re
     claimed
 }
 
-async fn resume<'a>(context: &'a BackupProcessState, timeline: &BackupTimeline) -> Result<BackupUploadSession<'a>> {
+async fn resume<'a>(context: &'a BackupContext, timeline: &BackupTimeline) -> Result<BackupUploadSession<'a>> {
     let start_anew = |reason: &str| {
         warn!(
             reason,
@@ -89,7 +89,7 @@ async fn resume<'a>(context: &'a BackupProcessState, timeline: &BackupTimeline) 
 
 /// Where a backup timeline ends, and whether its last segment is damaged. After a crash, segments can be newer than the
 /// object that records the timeline's end.
-async fn stored_position(target: &BackupLocation, timeline: &BackupTimeline) -> Result<(Option<BackupPosition>, bool)> {
+async fn stored_position(target: &BackupTarget, timeline: &BackupTimeline) -> Result<(Option<BackupPosition>, bool)> {
     let head = timeline.head.as_ref().map(|head| head.position.clone());
     let Some(segment) = timeline.segments.last() else {
         return Ok((head, false));
@@ -111,10 +111,7 @@ async fn stored_position(target: &BackupLocation, timeline: &BackupTimeline) -> 
     }
 }
 
-async fn newest_full_metadata(
-    target: &BackupLocation,
-    timeline: &BackupTimeline,
-) -> Result<Option<FullBackupMetadata>> {
+async fn newest_full_metadata(target: &BackupTarget, timeline: &BackupTimeline) -> Result<Option<FullBackupMetadata>> {
     let Some(full) = timeline.fulls.last() else {
         return Ok(None);
     };

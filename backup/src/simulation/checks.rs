@@ -6,7 +6,7 @@ use crate::format::name::timeline_number;
 use crate::restore::plan::RestorePlan;
 use crate::restore::replay::{ReplayedBackupItem, replay};
 use crate::restore::{RestorePoint, SourceBackup, StaleUsers};
-use crate::{BackupLocation, Error, Result, Timestamp};
+use crate::{BackupTarget, Error, Result, Timestamp};
 use prost::Message;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -62,7 +62,7 @@ pub struct Sample {
 
 /// The target at one instant. Reading it never waits, so the world does not change meanwhile.
 pub struct Inspection {
-    target: BackupLocation,
+    target: BackupTarget,
     pub timelines: Vec<BackupTimeline>,
 }
 
@@ -78,7 +78,7 @@ fn summary(restored: &Result<(State, Vec<String>)>) -> String {
 }
 
 impl Inspection {
-    pub async fn of(target: BackupLocation) -> Inspection {
+    pub async fn of(target: BackupTarget) -> Inspection {
         let timelines = catalog::load_any(&target).await.unwrap();
         Inspection { target, timelines }
     }

@@ -8,7 +8,7 @@ use crate::format::name::timeline_number;
 use crate::limits::FULL_RETRY_DELAY_MAX;
 use crate::run::clock::Clock;
 use crate::run::metrics::Metrics;
-use crate::run::session::BackupProcessState;
+use crate::run::session::BackupContext;
 use crate::run::{Options, run_process};
 use futures_util::FutureExt;
 use rand::rngs::StdRng;
@@ -138,7 +138,7 @@ impl Simulation {
         let (world, metrics) = (self.world.clone(), Arc::new(Metrics::default()));
         let cluster = Box::new(ModelMember(world.clone()));
         let clock = Clock::new(move || world.borrow().wall_clock());
-        let context = BackupProcessState::new(cluster, self.storage.location(), clock, options, metrics.clone());
+        let context = BackupContext::new(cluster, self.storage.location(), clock, options, metrics.clone());
         self.process = Some(Process {
             task: tokio::task::spawn_local(async move { run_process(&context, std::future::pending()).await }),
             metrics,

@@ -3,7 +3,7 @@
 
 use super::world::{History, Operation, World};
 use crate::format::BackedUpAuthStatus;
-use crate::format::record::BucketEntry;
+use crate::format::record::BucketRow;
 use crate::limits::CALL_TIMEOUT;
 use crate::run::cluster::{Cluster, ClusterStatus, Database, Download, Member, Rows, Watch};
 use crate::{Error, Result};
@@ -198,8 +198,8 @@ impl ModelWatch {
 }
 
 /// The rows of a database that is compacted at its last revision, which is all that the checks read.
-fn rows_of(history: &History) -> Vec<BucketEntry> {
-    let row = |bucket: &'static [u8], key: &[u8], value: &[u8]| BucketEntry {
+fn rows_of(history: &History) -> Vec<BucketRow> {
+    let row = |bucket: &'static [u8], key: &[u8], value: &[u8]| BucketRow {
         bucket: bucket.into(),
         key: Bytes::copy_from_slice(key),
         value: Bytes::copy_from_slice(value),
@@ -218,7 +218,7 @@ fn rows_of(history: &History) -> Vec<BucketEntry> {
     users.chain([compaction]).chain(versions).collect()
 }
 
-impl Database for Vec<BucketEntry> {
+impl Database for Vec<BucketRow> {
     fn rows(&self) -> Result<Rows> {
         Ok(Box::new(self.clone().into_iter().map(Ok)))
     }

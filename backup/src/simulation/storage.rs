@@ -1,6 +1,6 @@
 //! A backup target in memory that is slow, and fails before or after an operation has taken effect.
 
-use crate::BackupLocation;
+use crate::BackupTarget;
 use crate::target::{Storage, Upload};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -39,12 +39,12 @@ impl ModelStorage {
         })))
     }
 
-    pub fn location(&self) -> BackupLocation {
-        BackupLocation::new("model", Arc::new(self.clone()))
+    pub fn location(&self) -> BackupTarget {
+        BackupTarget::new("model", Arc::new(self.clone()))
     }
 
     /// The target as it is now. No simulated time passes while it is read.
-    pub fn frozen(&self) -> BackupLocation {
+    pub fn frozen(&self) -> BackupTarget {
         ModelStorage::new(self.0.lock().unwrap().objects.clone(), None).location()
     }
 

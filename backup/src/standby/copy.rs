@@ -1,7 +1,7 @@
 //! Reads a snapshot of the source for the initial copy: its users, its leases, and its history in revision order.
 
 use super::outbox::digest_with;
-use crate::format::record::BucketEntry;
+use crate::format::record::BucketRow;
 use crate::limits::COPY_CHUNK_BYTES;
 use crate::run::cluster::{Database, Rows};
 use crate::run::snapshot::invalid;
@@ -39,7 +39,7 @@ pub struct SnapshotHistory {
     pub revision: i64,
 }
 
-fn message<M: prost::Message + Default + HasSchema>(row: &BucketEntry) -> Result<M> {
+fn message<M: prost::Message + Default + HasSchema>(row: &BucketRow) -> Result<M> {
     decode(row.value.clone()).map_err(invalid)
 }
 
@@ -47,7 +47,7 @@ fn revision_of(bytes: &[u8]) -> Result<(Revision, bool)> {
     Revision::from_bytes(bytes).ok_or_else(|| invalid("it has an invalid revision"))
 }
 
-fn fields_of(row: &BucketEntry) -> Result<KeyValueView<'_>> {
+fn fields_of(row: &BucketRow) -> Result<KeyValueView<'_>> {
     KeyValueView::decode(&row.value).ok_or_else(|| invalid("it has an invalid record"))
 }
 
@@ -103,7 +103,7 @@ impl SnapshotHistory {
         .await
     }
 
-    fn survey(&mut self, row: &BucketEntry) -> Result<()> {
+    fn survey(&mut self, row: &BucketRow) -> Result<()> {
         if row.bucket != names::KEY {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl SnapshotHistory {
 
     fn next_revision(&mut self) -> Result<Option<ReplicatedChanges>> {
         let mut changes = ReplicatedChanges::default();
-        let is_later = |row: &BucketEntry, main| revision_of(&row.key).is_ok_and(|(next, _)| next.main != main);
+        let is_later = |row: &BucketRow, main| revision_of(&row.key).is_ok_and(|(next, _)| next.main != main);
         while let Some(row) = (self.rows)
             .next_if(|row| changes.revision == 0 || !row.as_ref().is_ok_and(|row| is_later(row, changes.revision)))
         {

@@ -21,12 +21,12 @@ pub(crate) const SEGMENT_EXTENSION: &str = ".segment";
 pub(crate) const FULL_EXTENSION: &str = ".full";
 
 #[derive(Clone)]
-pub struct BackupLocation {
+pub struct BackupTarget {
     url: String,
     storage: Arc<dyn Storage>,
 }
 
-/// The operations of [`BackupLocation`], for one kind of target. A missing object is [`io::ErrorKind::NotFound`].
+/// The operations of [`BackupTarget`], for one kind of target. A missing object is [`io::ErrorKind::NotFound`].
 #[async_trait]
 pub(crate) trait Storage: Send + Sync {
     async fn prepare(&self) -> io::Result<()> {
@@ -48,14 +48,14 @@ pub(crate) trait Upload: Send {
 
 /// A backup object that is written in parts. It does not exist until it is finished.
 pub(crate) struct BackupFileUpload<'a> {
-    target: &'a BackupLocation,
+    target: &'a BackupTarget,
     path: String,
     writer: Box<dyn Upload>,
 }
 
-impl BackupLocation {
+impl BackupTarget {
     /// Parses a path, `file:///PATH` or `s3://BUCKET/PREFIX`. Nothing is accessed yet.
-    pub fn open(url: &str, options: &S3Options) -> Result<BackupLocation> {
+    pub fn open(url: &str, options: &S3Options) -> Result<BackupTarget> {
         let url = url.trim_end_matches(['\r', '\n']);
         let invalid = || {
             let url = secret::hide_credentials(&secret::hide_private_keys(url));
@@ -72,12 +72,12 @@ impl BackupLocation {
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Arc::new(Bucket::open(path, options)?),
             _ => return Err(invalid()),
         };
-        Ok(BackupLocation::new(url, storage))
+        Ok(BackupTarget::new(url, storage))
     }
 
-    pub(crate) fn new(url: &str, storage: Arc<dyn Storage>) -> BackupLocation {
+    pub(crate) fn new(url: &str, storage: Arc<dyn Storage>) -> BackupTarget {
         let url = url.to_string();
-        BackupLocation { url, storage }
+        BackupTarget { url, storage }
     }
 
     pub fn url(&self) -> &str {

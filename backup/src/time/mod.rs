@@ -67,12 +67,12 @@ impl fmt::Display for Timestamp {
 
 /// A point in the cluster's history: a revision and a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PointInTime {
+pub struct Moment {
     pub revision: i64,
     pub time: Timestamp,
 }
 
-impl fmt::Display for PointInTime {
+impl fmt::Display for Moment {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "revision {} at {}", self.revision, self.time)
     }

@@ -1,5 +1,4 @@
-//! Iterates over the key-value pairs of a database file: etcd's bbolt database, a backup, or ringd's own (the page
-//! file).
+//! Iterates over the key-value pairs of a database file: etcd's bbolt database, a backup, or ringd's page file.
 //!
 //! Both formats are presented as etcd's buckets, keys and values. Every page that is read is validated.
 
@@ -39,10 +38,10 @@ pub enum DatabaseError {
     /// The file is a corrupt bbolt database, or not a database.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// ringd's database file can't be opened.
+    /// The page file can't be opened.
     #[error(transparent)]
     Store(#[from] FatalStoreError),
-    /// ringd's database file can't be read.
+    /// The page file can't be read.
     #[error(transparent)]
     Buckets(#[from] BucketError),
     /// The WAL's entries after the checkpoint can't be applied.
@@ -138,7 +137,7 @@ impl Database {
         }
     }
 
-    /// The size of ringd's database file without its free pages. `None` for etcd's format.
+    /// The size of the page file without its free pages. `None` for etcd's format.
     pub fn length_in_use(&self) -> Option<u64> {
         match &self.kind {
             DatabaseFile::Etcd { .. } => None,
@@ -147,7 +146,7 @@ impl Database {
     }
 
     /// Visits the main revision, key and sizes of each MVCC key version in revision order, as if every version were
-    /// live. Large values in ringd's database file are not read.
+    /// live. Large values in the page file are not read.
     pub fn for_each_size(&mut self, visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes)) -> Result<(), DatabaseError> {
         if let DatabaseFile::Ringd(data) = &self.kind
             && data.later.is_none()

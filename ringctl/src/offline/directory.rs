@@ -35,7 +35,7 @@ pub enum DirectoryError {
         /// The path of the data directory.
         path: PathBuf,
     },
-    /// The data directory is etcd's, although it also has ringd's database file.
+    /// The data directory is etcd's, although it also has the page file.
     #[error(
         "{}: member/snap/db is etcd's database, so {PAGE_FILE} is outdated; start either server on the \
          directory, or convert it with `ringctl import`",
@@ -45,7 +45,7 @@ pub enum DirectoryError {
         /// The path of the data directory.
         path: PathBuf,
     },
-    /// The data directory lacks ringd's database file.
+    /// The data directory lacks the page file.
     #[error(
         "{}: not a ringd data directory: member/snap/{PAGE_FILE} is missing, and so is etcd's database",
         path.display()

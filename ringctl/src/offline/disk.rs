@@ -52,7 +52,7 @@ impl Disk for ProgressReportingDisk {
     }
 }
 
-/// A disk that never modifies files. Opening a WAL or database file only rewrites bytes just read from it, or makes a
+/// A disk that never modifies files. Opening a WAL or page file only rewrites bytes just read from it, or makes a
 /// repair that the next startup also makes. Such writes are reported as successful and discarded.
 pub struct ReadOnlyDisk {
     disk: ProgressReportingDisk,

@@ -34,7 +34,7 @@ pub fn last(log: &RecoveredWal) -> u64 {
     log.entries.last().map_or(log.entries_after, |entry| entry.index)
 }
 
-/// Describes any inconsistency between the database file's applied state and the WAL.
+/// Describes any inconsistency between the page file's applied state and the WAL.
 pub fn find_mismatch(state: &AppliedState, log: &RecoveredWal) -> Option<String> {
     let (applied, after, last) = (state.position.index, log.entries_after, last(log));
     if let Err(error) = state.check_wal(log) {

@@ -101,7 +101,7 @@ fn describe(log: &RecoveredWal) -> String {
     text
 }
 
-/// Checks the database file's pages, and that its MVCC key versions and other bucket entries form a consistent state.
+/// Checks the page file's pages, and that its MVCC key versions and other bucket entries form a consistent state.
 /// Returns a summary and the applied state that the WAL must match.
 fn pages(directory: &LockedDataDirectory) -> Result<(String, AppliedState), Box<dyn Error>> {
     let mut disk = ReadOnlyDisk::open()?;

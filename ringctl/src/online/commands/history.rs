@@ -35,12 +35,12 @@ pub struct History {
     #[arg(long)]
     from: Option<String>,
     #[command(flatten)]
-    moment: RestorePointFlags,
+    point: RestorePointFlags,
 }
 
 /// Opens the backup that `--from` names, if any.
-pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, goal: RestorePoint) -> Result<Option<SourceBackup>> {
-    if url.is_none() && matches!(goal, RestorePoint::Time(_)) {
+pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, point: RestorePoint) -> Result<Option<SourceBackup>> {
+    if url.is_none() && matches!(point, RestorePoint::Time(_)) {
         let message = "--to-time needs --from URL, because only a backup records the times of revisions";
         return Err(Failure::bad_arguments(message));
     }
@@ -68,9 +68,9 @@ impl History {
                 ControlFlow::Break(())
             }
         };
-        let goal = self.moment.goal()?;
-        let summary = match (open_backup(self.from.as_deref(), &self.moment, goal)?, goal) {
-            (Some(backup), _) => backup.read_history(&keys, goal, HistoryExtent::All, visit).await?,
+        let point = self.point.parse()?;
+        let summary = match (open_backup(self.from.as_deref(), &self.point, point)?, point) {
+            (Some(backup), _) => backup.read_history(&keys, point, HistoryExtent::All, visit).await?,
             (None, RestorePoint::Revision(last)) => {
                 history::read_cluster(&invocation.connect().await?.0, &keys, Some(last), visit).await?
             }

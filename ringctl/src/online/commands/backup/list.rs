@@ -6,9 +6,9 @@ use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
-use ringd_backup::PointInTime;
+use ringd_backup::Moment;
 use ringd_backup::catalog::{self, BackupTimeline};
-use ringd_backup::{BackupLocation, DecryptionKeys};
+use ringd_backup::{BackupTarget, Identities};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -36,7 +36,7 @@ impl List {
 impl BackupVerifyArgs {
     pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         let is_json = invocation.is_json()?;
-        let (target, identities) = (self.target.open(url)?, DecryptionKeys::load(&self.identities.identity)?);
+        let (target, identities) = (self.target.open(url)?, Identities::load(&self.identities.identity)?);
         let mut timelines = catalog::load(&target).await?;
         let mut progress = Progress::of("verifying", timelines.iter().map(BackupTimeline::size).sum());
         for timeline in &mut timelines {
@@ -52,7 +52,7 @@ impl BackupVerifyArgs {
 }
 
 /// Prints the restorable ranges. Fails if a backup object is missing or damaged, or if nothing can be restored.
-async fn report(target: &BackupLocation, timelines: &[BackupTimeline], is_json: bool) -> Result {
+async fn report(target: &BackupTarget, timelines: &[BackupTimeline], is_json: bool) -> Result {
     terminal::write(if is_json {
         to_json(timelines)
     } else {
@@ -107,7 +107,7 @@ fn to_table(timelines: &[BackupTimeline]) -> String {
 }
 
 fn to_json(timelines: &[BackupTimeline]) -> String {
-    let moment = |moment: PointInTime| json!({"revision": moment.revision, "time": moment.time.to_string()});
+    let moment = |moment: Moment| json!({"revision": moment.revision, "time": moment.time.to_string()});
     let timeline = |timeline: &BackupTimeline| {
         let ranges = timeline.spans().into_iter().map(
             |span| json!({"first": moment(span.first), "last": moment(span.last), "full_backups": span.full_backups}),

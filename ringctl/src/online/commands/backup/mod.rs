@@ -7,7 +7,7 @@ mod run;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
-use ringd_backup::{BackupLocation, DecryptionKeys, S3Options, Timestamp};
+use ringd_backup::{BackupTarget, Identities, S3Options, Timestamp};
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
@@ -79,17 +79,17 @@ pub struct RestorePointFlags {
 }
 
 impl TargetFlags {
-    fn open(&self, url: &str) -> Result<BackupLocation> {
+    fn open(&self, url: &str) -> Result<BackupTarget> {
         let options = S3Options {
             endpoint: self.s3_endpoint.clone(),
             platform_credentials: self.s3_platform_credentials,
         };
-        Ok(BackupLocation::open(url, &options)?)
+        Ok(BackupTarget::open(url, &options)?)
     }
 }
 
 impl RestorePointFlags {
-    pub fn goal(&self) -> Result<RestorePoint> {
+    pub fn parse(&self) -> Result<RestorePoint> {
         match (self.to_revision, &self.to_time) {
             (None, None) => Ok(RestorePoint::Latest),
             (Some(revision @ 1..), None) => Ok(RestorePoint::Revision(revision)),
@@ -105,7 +105,7 @@ impl RestorePointFlags {
     pub fn source(&self, url: &str) -> Result<SourceBackup> {
         Ok(SourceBackup {
             target: self.target.open(url)?,
-            identities: DecryptionKeys::load(&self.identities.identity)?,
+            identities: Identities::load(&self.identities.identity)?,
             timeline: self.timeline.clone(),
         })
     }

@@ -22,7 +22,7 @@ pub struct Restore {
     #[arg(long)]
     allow_stale_users: bool,
     #[command(flatten)]
-    moment: RestorePointFlags,
+    point: RestorePointFlags,
 }
 
 impl Restore {
@@ -34,7 +34,7 @@ impl Restore {
         if output.as_os_str() == "-" {
             return Err(Failure::bad_arguments("--output must be a file, not standard output"));
         }
-        let (is_json, goal, source) = (invocation.is_json()?, self.moment.goal()?, self.moment.source(url)?);
+        let (is_json, point, source) = (invocation.is_json()?, self.point.parse()?, self.point.source(url)?);
         let stale_users = match self.allow_stale_users {
             true => StaleUsers::Warn,
             false => StaleUsers::Refuse,
@@ -44,7 +44,7 @@ impl Restore {
         let mut signals = StopSignals::install()?;
         // On a signal, `select!` drops the restore future, which removes its partial file.
         let restored = tokio::select! {
-            restored = source.restore_file(goal, stale_users, output, &report) => restored?,
+            restored = source.restore_file(point, stale_users, output, &report) => restored?,
             () = signals.received() => return Err(Failure::new(exit::INTERRUPTED, "interrupted")),
         };
         drop(progress);

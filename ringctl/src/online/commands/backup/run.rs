@@ -4,7 +4,7 @@ use super::TargetFlags;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal::StopSignals;
-use ringd_backup::EncryptionPublicKeys;
+use ringd_backup::Recipients;
 use ringd_backup::run::Options;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ impl BackupRunArgs {
             full_interval: interval("full-interval", &self.full_interval)?,
             retention: retention("retention", &self.retention)?,
             timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
-            recipients: EncryptionPublicKeys::load(&self.recipient, &self.recipients_file)?,
+            recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
         };

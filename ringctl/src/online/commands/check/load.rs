@@ -28,7 +28,7 @@ pub struct WriteLoad<'a> {
     prefix: &'a str,
     key_bytes: usize,
     value: Bytes,
-    extent: WriteLoadLimit,
+    limit: WriteLoadLimit,
     random: RandomState,
     started: Instant,
     issued: Cell<u64>,
@@ -66,8 +66,8 @@ impl WriteLoadStats {
 }
 
 impl<'a> WriteLoad<'a> {
-    pub fn new(prefix: &'a str, (key_bytes, value_bytes): (usize, usize), extent: WriteLoadLimit) -> WriteLoad<'a> {
-        let total = match extent {
+    pub fn new(prefix: &'a str, (key_bytes, value_bytes): (usize, usize), limit: WriteLoadLimit) -> WriteLoad<'a> {
+        let total = match limit {
             WriteLoadLimit::Timed { duration, .. } => duration.as_secs(),
             WriteLoadLimit::Counted(writes) => writes,
         };
@@ -75,7 +75,7 @@ impl<'a> WriteLoad<'a> {
             prefix,
             key_bytes,
             value: vec![0; value_bytes].into(),
-            extent,
+            limit,
             random: RandomState::new(),
             started: Instant::now(),
             issued: Cell::new(0),
@@ -130,7 +130,7 @@ impl<'a> WriteLoad<'a> {
             return None;
         }
         let number = self.issued.replace(self.issued.get() + 1);
-        let position = match self.extent {
+        let position = match self.limit {
             WriteLoadLimit::Counted(writes) if number >= writes => return None,
             WriteLoadLimit::Counted(_) => number,
             WriteLoadLimit::Timed { rate, duration } => {

@@ -57,7 +57,7 @@ pub async fn select_moment(past: &mut Past, namespace: &Namespace) -> Result<Vec
             "the backup ends before its last deletion; wait for the next flush, leave out --from, or use --to-revision",
         ));
     }
-    past.goal = RestorePoint::Revision(revision - 1);
+    past.point = RestorePoint::Revision(revision - 1);
     if let Some(backup) = &mut past.backup {
         backup.timeline = summary.timeline;
     }

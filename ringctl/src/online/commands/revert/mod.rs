@@ -45,7 +45,7 @@ pub struct Revert {
     #[arg(long)]
     from: Option<String>,
     #[command(flatten)]
-    moment: RestorePointFlags,
+    point: RestorePointFlags,
     /// Also revert keys that have or had a lease, such as locks
     #[arg(long)]
     include_leased: bool,
@@ -64,11 +64,11 @@ impl Revert {
     pub async fn run(&self, invocation: &Invocation) -> Result {
         let [] = (invocation.operands).exactly("revert takes no arguments; use --prefix, --key or --namespace")?;
         let namespace = self.namespace()?;
-        let goal = self.moment.goal()?;
-        if namespace.is_none() && matches!(goal, RestorePoint::Latest) {
+        let point = self.point.parse()?;
+        if namespace.is_none() && matches!(point, RestorePoint::Latest) {
             return Err(Failure::bad_arguments("--to-revision or --to-time is required"));
         }
-        let backup = super::history::open_backup(self.from.as_deref(), &self.moment, goal)?;
+        let backup = super::history::open_backup(self.from.as_deref(), &self.point, point)?;
         let (client, printer) = invocation.connect().await?;
         let reporter = Reporter {
             is_dry_run: self.dry_run,
@@ -79,7 +79,7 @@ impl Revert {
             includes_leased: self.include_leased,
             detaches_expired: self.detach_expired,
         };
-        let past = Past { client, backup, goal };
+        let past = Past { client, backup, point };
         let Some(namespace) = namespace else {
             return keys::run(&past, (&self.prefix, &self.exact_key), leases, reporter).await;
         };

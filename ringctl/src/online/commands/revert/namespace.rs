@@ -62,7 +62,7 @@ struct Progress {
 
 impl NamespaceRevert {
     pub async fn run(mut self) -> Result {
-        let rolls_back = !matches!(self.past.goal, RestorePoint::Latest);
+        let rolls_back = !matches!(self.past.point, RestorePoint::Latest);
         let mut notes = Vec::new();
         if !rolls_back {
             notes = deletion::select_moment(&mut self.past, &self.namespace).await?;

@@ -12,15 +12,15 @@ use ringd_client::proto::StatusRequest;
 pub struct Past {
     pub client: Client,
     pub backup: Option<SourceBackup>,
-    pub goal: RestorePoint,
+    pub point: RestorePoint,
 }
 
 impl Past {
     /// Returns the moment's revision, and the keys at that revision.
     pub async fn read(&self, keys: &KeySelection) -> Result<(i64, Listing)> {
-        match (&self.backup, self.goal) {
-            (Some(backup), goal) => {
-                let (restored, listing) = backup.restore_keys(goal, keys).await?;
+        match (&self.backup, self.point) {
+            (Some(backup), point) => {
+                let (restored, listing) = backup.restore_keys(point, keys).await?;
                 print_warnings(&restored);
                 self.check_cluster(&restored).await?;
                 Ok((restored.revision, listing))
