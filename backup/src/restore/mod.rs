@@ -8,7 +8,7 @@ mod goal;
 mod history;
 mod leases;
 pub(crate) mod plan;
-mod replay;
+pub(crate) mod replay;
 pub(crate) mod segment;
 mod select;
 

@@ -71,7 +71,8 @@ impl Client {
     ///
     /// All pages are from one revision, which is in their headers; watch from the next one to follow the changes. Each
     /// page has the `count` of the whole range, and its own timeout. The request's limit applies to all pages together.
-    /// The stream fails with [`Reason::Compacted`](crate::Reason::Compacted) if that revision is compacted before the last page.
+    /// The stream fails with [`Reason::Compacted`](crate::Reason::Compacted) if that revision is compacted before the
+    /// last page.
     pub fn get_pages(&self, request: RangeRequest, page_size: u32) -> ResponseStream<RangeResponse> {
         RangeCursor::start(&self.channel, request, page_size, false)
     }

@@ -1,5 +1,5 @@
 //! The client handle, its per-handle options and its endpoints. Its methods are the entry points of the other modules,
-//! which know only its [`Channel`].
+//! which know only its `Channel`.
 
 mod builder;
 mod calls;

@@ -8,9 +8,9 @@ use std::{fmt, sync::Arc};
 
 /// A lease that represents this process in [locks](Session::lock) and [elections](Session::campaign).
 ///
-/// Clones share the lease. When the last clone, [`LockGuard`] and [`Leadership`]
-/// are dropped, the lease is revoked in the background. Call [`Session::close`] before the runtime shuts down, or other
-/// processes wait for the lease to expire.
+/// Clones share the lease. When the last clone, [`LockGuard`] and [`Leadership`] are dropped, the lease is revoked in
+/// the background. Call [`Session::close`] before the runtime shuts down, or other processes wait for the lease to
+/// expire.
 #[derive(Clone)]
 pub struct Session(pub(crate) Arc<SessionState>);
 

@@ -4,12 +4,13 @@ mod events;
 mod polls;
 mod start;
 
-use super::clusters::{Clusters, RoleStatus, change, check_new_standby, identify, is_denied};
+use super::clusters::{Clusters, RoleStatus, change, check_new_standby, explain_destination, identify, is_denied};
 use super::leases::LeaseTracker;
 use super::metrics::ReplicationMetrics;
 use super::outbox::Outbox;
 use super::sender::Sender;
 use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, SOURCE_DENIALS_MAX, STANDBY_BATCH_BYTES_MIN};
+use crate::run::cluster::Member;
 use crate::run::grpc::GrpcConnection;
 use crate::run::journal::Interruption;
 use crate::run::reader::closed;
