@@ -1,24 +1,24 @@
-//! The library's files must not depend on each other in a cycle, or none of them could be read or changed alone.
+//! A package's files must not depend on each other in a cycle, or none of them could be read or changed alone.
 //!
 //! A file depends on the files whose items it names. A type's file also depends on every file with an `impl` of that
 //! type, because users of the type cannot tell them apart. Dependencies between a module and its descendants are
 //! ignored.
 
 use crate::sources::{RustSourceFile, assert_none};
-use crate::syntax::{LIBRARY, ModuleSummary, Path, production_modules};
+use crate::syntax::{LIBRARY, ModuleSummary, PACKAGES, Path, crate_modules};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many re-exports a lookup follows. Glob imports can form loops.
 const REEXPORTS_MAX: usize = 4;
 
 /// Resolves paths to the files that define them. A file is identified by its index in `modules`.
-struct ModulePathResolver<'a> {
+pub struct ModulePathResolver<'a> {
     modules: &'a [ModuleSummary],
     indexes: BTreeMap<&'a [String], usize>,
 }
 
 impl<'a> ModulePathResolver<'a> {
-    fn new(modules: &'a [ModuleSummary]) -> ModulePathResolver<'a> {
+    pub fn new(modules: &'a [ModuleSummary]) -> ModulePathResolver<'a> {
         let indexes = modules
             .iter()
             .enumerate()
@@ -62,11 +62,16 @@ impl<'a> ModulePathResolver<'a> {
         Some(reexported.unwrap_or(index))
     }
 
+    /// The file that defines a path used in `module`. `None` for a path into another crate.
+    pub fn resolve(&self, module: &ModuleSummary, path: &[String]) -> Option<usize> {
+        self.find(&self.absolute(module, path)?, REEXPORTS_MAX)
+    }
+
     /// The direct dependencies of each file.
     fn dependencies(&self) -> Vec<BTreeSet<usize>> {
         let mut edges = vec![BTreeSet::new(); self.modules.len()];
         for (index, module) in self.modules.iter().enumerate() {
-            let resolve = |path: &Path| self.find(&self.absolute(module, path)?, REEXPORTS_MAX);
+            let resolve = |path: &Path| self.resolve(module, path);
             edges[index].extend(module.references.iter().filter_map(|(_, path)| resolve(path)));
             for (name, path) in module
                 .imports
@@ -111,23 +116,26 @@ fn cycles(modules: &[ModuleSummary]) -> Vec<String> {
 
 #[test]
 fn files_have_no_dependency_cycles() {
-    let cycles = cycles(&LIBRARY);
-    assert_none(cycles.iter().map(|files| format!("dependency cycle: {files}")));
+    let cycles = PACKAGES.values().chain([&*LIBRARY]).flat_map(|modules| cycles(modules));
+    assert_none(cycles.map(|files| format!("dependency cycle: {files}")));
 }
 
 #[test]
 fn planted_cycles_are_found() {
     let cycles_between = |b: &str, c: &str| {
-        cycles(&production_modules(&[
-            RustSourceFile::new("src/a/mod.rs", "mod b; pub mod c; pub use b::{B, help as assist};"),
-            RustSourceFile::new("src/a/b.rs", b),
-            RustSourceFile::new("src/a/c.rs", c),
-        ]))
+        cycles(&crate_modules(
+            "x/src",
+            &[
+                RustSourceFile::new("x/src/a/mod.rs", "mod b; pub mod c; pub use b::{B, help as assist};"),
+                RustSourceFile::new("x/src/a/b.rs", b),
+                RustSourceFile::new("x/src/a/c.rs", c),
+            ],
+        ))
     };
     let through_reexport = cycles_between("use super::c::C; pub fn help() {}", "fn f() { crate::a::assist(); }");
-    assert_eq!(through_reexport, ["src/a/b.rs, src/a/c.rs"]);
+    assert_eq!(through_reexport, ["x/src/a/b.rs, x/src/a/c.rs"]);
     let through_impl = cycles_between("pub struct B;", "use super::B; impl Drop for B {}");
-    assert_eq!(through_impl, ["src/a/b.rs, src/a/c.rs"]);
+    assert_eq!(through_impl, ["x/src/a/b.rs, x/src/a/c.rs"]);
     let test_only = "pub struct B; #[cfg(test)] mod tests { use crate::a::c::C; }";
     assert_none(cycles_between(test_only, "use super::B; pub struct C(B);"));
 }

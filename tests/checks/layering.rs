@@ -1,7 +1,8 @@
 //! Layering: which top-level module may use which, and where io_uring and stream sockets may be used.
 
+use crate::cycles::ModulePathResolver;
 use crate::sources::{RustSourceFile, assert_none, read, root};
-use crate::syntax::{LIBRARY, ModuleSummary, production_modules};
+use crate::syntax::{LIBRARY, ModuleSummary, PACKAGES, crate_modules, production_modules};
 use std::collections::BTreeSet;
 
 /// The library's top-level modules. Each may use only those listed before it.
@@ -73,6 +74,33 @@ const SOCKET_FILES: &[&str] = &[
     "src/reactor/socket.rs",
 ];
 
+/// The layers of the other packages: a directory of sources, a module in it, and all submodules of that module. Each
+/// may use only those listed before it.
+const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
+    (
+        "backup/src",
+        &[],
+        "limits safeguard secret time error selection target format catalog watch history revert restore verify run \
+         standby",
+    ),
+    (
+        "client/src",
+        &[],
+        "limits backoff task proto error kv transport stream call list watch lease concurrency auth cluster \
+         maintenance client",
+    ),
+    (
+        "ringctl/src",
+        &[],
+        "stderr columns table progress program kubernetes offline online dispatch main",
+    ),
+    (
+        "ringctl/src",
+        &["online"],
+        "go json log failure terminal exec roles print cli connect invocation commands own_flags parse",
+    ),
+];
+
 fn position(layer: &str) -> Option<usize> {
     LAYERS.iter().position(|name| *name == layer)
 }
@@ -115,9 +143,77 @@ fn violations_in(sources: &[RustSourceFile]) -> Vec<String> {
     violations(&production_modules(sources))
 }
 
+/// The breaches of the order `layers` among the submodules of `parent`. A re-exported name, such as `crate::Error`,
+/// counts for the module that defines it.
+fn package_violations(modules: &[ModuleSummary], parent: &[&str], layers: &str) -> Vec<String> {
+    let layers: Vec<&str> = layers.split(' ').collect();
+    let layer_of = |module: &ModuleSummary| {
+        let (ancestors, rest) = module.path.split_at_checked(parent.len())?;
+        let name = rest.first().filter(|_| ancestors == parent)?;
+        layers.iter().position(|layer| layer == name)
+    };
+    let resolver = ModulePathResolver::new(modules);
+    let mut violations = Vec::new();
+    for module in modules {
+        let Some(layer) = layer_of(module) else { continue };
+        for (line, path) in &module.references {
+            let rule = match resolver.resolve(module, path).and_then(|used| layer_of(&modules[used])) {
+                _ if *path == ["crate", "*"] => "a glob import of the crate root hides dependencies".to_string(),
+                Some(used) if used > layer => format!("`{}` must not use `{}`", layers[layer], layers[used]),
+                _ => continue,
+            };
+            violations.push(format!("{}:{line}: {rule}", module.file));
+        }
+    }
+    violations
+}
+
 #[test]
 fn modules_use_only_lower_layers() {
     assert_none(violations(&LIBRARY));
+}
+
+#[test]
+fn modules_of_the_other_packages_use_only_lower_layers() {
+    let packages = PACKAGE_LAYERS.iter();
+    assert_none(
+        packages.flat_map(|(directory, parent, layers)| package_violations(&PACKAGES[directory], parent, layers)),
+    );
+}
+
+#[test]
+fn every_module_of_the_other_packages_is_a_layer() {
+    for (directory, parent, layers) in PACKAGE_LAYERS {
+        let paths = PACKAGES[directory].iter().filter_map(|module| module.path.split_last());
+        let children = paths.filter(|(_, ancestors)| ancestors == parent);
+        let names: BTreeSet<&str> = children.map(|(name, _)| name.as_str()).collect();
+        assert_eq!(names, layers.split(' ').collect(), "{directory}");
+    }
+}
+
+#[test]
+fn planted_violations_in_another_package_are_found() {
+    let violations = |parent: &[&str], text: &str| {
+        let sources = [
+            RustSourceFile::new("x/src/lib.rs", "mod a; mod b; pub use b::B;"),
+            RustSourceFile::new("x/src/a/mod.rs", "mod c; mod d;"),
+            RustSourceFile::new("x/src/a/c.rs", text),
+            RustSourceFile::new("x/src/a/d.rs", "use super::c;"),
+            RustSourceFile::new("x/src/b.rs", "use crate::a; pub struct B;"),
+        ];
+        let layers = if parent.is_empty() { "a b" } else { "c d" };
+        package_violations(&crate_modules("x/src", &sources), parent, layers)
+    };
+    assert_eq!(
+        violations(&[], "use crate::B;"),
+        ["x/src/a/c.rs:1: `a` must not use `b`"]
+    );
+    assert_eq!(
+        violations(&["a"], "use super::d;"),
+        ["x/src/a/c.rs:1: `c` must not use `d`"]
+    );
+    assert_eq!(violations(&[], "use crate::*;").len(), 1);
+    assert_none(violations(&[], "use super::d;"));
 }
 
 #[test]

@@ -40,13 +40,18 @@ pub fn list(directory: &str) -> Vec<String> {
     paths
 }
 
+/// Whether this is the `target` directory of a package. A module can have that name too.
+fn is_build_output(path: &str) -> bool {
+    path.ends_with("/target") && root().join(path).with_file_name("Cargo.toml").exists()
+}
+
 /// Every `.rs` file below the directories, except for cargo's build output.
 pub fn rust_files(directories: &[&str]) -> Vec<RustSourceFile> {
     let mut files = Vec::new();
     for path in directories.iter().flat_map(|directory| list(directory)) {
         if path.ends_with(".rs") {
             files.push(RustSourceFile::new(&path, &read(&path)));
-        } else if root().join(&path).is_dir() && !path.ends_with("/target") {
+        } else if root().join(&path).is_dir() && !is_build_output(&path) {
             files.extend(rust_files(&[&path]));
         }
     }

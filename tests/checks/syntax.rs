@@ -2,7 +2,7 @@
 
 use crate::sources::{RustSourceFile, rust_files};
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use syn::punctuated::Punctuated;
 use syn::visit::{self, Visit};
@@ -36,9 +36,20 @@ pub struct ModuleSummary {
 /// The non-test code in `src/`, parsed once for all checks.
 pub static LIBRARY: LazyLock<Vec<ModuleSummary>> = LazyLock::new(|| production_modules(&rust_files(&["src"])));
 
+/// The non-test code of the other packages that users get, by the directory of their sources.
+pub static PACKAGES: LazyLock<BTreeMap<&str, Vec<ModuleSummary>>> = LazyLock::new(|| {
+    let summarize = |directory| (directory, crate_modules(directory, &rust_files(&[directory])));
+    ["backup/src", "client/src", "ringctl/src"].map(summarize).into()
+});
+
 /// Summarizes the sources, omitting files that are only compiled for tests.
 pub fn production_modules(sources: &[RustSourceFile]) -> Vec<ModuleSummary> {
-    let mut files: Vec<(Path, &RustSourceFile)> = sources.iter().map(|source| (module_path(source), source)).collect();
+    crate_modules("src", sources)
+}
+
+/// Like [`production_modules`], for a crate whose root module is in `directory`.
+pub fn crate_modules(directory: &str, sources: &[RustSourceFile]) -> Vec<ModuleSummary> {
+    let mut files = Vec::from_iter(sources.iter().map(|source| (module_path(directory, source), source)));
     // Parents first, so that a test module is known as one before its file would be parsed.
     files.sort_by(|a, b| a.0.cmp(&b.0));
     let (mut modules, mut test_modules) = (Vec::new(), Vec::<Path>::new());
@@ -57,8 +68,11 @@ fn parse(source: &RustSourceFile) -> syn::File {
         .unwrap_or_else(|error| panic!("{}:{}: {error}", source.path, error.span().start().line))
 }
 
-fn module_path(source: &RustSourceFile) -> Path {
-    let file = source.path.strip_prefix("src/").unwrap_or(&source.path);
+fn module_path(directory: &str, source: &RustSourceFile) -> Path {
+    let file = source
+        .path
+        .strip_prefix(&format!("{directory}/"))
+        .unwrap_or(&source.path);
     let mut path: Path = file.trim_end_matches(".rs").split('/').map(str::to_string).collect();
     path.pop_if(|last| last == "mod" || last == "lib");
     path
