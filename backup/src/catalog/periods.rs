@@ -3,16 +3,16 @@
 //! A period ends when the backup's clock steps or its process restarts. Periods can overlap in time, or leave times
 //! out, so a time identifies a moment only together with a period.
 
-use super::{BackupTimeline, PointInTime};
-use crate::Timestamp;
+use super::BackupTimeline;
 use crate::format::name::{PeriodStart, SegmentName};
+use crate::{Moment, Timestamp};
 use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockPeriod {
     /// The sequence numbers of its segments and full backups. It includes the segment that starts the next period.
     pub sequences: Range<u64>,
-    pub first: PointInTime,
+    pub first: Moment,
     /// The last time that it is known to have lasted to.
     pub last: Timestamp,
     /// `None` for the oldest period that can be restored.
@@ -28,7 +28,7 @@ impl BackupTimeline {
         let mut periods = Vec::new();
         let mut current = ClockPeriod {
             sequences: 0..u64::MAX,
-            first: PointInTime::of_full(&full),
+            first: full.moment(),
             last: full.time,
             cause: None,
         };
@@ -39,7 +39,7 @@ impl BackupTimeline {
             if let Some((cause, sequence)) = starts_period(previous.replace(name), &name) {
                 let next = ClockPeriod {
                     sequences: sequence..u64::MAX,
-                    first: PointInTime {
+                    first: Moment {
                         revision: name.after,
                         time: name.sealed,
                     },

@@ -1,7 +1,7 @@
 //! The `auth` commands.
 
-use crate::online::cli::CommandContext;
 use crate::online::failure::Result;
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_client::proto::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
@@ -19,7 +19,7 @@ pub enum Auth {
 }
 
 impl Auth {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let name = match self {
             Auth::Enable => "enable",
             Auth::Disable => "disable",

@@ -3,8 +3,8 @@
 use super::backup::RestorePointFlags;
 use crate::kubernetes::object::{Metadata, last_recorded_time};
 use crate::kubernetes::stored::{self, Documents, StoredValue};
-use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::print::Format;
 use crate::online::{go, terminal};
 use crate::table::size;
@@ -35,12 +35,12 @@ pub struct History {
     #[arg(long)]
     from: Option<String>,
     #[command(flatten)]
-    moment: RestorePointFlags,
+    point: RestorePointFlags,
 }
 
 /// Opens the backup that `--from` names, if any.
-pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, goal: RestorePoint) -> Result<Option<SourceBackup>> {
-    if url.is_none() && matches!(goal, RestorePoint::Time(_)) {
+pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, point: RestorePoint) -> Result<Option<SourceBackup>> {
+    if url.is_none() && matches!(point, RestorePoint::Time(_)) {
         let message = "--to-time needs --from URL, because only a backup records the times of revisions";
         return Err(Failure::bad_arguments(message));
     }
@@ -48,7 +48,7 @@ pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, goal: RestorePo
 }
 
 impl History {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (key, keys) = match &invocation.operands.values[..] {
             [key] if self.prefix => (key, KeySelection::prefix(key)),
             [key] if !key.is_empty() => (key, KeySelection::key(key)),
@@ -68,9 +68,9 @@ impl History {
                 ControlFlow::Break(())
             }
         };
-        let goal = self.moment.goal()?;
-        let summary = match (open_backup(self.from.as_deref(), &self.moment, goal)?, goal) {
-            (Some(backup), _) => backup.read_history(&keys, goal, HistoryExtent::All, visit).await?,
+        let point = self.point.parse()?;
+        let summary = match (open_backup(self.from.as_deref(), &self.point, point)?, point) {
+            (Some(backup), _) => backup.read_history(&keys, point, HistoryExtent::All, visit).await?,
             (None, RestorePoint::Revision(last)) => {
                 history::read_cluster(&invocation.connect().await?.0, &keys, Some(last), visit).await?
             }

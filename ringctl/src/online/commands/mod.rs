@@ -25,8 +25,8 @@ mod user;
 mod watch;
 mod words;
 
-use super::cli::CommandContext;
 use super::failure::{DEADLINE_EXCEEDED, Failure, Result};
+use super::invocation::Invocation;
 use std::time::Duration;
 
 #[derive(clap::Subcommand)]
@@ -108,7 +108,7 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         match self {
             Command::Get(command) => command.run(invocation).await,
             Command::Put(command) => command.run(invocation).await,

@@ -4,9 +4,9 @@
 //! and run again. That is why it needs the old ID and the new peer URLs: after the removal, the cluster no longer has
 //! the old member's URLs, and its name may already belong to the successor.
 
-use super::member::startup_settings;
-use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
+use crate::online::print::startup_settings;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
 use ringd::config::urls::strict_url;
@@ -71,7 +71,7 @@ struct MemberReplacement {
     target_index: Option<u64>,
 }
 
-pub async fn run(invocation: &CommandContext, peer_urls: &str) -> Result {
+pub async fn run(invocation: &Invocation, peer_urls: &str) -> Result {
     let operands = invocation.operands.texts()?;
     let Some(old) = operands.first() else {
         return Err(Failure::bad_arguments("member ID is not provided"));

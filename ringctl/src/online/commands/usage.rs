@@ -1,11 +1,10 @@
 //! `usage`: what fills the database, as a tree of key prefixes and lists of keys.
 
-use super::extension::{call_failure, is_json};
 use super::quota;
 use crate::columns::align;
 use crate::offline::usage as files;
-use crate::online::cli::CommandContext;
-use crate::online::failure::{Failure, Result};
+use crate::online::failure::{Failure, Result, call_failure};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::table::size;
 use ringd::mvcc::usage::KeyspaceUsageTotals;
@@ -46,8 +45,8 @@ pub struct PrefixUsageArgs {
 }
 
 impl PrefixUsageArgs {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
-        let is_json = is_json(invocation)?;
+    pub async fn run(&self, invocation: &Invocation) -> Result {
+        let is_json = invocation.is_json()?;
         let prefix = match &invocation.operands.values[..] {
             [] => Bytes::new(),
             [prefix] => prefix.clone(),
@@ -85,7 +84,7 @@ impl PrefixUsageArgs {
         })
     }
 
-    fn read(&self, path: &Path, tally: KeyspaceUsageTotals, invocation: &CommandContext) -> Result<UsageResponse> {
+    fn read(&self, path: &Path, tally: KeyspaceUsageTotals, invocation: &Invocation) -> Result<UsageResponse> {
         let file = match path.is_dir() {
             true => files::database_of(path),
             false => Ok(path.to_path_buf()),
@@ -100,7 +99,7 @@ impl PrefixUsageArgs {
     }
 }
 
-async fn query(invocation: &CommandContext, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
+async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
     let (client, _) = invocation.connect().await?;
     let method = || Method::read("/ringdpb.Diagnostics/Usage").local();
     let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");

@@ -1,14 +1,14 @@
 //! `backup list` and `backup verify`.
 
 use super::{IdentityFlags, TargetFlags};
-use crate::online::cli::CommandContext;
-use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Progress;
 use crate::table::{self, Table};
-use ringd_backup::catalog::{self, BackupTimeline, PointInTime};
-use ringd_backup::{BackupLocation, DecryptionKeys};
+use ringd_backup::Moment;
+use ringd_backup::catalog::{self, BackupTimeline};
+use ringd_backup::{BackupTarget, Identities};
 use serde_json::json;
 
 #[derive(clap::Args)]
@@ -26,17 +26,17 @@ pub struct BackupVerifyArgs {
 }
 
 impl List {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
-        let is_json = extension::is_json(invocation)?;
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
+        let is_json = invocation.is_json()?;
         let target = self.target.open(url)?;
         report(&target, &catalog::load(&target).await?, is_json).await
     }
 }
 
 impl BackupVerifyArgs {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
-        let is_json = extension::is_json(invocation)?;
-        let (target, identities) = (self.target.open(url)?, DecryptionKeys::load(&self.identities.identity)?);
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
+        let is_json = invocation.is_json()?;
+        let (target, identities) = (self.target.open(url)?, Identities::load(&self.identities.identity)?);
         let mut timelines = catalog::load(&target).await?;
         let mut progress = Progress::of("verifying", timelines.iter().map(BackupTimeline::size).sum());
         for timeline in &mut timelines {
@@ -52,7 +52,7 @@ impl BackupVerifyArgs {
 }
 
 /// Prints the restorable ranges. Fails if a backup object is missing or damaged, or if nothing can be restored.
-async fn report(target: &BackupLocation, timelines: &[BackupTimeline], is_json: bool) -> Result {
+async fn report(target: &BackupTarget, timelines: &[BackupTimeline], is_json: bool) -> Result {
     terminal::write(if is_json {
         to_json(timelines)
     } else {
@@ -107,7 +107,7 @@ fn to_table(timelines: &[BackupTimeline]) -> String {
 }
 
 fn to_json(timelines: &[BackupTimeline]) -> String {
-    let moment = |moment: PointInTime| json!({"revision": moment.revision, "time": moment.time.to_string()});
+    let moment = |moment: Moment| json!({"revision": moment.revision, "time": moment.time.to_string()});
     let timeline = |timeline: &BackupTimeline| {
         let ranges = timeline.spans().into_iter().map(
             |span| json!({"first": moment(span.first), "last": moment(span.last), "full_backups": span.full_backups}),

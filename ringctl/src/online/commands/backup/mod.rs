@@ -4,10 +4,10 @@ mod list;
 mod restore;
 mod run;
 
-use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
-use ringd_backup::{BackupLocation, DecryptionKeys, S3Options, Timestamp};
+use ringd_backup::{BackupTarget, Identities, S3Options, Timestamp};
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
@@ -32,7 +32,7 @@ pub enum Backup {
 }
 
 impl Backup {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let [url] = (invocation.operands).exactly("expected one URL: a directory or s3://BUCKET/PREFIX")?;
         match self {
             Backup::Run(command) => command.run(invocation, &url).await,
@@ -79,17 +79,17 @@ pub struct RestorePointFlags {
 }
 
 impl TargetFlags {
-    fn open(&self, url: &str) -> Result<BackupLocation> {
+    fn open(&self, url: &str) -> Result<BackupTarget> {
         let options = S3Options {
             endpoint: self.s3_endpoint.clone(),
             platform_credentials: self.s3_platform_credentials,
         };
-        Ok(BackupLocation::open(url, &options)?)
+        Ok(BackupTarget::open(url, &options)?)
     }
 }
 
 impl RestorePointFlags {
-    pub fn goal(&self) -> Result<RestorePoint> {
+    pub fn parse(&self) -> Result<RestorePoint> {
         match (self.to_revision, &self.to_time) {
             (None, None) => Ok(RestorePoint::Latest),
             (Some(revision @ 1..), None) => Ok(RestorePoint::Revision(revision)),
@@ -105,7 +105,7 @@ impl RestorePointFlags {
     pub fn source(&self, url: &str) -> Result<SourceBackup> {
         Ok(SourceBackup {
             target: self.target.open(url)?,
-            identities: DecryptionKeys::load(&self.identities.identity)?,
+            identities: Identities::load(&self.identities.identity)?,
             timeline: self.timeline.clone(),
         })
     }
@@ -114,15 +114,5 @@ impl RestorePointFlags {
 pub fn print_warnings(restored: &RestoreOutcome) {
     for warning in &restored.warnings {
         stderr_line!("Warning: {warning}");
-    }
-}
-
-impl From<ringd_backup::Error> for Failure {
-    fn from(error: ringd_backup::Error) -> Failure {
-        match error {
-            ringd_backup::Error::Client(error) => error.into(),
-            ringd_backup::Error::Config(message) => Failure::bad_arguments(message),
-            error => Failure::error(error.to_string()),
-        }
     }
 }

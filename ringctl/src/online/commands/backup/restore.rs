@@ -1,9 +1,8 @@
 //! `backup restore`.
 
 use super::{RestorePointFlags, print_warnings};
-use crate::online::cli::CommandContext;
-use crate::online::commands::extension;
 use crate::online::failure::{Failure, Result, exit};
+use crate::online::invocation::Invocation;
 use crate::online::terminal::{self, StopSignals};
 use crate::progress::Progress;
 use ringd_backup::restore::StaleUsers;
@@ -23,11 +22,11 @@ pub struct Restore {
     #[arg(long)]
     allow_stale_users: bool,
     #[command(flatten)]
-    moment: RestorePointFlags,
+    point: RestorePointFlags,
 }
 
 impl Restore {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         let output = self
             .output
             .as_ref()
@@ -35,11 +34,7 @@ impl Restore {
         if output.as_os_str() == "-" {
             return Err(Failure::bad_arguments("--output must be a file, not standard output"));
         }
-        let (is_json, goal, source) = (
-            extension::is_json(invocation)?,
-            self.moment.goal()?,
-            self.moment.source(url)?,
-        );
+        let (is_json, point, source) = (invocation.is_json()?, self.point.parse()?, self.point.source(url)?);
         let stale_users = match self.allow_stale_users {
             true => StaleUsers::Warn,
             false => StaleUsers::Refuse,
@@ -49,7 +44,7 @@ impl Restore {
         let mut signals = StopSignals::install()?;
         // On a signal, `select!` drops the restore future, which removes its partial file.
         let restored = tokio::select! {
-            restored = source.restore_file(goal, stale_users, output, &report) => restored?,
+            restored = source.restore_file(point, stale_users, output, &report) => restored?,
             () = signals.received() => return Err(Failure::new(exit::INTERRUPTED, "interrupted")),
         };
         drop(progress);

@@ -1,10 +1,10 @@
 //! `backup run`.
 
 use super::TargetFlags;
-use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal::StopSignals;
-use ringd_backup::EncryptionPublicKeys;
+use ringd_backup::Recipients;
 use ringd_backup::run::Options;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ pub struct BackupRunArgs {
 }
 
 impl BackupRunArgs {
-    pub async fn run(&self, invocation: &CommandContext, url: &str) -> Result {
+    pub async fn run(&self, invocation: &Invocation, url: &str) -> Result {
         // The database copy defaults to /var/tmp rather than /tmp, which is often in memory.
         let temporary = || std::env::var_os("TMPDIR").map_or("/var/tmp".into(), PathBuf::from);
         let options = Options {
@@ -50,7 +50,7 @@ impl BackupRunArgs {
             full_interval: interval("full-interval", &self.full_interval)?,
             retention: retention("retention", &self.retention)?,
             timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
-            recipients: EncryptionPublicKeys::load(&self.recipient, &self.recipients_file)?,
+            recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
         };

@@ -4,10 +4,10 @@ mod load;
 mod memory;
 
 use super::kv::prefix_range;
-use crate::online::cli::CommandContext;
 use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::go;
+use crate::online::invocation::Invocation;
 use crate::online::terminal::{StopSignals, write_line};
 use load::{WriteLoad, WriteLoadLimit, WriteLoadStats};
 use ringd_client::Client;
@@ -94,7 +94,7 @@ impl WorkloadSize {
 }
 
 impl Check {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         let (Check::Perf { prefix, flags } | Check::Datascale { prefix, flags }) = self;
         let workload = WORKLOADS.iter().find(|workload| workload.names.contains(&&*flags.load));
         let workload = workload.ok_or_else(|| Failure::bad_feature(format!("unknown load option {}", flags.load)))?;

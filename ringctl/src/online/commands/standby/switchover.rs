@@ -1,8 +1,8 @@
 //! `switchover`.
 
 use super::flags::{self, DestinationFlags, describe};
-use crate::online::cli::CommandContext;
 use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_backup::standby::{FenceKind, Switchover, SwitchoverStep};
 use std::cell::Cell;
@@ -41,7 +41,7 @@ pub struct SwitchoverArgs {
 }
 
 impl SwitchoverArgs {
-    pub async fn run(&self, invocation: &CommandContext) -> Result {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
         flags::check_no_operands(invocation, "switchover")?;
         let (prefixes, limit) = (flags::prefixes(&self.prefix)?, self.limit()?);
         let bump = flags::bump(self.bump_revision)?;

@@ -1,0 +1,131 @@
+//! Parses the command line and the environment of an online command, and runs the commands that need no cluster.
+
+use super::cli::syntax::{self, CommandPath};
+use super::cli::{GlobalFlags, convert, environment, help, to_arguments};
+use super::commands::Command;
+use super::commands::extension::RingdOnlyCommand;
+use super::failure::{Failure, Result, exit};
+use super::invocation::Invocation;
+use super::{go, own_flags, terminal};
+use crate::program::Program;
+use clap::{CommandFactory, Subcommand, ValueEnum};
+use clap_complete::Shell;
+use ringd_client::Bytes;
+use std::ffi::{OsStr, OsString};
+
+const YAML_COMMANDS: [&str; 4] = ["get", "history", "revert", "watch"];
+
+/// Command-line client for ringd and etcd
+#[derive(clap::Parser)]
+#[command(disable_help_subcommand = true)]
+struct CommandLine {
+    #[command(flatten)]
+    globals: GlobalFlags,
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// The online commands and their flags.
+pub fn command_tree() -> clap::Command {
+    let command = |name: &'static str, about: &'static str| clap::Command::new(name).about(about);
+    let shell = clap::Arg::new("shell").value_parser(clap::value_parser!(Shell));
+    CommandLine::command().subcommands([
+        command("version", "Prints the version"),
+        command("completion", "Prints a shell completion script")
+            .override_usage("[bash|zsh|fish|powershell]")
+            .arg(shell),
+        command("options", "Lists the global flags"),
+        command("help", "Describes a command").override_usage("[command]"),
+    ])
+}
+
+/// The online commands that etcdctl has.
+pub fn etcdctl_command_tree() -> clap::Command {
+    let all = command_tree();
+    let commands = (all.get_subcommands()).filter(|command| !RingdOnlyCommand::has_subcommand(command.get_name()));
+    clap::Command::new("etcdctl")
+        .about(all.get_about().cloned().unwrap_or_default())
+        .disable_help_subcommand(true)
+        .args(all.get_arguments())
+        .subcommands(commands)
+}
+
+/// A [`RingdOnlyCommand`] has no abbreviation, and neither has `salvage`, so that `s` is `snapshot` as in etcdctl.
+fn may_abbreviate(name: &str) -> bool {
+    !RingdOnlyCommand::has_subcommand(name) && name != "salvage"
+}
+
+/// The subcommand that `word` names or abbreviates.
+pub fn find_subcommand<'a>(command: &'a clap::Command, word: &OsStr) -> Option<&'a clap::Command> {
+    syntax::find_subcommand(command, word, may_abbreviate)
+}
+
+/// Parses a command line. Returns `None` if it needed no cluster, as for help, and is complete.
+pub fn parse(
+    program: Program,
+    root: &clap::Command,
+    mut arguments: Vec<OsString>,
+) -> Result<Option<(Command, Invocation)>> {
+    let path = CommandPath::resolve(root, &mut arguments, may_abbreviate);
+    if let Some(position) = path.first_operand(&arguments).filter(|_| path.is_root()) {
+        return Err(Failure::error(help::unknown_command(
+            root,
+            &arguments[position].to_string_lossy(),
+        )));
+    }
+    let with_usage = |message: String| Failure::error(format!("{message}\n{}", help::usage(&path)));
+    let mut scanned = path.scan(arguments).map_err(with_usage)?;
+    let operands = &scanned.operands;
+    let output = match path.names()[1..] {
+        _ if scanned.wants_help || path.command.has_subcommands() => help::help(&path).into_bytes(),
+        ["version"] => program.version().into_bytes(),
+        ["options"] => help::options(root).into_bytes(),
+        ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?, root.clone()),
+        ["help"] => help_topic(program, root, &operands.values)?.into_bytes(),
+        _ => {
+            own_flags::check(&path, &mut scanned)?;
+            let environment = environment::apply(&path, &mut scanned);
+            let line: CommandLine = convert(path.matches(&scanned)).map_err(Failure::error)?;
+            let has_timeout = !scanned.values("command-timeout").is_empty();
+            let invocation = Invocation {
+                program,
+                accepts_yaml: program == Program::Ringctl && YAML_COMMANDS.contains(&path.names()[1]),
+                explicit_timeout: has_timeout.then_some(line.globals.command_timeout),
+                globals: line.globals,
+                operands: scanned.operands,
+                environment,
+            };
+            return Ok(Some((line.command, invocation)));
+        }
+    };
+    terminal::write(output).map(|()| None)
+}
+
+fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
+    let [name] = operands else {
+        return Err(format!("accepts 1 arg(s), received {}", operands.len()));
+    };
+    let invalid = |_| {
+        format!(
+            "invalid argument {} for \"{} completion\"",
+            go::quote(name),
+            program.name()
+        )
+    };
+    Shell::from_str(name, false).map_err(invalid)
+}
+
+fn help_topic(program: Program, root: &clap::Command, words: &[Bytes]) -> Result<String> {
+    let path = CommandPath::resolve(root, &mut to_arguments(words), may_abbreviate);
+    if !path.is_root() || words.is_empty() {
+        return Ok(help::help(&path));
+    }
+    let words = words.iter().map(|word| format!("`{}`", String::from_utf8_lossy(word)));
+    let topic = go::list(&words.collect::<Vec<_>>());
+    let text = format!("Unknown help topic {topic}\n{}", help::usage(&path));
+    if program == Program::Etcdctl {
+        return Ok(text);
+    }
+    stderr_line!("{}", text.strip_suffix('\n').unwrap_or(&text));
+    Err(Failure::silent(exit::ERROR))
+}
