@@ -19,6 +19,7 @@ use crate::support::{
     pass_through::PassThroughFuseMount,
     proxy::PeerTrafficProxies,
     server::{Program, Server},
+    wait,
 };
 
 /// The quota is too large for any growth to reach, even a checkpoint between two scrapes extrapolated over hours.
@@ -29,16 +30,13 @@ const PROBE_WAIT: Duration = Duration::from_millis(4500);
 /// Expects `cause` to fire exactly the `expected` alerts. Retries for a while, because a loaded machine also slows
 /// requests down.
 async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    wait::until_async(&format!("exactly {expected:?} fire"), async || {
         let before = MetricsScrape::all(members);
         cause().await;
         let fired = firing(&before, &MetricsScrape::all(members));
-        if fired == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{fired:?} fire, not {expected:?}");
-    }
+        (fired == expected).then_some(()).ok_or(fired)
+    })
+    .await;
 }
 
 /// Puts `count` values of `size` bytes concurrently, and returns how many puts succeeded.
@@ -138,15 +136,12 @@ async fn force_checkpoint(server: &Server) {
         page.lines()
             .find_map(|line| line.strip_prefix(name).map(str::to_string))
     };
-    let (before, deadline) = (commits(), Instant::now() + CLUSTER_TIMEOUT);
+    let before = commits();
     // With syncs of more than a second the write window admits one such put at a time, so a longer burst times out.
     for _ in 0..8 {
         assert_eq!(put_concurrently(server, 2, 200_000).await, 2);
     }
-    while commits() == before {
-        assert!(Instant::now() < deadline, "no checkpoint is made");
-        sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_async("a checkpoint", async || commits() != before).await;
 }
 
 #[test]

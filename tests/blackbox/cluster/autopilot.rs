@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use ringd::proto::etcdserverpb as pb;
 use ringd::proto::ringdpb::{MemberRolesRequest, MemberRolesResponse, member_role::Role};
 
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -16,6 +15,7 @@ use crate::support::{
     grpc::Channel,
     http,
     server::{Program, Server},
+    wait,
 };
 use crate::versions::LOOSE;
 
@@ -36,7 +36,7 @@ pub fn start(programs: &[Program], flags: impl Fn(usize) -> Vec<&'static str>) -
     }
     cluster.bootstrap();
     cluster.wait();
-    eventually("the cluster version is decided", || {
+    wait::until("the cluster version is decided", || {
         let mut versions = cluster.members.iter().map(|member| member.http_body("/version"));
         versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
     });
@@ -59,7 +59,7 @@ pub fn add_member(cluster: &mut Cluster, name: &str, flags: &[&str], is_learner:
     let added = added.member.expect("the new member");
     assert!(added.is_learner);
     // Wait, because the new member checks `--initial-cluster` against the member list of whichever peer responds.
-    eventually("all members know the new one", || {
+    wait::until("all members know the new one", || {
         let knows = |member: &Server| {
             let list = http::request(&member.peer_address(), "GET", "/members").body;
             list.contains(&added.id.to_string())
@@ -81,7 +81,7 @@ pub async fn roles(member: &Server) -> BTreeMap<u64, Role> {
 
 /// Waits until `member` reports that the member `id` has this role.
 pub fn await_role(member: &Server, id: u64, role: Role) {
-    eventually(&format!("{id:x} is {role:?}"), || {
+    wait::until(&format!("{id:x} is {role:?}"), || {
         block_on(roles(member)).get(&id) == Some(&role)
     });
 }
@@ -121,7 +121,7 @@ fn added_member_is_a_learner_until_it_has_caught_up_and_other_roles_stay() {
     assert!(leader.log().contains("promoting learner automatically"));
     assert!(metrics(leader).contains("ringd_membership_actions_total{action=\"promote_learner\"} 1\n"));
     assert!(metrics(&cluster.members[2]).contains("ringd_member_role{role=\"standby\"} 1\n"));
-    eventually("the voter without the flags is reported", || {
+    wait::until("the voter without the flags is reported", || {
         leader.log().contains("lacks --auto-promote-learners")
     });
 
@@ -139,7 +139,7 @@ fn leadership_follows_the_highest_priority_that_is_up() {
     let priorities = [vec![], vec!["--leader-priority=1"], vec!["--leader-priority=2"]];
     let mut cluster = start(&[Program::Ringd; 3], |at| priorities[at].clone());
     let await_leader = |cluster: &Cluster, member: usize| {
-        eventually(&format!("member {member} leads"), || {
+        wait::until(&format!("member {member} leads"), || {
             block_on(cluster.leader()) == member
         });
     };
@@ -176,16 +176,16 @@ fn etcd_voter_turns_off_replacement_and_preference_only() {
         "leader preference is off while a voter runs etcd",
         "automatic promotion is off while it leads",
     ];
-    eventually("the limitations are logged", || {
+    wait::until("the limitations are logged", || {
         notices.iter().all(|notice| cluster.members[0].log().contains(notice))
     });
     cluster.members[2].kill();
     // The voter stays down for several times the delay after which a standby replaces it.
     let killed = Instant::now();
-    eventually("the delay has passed", || killed.elapsed() > Duration::from_secs(4));
+    wait::until("the delay has passed", || killed.elapsed() > Duration::from_secs(4));
     cluster.members[2].restart();
     let plain = add_member(&mut cluster, "plain", &[], true);
-    eventually("the learner is promoted", || {
+    wait::until("the learner is promoted", || {
         block_on(cluster.transfer_leadership(0));
         block_on(roles(&cluster.members[0]))[&plain] == Role::Voter
     });

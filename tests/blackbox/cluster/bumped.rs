@@ -1,15 +1,14 @@
 //! Clusters that were restored with `--bump-revision`, whose marker record etcd hashes for ever after.
 
 use crate::support::bump::{BUMP, call, compact, hash, put, restore, save};
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::Cluster;
 use crate::support::conversion::export;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 
 const RINGD: Program = Program::Ringd;
@@ -44,14 +43,6 @@ fn restored(programs: &[Program], file: &Path, flags: &[&str]) -> Cluster {
     cluster
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 /// Makes `leader` lead, writes 10 KB values through every member, and compacts. Then waits for the leader's checks, and
 /// asserts that all members have the same hashes and that no alarm is raised.
 fn serve_load(cluster: &mut Cluster, leader: usize) {
@@ -69,7 +60,7 @@ fn serve_load(cluster: &mut Cluster, leader: usize) {
     compact(&cluster.members[leader], compacted);
     // A compaction's own hash is reported with the previous compact revision.
     let stored = |member: &Server| Some(hash(member, compacted)).filter(|found| found.1 < compacted);
-    wait_until("all members have hashed the compaction", || {
+    wait::until("all members have hashed the compaction", || {
         cluster.members.iter().all(|member| stored(member).is_some())
     });
     let hashes: Vec<_> = cluster.members.iter().map(stored).collect();
@@ -77,7 +68,7 @@ fn serve_load(cluster: &mut Cluster, leader: usize) {
     block_on(cluster.settle());
     let leader = &cluster.members[leader];
     let logged = leader.log().len();
-    wait_until("the leader has run both checks", || {
+    wait::until("the leader has run both checks", || {
         let log = leader.log();
         let checks = ["finished peer corruption check", "finished compaction hash check"];
         checks.iter().all(|check| log[logged..].matches(check).count() >= 2)

@@ -9,7 +9,6 @@ use prost::Message;
 use ringd::api::method::{Method, Permission};
 use ringd::proto::etcdserverpb as pb;
 
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cli::CliProgram,
@@ -19,6 +18,7 @@ use crate::support::{
     proxy::PeerTrafficProxies,
     server::{Program, Server},
     users::{self, AuthTokenClient},
+    wait,
 };
 use crate::versions::LOOSE;
 
@@ -197,7 +197,7 @@ fn started(flags: &[&str]) -> Cluster {
 /// Adds a member through member 0, and does not start it.
 async fn add_member(cluster: &mut Cluster, client: &AuthTokenClient, name: &str, is_learner: bool) -> usize {
     // As with etcd, no member can join before the cluster version is decided.
-    eventually("the cluster version is decided", || {
+    wait::until("the cluster version is decided", || {
         let mut versions = cluster.members.iter().map(|member| member.http_body("/version"));
         versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
     });
@@ -289,7 +289,7 @@ fn restarted_member_without_a_quorum_gives_only_its_status_and_a_backup() {
         cluster.members[..2].iter().for_each(|member| member.signal("STOP"));
         cluster.members[2].spawn().expect("it starts");
         let member = &cluster.members[2];
-        eventually("it is live", || {
+        wait::until("it is live", || {
             member.http_body("/livez").is_ok_and(|body| body == "ok\n")
         });
         // Without a deadline, every other call waits for the request timeout.
@@ -346,13 +346,13 @@ fn lagging_member_authorizes_no_change() {
         let before = state(leader, &root).await;
         assert_serves_only_local_reads(lagging, None, voter).await;
         proxies.heal();
-        eventually("it catches up", || is_healthy(lagging));
+        wait::until("it catches up", || is_healthy(lagging));
         assert_eq!(state(leader, &root).await, before);
 
         let (name, password) = ("root".to_string(), "root".to_string());
         let login = pb::AuthenticateRequest { name, password };
         let login: pb::AuthenticateResponse = channel.call(etcd::AUTHENTICATE, &login).await.expect("a login");
-        eventually("it knows the token", || is_healthy(lagging));
+        wait::until("it knows the token", || is_healthy(lagging));
         cut();
         let change = pb::AuthUserChangePasswordRequest {
             name: "root".into(),
@@ -379,7 +379,7 @@ fn lagging_member_authorizes_no_change() {
         while !served(lagging, Some(&login.token), voter, "300m").await.is_empty() {
             assert!(Instant::now() < deadline, "the old token stays valid");
         }
-        eventually("it catches up", || is_healthy(lagging));
+        wait::until("it catches up", || is_healthy(lagging));
         let metrics = lagging.http_body("/metrics").expect("metrics");
         assert!(metrics.contains("etcd_network_snapshot_receive_success{"));
         assert_eq!(state(leader, &root).await, before);

@@ -16,7 +16,7 @@ use crate::support::cluster::CLUSTER_TIMEOUT;
 use crate::support::server::{Program, Server};
 use ringd_client::proto::{Event, KeyValue};
 use ringd_client::{Client, ClientBuilder, Reason, Watcher};
-use std::{fmt::Debug, time::Duration};
+use std::fmt::Debug;
 
 const PROGRAMS: [Program; 4] = [Program::Ringd, Program::Reference, Program::Etcd36, Program::Etcd351];
 
@@ -51,15 +51,6 @@ fn on_every_program(flags: &[&str], scenario: impl AsyncFn(&Client, &mut Server)
 async fn in_time<T>(subject: &str, future: impl Future<Output = T>) -> T {
     let result = tokio::time::timeout(CLUSTER_TIMEOUT, future).await;
     result.unwrap_or_else(|_| panic!("timed out waiting for {subject}"))
-}
-
-async fn wait_until(subject: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    in_time(subject, polling).await;
 }
 
 async fn next_events(watcher: &mut Watcher) -> Vec<Event> {

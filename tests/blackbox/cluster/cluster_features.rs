@@ -1,22 +1,19 @@
 //! A cluster feature is on exactly while every member supports it, and stays so through restarts, snapshots and
 //! exports.
 
-use std::{
-    process::Command,
-    thread,
-    time::{Duration, Instant},
-};
+use std::process::Command;
 
 use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cli::{CliProgram, RINGCTL},
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cli::{CliProgram, ringctl_path},
+    cluster::Cluster,
     conversion::export,
     etcd::{MEMBER_ADD, MEMBER_REMOVE, PUT, put},
     failover::FailoverClient,
     server::Program,
+    wait,
 };
 
 const FAILOVER: &str = r#"ringd_cluster_feature_enabled{name="failover"}"#;
@@ -25,12 +22,10 @@ const SHORT_LOG: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries
 
 /// Waits until these members report the feature `failover` as on, or as off.
 pub fn await_failover(cluster: &Cluster, members: &[usize], is_on: bool) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     for member in members {
-        while cluster.sum_series(*member, FAILOVER) != u64::from(is_on) {
-            assert!(Instant::now() < deadline, "failover is not {is_on} on member {member}");
-            thread::sleep(Duration::from_millis(20));
-        }
+        wait::until(&format!("failover is {is_on} on member {member}"), || {
+            cluster.sum_series(*member, FAILOVER) == u64::from(is_on)
+        });
     }
 }
 
@@ -45,7 +40,10 @@ fn feature_is_stored_and_reported() {
     let endpoints = format!("--endpoints={}", cluster.members[0].address());
     let status = |format: &str| {
         let arguments = [&endpoints, "--command-timeout=60s", "endpoint", "status", "-w", format];
-        let output = Command::new(RINGCTL).args(arguments).output().expect("ringctl runs");
+        let output = Command::new(ringctl_path())
+            .args(arguments)
+            .output()
+            .expect("ringctl runs");
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"))
     };
     assert!(status("json")[0].contains(r#""ClusterFeatures":["failover","quotas","deltas","standby-cluster"]"#));
@@ -101,11 +99,7 @@ fn feature_is_off_while_etcd_is_a_member() {
     // etcd replays the entry that turned the feature on.
     let revision = |member| block_on(cluster.status(member)).and_then(|status| Some(status.header?.revision));
     let _: pb::PutResponse = call(&cluster, PUT, &put("key", "value"));
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while revision(etcd) != revision(0) {
-        assert!(Instant::now() < deadline, "{}", cluster.members[etcd].log());
-        thread::sleep(Duration::from_millis(50));
-    }
+    wait::until("etcd catches up", || revision(etcd) == revision(0));
     await_failover(&cluster, &[0, 1, 2], false);
 
     let id = added.member.expect("the new member").id;

@@ -3,10 +3,10 @@
 use ringd::proto::etcdserverpb as pb;
 
 use crate::autopilot::{arguments, start};
-use crate::names::eventually;
 use crate::support::{
     bump, conversion, etcd,
     server::{Program, Server},
+    wait,
 };
 
 const FLAGS: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
@@ -71,11 +71,11 @@ fn snapshot_after_a_compaction_keeps_versions() {
     bump::save(&cluster.members[0], &directory.path().join("backup"));
     cluster.members[new].spawn().expect("etcd starts");
     let learner = &cluster.members[new];
-    eventually("etcd serves", || {
+    wait::until("etcd serves", || {
         learner.log().contains("ready to serve client requests")
     });
     bump::put(&cluster.members[0], "key", "4");
-    eventually("etcd applies the put", || history(learner) != Some((4, 3)));
+    wait::until("etcd applies the put", || history(learner) != Some((4, 3)));
     assert_eq!(history(learner), Some((4, 4)));
     assert!(learner.log().contains("applying snapshot"), "{}", learner.log());
 }

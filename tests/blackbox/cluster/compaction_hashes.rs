@@ -1,16 +1,17 @@
 //! HashKV at compacted revisions is the same on all members of a cluster, whether they run ringd or etcd.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd::{COMPACT, DELETE_RANGE, PUT, delete, hash_at, put},
     failover::FailoverClient,
     grpc::Channel,
     server::Program,
+    wait,
 };
 
 const RINGD: Program = Program::Ringd;
@@ -37,18 +38,12 @@ async fn compact(cluster: &Cluster, client: &mut FailoverClient, revision: i64, 
     let physical = false;
     let request = pb::CompactionRequest { revision, physical };
     client.call::<pb::CompactionResponse>(COMPACT, &request).await;
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     for member in members {
-        while member_hash(cluster, *member, revision)
-            .await
-            .is_none_or(|(_, compacted)| compacted == revision)
-        {
-            assert!(
-                Instant::now() < deadline,
-                "member {member} has no hash of a compaction at {revision}"
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait::until_async(&format!("member {member} has hashed the compaction"), async || {
+            let hash = member_hash(cluster, *member, revision).await;
+            hash.is_some_and(|(_, compacted)| compacted != revision)
+        })
+        .await;
     }
 }
 

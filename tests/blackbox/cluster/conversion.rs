@@ -1,18 +1,17 @@
 //! Import and export of one member of an etcd cluster.
 
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::Cluster;
 use crate::support::conversion::{
     LAZY_COMMITS, RootUserConnection, describe, expect_keys, expect_same, export, kill_under_load, populate, ringctl,
 };
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use futures::StreamExt;
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use std::fs;
 use std::io::Read;
-use std::time::{Duration, Instant};
 
 /// Both servers log this when they install a snapshot from the leader.
 const SNAPSHOT_INSTALLED: &str = "applied snapshot";
@@ -21,14 +20,6 @@ fn flags(program: Program) -> Vec<&'static str> {
     let mut flags = vec!["--snapshot-count=100", "--strict-reconfig-check=false"];
     flags.extend(LAZY_COMMITS.iter().filter(|_| program == Program::Etcd351));
     flags
-}
-
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// Three voters, of which the third joined as a learner. etcd 3.5.1 leaves that promotion out of its database.
@@ -53,7 +44,7 @@ async fn cluster_with_a_promoted_member(program: Program) -> Cluster {
             .await)
             .is_ok()
     };
-    wait_until("the learner is promoted", promote).await;
+    wait::until_async("the learner is promoted", promote).await;
     cluster.wait();
     cluster
 }
@@ -64,7 +55,7 @@ fn expect_rejoins(cluster: &mut Cluster, member: usize, other: usize, keys: &[St
     cluster.members[member].set_overrides(&["--log-level=info".to_string()]);
     cluster.members[member].spawn().expect("the member starts");
     // Entries that were in flight at the kill may still be committed.
-    block_on(wait_until("the members agree on the revision", async || {
+    block_on(wait::until_async("the members agree on the revision", async || {
         let sessions = [member, other].map(|member| RootUserConnection::open(&cluster.members[member]));
         let [first, second] = sessions;
         first.await.describe().await[0] == second.await.describe().await[0]
@@ -102,7 +93,7 @@ async fn append_uncommitted_entry(cluster: &Cluster) -> Option<(usize, pb::Statu
     signal_followers("STOP");
     tokio::select! {
         is_committed = root.succeeds(etcd::PUT, &put) => assert!(!is_committed),
-        () = wait_until("the entry is in the WAL", is_written) => {}
+        () = wait::until_async("the entry is in the WAL", is_written) => {}
     }
     if is_written().await {
         return Some((leader, status));

@@ -1,7 +1,6 @@
 //! A copy of a store is about as large as its source, however it is made.
 
 use crate::autopilot::{add_member, start};
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -11,6 +10,7 @@ use crate::support::{
     grpc::Channel,
     incompressible,
     server::{Program, Server},
+    wait,
 };
 use rand::{SeedableRng, seq::SliceRandom};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
@@ -61,7 +61,7 @@ async fn fill(server: &Server) {
 /// The size in use, once `member` has the pods.
 fn size(cluster: &Cluster, member: usize) -> i64 {
     let mut status = None;
-    eventually("the member has the pods", || {
+    wait::until("the member has the pods", || {
         status = block_on(cluster.status(member));
         let header = status.as_ref().and_then(|status| status.header);
         header.is_some_and(|header| header.revision > 1)

@@ -1,10 +1,10 @@
 //! Without self-repair, a member with a corrupt page raises its alarm and does not keep the others from catching up.
 
 use crate::support::cluster::Cluster;
-use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, eventually, fill, flip_bit};
+use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, fill, flip_bit};
 use crate::support::grpc::Channel;
 use crate::support::server::Program;
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 
 /// Starts three members, of which the first leads. Their logs are short, so that a lagging one soon needs a snapshot.
@@ -35,15 +35,15 @@ async fn start_with_corrupt_leader() -> Cluster {
 async fn expect_alarm_and_catch_up(cluster: &Cluster) {
     let id = cluster.id(0).await;
     let is_raised = async || alarmed(&cluster.members[1]).await == Some(vec![id]);
-    eventually("the alarm names the corrupt member", is_raised).await;
-    eventually("leadership moves", async || cluster.leader().await != 0).await;
+    wait::until_async("the alarm names the corrupt member", is_raised).await;
+    wait::until_async("leadership moves", async || cluster.leader().await != 0).await;
     let hash = async |member: usize| {
         let channel = Channel::connect(&cluster.members[member].address()).await.ok()?;
         let hash = etcd::hash_at(&channel, 0).await.ok()?;
         Some((hash.hash_revision, hash.hash))
     };
     let expected = hash(1).await.expect("a hash");
-    eventually("the follower catches up", async || hash(2).await == Some(expected)).await;
+    wait::until_async("the follower catches up", async || hash(2).await == Some(expected)).await;
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn corrupt_leader_is_unhealthy_even_if_it_cannot_commit_the_alarm() {
         cluster.members[1].kill();
         cluster.members[2].spawn().expect("it restarts");
         let health = || cluster.members[0].http_body("/health").expect("a response");
-        eventually("/health fails", async || health().contains("ALARM CORRUPT")).await;
+        wait::until_async("/health fails", async || health().contains("ALARM CORRUPT")).await;
         cluster.members[1].spawn().expect("it restarts");
         expect_alarm_and_catch_up(&cluster).await;
     });
@@ -83,9 +83,9 @@ fn each_corrupt_member_gets_its_own_alarm_and_the_intact_one_leads() {
             corrupt.push(cluster.id(member).await);
             corrupt.sort_unstable();
             let is_raised = async || alarmed(&cluster.members[2]).await.as_ref() == Some(&corrupt);
-            eventually("each corrupt member has an alarm", is_raised).await;
+            wait::until_async("each corrupt member has an alarm", is_raised).await;
         }
-        eventually("the intact member leads", async || cluster.leader().await == 2).await;
+        wait::until_async("the intact member leads", async || cluster.leader().await == 2).await;
     });
 }
 
@@ -104,7 +104,7 @@ fn member_that_cannot_apply_an_entry_raises_the_alarm_before_it_exits() {
             .await;
         assert!(compared.expect("an intact member applies it").succeeded);
         let is_raised = async || alarmed(&cluster.members[1]).await == Some(vec![id]);
-        eventually("the alarm names the corrupt member", is_raised).await;
+        wait::until_async("the alarm names the corrupt member", is_raised).await;
         assert_eq!(cluster.members[0].wait_for_exit().code(), Some(1));
         let log = cluster.members[0].log();
         let is_report = |line: &str| line.contains("db.ringd: ") && line.contains("raising the CORRUPT alarm");

@@ -3,7 +3,7 @@
 //! cluster's.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prost::Message;
 use ringd::io::disk::{Disk, DiskCompletion};
@@ -14,11 +14,12 @@ use ringd::wal::{self, Entry, HardState};
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd::{ALARM, COMPACT, PUT, hash_at, put},
     grpc::{Channel, Status},
     http,
     server::Program,
+    wait,
 };
 
 /// Appends a committed entry to the WAL of a stopped ringd member.
@@ -96,22 +97,19 @@ fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
         let channel = Channel::connect(&cluster.members[member].address())
             .await
             .expect("a connection");
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        let raised = wait::until_async("an alarm", async || {
             let listed: pb::AlarmResponse = channel.call(ALARM, &pb::AlarmRequest::default()).await.expect("a list");
             let raised = listed
                 .alarms
                 .iter()
                 .filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
             let raised: Vec<u64> = raised.map(|alarm| alarm.member_id).collect();
-            if !raised.is_empty() {
-                let refused = write(cluster, member, "key", "value").await.expect_err("no writes");
-                assert_eq!((refused.code, &*refused.message), (15, "etcdserver: corrupt cluster"));
-                return raised;
-            }
-            assert!(Instant::now() < deadline, "no alarm is raised");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            (!raised.is_empty()).then_some(raised)
+        })
+        .await;
+        let refused = write(cluster, member, "key", "value").await.expect_err("no writes");
+        assert_eq!((refused.code, &*refused.message), (15, "etcdserver: corrupt cluster"));
+        raised
     })
 }
 
@@ -174,7 +172,7 @@ fn initial_check_without_peers_does_not_claim_to_have_passed() {
     let member = &mut cluster.members[0];
     member.set_overrides(&["--log-level=info".to_string()]);
     member.spawn().expect("a process");
-    crate::names::eventually("the check is over", || member.http_get("/version").is_ok());
+    wait::until("the check is over", || member.http_get("/version").is_ok());
     let log = member.log();
     assert!(
         log.contains("check skipped") && !log.contains("checking passed"),
@@ -319,15 +317,7 @@ fn peer_hashkv_endpoint_matches_etcd() {
             let physical = true;
             let request = pb::CompactionRequest { revision, physical };
             let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
-            // The other members compact asynchronously, so poll until they have.
-            let deadline = Instant::now() + CLUSTER_TIMEOUT;
-            while hash_compacted(&cluster, revision).await.is_none() {
-                assert!(
-                    Instant::now() < deadline,
-                    "revision {revision} is not compacted everywhere"
-                );
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            wait::until_async("all members compact", async || hash_compacted(&cluster, revision).await).await;
         }
     });
     same("", r#"{"revision":1}"#, 400);

@@ -6,7 +6,6 @@ use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb as pb;
 
 use crate::autopilot::{arguments, start};
-use crate::names::eventually;
 use crate::support::{
     block_on, bump,
     cluster::Cluster,
@@ -17,6 +16,7 @@ use crate::support::{
     server::{Program, Server},
     updates::{OBJECT_BYTES, UpdatedObjects, delta_entries, guarded_put, object},
     users::{self, AuthTokenClient},
+    wait,
 };
 
 const ALWAYS: [&str; 3] = ["--cores=1", "--memory-budget=128MiB", "--value-deltas=always"];
@@ -24,7 +24,7 @@ const NEVER: &str = "--value-deltas=never";
 
 fn await_feature(cluster: &Cluster, members: std::ops::Range<usize>, is_on: bool) {
     let value = |member| cluster.sum_series(member, r#"ringd_cluster_feature_enabled{name="deltas"}"#);
-    eventually("the feature follows the members", || {
+    wait::until("the feature follows the members", || {
         members.clone().all(|member| value(member) == u64::from(is_on))
     });
 }
@@ -109,7 +109,7 @@ fn etcd_joins_a_cluster_whose_log_has_delta_entries() {
         cluster.members[etcd].spawn().expect("etcd starts");
         await_feature(&cluster, 0..3, false);
         let id = added.member.expect("the member").id;
-        eventually("etcd is promoted", || {
+        wait::until("etcd is promoted", || {
             cluster.etcdctl(&[0], &["member", "promote", &format!("{id:x}")]).code == Some(0)
         });
         let log = cluster.members[etcd].log();
@@ -200,7 +200,7 @@ fn page_file_is_marked_for_older_releases_although_the_member_is_idle() {
     let txn = guarded_put(etcd::put("/key", "v".repeat(OBJECT_BYTES)), 0);
     bump::call::<()>(&server, etcd::TXN, &txn);
     let path = server.data_directory().join("member/snap/db.ringd");
-    eventually("both meta pages name the WAL's version", || {
+    wait::until("both meta pages name the WAL's version", || {
         let file = std::fs::read(&path).expect("the page file");
         let is_marked = |start: &[u8]| start.starts_with(b"ringdpgs") && start[8] > 200;
         file.windows(9).take(16 << 10).filter(|start| is_marked(start)).count() == 2

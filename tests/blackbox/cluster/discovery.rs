@@ -8,7 +8,7 @@ use crate::support::{
     etcd::{PUT, put},
     grpc::Channel,
     server::{InitialCluster, Program, Server},
-    users,
+    users, wait,
 };
 
 /// Three members bootstrap through `registry`, a ringd or etcd with authentication enabled. A fourth is too late.
@@ -74,7 +74,9 @@ fn member_waiting_for_discovery_can_be_stopped() {
         joins: false,
     });
     member.spawn().expect("a process");
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    wait::until("discovery is retried", || {
+        member.log().contains("retry connecting to discovery service")
+    });
     assert!(member.is_running());
     assert!(member.stop().success());
 }

@@ -1,6 +1,6 @@
 //! Eager progress notifications reach the watch that a client waits for, on any core or member, and no other watch.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -10,6 +10,7 @@ use crate::support::{
     etcd::{self, get, put},
     grpc::{Channel, Stream},
     server::{Program, Server},
+    wait,
 };
 
 /// A watch cache's connection and its watch of one prefix.
@@ -103,15 +104,12 @@ async fn fail_update(channel: &Channel, failure: Vec<pb::RequestOp>) -> i64 {
 
 /// A call on another connection counts only shortly after a progress request, which a loaded machine can miss.
 async fn assert_notified(cache: &mut WatchCache, channel: &Channel, trigger: Trigger) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    wait::until_async(&format!("a notification after a {trigger:?}"), async || {
         cache.request_progress().await;
         let revision = trigger.fire(channel).await;
-        if cache.notification(Duration::from_millis(500)).await == Some(revision) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "no notification after a {trigger:?}");
-    }
+        cache.notification(Duration::from_millis(500)).await == Some(revision)
+    })
+    .await;
 }
 
 fn metric(server: &Server, name: &str) -> f64 {

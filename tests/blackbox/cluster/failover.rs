@@ -6,19 +6,20 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use ringd::proto::etcdserverpb as pb;
 use tokio::{
     task::{JoinHandle, LocalSet, spawn_local},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 use super::cluster_features::await_failover;
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE, PUT, RANGE, get, put},
     grpc::Channel,
     number_from_environment,
     pass_through::PassThroughFuseMount,
     proxy::PeerTrafficProxies,
     server::Program,
+    wait,
 };
 
 /// The member that has the clients, and never the fault.
@@ -73,12 +74,12 @@ impl Clients {
 
     /// Waits for more acknowledgements than could be on their way already.
     async fn await_writes(&self) {
-        let (wanted, deadline) = (self.acknowledged.get() + 5 * WRITERS, Instant::now() + CLUSTER_TIMEOUT);
-        while self.acknowledged.get() < wanted {
+        let wanted = self.acknowledged.get() + 5 * WRITERS;
+        wait::until_async("writes are acknowledged", async || {
             assert!(!self.tasks.iter().any(JoinHandle::is_finished), "a call has failed");
-            assert!(Instant::now() < deadline, "no write is acknowledged");
-            sleep(Duration::from_millis(5)).await;
-        }
+            self.acknowledged.get() >= wanted
+        })
+        .await;
     }
 
     /// Waits for the calls in flight, and checks the counter.
@@ -155,9 +156,7 @@ fn no_call_fails_when_the_leader_stops() {
     run(&mut three_members(), async |cluster, leader, clients| {
         let before = changes_by(cluster, "transfer");
         cluster.members[leader].signal("TERM");
-        while cluster.members[leader].is_running() {
-            sleep(Duration::from_millis(5)).await;
-        }
+        wait::until_async("the leader exits", async || !cluster.members[leader].is_running()).await;
         outlast(clients).await;
         assert!(changes_by(cluster, "transfer") > before);
         assert!(cluster.members[leader].wait_for_exit().success());

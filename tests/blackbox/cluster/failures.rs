@@ -11,11 +11,12 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd::{PUT, RANGE, get, get_prefix, put},
     failover::FailoverClient,
     grpc::Channel,
     server::Program,
+    wait,
 };
 
 /// Number of concurrent writers.
@@ -102,10 +103,7 @@ fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &SharedWorkloadState)) {
 async fn progress(load: &SharedWorkloadState, writes: u64) -> Duration {
     let began = tokio::time::Instant::now();
     let wanted = load.acknowledged.get() + writes;
-    while load.acknowledged.get() < wanted {
-        assert!(began.elapsed() < 2 * CLUSTER_TIMEOUT, "writes make no progress");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait::until_async("writes are acknowledged", async || load.acknowledged.get() >= wanted).await;
     began.elapsed()
 }
 

@@ -1,7 +1,5 @@
 //! A five-member cluster stays available without two members, loses quorum without three, and converges again.
 
-use std::time::Duration;
-
 use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 
@@ -12,6 +10,7 @@ use crate::support::{
     failover::FailoverClient,
     grpc::{Channel, Status},
     server::Program,
+    wait,
 };
 
 /// Number of writes in each phase of the test.
@@ -50,9 +49,8 @@ fn five_members_tolerate_two_failures_but_not_three() {
         let running: Vec<usize> = (0..5).filter(|member| cluster.members[*member].is_started()).collect();
         let follower = running.iter().find(|member| **member != leader);
         cluster.members[*follower.expect("two follow")].kill();
-        while cluster.status(leader).await.is_none_or(|status| status.leader != 0) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let has_no_leader = async || cluster.status(leader).await.is_some_and(|status| status.leader == 0);
+        wait::until_async("the leader steps down", has_no_leader).await;
         let (waits, requires_leader) = futures::join!(
             refusal(&cluster, leader, &[]),
             refusal(&cluster, leader, &[("hasleader", "true")]),

@@ -1,11 +1,10 @@
 //! A follower whose disk has no space for another WAL segment keeps up, and recovers without an operator.
 
 use crate::support::cluster::Cluster;
-use crate::support::corruption::eventually;
 use crate::support::grpc::Channel;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::Program;
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::fs::File;
 use std::io::Write;
@@ -70,7 +69,7 @@ fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
         };
         let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
         let has_space = async || cluster.sum_series(FOLLOWER, "ringd_disk_full") == 0;
-        eventually("the follower has space", has_space).await;
+        wait::until_async("the follower has space", has_space).await;
         let follower = Channel::connect(&cluster.members[FOLLOWER].address()).await;
         put(&follower.expect("a connection"), "again".to_string(), Vec::new()).await;
         cluster.settle().await;

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
     http,
     proxy::PeerTrafficProxies,
     server::{Program, Server},
+    wait,
 };
 
 /// The delay makes the time from the election until the member publishes its attributes longer than a request takes.
@@ -20,7 +20,7 @@ fn member_is_healthy_only_after_it_has_published() {
     cluster.bootstrap();
     proxies.register_processes(&cluster);
     let check = |member: &Server, path: &str| {
-        eventually("it is healthy", || {
+        wait::until("it is healthy", || {
             member
                 .http_get(path)
                 .is_ok_and(|response| response.starts_with("HTTP/1.1 200"))

@@ -15,6 +15,7 @@ use crate::support::{
     grpc::{Channel, Status, Stream},
     http::request,
     server::Program,
+    wait,
 };
 
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
@@ -126,9 +127,8 @@ async fn leaderless_responses(program: Program) -> Vec<String> {
     responses.push(format!("one that does not: {began}"));
     cluster.members[1].kill();
     cluster.members[2].kill();
-    while cluster.status(0).await.is_none_or(|status| status.leader != 0) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let has_no_leader = async || cluster.status(0).await.is_some_and(|status| status.leader == 0);
+    wait::until_async("the member has no leader", has_no_leader).await;
     let lost = Instant::now();
     // etcd decodes a message before it checks for a leader.
     for (name, path, message) in calls().into_iter().filter(|(name, ..)| *name != "malformed read") {
@@ -173,32 +173,19 @@ async fn learner_responses(program: Program) -> Vec<String> {
     cluster.transfer_leadership(0).await;
     let new = cluster.prepare(program, "four");
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
-        let added = cluster.etcdctl(&[0], &["member", "add", "four", "--learner", &url]);
-        if added.code == Some(0) {
-            break;
-        }
-        // The reconfiguration check counts members as connected only after some seconds.
-        assert!(Instant::now() < deadline, "{added:?}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    cluster.change_membership(0, &["member", "add", "four", "--learner", &url]);
     cluster.members[new].spawn().expect("it starts");
     let leader = Channel::connect(&cluster.members[0].address())
         .await
         .expect("a connection");
     let _: pb::PutResponse = leader.call(PUT, &put("a", "1")).await.expect("a write");
     let address = cluster.members[new].address();
-    let channel = loop {
-        assert!(Instant::now() < deadline, "the learner does not catch up");
-        if let Ok(channel) = Channel::connect(&address).await {
-            let read: Result<pb::RangeResponse, Status> = channel.call(RANGE, &serializable()).await;
-            if read.is_ok_and(|read| read.count == 1) {
-                break channel;
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+    let channel = wait::until_async("the learner catches up", async || {
+        let channel = Channel::connect(&address).await.ok()?;
+        let read: pb::RangeResponse = channel.call(RANGE, &serializable()).await.ok()?;
+        (read.count == 1).then_some(channel)
+    })
+    .await;
     cluster.members[new].wait_until_healthy().expect("a healthy learner");
     let mut responses = Vec::new();
     for (name, path, message) in calls() {
@@ -224,23 +211,14 @@ async fn learner_responses(program: Program) -> Vec<String> {
 /// Promotes the learner through a follower, and appends its responses as a voter.
 async fn promoted(cluster: &mut Cluster, new: usize, mut responses: Vec<String>) -> Vec<String> {
     let id = format!("{:x}", cluster.id(new).await);
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
-        let printed = cluster.etcdctl(&[1], &["member", "promote", &id]);
-        if printed.code == Some(0) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{printed:?}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    cluster.change_membership(1, &["member", "promote", &id]);
     let channel = Channel::connect(&cluster.members[new].address())
         .await
         .expect("a connection");
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while outcome(&channel, PUT, put("b", "2").encode_to_vec(), &[]).await != "status 0 \"\"" {
-        assert!(Instant::now() < deadline, "the promoted member does not accept writes");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_async("the promoted member accepts writes", async || {
+        outcome(&channel, PUT, put("b", "2").encode_to_vec(), &[]).await == "status 0 \"\""
+    })
+    .await;
     for (name, path, message) in calls() {
         responses.push(format!(
             "promoted, {name}: {}",

@@ -1,10 +1,10 @@
 //! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
-use crate::support::block_on;
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::Cluster;
 use crate::support::etcd::{self, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, MOVE_LEADER, PUT, STATUS};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::Program;
+use crate::support::{block_on, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 
@@ -12,25 +12,17 @@ use std::time::{Duration, Instant};
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 const READY: &str = "ready to serve client requests";
 
-fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let until = Instant::now() + CLUSTER_TIMEOUT;
-    while !done() {
-        assert!(Instant::now() < until, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Scripts wait for the readiness log line before they write.
 #[test]
 fn readiness_is_logged_only_once_there_is_a_leader() {
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &["--log-level=info"]);
     cluster.configure_initial_cluster();
     cluster.members[0].spawn().expect("a member starts");
-    wait_for("it answers", || cluster.members[0].http_get("/version").is_ok());
+    wait::until("it answers", || cluster.members[0].http_get("/version").is_ok());
     assert!(!cluster.members[0].log().contains(READY), "there is no leader yet");
     cluster.members[1].spawn().expect("a member starts");
     for member in 0..2 {
-        wait_for("it is ready", || cluster.members[member].log().contains(READY));
+        wait::until("it is ready", || cluster.members[member].log().contains(READY));
     }
 }
 
@@ -46,7 +38,8 @@ fn shutdown_without_a_quorum_does_not_hang() {
             channel.call::<pb::PutResponse>(PUT, &etcd::put("a", "b")).await
         })
     });
-    std::thread::sleep(Duration::from_millis(300));
+    let puts = r#"grpc_server_started_total{grpc_method="Put""#;
+    wait::until("the put arrives", || cluster.sum_series(0, puts) > 0);
     let began = Instant::now();
     assert!(cluster.members[0].stop().success());
     assert!(began.elapsed() < STOPS_WITHIN, "{:?}", began.elapsed());
@@ -90,22 +83,18 @@ fn live_member_is_not_removed_right_after_another_died() {
             peer_ur_ls: vec!["http://127.0.0.1:1".into()],
             is_learner: true,
         };
-        let until = Instant::now() + CLUSTER_TIMEOUT;
-        while let Err(refused) = channel.call::<pb::MemberAddResponse>(MEMBER_ADD, &learner).await {
-            assert!(refused.message.contains("unhealthy cluster"), "{refused:?}");
-            assert!(Instant::now() < until, "the cluster never became healthy");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        wait::until_async("the cluster is healthy", async || {
+            let added = channel.call::<pb::MemberAddResponse>(MEMBER_ADD, &learner).await;
+            added.inspect_err(|refused| assert!(refused.message.contains("unhealthy cluster"), "{refused:?}"))
+        })
+        .await;
         // A member that has not published its name counts as unstarted.
         let names = async || {
             let request = pb::MemberListRequest::default();
             let list: pb::MemberListResponse = channel.call(MEMBER_LIST, &request).await.expect("the members");
             list.members.iter().filter(|member| !member.name.is_empty()).count()
         };
-        while names().await < 3 {
-            assert!(Instant::now() < until, "not all members have published their names");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait::until_async("all members have published their names", async || names().await >= 3).await;
         cluster.members[dead].kill();
         let remove = |member: usize| pb::MemberRemoveRequest { id: ids[member] };
         let refused: Result<pb::MemberRemoveResponse, Status> = channel.call(MEMBER_REMOVE, &remove(live)).await;

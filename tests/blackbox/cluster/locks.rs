@@ -3,10 +3,10 @@
 use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use ringd::proto::v3lockpb::{LockRequest, LockResponse};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LEASE: i64 = 7;
 
@@ -19,14 +19,9 @@ async fn begin(server: &Server, channel: &Channel, (method, name): (&str, &str),
         lease: LEASE,
     };
     call.send(&request).expect("a request");
-    let (deadline, line) = (
-        Instant::now() + CLUSTER_TIMEOUT,
-        format!("\netcd_server_proposals_pending {pending}\n"),
-    );
-    while !server.http_body("/metrics").expect("metrics").contains(&line) {
-        assert!(Instant::now() < deadline, "the key of {name} is not proposed");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let line = format!("\netcd_server_proposals_pending {pending}\n");
+    let is_proposed = async || server.http_body("/metrics").expect("metrics").contains(&line);
+    wait::until_async(&format!("the key of {name} is proposed"), is_proposed).await;
     call
 }
 
@@ -69,11 +64,8 @@ fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
 
         let locked: Option<LockResponse> = retry.next().await.expect("the retry gets the lock");
         assert_eq!(locked.expect("a response").key, "job-retried/7");
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        while keys(&channel).await.len() > 2 {
-            assert!(Instant::now() < deadline, "{:?}", keys(&channel).await);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let are_deleted = async || keys(&channel).await.len() <= 2;
+        wait::within_async(CLUSTER_TIMEOUT, "the canceled calls' keys are deleted", are_deleted).await;
         // The deletions of the canceled calls' keys are all in the raft log before this write.
         let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
         assert_eq!(keys(&channel).await, ["job-held/7", "job-retried/7"]);

@@ -1,17 +1,15 @@
 //! Log lines that installers and etcd's own tests wait for. Each test runs against etcd too, and compares the fields.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     http,
     server::{Program, Server},
+    wait,
 };
 
 const INFO: &str = "--log-level=info";
@@ -32,15 +30,9 @@ pub(super) fn lines(server: &Server, message: &str) -> Vec<Value> {
 
 /// Waits until the server has logged `count` lines with this message, and returns all such lines.
 pub(super) fn wait_for_lines(server: &Server, message: &str, count: usize) -> Vec<Value> {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
-        let lines = lines(server, message);
-        if lines.len() >= count {
-            return lines;
-        }
-        assert!(Instant::now() < deadline, "{message:?} is not logged {count} times");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until(message, || {
+        Some(lines(server, message)).filter(|lines| lines.len() >= count)
+    })
 }
 
 #[test]

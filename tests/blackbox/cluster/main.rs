@@ -43,6 +43,7 @@ mod peers;
 mod physical_compaction;
 mod prefix_quotas;
 mod promotion;
+mod proxies;
 mod quiet_start;
 mod quota;
 mod read_only;

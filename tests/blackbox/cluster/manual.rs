@@ -1,7 +1,7 @@
 //! Executes the manual's commands verbatim. Blocks marked `sh` run in order in one shell, with their own directory,
 //! network namespace and PID namespace.
 
-use crate::support::cli::RINGCTL;
+use crate::support::cli::ringctl_path;
 use crate::support::confined;
 use crate::support::server::{Program, tool};
 use std::os::unix::fs::symlink;
@@ -52,7 +52,7 @@ pub(super) fn commands(page: &str, headings: &[&str]) -> String {
 
 /// Runs a script, which must succeed and print every string of `expected`.
 fn run(script: &str, expected: &[&str]) {
-    run_script(Program::Reference, RINGCTL.into(), script, expected);
+    run_script(Program::Reference, ringctl_path(), script, expected);
 }
 
 /// Runs a shell script like `run`, but with the given program as the `etcd` command, and with etcd's own etcdctl.
@@ -66,7 +66,7 @@ fn run_script(etcd: Program, etcdctl: PathBuf, script: &str, expected: &[&str]) 
     fs::create_dir(&programs).expect("a directory");
     for (name, program) in [
         ("ringd", Program::Ringd.path()),
-        ("ringctl", RINGCTL.into()),
+        ("ringctl", ringctl_path()),
         ("etcd", etcd.path()),
         ("etcdctl", etcdctl),
     ] {

@@ -13,6 +13,7 @@ use crate::support::{
     },
     grpc::{Channel, Status, Stream},
     server::Program,
+    wait,
 };
 
 async fn channels(cluster: &Cluster) -> Vec<Channel> {
@@ -102,12 +103,11 @@ async fn leases_work_everywhere(cluster: &Cluster) {
             assert_eq!(remaining.keys, [format!("leased/{granter}").into_bytes()]);
             let unknown = time_to_live(channel, 77).await.expect("a response");
             assert_eq!((unknown.ttl, unknown.granted_ttl, unknown.id), (-1, 0, 77));
-            let deadline = Instant::now() + CLUSTER_TIMEOUT;
             // LeaseLeases reads the member's locally applied state.
-            while !lists(channel, id).await {
-                assert!(Instant::now() < deadline, "listed at {other}");
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+            wait::until_async(&format!("member {other} lists the lease"), async || {
+                lists(channel, id).await
+            })
+            .await;
         }
         let revoker = &channels[(granter + 1) % channels.len()];
         let request = pb::LeaseRevokeRequest { id };
@@ -164,18 +164,27 @@ fn keep_alives_at_a_follower_renew_a_lease() {
     block_on(async {
         cluster.transfer_leadership(0).await;
         let channels = channels(&cluster).await;
-        let request = pb::LeaseGrantRequest { ttl: 3, id: 5 };
-        let _: pb::LeaseGrantResponse = channels[1].call(LEASE_GRANT, &request).await.expect("a lease");
-        for _ in 0..12 {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            assert_eq!(keep_alive(&channels[2], 5).await, Ok(3));
-        }
-        let deadline = tokio::time::Instant::now() + CLUSTER_TIMEOUT;
-        while time_to_live(&channels[1], 5).await.expect("a response").ttl != -1 {
-            assert!(tokio::time::Instant::now() < deadline, "the lease does not expire");
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        assert_eq!(keep_alive(&channels[2], 5).await, Ok(0));
+        let ttl = Duration::from_secs(3);
+        let id = wait::until_async("a lease is renewed for twice its TTL", async || {
+            let mut sent_at = Instant::now();
+            let request = pb::LeaseGrantRequest { ttl: 3, id: 0 };
+            let lease: pb::LeaseGrantResponse = channels[1].call(LEASE_GRANT, &request).await.expect("a lease");
+            for _ in 0..12 {
+                tokio::time::sleep(ttl / 6).await;
+                let previous = std::mem::replace(&mut sent_at, Instant::now());
+                let renewed = keep_alive(&channels[2], lease.id).await;
+                // If the machine stalled for a whole TTL, the lease has rightly expired. Start over.
+                if renewed == Ok(0) && previous.elapsed() >= ttl {
+                    return None;
+                }
+                assert_eq!(renewed, Ok(3));
+            }
+            Some(lease.id)
+        })
+        .await;
+        let has_expired = async || time_to_live(&channels[1], id).await.expect("a response").ttl == -1;
+        wait::until_async("the lease expires", has_expired).await;
+        assert_eq!(keep_alive(&channels[2], id).await, Ok(0));
     });
 }
 
@@ -208,15 +217,7 @@ fn etcd_leader_promotes_a_ringd_learner() {
     assert_eq!(added.code, Some(0), "{added:?}");
     let id = added.out.split_whitespace().nth(1).expect("an id").to_string();
     cluster.members[new].spawn().expect("a member starts");
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
-        let promoted = cluster.etcdctl(&[1], &["member", "promote", &id]);
-        if promoted.code == Some(0) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{promoted:?}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    cluster.change_membership(1, &["member", "promote", &id]);
     cluster.wait();
     block_on(writes_are_seen_everywhere(&cluster, "promoted"));
     for member in &mut cluster.members {

@@ -1,6 +1,6 @@
 //! Cluster metrics on `/metrics`, under etcd's names.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringd::proto::etcdserverpb as pb;
 use serde_json::Value;
@@ -11,6 +11,7 @@ use crate::support::{
     etcd::{RANGE, get},
     grpc::Channel,
     server::Program,
+    wait,
 };
 
 /// A member's series whose names start with `prefix`.
@@ -28,12 +29,8 @@ fn number(cluster: &Cluster, member: usize, name: &str) -> f64 {
     value.parse().expect("a number")
 }
 
-fn wait_for(cluster: &Cluster, member: usize, name: &str) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while number(cluster, member, name) == 0.0 {
-        assert!(Instant::now() < deadline, "{name} stays 0");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+fn wait_for_increment(cluster: &Cluster, member: usize, name: &str) {
+    wait::until(name, || number(cluster, member, name) != 0.0);
 }
 
 /// A member's log events about rejected promotions, reduced to the fields that etcd logs.
@@ -60,17 +57,8 @@ fn promotions(program: Program) -> Vec<Vec<String>> {
     let cluster = Cluster::of_three(program);
     block_on(cluster.transfer_leadership(0));
     let etcdctl = |arguments: &[&str]| cluster.etcdctl(&[0], arguments);
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let add = ["member", "add", "four", "--learner", "--peer-urls=http://127.0.0.1:1"];
-    let added = loop {
-        let added = etcdctl(&add);
-        if added.code == Some(0) {
-            break added.out;
-        }
-        // Adding a member requires the others to be connected for some seconds.
-        assert!(Instant::now() < deadline, "{added:?}");
-        std::thread::sleep(Duration::from_millis(200));
-    };
+    let added = cluster.change_membership(0, &add);
     let id = added.split_whitespace().nth(1).expect("an id").to_string();
     assert_eq!(etcdctl(&["member", "promote", &id]).code, Some(1));
     assert_eq!(cluster.etcdctl(&[1], &["member", "promote", &id]).code, Some(1));
@@ -100,7 +88,7 @@ fn late_heartbeats_are_counted() {
     cluster.members[leader].signal("STOP");
     std::thread::sleep(Duration::from_millis(800));
     cluster.members[leader].signal("CONT");
-    wait_for(&cluster, leader, "etcd_server_heartbeat_send_failures_total");
+    wait_for_increment(&cluster, leader, "etcd_server_heartbeat_send_failures_total");
 }
 
 #[test]
@@ -120,5 +108,5 @@ fn reads_that_lose_their_leader_are_counted() {
         let _ = tokio::time::timeout(CLUSTER_TIMEOUT, read).await.expect("a response");
     });
     cluster.members[0].kill();
-    wait_for(&cluster, 1, "etcd_server_read_indexes_failed_total");
+    wait_for_increment(&cluster, 1, "etcd_server_read_indexes_failed_total");
 }

@@ -3,16 +3,17 @@
 pub mod resolver;
 
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rcgen::KeyPair;
 
 use self::resolver::{DnsAnswer, with_resolver};
 use crate::support::{
     certificates::{CertificateAndKey, CertificateAuthority, TlsFiles, as_args},
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     http::status_with_tls,
     server::{Program, Server},
+    wait,
 };
 use crate::versions::write;
 
@@ -43,14 +44,6 @@ pub fn set_peer_urls(cluster: &mut Cluster, urls: &[(&str, &str)]) {
 pub fn spawn_all(cluster: &mut Cluster) {
     for member in &mut cluster.members {
         member.spawn().expect("a process");
-    }
-}
-
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -148,7 +141,7 @@ fn peer_certificate_may_match_any_name_of_its_address() {
         }
         resolver.set_hosts("127.0.0.1 localhost\n127.0.0.1 pod pod.e.test\n127.0.0.2 pod.f.test\n");
         // Go's resolver caches /etc/hosts for five seconds.
-        eventually("an alias in the hosts file counts", || is_accepted("*.e.test"));
+        wait::until("an alias in the hosts file counts", || is_accepted("*.e.test"));
         assert!(!is_accepted("*.f.test"));
     });
 }
@@ -160,7 +153,7 @@ fn own_name_in_the_initial_cluster_may_resolve_late() {
             let mut server = Server::prepare(Program::subject(), &[]);
             server.set_overrides(&[format!("--initial-cluster=default=http://{host}:2380")]);
             server.spawn().expect("a process");
-            eventually("the name is looked up", || resolver.was_queried(host));
+            wait::until("the name is looked up", || resolver.was_queried(host));
             server
         };
         resolver.set("silent.test", DnsAnswer::Silent);
@@ -190,12 +183,12 @@ fn join_waits_for_a_slow_member_and_a_late_name() {
         std::thread::sleep(Duration::from_millis(3500));
         cluster.members[0].signal("CONT");
         let member = &mut cluster.members[new];
-        eventually("the lookup fails", || {
+        wait::until("the lookup fails", || {
             assert!(member.is_running(), "{}", member.log());
             member.log().contains("failed to resolve URL Host")
         });
         resolver.set("two.test", LOOPBACK);
-        eventually("it has joined", || {
+        wait::until("it has joined", || {
             let listed = cluster.etcdctl(&[0], &["member", "list"]);
             listed.out.contains(", started, two,")
         });

@@ -10,7 +10,6 @@ use std::time::Duration;
 use ringd::proto::etcdserverpb as pb;
 
 use crate::autopilot::{add_member, arguments};
-use crate::names::eventually;
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::corruption::flip_bit_at;
 use crate::support::etcd::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, delete, put};
@@ -18,7 +17,7 @@ use crate::support::exited::ProcessOutput;
 use crate::support::http::peer_request;
 use crate::support::proxy::PeerTrafficProxies;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, cluster::Cluster, grpc::Channel, incompressible};
+use crate::support::{block_on, cli::ringctl_path, cluster::Cluster, grpc::Channel, incompressible, wait};
 
 /// Keeps the log short, so that a lagging member needs a snapshot, and the leader in office on a busy machine.
 const FLAGS: [&str; 5] = [
@@ -83,7 +82,7 @@ fn respawn(cluster: &mut Cluster, proxies: &PeerTrafficProxies) {
 
 /// Waits until the leader reports that its receiver has a part of the snapshot.
 fn await_bytes(cluster: &Cluster, bytes: u64) {
-    eventually("the transfer has advanced", || {
+    wait::until("the transfer has advanced", || {
         cluster.sum_series(0, r#"ringd_snapshot_transferred_bytes{direction="send""#) >= bytes
     });
 }
@@ -139,12 +138,12 @@ fn new_member_receives_only_the_live_pages_of_a_fragmented_store() {
         status.db_size_in_use
     });
     add_member(&mut cluster, "new", &FLAGS, true);
-    eventually("the new member has the store", || {
+    wait::until("the new member has the store", || {
         cluster.members[1].log().contains("applied snapshot")
     });
     let [source, copy] = [0, 1].map(|member| {
         let mut status = None;
-        eventually("it serves", || {
+        wait::until("it serves", || {
             status = block_on(cluster.status(member));
             status.is_some()
         });
@@ -185,7 +184,7 @@ fn follower_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
         "{leader} + {follower} for {size}"
     );
     assert_eq!(cluster.sum_series(0, "etcd_network_snapshot_send_failures{"), 0);
-    eventually("the pin ends", || {
+    wait::until("the pin ends", || {
         cluster.sum_series(1, "ringd_snapshot_pinned_checkpoints") == 0
     });
 }
@@ -277,13 +276,13 @@ fn member_replace_and_the_logs_show_the_progress() {
         .lines()
         .find(|line| line.contains(", three, "))
         .expect("the third member");
-    let mut replace = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut replace = Command::new(ringctl_path());
     replace.env_clear().args(["--command-timeout=60s", "member", "replace"]);
     replace.args([old.split(',').next().expect("an ID"), "new"]);
     replace.arg(format!("--peer-urls={}", cluster.members[2].peer_url()));
     replace.arg(format!("--endpoints={}", cluster.members[1].address()));
     let running = std::thread::spawn(|| ProcessOutput::of(replace));
-    eventually("both members know the new one", || {
+    wait::until("both members know the new one", || {
         [0, 1].iter().all(|member| {
             cluster
                 .etcdctl(&[*member], &["member", "list"])
@@ -296,7 +295,7 @@ fn member_replace_and_the_logs_show_the_progress() {
     proxies.delay(3 * LATENCY);
     respawn(&mut cluster, &proxies);
     await_bytes(&cluster, size / 3);
-    eventually("both sides log the progress", || {
+    wait::until("both sides log the progress", || {
         [0, 2]
             .iter()
             .all(|member| cluster.members[*member].log().contains("snapshot transfer in progress"))
@@ -372,12 +371,12 @@ fn scrubber_continues_on_the_page_file_of_a_snapshot() {
     assert!(cluster.members[2].log().contains(FETCHED));
     let read = || cluster.sum_series(2, "ringd_scrub_read_bytes_total");
     let until = read() + (2 * SMALL * VALUE_BYTES) as u64;
-    eventually("the new file is scrubbed", || read() > until);
+    wait::until("the new file is scrubbed", || read() > until);
     assert_eq!(cluster.sum_series(2, "ringd_scrub_findings_total"), 0);
     let page_file = cluster.members[2].data_directory().join("member/snap/db.ringd");
     // A checkpoint may overwrite the page before the scrubber gets to it.
     let mut offsets = (0..8192).cycle();
-    eventually("a corrupt meta page is found", || {
+    wait::until("a corrupt meta page is found", || {
         flip_bit_at(&page_file, offsets.next().expect("it never ends"));
         cluster.sum_series(2, "ringd_scrub_findings_total") > 0
     });

@@ -1,21 +1,12 @@
 //! `--peer-crl-file` cuts a peer off, whichever side dials, and also on connections that are already open.
 
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::Cluster;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, grpc::Channel};
+use crate::support::{block_on, etcd, grpc::Channel, wait};
 use crate::versions::write;
 use ringd::proto::etcdserverpb as pb;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
-
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
 
 /// Gives a member its certificate, and the CRL in the file `crl`.
 fn secure(member: &mut Server, files: &TlsFiles) {
@@ -72,11 +63,11 @@ fn revoked_peer_loses_its_connections_and_receives_no_more_writes() {
     for files in &files[..2] {
         files.write("crl", authority.revoke([&identities[2]]).der());
     }
-    wait_until("the connections are closed", || {
+    wait::until("the connections are closed", || {
         connections_to(revoked).is_disjoint(&earlier)
     });
     let is_cut_off = || block_on(cluster.status(2)).is_some_and(|status| status.leader == 0);
-    wait_until("the revoked member hears from no leader", is_cut_off);
+    wait::until("the revoked member hears from no leader", is_cut_off);
     write(&cluster, 0, "key");
     let count = || {
         let request = pb::RangeRequest {
@@ -88,14 +79,14 @@ fn revoked_peer_loses_its_connections_and_receives_no_more_writes() {
     };
     assert_eq!(count(), Ok(0));
     let names_cause = |line: &str| line.contains("failed to connect to") && line.contains("has been revoked");
-    wait_until("the cause is logged", || {
+    wait::until("the cause is logged", || {
         cluster.members[0].log().lines().any(names_cause)
     });
 
     for files in &files[..2] {
         files.write("crl", authority.revoke([]).der());
     }
-    wait_until("the member has caught up", || count() == Ok(1));
+    wait::until("the member has caught up", || count() == Ok(1));
 }
 
 #[test]
@@ -115,6 +106,6 @@ fn joining_member_does_not_query_a_revoked_peer() {
     let new = &mut cluster.members[new];
     new.spawn().expect("it starts");
     let is_refused = |member: &Server| member.log().to_lowercase().contains("revoked");
-    wait_until("the query has ended", || is_refused(new) || !new.is_running());
+    wait::until("the query has ended", || is_refused(new) || !new.is_running());
     assert!(is_refused(new));
 }

@@ -3,11 +3,12 @@
 use crate::support;
 use crate::support::http::request;
 use crate::support::server::{InitialCluster, Program, Server};
+use crate::support::wait;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 #[test]
 fn peer_port_serves_version_and_members() {
@@ -43,16 +44,9 @@ fn peer_port_serves_version_and_members() {
 }
 
 /// Waits until one line of the server's log contains all `fragments`.
-fn wait_for(server: &Server, fragments: &[&str]) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !server
-        .log()
-        .lines()
-        .any(|line| fragments.iter().all(|fragment| line.contains(fragment)))
-    {
-        assert!(Instant::now() < deadline, "no {fragments:?} in {}", server.log());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+fn wait_for_line(server: &Server, fragments: &[&str]) {
+    let is_match = |line: &str| fragments.iter().all(|fragment| line.contains(fragment));
+    wait::until(&fragments.join(", "), || server.log().lines().any(is_match));
 }
 
 /// The log distinguishes an unreachable peer from one that responds but does not know this member.
@@ -79,7 +73,7 @@ fn rejecting_peer_is_distinguished_from_unreachable_peer() {
     });
     let started = Instant::now();
     server.spawn().expect("it starts");
-    wait_for(
+    wait_for_line(
         &server,
         &[
             "peer is reachable but rejects this member",
@@ -93,7 +87,7 @@ fn rejecting_peer_is_distinguished_from_unreachable_peer() {
     ends.store(true, Ordering::SeqCst);
     let _ = TcpStream::connect(other);
     refusing.join().expect("it ends");
-    wait_for(&server, &["peer is unreachable", "failed to connect to"]);
+    wait_for_line(&server, &["peer is unreachable", "failed to connect to"]);
 }
 
 /// A joining member accepts messages, but rejects streams until it has learned the membership.

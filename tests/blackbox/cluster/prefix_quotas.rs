@@ -6,15 +6,15 @@ use std::process::Command;
 use ringd::proto::etcdserverpb as pb;
 
 use crate::autopilot::{add_member, start};
-use crate::names::eventually;
 use crate::support::{
     block_on, bump,
-    cli::RINGCTL,
+    cli::ringctl_path,
     conversion,
     etcd::{MEMBER_ADD, PUT, put},
     exited::ProcessOutput,
     grpc::Channel,
     server::{Program, Server},
+    wait,
 };
 
 const RESOURCE_EXHAUSTED: i32 = 8;
@@ -23,7 +23,7 @@ const SMALL: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
 
 /// Runs ringctl with the words of `line`.
 pub fn ringctl(server: &Server, line: &str) -> ProcessOutput {
-    let mut command = Command::new(RINGCTL);
+    let mut command = Command::new(ringctl_path());
     command
         .env_clear()
         .args(["--command-timeout=60s", "--dial-timeout=60s"]);
@@ -213,12 +213,12 @@ fn members_that_join_or_get_a_snapshot_enforce_the_same_quotas() {
     let mut cluster = start(&[Program::Ringd; 3], |_| vec!["--snapshot-catchup-entries=1"]);
     cluster.members[2].kill();
     block_on(cluster.leader());
-    eventually("the member's absence is noticed", || {
+    wait::until("the member's absence is noticed", || {
         cluster.sum_series(0, "etcd_network_active_peers") == 1
     });
     ringctl(&cluster.members[0], "quota set /a --keys 1").expect(1, &["is not connected"]);
     cluster.members[2].restart();
-    eventually("all members are connected", || {
+    wait::until("all members are connected", || {
         ringctl(&cluster.members[0], "quota set /a --keys 1").code == Some(0)
     });
     assert!(cluster.members[2].stop().success());
@@ -235,7 +235,7 @@ fn members_that_join_or_get_a_snapshot_enforce_the_same_quotas() {
     );
 
     let id = add_member(&mut cluster, "four", &["--snapshot-catchup-entries=1"], true);
-    eventually("the learner is promoted", || {
+    wait::until("the learner is promoted", || {
         ringctl(&cluster.members[0], &format!("member promote {id:x}")).code == Some(0)
     });
     block_on(cluster.transfer_leadership(3));
@@ -261,7 +261,7 @@ fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_
     let _: pb::MemberAddResponse = bump::call(&cluster.members[0], MEMBER_ADD, &add);
     (cluster.members[..etcd].iter()).for_each(assert_full);
     cluster.members[etcd].spawn().expect("etcd starts");
-    eventually("the refusal is reported", || {
+    wait::until("the refusal is reported", || {
         let list = ringctl(&cluster.members[0], "quota list").output;
         list.contains("is kept out of the cluster") && cluster.members[0].log().contains("or delete all quotas")
     });
@@ -275,7 +275,7 @@ fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_
     block_on(cluster.leader());
     ringctl(&cluster.members[0], "quota delete /t/*").expect(0, &[]);
     let revision = |member| block_on(cluster.status(member)).and_then(|status| Some(status.header?.revision));
-    eventually("etcd has the others' revision", || revision(etcd) == revision(0));
+    wait::until("etcd has the others' revision", || revision(etcd) == revision(0));
     let log = cluster.members[etcd].log();
     assert!(log.contains("elected leader") && log.contains("applying snapshot"));
     ringctl(&cluster.members[0], "quota set /a --keys 1").expect(1, &["runs etcd or an older ringd"]);

@@ -2,7 +2,6 @@
 
 use ringd::proto::etcdserverpb as pb;
 
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -11,6 +10,7 @@ use crate::support::{
     http,
     server::{Program, Server},
     users::{self, AuthTokenClient},
+    wait,
 };
 use crate::versions::LOOSE;
 
@@ -22,7 +22,7 @@ fn with_learner(voters: &[Program]) -> (Cluster, u64) {
     cluster.bootstrap();
     cluster.wait();
     // As with etcd, no member can join before the cluster version is decided.
-    eventually("the cluster version is decided", || {
+    wait::until("the cluster version is decided", || {
         let version = |member: &Server| member.http_body("/version");
         let mut versions = cluster.members.iter().map(version);
         versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
@@ -100,7 +100,7 @@ fn peer_port_promotes_only_with_a_root_token() {
     assert!(has_learner(&cluster, &root));
     assert_eq!(post(0, 12, &format!("Authorization: {root}\r\n")).status, 404);
     let bearer = format!("Authorization: Bearer {root}\r\n");
-    eventually("a follower has forwarded the promotion", || {
+    wait::until("a follower has forwarded the promotion", || {
         post(1, id, &bearer).status == 200
     });
     assert!(!has_learner(&cluster, &root));
@@ -109,7 +109,7 @@ fn peer_port_promotes_only_with_a_root_token() {
 fn follower_forwards_the_token(leader: Program, follower: Program) {
     let (cluster, id) = with_learner(&[leader, follower]);
     let root = token(&cluster, 1, "root");
-    eventually("the learner is promoted", || {
+    wait::until("the learner is promoted", || {
         let request = pb::MemberPromoteRequest { id };
         match call::<pb::MemberPromoteResponse>(&cluster, 1, (&AuthTokenClient::with(&root), MEMBER_PROMOTE), &request)
         {

@@ -1,6 +1,5 @@
 //! A cluster that is filled to its quota and emptied, without an operator who disarms its alarms.
 
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -8,6 +7,7 @@ use crate::support::{
     grpc::Channel,
     incompressible,
     server::Program,
+    wait,
 };
 use ringd::proto::etcdserverpb as pb;
 
@@ -41,7 +41,7 @@ fn member_disarms_its_alarm_after_another_member_did() {
     block_on(cluster.transfer_leadership(0));
     let [leader, small] = [0, SMALL].map(|member| block_on(cluster.id(member)));
     let mut number = 0;
-    eventually("the member with the small quota raises NOSPACE", || {
+    wait::until("the member with the small quota raises NOSPACE", || {
         number += 1;
         let request = put(format!("key{number}"), incompressible(number, VALUE_BYTES));
         let _: Option<pb::PutResponse> = call(&cluster, PUT, &request);
@@ -58,7 +58,7 @@ fn member_disarms_its_alarm_after_another_member_did() {
             member_id: leader,
             alarm: pb::AlarmType::Nospace as i32,
         };
-        eventually("the alarm request is applied", || {
+        wait::until("the alarm request is applied", || {
             call::<pb::AlarmResponse>(&cluster, ALARM, &request).is_some()
         });
     }
@@ -75,8 +75,8 @@ fn member_disarms_its_alarm_after_another_member_did() {
         physical: false,
     };
     let _: pb::CompactionResponse = call(&cluster, COMPACT, &compaction).expect("a compaction");
-    eventually("the alarm is disarmed", || alarms(&cluster) == Some(Vec::new()));
-    eventually("writes succeed", || {
+    wait::until("the alarm is disarmed", || alarms(&cluster) == Some(Vec::new()));
+    wait::until("writes succeed", || {
         call::<pb::PutResponse>(&cluster, PUT, &put("key", "value")).is_some()
     });
 }

@@ -7,7 +7,6 @@ use ringd::proto::etcdserverpb as pb;
 use ringd::proto::ringdpb::member_role::Role;
 
 use crate::autopilot::{add_member, arguments, await_role, start};
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -16,6 +15,7 @@ use crate::support::{
     http,
     server::Program,
     users::{self, AuthTokenClient},
+    wait,
 };
 
 const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
@@ -189,7 +189,7 @@ fn replica_is_promoted_only_after_a_restart_without_its_role() {
     cluster.members[1].kill();
     let read = |consistency| cluster.etcdctl(&[REPLICA], &["get", "a", consistency, "--command-timeout=2s"]);
     assert_eq!(read("--consistency=l").out, "");
-    eventually("a serializable read succeeds", || {
+    wait::until("a serializable read succeeds", || {
         read("--consistency=s").out == "a\n49\n"
     });
     cluster.members[1].restart();
@@ -197,6 +197,6 @@ fn replica_is_promoted_only_after_a_restart_without_its_role() {
     cluster.members[REPLICA].kill();
     cluster.members[REPLICA].set_arguments(&arguments(Program::Ringd, &[]));
     cluster.members[REPLICA].restart();
-    eventually("the learner is promoted", || promote(&cluster, 0).code == Some(0));
+    wait::until("the learner is promoted", || promote(&cluster, 0).code == Some(0));
     await_role(&cluster.members[0], id, Role::Voter);
 }

@@ -3,10 +3,10 @@
 mod random;
 
 use crate::support::cluster::Cluster;
-use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, eventually, fill, flip_bit};
+use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, fill, flip_bit};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, bump, etcd};
+use crate::support::{block_on, bump, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -90,7 +90,7 @@ fn is_ready(server: &Server) -> bool {
 async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
     let server = &cluster.members[member];
     let is_repaired = async || metric(server, "ringd_repairs_total") == Some(count) && is_ready(server);
-    eventually("the member is repaired", is_repaired).await;
+    wait::until_async("the member is repaired", is_repaired).await;
     let put = etcd::put("after the repair", count.to_string());
     (connect(server).await.call::<()>(etcd::PUT, &put).await).expect("a put");
     cluster.settle().await;
@@ -135,7 +135,7 @@ fn rule_39_member_that_cannot_apply_an_entry_keeps_its_log_and_its_place_in_the_
             (channel.call::<()>(etcd::PUT, &etcd::put("during", "")).await).expect("a put");
             metric(&cluster.members[1], "ringd_repairs_total") == Some(1)
         };
-        eventually("the member is repaired", is_repaired).await;
+        wait::until_async("the member is repaired", is_repaired).await;
         expect_repaired(&mut cluster, 1, 1).await;
         assert_eq!(wal_files(&cluster.members[1], ".corrupt"), [] as [PathBuf; 0]);
     });
@@ -172,7 +172,7 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
         corrupt_wal(&cluster.members[1]);
         (1..3).for_each(|member| cluster.members[member].spawn().expect("it starts"));
         let is_waiting = async || readiness(&cluster.members[1]).contains("recovering lost WAL entries");
-        eventually("the member reports its loss", is_waiting).await;
+        wait::until_async("the member reports its loss", is_waiting).await;
         // The record of the loss outlasts a restart, after which the WAL is valid.
         cluster.members[1].kill();
         cluster.members[1].spawn().expect("it starts");
@@ -223,7 +223,7 @@ fn member_whose_files_are_both_corrupt_catches_up_but_founds_no_cluster_before()
         overwrite(&page_file(member), 0, &[0xaa; 8192]);
         overwrite(&wal_files(member, ".wal")[0], 0, &[0xaa; 512]);
         member.spawn().expect("it starts");
-        eventually("it reports its loss", async || {
+        wait::until_async("it reports its loss", async || {
             readiness(member).contains("lost WAL entries")
         })
         .await;
@@ -296,7 +296,7 @@ fn member_that_is_repaired_too_often_stays_out_of_service_and_blames_its_disk() 
         cluster.members[1].spawn().expect("it starts");
         (connect(&cluster.members[0]).await.call::<()>(etcd::TXN, &put).await).expect("a txn");
         let is_failing = async || readiness(&cluster.members[1]).contains("disk is probably failing");
-        eventually("/readyz names the disk", is_failing).await;
+        wait::until_async("/readyz names the disk", is_failing).await;
         assert_eq!(alarmed(&cluster.members[0]).await, Some(vec![]));
         cluster
     });
@@ -319,7 +319,7 @@ fn members_without_a_healthy_peer_raise_the_alarm() {
         let channels = [connect(&cluster.members[0]).await, connect(&cluster.members[1]).await];
         let _ = tokio::join!(etcd::hash_at(&channels[0], 0), etcd::hash_at(&channels[1], 0));
         let is_raised = async || alarmed(&cluster.members[0]).await.is_some_and(|ids| ids.len() == 2);
-        eventually("both members have an alarm", is_raised).await;
+        wait::until_async("both members have an alarm", is_raised).await;
         assert!(!page_file(&cluster.members[0]).with_extension("ringd.corrupt").exists());
     });
 }

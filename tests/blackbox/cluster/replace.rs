@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use ringd::proto::ringdpb::member_role::Role;
 
 use crate::autopilot::{add_member, arguments, await_role, roles, start};
-use crate::support::{block_on, cluster::Cluster, exited::ProcessOutput, server::Program};
+use crate::support::{block_on, cli::ringctl_path, cluster::Cluster, exited::ProcessOutput, server::Program};
 
 fn ringctl(cluster: &Cluster, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut command = Command::new(ringctl_path());
     command.env_clear().arg("--command-timeout=60s").args(arguments);
     command.arg(format!("--endpoints={}", cluster.members[0].address()));
     command

@@ -1,7 +1,7 @@
 //! `ringctl member replace` removes nothing unless an endpoint can carry out the remaining steps.
 
 use crate::autopilot::{add_member, roles, start};
-use crate::support::{block_on, cli::RINGCTL, exited::ProcessOutput, server::Program};
+use crate::support::{block_on, cli::ringctl_path, exited::ProcessOutput, server::Program};
 use std::process::Command;
 
 #[test]
@@ -13,7 +13,7 @@ fn voter_stays_if_the_only_other_endpoint_is_a_learner() {
         panic!("three members")
     };
     let new = cluster.reserve(Program::Ringd);
-    let mut command = Command::new(RINGCTL);
+    let mut command = Command::new(ringctl_path());
     command
         .env_clear()
         .args(["--command-timeout=30s", "member", "replace", &old, "new"]);

@@ -1,24 +1,18 @@
 //! Members that restart with different flags, or without their data directory.
 
-use std::time::Instant;
-
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     server::{InitialCluster, Program},
+    wait,
 };
 
 /// Waits until the output of `member list` contains `expected`.
 fn wait_until_listed(cluster: &Cluster, expected: &str) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    wait::until(expected, || {
         let listed = cluster.etcdctl(&[0], &["member", "list"]);
-        if listed.out.contains(expected) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "no {expected:?} in {listed:?}");
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
+        listed.out.contains(expected).then_some(()).ok_or(listed)
+    });
 }
 
 /// The `--initial-*` flags apply only at bootstrap: the member keeps its peer URL, and publishes its new name.
@@ -45,19 +39,6 @@ fn member_with_data_ignores_initial_cluster_flags() {
         );
     }
     block_on(cluster.settle());
-}
-
-/// Retries a membership change until it is accepted, which requires the running members to be connected for a while.
-fn change_membership(cluster: &Cluster, arguments: &[&str]) -> String {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
-        let changed = cluster.etcdctl(&[0], arguments);
-        if changed.code == Some(0) {
-            return changed.out;
-        }
-        assert!(Instant::now() < deadline, "{arguments:?}: {changed:?}");
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
 }
 
 /// Starts the third member without data as a joining member, and expects it to exit with an explanation.
@@ -88,11 +69,8 @@ fn loses_its_directory(programs: [Program; 2]) -> Cluster {
     // A member that lost its data is still refused after a `member update`.
     let id = format!("{id:x}");
     let elsewhere = "--peer-urls=http://127.0.0.1:9";
-    change_membership(&cluster, &["member", "update", &id, elsewhere]);
-    change_membership(
-        &cluster,
-        &["member", "update", &id, &format!("--peer-urls=http://{peer}")],
-    );
+    cluster.change_membership(0, &["member", "update", &id, elsewhere]);
+    cluster.change_membership(0, &["member", "update", &id, &format!("--peer-urls=http://{peer}")]);
     assert_join_refused(&mut cluster);
     cluster
 }
@@ -108,12 +86,9 @@ fn a_member_that_lost_its_directory_is_refused() {
     let listed = cluster.etcdctl(&[0], &["member", "list"]).out;
     let lost = listed.lines().find(|line| line.contains("three"));
     let id = lost.and_then(|line| line.split(',').next()).expect("an id");
-    change_membership(&cluster, &["member", "remove", id]);
+    cluster.change_membership(0, &["member", "remove", id]);
     let peer = cluster.members[2].peer_address();
-    change_membership(
-        &cluster,
-        &["member", "add", "three", &format!("--peer-urls=http://{peer}")],
-    );
+    cluster.change_membership(0, &["member", "add", "three", &format!("--peer-urls=http://{peer}")]);
     cluster.members[2].restart();
     block_on(cluster.settle());
 }

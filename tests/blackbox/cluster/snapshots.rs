@@ -22,6 +22,7 @@ use crate::support::{
     http::peer_request,
     proxy::PeerTrafficProxies,
     server::Program,
+    wait,
 };
 
 /// Keeps the log short, so that a lagging member soon needs a snapshot.
@@ -295,11 +296,9 @@ fn snapshots_are_received_one_at_a_time() {
     let header = status.header.expect("a header");
     let member = &cluster.members[0];
     let begun = begin_snapshot(&member.peer_address(), &header);
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while cluster.sum_series(0, "etcd_network_snapshot_receive_inflights_total{") == 0 {
-        assert!(Instant::now() < deadline, "it is not received: {}", member.log());
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait::until("the snapshot is being received", || {
+        cluster.sum_series(0, "etcd_network_snapshot_receive_inflights_total{") > 0
+    });
     let second = begin_snapshot(&member.peer_address(), &header);
     assert!(truncate(second).contains("another snapshot is being received"));
     let answers = [

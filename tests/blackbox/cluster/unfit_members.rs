@@ -1,7 +1,6 @@
 //! Members that are out of space or have an alarm get neither a vote nor the leadership.
 
 use crate::autopilot::{add_member, arguments, await_role, roles, start};
-use crate::names::eventually;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -9,6 +8,7 @@ use crate::support::{
     grpc::Channel,
     incompressible,
     server::Program,
+    wait,
 };
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use ringd::proto::ringdpb::member_role::Role;
@@ -16,7 +16,7 @@ use ringd::proto::ringdpb::member_role::Role;
 const SMALL_QUOTA: &str = "--quota-backend-bytes=1000000";
 
 fn await_log(cluster: &Cluster, member: usize, message: &str) {
-    eventually(message, || cluster.members[member].log().contains(message));
+    wait::until(message, || cluster.members[member].log().contains(message));
 }
 
 /// Writes twice the small quota.
@@ -64,7 +64,7 @@ fn learner_over_its_quota_stops_no_writes_and_is_promoted_only_with_a_larger_one
     let metrics = cluster.members[1].http_body("/metrics").expect("the metrics");
     assert!(metrics.contains("ringd_out_of_space 1\n"));
     restart_learner_with_space(&mut cluster);
-    eventually("the learner is promoted", || {
+    wait::until("the learner is promoted", || {
         cluster
             .etcdctl(&[0], &["member", "promote", &format!("{learner:x}")])
             .code
@@ -91,7 +91,7 @@ fn set_corrupt(cluster: &Cluster, member: usize, action: AlarmAction) {
         member_id: block_on(cluster.id(member)),
         alarm: pb::AlarmType::Corrupt as i32,
     };
-    eventually("the alarm request is applied", || {
+    wait::until("the alarm request is applied", || {
         block_on(async {
             let channel = Channel::connect(&cluster.members[0].address())
                 .await
@@ -107,8 +107,8 @@ fn preferred_leader_is_passed_over_while_corrupt_names_it() {
     let cluster = start(&[Program::Ringd; 3], |at| priorities[at].clone());
     set_corrupt(&cluster, 2, AlarmAction::Activate);
     block_on(cluster.transfer_leadership(0));
-    eventually("member 1 leads", || block_on(cluster.leader()) == 1);
+    wait::until("member 1 leads", || block_on(cluster.leader()) == 1);
     await_log(&cluster, 1, "passing over a voter with a higher --leader-priority");
     set_corrupt(&cluster, 2, AlarmAction::Deactivate);
-    eventually("member 2 leads", || block_on(cluster.leader()) == 2);
+    wait::until("member 2 leads", || block_on(cluster.leader()) == 2);
 }

@@ -2,7 +2,6 @@
 //! dialled.
 
 use std::process::Command;
-use std::time::Duration;
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -13,6 +12,7 @@ use crate::support::{
     etcd::{MEMBER_ADD, MEMBER_REMOVE, MEMBER_UPDATE},
     grpc::{Channel, Status},
     server::{Program, Server},
+    wait,
 };
 
 const NOT_FOUND: i32 = 5;
@@ -39,13 +39,13 @@ async fn stored(channel: &Channel, url: &str) -> Result<[Vec<String>; 2], Status
         peer_ur_ls: peer_ur_ls.clone(),
         is_learner: true,
     };
-    let added: pb::MemberAddResponse = loop {
-        match channel.call(MEMBER_ADD, &add).await {
+    let added: pb::MemberAddResponse =
+        wait::until_async("a new member ID", async || match channel.call(MEMBER_ADD, &add).await {
             // Retry: within the same second, this URL would get the ID of the member that was just removed.
-            Err(status) if status.code == NOT_FOUND => tokio::time::sleep(Duration::from_millis(100)).await,
-            added => break added?,
-        }
-    };
+            Err(status) if status.code == NOT_FOUND => None,
+            added => Some(added),
+        })
+        .await?;
     let added = added.member.expect("the new member");
     let id = added.id;
     let update = pb::MemberUpdateRequest { id, peer_ur_ls };

@@ -1,21 +1,19 @@
 //! Authentication in mixed clusters: every member knows every user, and none serves anonymous callers.
 
-use std::time::Duration;
-
 use prost::Message;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb as pb;
-use tokio::time::{Instant, sleep};
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd,
     grpc::{Channel, Status},
     server::Program,
     users::{self, AuthTokenClient},
+    wait,
 };
 
 const UNAVAILABLE: i32 = 14;
@@ -75,8 +73,7 @@ async fn expect_anonymous_rejected(cluster: &Cluster) {
 
 /// Waits until all members have the same hash at the latest revision.
 async fn expect_same(cluster: &Cluster, root: &str) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    wait::until_async("the members have the same hash", async || {
         let mut hashes = Vec::new();
         for channel in channels(cluster).await {
             let root = AuthTokenClient::login(&channel, root, root)
@@ -87,12 +84,10 @@ async fn expect_same(cluster: &Cluster, root: &str) {
                 .await;
             hashes.push(hash.map(|hash| (hash.hash_revision, hash.hash)));
         }
-        if hashes.windows(2).all(|pair| pair[0].is_ok() && pair[0] == pair[1]) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "they differ: {hashes:?}");
-        sleep(Duration::from_millis(100)).await;
-    }
+        let are_equal = hashes.windows(2).all(|pair| pair[0].is_ok() && pair[0] == pair[1]);
+        are_equal.then_some(()).ok_or(hashes)
+    })
+    .await;
 }
 
 /// Sends random requests as three users, for their own and each other's keys, through all members.
@@ -172,16 +167,17 @@ fn mixed_cluster_enforces_the_same_permissions_everywhere() {
             };
             let written: Result<pb::PutResponse, Status> = ann.call(&first, etcd::PUT, &put).await;
             written.expect("a put");
-            let deadline = Instant::now() + CLUSTER_TIMEOUT;
-            loop {
-                let found: Result<pb::RangeResponse, Status> =
-                    ann.call(&first, etcd::RANGE, &etcd::get("ann/leased")).await;
-                match found {
-                    Ok(found) if found.kvs.is_empty() => break,
-                    found => assert!(Instant::now() < deadline, "leader {leader}: {found:?}"),
-                }
-                sleep(Duration::from_millis(100)).await;
-            }
+            wait::until_async(&format!("leader {leader} expires the lease"), async || {
+                let found = ann
+                    .call::<pb::RangeResponse>(&first, etcd::RANGE, &etcd::get("ann/leased"))
+                    .await;
+                found
+                    .as_ref()
+                    .is_ok_and(|found| found.kvs.is_empty())
+                    .then_some(())
+                    .ok_or(found)
+            })
+            .await;
             if leader == 0 {
                 let target_id = pb::StatusRequest {};
                 let second = channels(&cluster).await.remove(1);

@@ -1,12 +1,11 @@
 //! The entries that etcd 3.5's v2 API puts into the log change nothing on ringd, and never stop it.
 
 use crate::support::bump::put;
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::Cluster;
 use crate::support::conversion::{LAZY_COMMITS, ringctl};
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, http};
-use std::time::{Duration, Instant};
+use crate::support::{block_on, etcd, http, wait};
 
 fn v2(server: &Server, method: &str, target: &str, body: &str) -> u16 {
     let (address, length) = (server.address(), body.len());
@@ -44,11 +43,9 @@ fn v2_requests_at_an_etcd_3_5_member_are_skipped_in_apply_and_replay() {
     }
     // The leader expires a key with SYNC entries.
     assert_eq!(v2(&cluster.members[0], "PUT", "keys/x?value=1&ttl=1", ""), 201);
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while v2(&cluster.members[0], "GET", "keys/x", "") != 404 {
-        assert!(Instant::now() < deadline, "the key does not expire");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait::until("the key expires", || {
+        v2(&cluster.members[0], "GET", "keys/x", "") == 404
+    });
     assert_eq!(put(&cluster.members[2], "a", "1"), 2);
     block_on(cluster.settle());
     assert_eq!(

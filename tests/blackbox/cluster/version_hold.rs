@@ -7,6 +7,7 @@ use ringd::limits::VERSION_MONITOR_INTERVAL;
 use crate::log_lines::wait_for_lines;
 use crate::support::{
     block_on,
+    cli::ringctl_path,
     cluster::Cluster,
     http,
     server::{InitialCluster, Program},
@@ -105,7 +106,7 @@ fn hold_survives_a_restart_and_a_canceled_downgrade() {
     succeed(&cluster, &["downgrade", "enable", "3.6"]);
     expect(&cluster, "3.6.0");
     cluster.members[0].stop();
-    let mut export = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut export = Command::new(ringctl_path());
     export.args(["export", "--etcd-version=3.6", "--data-dir"]);
     let exported = export.arg(cluster.members[0].data_directory()).output();
     assert!(

@@ -1,17 +1,16 @@
 //! The cluster version, which is the lowest of the members' versions, in clusters with older etcd members.
 
-use std::time::{Duration, Instant};
-
 use ringd::proto::etcdserverpb as pb;
 
 use crate::metrics::series;
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd::{PUT, RANGE, get_prefix, put},
     grpc::Channel,
     http,
     server::Program,
+    wait,
 };
 
 /// The tests replace members before they have been connected for the five seconds that the strict check requires.
@@ -29,18 +28,14 @@ fn versions(cluster: &Cluster) -> Vec<String> {
 
 /// Waits until all members report this cluster version.
 pub(super) fn expect(cluster: &Cluster, version: &str) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    wait::until(&format!("cluster version {version}"), || {
         let reported = versions(cluster);
-        if reported.iter().all(|reported| reported == version) {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "the cluster version is {reported:?}, not {version}"
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        reported
+            .iter()
+            .all(|reported| reported == version)
+            .then_some(())
+            .ok_or(reported)
+    });
 }
 
 pub(super) fn write(cluster: &Cluster, member: usize, key: &str) {
@@ -48,15 +43,10 @@ pub(super) fn write(cluster: &Cluster, member: usize, key: &str) {
         let channel = Channel::connect(&cluster.members[member].address())
             .await
             .expect("a connection");
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
-            let written: Result<pb::PutResponse, _> = channel.call(PUT, &put(key, key)).await;
-            if written.is_ok() {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{key} is not written: {written:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait::until_async(&format!("{key} is written"), async || {
+            channel.call::<()>(PUT, &put(key, key)).await
+        })
+        .await;
     });
 }
 

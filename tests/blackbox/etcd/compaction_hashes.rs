@@ -1,10 +1,7 @@
 //! Compares HashKV with etcd over repeatedly compacted histories: before, at and after each compact revision, both
 //! while its hash is retained and after it was evicted.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use prost::Message;
 use rand::{Rng, SeedableRng};
@@ -16,10 +13,9 @@ use crate::support::{
     etcd::{COMPACT, DELETE_RANGE, PUT, TXN, delete, hash_at, operation, put},
     grpc::Channel,
     server::{Program, Server},
+    wait,
 };
 
-/// How long a compaction may take in the background.
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of compactions in a test: more than the number of retained compaction hashes.
 const COMPACTIONS: usize = 13;
 
@@ -108,13 +104,16 @@ impl ComparedServers {
 
     /// Waits until both servers have hashed the compaction at `revision`.
     async fn wait(&self, revision: i64, physical: bool) {
-        let deadline = Instant::now() + COMPACTION_TIMEOUT;
         for channel in &self.channels {
-            while hash_at(channel, revision).await.expect("a hash").compact_revision == revision {
-                assert!(!physical, "a physical compaction returned before it completed");
-                assert!(Instant::now() < deadline, "nothing was hashed at {revision}");
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            wait::until_async("the compaction is hashed", async || {
+                let is_hashed = hash_at(channel, revision).await.expect("a hash").compact_revision != revision;
+                assert!(
+                    is_hashed || !physical,
+                    "a physical compaction returned before it completed"
+                );
+                is_hashed
+            })
+            .await;
         }
     }
 

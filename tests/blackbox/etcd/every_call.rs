@@ -5,7 +5,7 @@ mod concurrency;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -21,6 +21,7 @@ use crate::support::{
     grpc::{Channel, Reply},
     server::Program,
     users::{self, AuthTokenClient},
+    wait,
 };
 
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
@@ -97,22 +98,19 @@ impl RpcTranscriptRecorder {
 
     /// Waits until the cluster version is set and all members have published their client URLs. Returns the status.
     async fn wait_until_ready(&self, member: usize) -> pb::StatusResponse {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        wait::until_async("the member is ready", async || {
             let version = self.cluster.members[member].http_body("/version").unwrap_or_default();
             let listed: pb::MemberListResponse = self.channels[member]
                 .call(etcd::MEMBER_LIST, &pb::MemberListRequest { linearizable: false })
                 .await
                 .expect("a list");
-            if version.contains(r#""etcdcluster":"3.7.0""#)
+            let is_ready = version.contains(r#""etcdcluster":"3.7.0""#)
                 && version.contains(r#""storage":"3.7.0""#)
-                && listed.members.iter().all(|member| !member.client_ur_ls.is_empty())
-            {
-                return self.cluster.status(member).await.expect("a status");
-            }
-            assert!(Instant::now() < deadline, "{version}, {listed:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+                && listed.members.iter().all(|member| !member.client_ur_ls.is_empty());
+            is_ready.then_some(()).ok_or((version, listed))
+        })
+        .await;
+        self.cluster.status(member).await.expect("a status")
     }
 
     /// Sends a call to a member and records the response.
@@ -425,16 +423,12 @@ async fn promotion(program: Program, recorder: &mut RpcTranscriptRecorder) {
     recorder.cluster.members[new].spawn().expect("the member starts");
     recorder.cluster.wait();
     let promote = call(etcd::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id });
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    let reply = wait::until_async("the learner is promoted", async || {
         let reply = recorder.send_with_retry(1, &promote).await;
-        if reply.status.code == 0 {
-            recorder.record(1, &promote, reply);
-            return;
-        }
-        assert!(Instant::now() < deadline, "{reply:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        if reply.status.code == 0 { Ok(reply) } else { Err(reply) }
+    })
+    .await;
+    recorder.record(1, &promote, reply);
 }
 
 fn login(password: &str) -> Call {

@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prost::Message;
 use ringd::proto::etcdserverpb as pb;
@@ -16,7 +16,7 @@ use crate::support::{
     etcd,
     grpc::Channel,
     server::{Program, Server},
-    users,
+    users, wait,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,16 +58,12 @@ impl Drop for EtcdctlProcess {
 
 /// Waits until exactly `count` keys have the prefix `name/`.
 async fn wait_for_keys(channel: &Channel, name: &str, count: i64) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let all = etcd::get_prefix(&format!("{name}/"));
+    let all = etcd::get_prefix(&format!("{name}/"));
+    wait::within_async(TIMEOUT, &format!("{count} keys"), async || {
         let found: pb::RangeResponse = channel.call(etcd::RANGE, &all).await.expect("keys");
-        if found.count == count {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{} keys instead of {count}", found.count);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        (found.count == count).then_some(()).ok_or(found.count)
+    })
+    .await;
 }
 
 fn lock(name: &'static str) -> LockRequest {
@@ -182,15 +178,11 @@ fn abandoned_lock_call_leaves_no_key_with_auth() {
         waiting.send(&lock("job")).expect("send");
         let all = etcd::get_prefix("job/");
         for count in [2, 1] {
-            let deadline = Instant::now() + TIMEOUT;
-            loop {
+            wait::within_async(TIMEOUT, &format!("{count} keys"), async || {
                 let found: pb::RangeResponse = root.call(&channel, etcd::RANGE, &all).await.expect("keys");
-                if found.count == count {
-                    break;
-                }
-                assert!(Instant::now() < deadline, "{found:?}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+                found.count == count
+            })
+            .await;
             waiting.cancel();
         }
         let unlock = UnlockRequest { key: locked.key };

@@ -1,11 +1,10 @@
 //! `--auto-compaction-retention` and `--feature-gates` on a running member.
 
 use crate::support;
-use crate::support::etcd;
 use crate::support::grpc::Channel;
 use crate::support::server::Server;
+use crate::support::{etcd, wait};
 use ringd::proto::etcdserverpb as pb;
-use std::time::{Duration, Instant};
 
 /// gRPC's code of a read below the compacted revision.
 const OUT_OF_RANGE: i32 = 11;
@@ -15,20 +14,17 @@ fn history_older_than_the_retention_is_compacted() {
     let server = Server::subject(&["--auto-compaction-retention=1s", "--feature-gates=LeaseCheckpoint=true"]);
     support::block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let until = Instant::now() + Duration::from_secs(60);
         let old = pb::RangeRequest {
             revision: 2,
             ..etcd::get("a")
         };
         // Keep writing: a compaction removes the history before the revision that was current a second ago.
-        loop {
+        let status = wait::until_async("a compaction", async || {
             let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("a", "b")).await.expect("a put");
-            match channel.call::<pb::RangeResponse>(etcd::RANGE, &old).await {
-                Ok(_) => assert!(Instant::now() < until, "nothing was compacted"),
-                Err(status) => break assert_eq!(status.code, OUT_OF_RANGE, "{status:?}"),
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            channel.call::<pb::RangeResponse>(etcd::RANGE, &old).await.err()
+        })
+        .await;
+        assert_eq!(status.code, OUT_OF_RANGE, "{status:?}");
         // The current version is never compacted.
         let newest: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("a")).await.expect("a read");
         assert_eq!(newest.kvs.len(), 1);

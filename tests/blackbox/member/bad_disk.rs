@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::grpc::{Channel, Status};
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use ringd::proto::etcdserverpb as pb;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -20,8 +20,6 @@ const SMALL_BYTES: u64 = 400 << 20;
 const VALUE_BYTES: usize = 256 << 10;
 /// If writes are rejected for this long, they will be until space is freed.
 const FULL_FOR: Duration = Duration::from_secs(4);
-/// Writes must resume within this time once there is space.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const CODE_RESOURCE_EXHAUSTED: i32 = 8;
 const CODE_INTERNAL: i32 = 13;
 const CODE_DATA_LOSS: i32 = 15;
@@ -80,16 +78,13 @@ async fn fill(channel: &Channel, mut accepted: usize) -> usize {
 }
 
 async fn wait_for_space(channel: &Channel, value: &[u8]) {
-    // Counts attempts rather than time, so that a stall of the machine does not cause a timeout.
-    let pause = Duration::from_millis(100);
-    for _ in 0..TIMEOUT.as_millis() / pause.as_millis() {
-        let Err(status) = put(channel, "room", value).await else {
-            return;
-        };
-        assert!([NO_SPACE, TIMED_OUT].contains(&status.message.as_str()), "{status:?}");
-        tokio::time::sleep(pause).await;
-    }
-    panic!("writes are still rejected {TIMEOUT:?} after space was freed");
+    wait::until_async("writes are accepted again", async || {
+        let is_expected = |status: &Status| [NO_SPACE, TIMED_OUT].contains(&status.message.as_str());
+        put(channel, "room", value)
+            .await
+            .inspect_err(|status| assert!(is_expected(status), "{status:?}"))
+    })
+    .await;
 }
 
 /// Asserts that reads and lease renewals work while writes are rejected.
@@ -226,11 +221,8 @@ fn unreadable_page_fails_only_its_request() {
             let names = ["db.ringd", "at byte offset ", "(os error 5)"];
             assert!(names.iter().all(|part| status.message.contains(part)), "{status:?}");
         }
-        let began = Instant::now();
-        while !server.log().contains("failed to read a database page: read ") {
-            assert!(began.elapsed() < TIMEOUT, "it is not logged: {}", server.log());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let is_logged = async || server.log().contains("failed to read a database page: read ");
+        wait::until_async("the error is logged", is_logged).await;
         assert!(
             alarms(&channel).await.is_empty(),
             "a read error does not imply corruption"
@@ -256,11 +248,8 @@ fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
         file.sync_all().expect("a sync");
         let status = get(&channel, "77").await.expect_err("the page is corrupt");
         assert_eq!((status.code, status.message.as_str()), (CODE_DATA_LOSS, CORRUPT));
-        let began = Instant::now();
-        while alarms(&channel).await != [pb::AlarmType::Corrupt as i32] {
-            assert!(began.elapsed() < TIMEOUT, "no alarm is raised");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let is_raised = async || alarms(&channel).await == [pb::AlarmType::Corrupt as i32];
+        wait::until_async("the alarm is raised", is_raised).await;
         let log = server.log();
         let line = log
             .lines()

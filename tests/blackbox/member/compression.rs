@@ -4,7 +4,7 @@
 use crate::ringctl::{etcdutl, ringctl, save, text};
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use rand::Rng;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use ringd::proto::mvccpb::Event;
@@ -58,11 +58,7 @@ pub fn has_dictionaries(server: &Server) -> bool {
 
 /// Waits for a message beyond the first `offset` bytes of the log.
 pub fn wait_for_log(server: &Server, offset: usize, message: &str) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !server.log()[offset..].contains(message) {
-        assert!(Instant::now() < deadline, "{message:?} was not logged");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait::until(message, || server.log()[offset..].contains(message));
 }
 
 async fn connect(server: &Server) -> Channel {
@@ -139,15 +135,14 @@ async fn compact(channel: &Channel, revision: i64) -> (u32, i64) {
     let physical = true;
     let request = pb::CompactionRequest { revision, physical };
     let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &request).await.expect("a compaction");
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        // Wait until HashKV returns the hash stored by the compaction, which has the previous compact revision.
+    // The hash stored by the compaction has the previous compact revision.
+    wait::until_async("the compaction's hash", async || {
         match etcd::hash_at(channel, revision).await {
-            Ok(hash) if hash.compact_revision < revision => return (hash.hash, hash.compact_revision),
-            other => assert!(Instant::now() < deadline, "the compaction has no hash: {other:?}"),
+            Ok(hash) if hash.compact_revision < revision => Ok((hash.hash, hash.compact_revision)),
+            other => Err(other),
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    })
+    .await
 }
 
 /// The results of every way to read values, for the history from `old` to `newest`. Ends with a compaction at `old`.
@@ -312,7 +307,7 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
 #[test]
 fn only_the_wal_buffer_requests_a_huge_page() {
     if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
-        return println!("SKIPPED, the kernel has no transparent huge pages");
+        return crate::support::skipped("transparent huge pages");
     }
     let server = Server::start(Program::Ringd, &[]);
     let read = |name| std::fs::read_to_string(format!("/proc/{}/{name}", server.process_id())).expect("a process");

@@ -1,9 +1,9 @@
 //! Whichever reader finds a corrupt page, the CORRUPT alarm is raised and the page is logged.
 
-use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, eventually, fill, flip_bit};
+use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, fill, flip_bit};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 
@@ -12,14 +12,14 @@ const CODE_DATA_LOSS: i32 = 15;
 /// Waits for the alarm and for the `count`th log line about it, then disarms it.
 async fn expect_alarm(server: &Server, reader: &str, count: usize) {
     let mut members = Vec::new();
-    eventually(&format!("{reader} raises the alarm"), async || {
+    wait::until_async(&format!("{reader} raises the alarm"), async || {
         members = alarmed(server).await.unwrap_or_default();
         !members.is_empty()
     })
     .await;
     let parts = ["db.ringd: page ", " at byte offset ", "; raising the CORRUPT alarm"];
     let is_report = |line: &&str| parts.iter().all(|part| line.contains(part));
-    eventually("it is logged", async || {
+    wait::until_async("it is logged", async || {
         server.log().lines().filter(is_report).count() >= count
     })
     .await;

@@ -16,6 +16,7 @@ use crate::support::{
     grpc::{Channel, Status},
     number_from_environment,
     server::Server,
+    wait,
 };
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -32,7 +33,6 @@ const KEYS: usize = 8;
 const UPTIME_MS: std::ops::Range<u64> = 50..600;
 /// The server is not killed until it has acknowledged this many requests, or a minute has passed.
 const ACKNOWLEDGED_MIN: u64 = 10;
-const UPTIME_MAX: Duration = Duration::from_secs(60);
 /// A lease TTL that outlasts the test.
 const LEASE_TTL: i64 = 100_000;
 /// How many revisions a compaction keeps.
@@ -373,10 +373,9 @@ fn kill_repeatedly(mut server: Server) {
             }
             // Even on a slow machine, each process must do some work before it is killed.
             let (started, before) = (Instant::now(), ledger.borrow().acknowledged);
-            while started.elapsed() < uptime || ledger.borrow().acknowledged < before + ACKNOWLEDGED_MIN {
-                assert!(started.elapsed() < UPTIME_MAX, "too few requests were acknowledged");
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
+            tokio::time::sleep_until((started + uptime).into()).await;
+            let has_worked = async || ledger.borrow().acknowledged >= before + ACKNOWLEDGED_MIN;
+            wait::until_async("requests are acknowledged", has_worked).await;
             server.kill();
             for writer in writers {
                 writer.await.expect("a writer does not panic");

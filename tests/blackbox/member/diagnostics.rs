@@ -8,18 +8,15 @@ mod request_logs;
 mod top;
 mod usage;
 
+use crate::support::cli::ringctl_path;
 use crate::support::exited::ProcessOutput;
 use crate::support::server::Server;
 use serde_json::Value;
 use std::process::Command;
-use std::time::{Duration, Instant};
-
-const RINGCTL: &str = env!("CARGO_BIN_EXE_ringctl-under-test");
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A ringctl command for `server`. `line` is split at spaces.
 fn command(server: &Server, line: &str) -> Command {
-    let mut command = Command::new(RINGCTL);
+    let mut command = Command::new(ringctl_path());
     command.env_clear().arg(format!("--endpoints={}", server.address()));
     command
         .args(["--dial-timeout=60s", "--command-timeout=60s"])
@@ -50,18 +47,6 @@ fn json(server: &Server, line: &str) -> Value {
 fn row<'a>(list: &'a Value, field: &str, name: &str) -> &'a Value {
     let mut rows = list.as_array().expect("a list").iter();
     rows.find(|row| row[field] == name).unwrap_or(&Value::Null)
-}
-
-/// Retries until `attempt` returns a value.
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = attempt() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 fn metric(server: &Server, series: &str) -> Option<f64> {

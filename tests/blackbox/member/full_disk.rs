@@ -4,34 +4,31 @@
 use crate::support::grpc::Channel;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A disk size that holds three WAL segments and part of a fourth.
 const DISK_BYTES: u64 = 224 << 20;
 const VALUE_BYTES: usize = 1 << 20;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// Time limit for noticing that the disk is full, or has space again.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Puts until a put is rejected (if `is_refused`) or accepted (otherwise).
 async fn put_until(channel: &Channel, is_refused: bool) {
-    let began = Instant::now();
-    loop {
-        let put = etcd::put("key", vec![7; VALUE_BYTES]);
-        let response: Result<pb::PutResponse, _> = channel.call(etcd::PUT, &put).await;
-        if let Err(status) = &response {
-            assert_eq!(status.message, NO_SPACE);
-        }
-        if response.is_err() == is_refused {
-            return;
-        }
-        assert!(began.elapsed() < TIMEOUT, "writes are refused: {}", response.is_err());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let put = etcd::put("key", vec![7; VALUE_BYTES]);
+    wait::until_async(
+        if is_refused { "a refused put" } else { "an accepted put" },
+        async || {
+            let response: Result<pb::PutResponse, _> = channel.call(etcd::PUT, &put).await;
+            if let Err(status) = &response {
+                assert_eq!(status.message, NO_SPACE);
+            }
+            response.is_err() == is_refused
+        },
+    )
+    .await;
 }
 
 #[test]

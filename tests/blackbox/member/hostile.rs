@@ -21,6 +21,7 @@ use crate::support::{
     frames::{self, RawConnection},
     grpc::{self, Channel},
     server::{ResourceUsage, Server},
+    wait,
 };
 use prost::Message;
 use rand::{Rng, RngCore, SeedableRng};
@@ -173,16 +174,13 @@ async fn grant_many(channel: &Channel, count: i64, ttl: i64) {
 
 /// Waits until descriptors and memory are back at the baseline, or for the time limit.
 fn settled(server: &Server, before: ResourceUsage, stored: u64) -> ResourceUsage {
-    let deadline = Instant::now() + RECOVERY;
-    loop {
+    let settled = wait::try_within(RECOVERY, || {
         let usage = server.usage();
         let is_settled = usage.descriptors <= before.descriptors + RETAINED_DESCRIPTORS
             && usage.resident_bytes < before.resident_bytes + 2 * stored + RETAINED_BYTES;
-        if is_settled || Instant::now() > deadline {
-            return usage;
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
+        is_settled.then_some(usage)
+    });
+    settled.unwrap_or_else(|_| server.usage())
 }
 
 #[test]
@@ -483,11 +481,7 @@ fn more_connections_than_descriptors() {
         assert!(sockets.iter().filter(|socket| socket.is_ok()).count() > 100);
         thread::sleep(Duration::from_secs(2));
         drop(sockets);
-        let deadline = Instant::now() + RECOVERY;
-        while server.http_get("/version").is_err() {
-            assert!(Instant::now() < deadline, "connections are no longer accepted");
-            thread::sleep(Duration::from_millis(50));
-        }
+        wait::within(RECOVERY, "connections are accepted", || server.http_get("/version"));
     });
 }
 
@@ -528,22 +522,12 @@ fn many_leases_that_expire_together() {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
             let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 20_000) as i64;
             grant_many(&channel, count, 2).await;
-            let deadline = Instant::now() + Duration::from_secs(120);
-            loop {
-                let left: pb::LeaseLeasesResponse = channel
-                    .call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {})
-                    .await
-                    .expect("leases");
-                if left.leases.is_empty() {
-                    break;
-                }
-                assert!(
-                    Instant::now() < deadline,
-                    "{} leases have not expired",
-                    left.leases.len()
-                );
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+            wait::until_async("all leases expire", async || {
+                let left = channel.call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {}).await;
+                let left: pb::LeaseLeasesResponse = left.expect("leases");
+                left.leases.is_empty().then_some(()).ok_or(left.leases.len())
+            })
+            .await;
         });
     });
 }

@@ -1,14 +1,13 @@
 //! The plain HTTP endpoints and the log format, on their own and compared with etcd.
 
 use crate::support;
-use crate::support::etcd;
 use crate::support::grpc::Channel;
 use crate::support::http::{HttpResponse, exchange, request};
 use crate::support::server::{Program, Server, ports::ReservedPort};
+use crate::support::{etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 fn get(server: &Server, target: &str) -> HttpResponse {
     request(&server.address(), "GET", target)
@@ -124,11 +123,7 @@ impl MultiListenerServer {
             ports,
             _directory: directory,
         };
-        let until = Instant::now() + Duration::from_secs(30);
-        while TcpStream::connect(listeners.address(2)).is_err() {
-            assert!(Instant::now() < until, "ringd does not listen");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait::until("ringd listens", || TcpStream::connect(listeners.address(2)));
         listeners
     }
 
@@ -453,16 +448,11 @@ mod compared {
     fn ready_log_line_matches_etcd() {
         for program in [Program::Ringd, Program::Reference] {
             let server = Server::start(program, &["--log-level=info"]);
-            let until = Instant::now() + Duration::from_secs(30);
             // `/health` may succeed just before the line is logged.
-            let (line, keys) = loop {
+            let (line, keys) = wait::until("readiness is logged", || {
                 let mut lines = log_lines(&server.log()).into_iter();
-                if let Some(ready) = lines.find(|(line, _)| line["msg"] == "ready to serve client requests") {
-                    break ready;
-                }
-                assert!(Instant::now() < until, "{program:?} did not log that it is ready");
-                std::thread::sleep(Duration::from_millis(20));
-            };
+                lines.find(|(line, _)| line["msg"] == "ready to serve client requests")
+            });
             assert_eq!(keys[..], ["level", "ts", "caller", "msg"], "{program:?}");
             assert_eq!(line["level"], "info");
         }

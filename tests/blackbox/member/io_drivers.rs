@@ -1,17 +1,16 @@
 //! ringd without io_uring: it logs that once and runs on epoll and threads, alone and in a cluster, and acknowledged
 //! writes survive a kill.
 
-use crate::support::block_on;
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::Cluster;
 use crate::support::confined::{self, IoUringSeccompMode};
 use crate::support::etcd::{PUT, RANGE, WATCH, create_watch, get, put};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
+use crate::support::{block_on, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::cell::{Cell, RefCell};
 use std::process::{Child, Stdio};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 /// The log message when io_uring is unavailable.
 const FALLBACK_MESSAGE: &str = "using epoll and threads instead of io_uring";
@@ -52,12 +51,8 @@ async fn write_until_killed(server: &mut Server) -> Vec<usize> {
             }
         });
     }
-    let enough = async {
-        while acknowledged.borrow().iter().any(|count| *count < 20) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tasks.run_until(enough).await;
+    let has_enough = async || acknowledged.borrow().iter().all(|count| *count >= 20);
+    tasks.run_until(wait::until_async("writes succeed", has_enough)).await;
     is_killed.set(true);
     server.kill();
     tasks.await;
@@ -124,10 +119,7 @@ fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
             cluster.members[leader].kill();
             let other = (leader + 1) % 3;
             let channel = connect(&addresses[other]).await;
-            let until = Instant::now() + CLUSTER_TIMEOUT;
-            while let Err(status) = write(&channel, "key", "without it").await {
-                assert!(Instant::now() < until, "{status:?}");
-            }
+            wait::until_async("a write", async || write(&channel, "key", "without it").await).await;
             cluster.members[leader].restart();
             assert_eq!(read(&connect(&addresses[leader]).await, "key").await, b"without it");
             cluster.settle().await;
@@ -172,14 +164,10 @@ fn member_serves_with_a_low_memlock_limit() {
     command.stderr(log.reopen().expect("a second handle"));
     let _child = KillOnDrop(command.spawn().expect("a process"));
     let output = || std::fs::read_to_string(log.path()).expect("a log");
-    let until = Instant::now() + CLUSTER_TIMEOUT;
-    while !server
-        .http_get("/health")
-        .is_ok_and(|response| response.contains("\"health\":\"true\""))
-    {
-        assert!(Instant::now() < until, "{}", output());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the member is healthy", || {
+        let health = server.http_get("/health").unwrap_or_default();
+        health.contains("\"health\":\"true\"").then_some(()).ok_or_else(output)
+    });
     let output = output();
     if output.contains("io_uring") {
         assert!(

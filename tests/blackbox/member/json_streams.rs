@@ -3,13 +3,13 @@
 use crate::large_writes::{delete_all, fill, start_small};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use ringd::proto::v3lockpb::{LockRequest, LockResponse};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A watch of the prefix `key/`.
@@ -110,14 +110,6 @@ fn post_with_thousands_of_stream_messages_gets_every_response() {
     }
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT / 3;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 #[test]
 fn disconnect_is_noticed_behind_pipelined_bytes() {
     let server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
@@ -147,9 +139,11 @@ fn disconnect_is_noticed_behind_pipelined_bytes() {
             ),
         ]);
     }
-    wait_until("the calls did not begin", || queued() == 3);
+    wait::until("the calls begin", || queued() == 3);
     for (mut client, extra) in clients {
         client.0.get_mut().write_all(&vec![b'G'; extra]).expect("further bytes");
     }
-    wait_until("calls outlive their clients", || queued() == 1 && watches(0));
+    wait::within(TIMEOUT / 3, "the calls end with their clients", || {
+        queued() == 1 && watches(0)
+    });
 }

@@ -5,8 +5,6 @@ use std::{
     fs::File,
     net::TcpStream,
     process::{Child, Command, Stdio},
-    thread,
-    time::{Duration, Instant},
 };
 
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
@@ -14,10 +12,10 @@ use tempfile::TempDir;
 
 use crate::support::{
     certificates::{CertificateAndKey, CertificateAuthority, unwrap_pkcs8},
-    cluster::CLUSTER_TIMEOUT,
     confined::{IoUringSeccompMode, confine},
     http::{HttpResponse, request},
     server::{Program, bound_to_this_thread, ports::ReservedPort, tool},
+    wait,
 };
 
 /// The name of the Kubernetes node.
@@ -117,18 +115,13 @@ impl KubeadmNodeFiles {
         let mut command = self.command(versioned);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let mut pod = Pod(command.spawn().expect("the pod starts"));
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let metrics = ("127.0.0.1", self.metrics.number());
-        while TcpStream::connect(metrics).is_err() || self.probe("/readyz").status != 200 {
-            let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
-            assert!(
-                pod.0.try_wait().expect("wait for a child").is_none(),
-                "the pod exited: {}",
-                log()
-            );
-            assert!(Instant::now() < deadline, "it is not ready: {}", log());
-            thread::sleep(Duration::from_millis(20));
-        }
+        let log = || std::fs::read_to_string(self.path("log")).unwrap_or_default();
+        wait::until("the pod is ready", || {
+            assert_eq!(pod.0.try_wait().expect("wait for a child"), None, "{}", log());
+            let is_ready = TcpStream::connect(metrics).is_ok() && self.probe("/readyz").status == 200;
+            is_ready.then_some(()).ok_or_else(log)
+        });
         pod
     }
 

@@ -11,6 +11,7 @@ use crate::support::{
     grpc::{Channel, Status},
     incompressible, number_from_environment,
     server::{Program, Server},
+    wait,
 };
 use prost::Message;
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
@@ -222,18 +223,11 @@ fn lists_stay_within_the_memory_budget() {
 /// Retries a call that may have to wait for memory held by others. With a slow disk that wait can exceed the server's
 /// limit, and the call fails with "too many requests".
 async fn retry_until_memory_is_free<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
-    let began = Instant::now();
-    loop {
-        match call().await {
-            Err(status) if status.message == TOO_MANY_REQUESTS => {
-                assert!(
-                    began.elapsed() < MEMORY_TIMEOUT,
-                    "no memory is available after {MEMORY_TIMEOUT:?}"
-                );
-            }
-            response => return response,
-        }
-    }
+    wait::within_async(MEMORY_TIMEOUT, "free memory", async || match call().await {
+        Err(status) if status.message == TOO_MANY_REQUESTS => None,
+        response => Some(response),
+    })
+    .await
 }
 
 /// Many clients request all keys, sorted and unsorted, unary and streamed, and read nothing. The smallest budget holds,

@@ -2,9 +2,9 @@
 
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const KEYS: usize = 1000;
 /// Short-lived versions written between two lasting keys, so that every B-tree leaf has only a few current versions.
@@ -101,12 +101,15 @@ fn old_versions_leave_the_page_cache_and_are_still_read() {
     block_on(async {
         let channel = Channel::connect(&server.address()).await.expect("a connection");
         read_live(&channel).await;
-        let (live, began) = ((KEYS * value(0).len()) as f64, Instant::now());
-        while !(live..3.0 * live).contains(&metric(&server, USED)) {
-            let used = metric(&server, USED);
-            assert!(began.elapsed() < Duration::from_secs(60), "{used} bytes for {live}");
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        let live = (KEYS * value(0).len()) as f64;
+        wait::until_async(
+            &format!("the cache holds one to three times {live} bytes"),
+            async || {
+                let used = metric(&server, USED);
+                (live..3.0 * live).contains(&used).then_some(()).ok_or(used)
+            },
+        )
+        .await;
         let misses = metric(&server, MISSES);
         assert!(misses > 0.0);
         read_live(&channel).await;

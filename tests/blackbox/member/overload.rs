@@ -4,17 +4,15 @@
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Puts that the flooding client always has in flight.
 const IN_FLIGHT: usize = ringd::limits::flow::WRITES_IN_FLIGHT_MAX + 500;
 /// A slow WAL sync, relative to the usual client timeout of five seconds.
 const SYNC: Duration = Duration::from_millis(1500);
-/// A generous timeout for steps that take a few seconds.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESOURCE_EXHAUSTED: i32 = 8;
 
@@ -44,14 +42,6 @@ impl FloodingClient {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
-        }
-    }
-
-    async fn wait_until(&self, what: &str, holds: impl Fn() -> bool) {
-        let began = Instant::now();
-        while !holds() {
-            assert!(began.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -87,18 +77,18 @@ fn slow_wal_sheds_only_excess_writes() {
         files.delay_syncs(SYNC);
         let flood = FloodingClient::default();
         let checks = async {
-            flood.wait_until("a write is refused", || flood.refused.get() > 0).await;
+            wait::until_async("a write is refused", async || flood.refused.get() > 0).await;
             check_other_requests(&flooded, &other).await;
             files.delay_syncs(Duration::ZERO);
             // Once the WAL is fast again, no more writes are rejected.
             let (refused, since) = (Cell::new(0), Cell::new(0));
-            let has_recovered = || {
+            let has_recovered = async || {
                 if refused.replace(flood.refused.get()) != flood.refused.get() {
                     since.set(flood.accepted.get());
                 }
                 flood.accepted.get() > since.get() + 3 * IN_FLIGHT
             };
-            flood.wait_until("all writes are accepted", has_recovered).await;
+            wait::until_async("all writes are accepted", has_recovered).await;
             flood.is_over.set(true);
         };
         futures::join!(flood.run(&flooded), checks);

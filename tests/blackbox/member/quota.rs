@@ -1,7 +1,5 @@
 //! A member that is repeatedly filled to its quota and emptied, without an operator who disarms its alarm.
 
-use std::time::{Duration, Instant};
-
 use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
@@ -10,13 +8,12 @@ use crate::support::{
     grpc::{Channel, Status},
     incompressible,
     server::{Program, Server},
+    wait,
 };
 
 const ROUNDS: usize = 20;
 const VALUE_BYTES: usize = 200_000;
 const QUOTA_BYTES: i64 = 16 << 20;
-/// How long writes may still be rejected after space was freed, on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn put_one(channel: &Channel, key: String) -> Result<pb::PutResponse, Status> {
     channel.call(PUT, &put(&key, incompressible(&key, VALUE_BYTES))).await
@@ -58,11 +55,8 @@ fn writes_resume_without_a_disarm_after_each_full_quota() {
             };
             let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
             // Writes resume once checkpoints have removed the compacted records from the file.
-            let until = Instant::now() + TIMEOUT;
-            while let Err(refused) = put_one(&channel, "between".into()).await {
-                assert!(Instant::now() < until, "no space after round {round}: {refused:?}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            let what = format!("space after round {round}");
+            wait::until_async(&what, async || put_one(&channel, "between".into()).await).await;
         }
     });
 }

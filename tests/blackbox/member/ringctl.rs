@@ -14,7 +14,7 @@ mod restored;
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, cli::ringctl_path, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +22,7 @@ use std::process::Command;
 const LEASE: i64 = 0x77;
 
 pub fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut command = Command::new(ringctl_path());
     command.args(arguments);
     command
 }

@@ -1,7 +1,7 @@
 //! ringctl's TLS flags take what etcdctl's take: pipes, and X.509 v1 certificates.
 
 use crate::support::certificates::{CertificateAndKey, CertificateAuthority, TlsFiles, as_args};
-use crate::support::cli::RINGCTL;
+use crate::support::cli::ringctl_path;
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
 use rcgen::{KeyPair, SigningKey};
@@ -15,7 +15,7 @@ fn ringctl(server: &Server, files: &TlsFiles, line: &str) -> ProcessOutput {
     let mut command = Command::new("bash");
     let flags = format!("--endpoints=https://{} --command-timeout=30s", server.address());
     command.current_dir(files.path("")).arg("-c");
-    command.arg(format!("exec \"$0\" {flags} {line}")).arg(RINGCTL);
+    command.arg(format!("exec \"$0\" {flags} {line}")).arg(ringctl_path());
     ProcessOutput::of(command)
 }
 

@@ -1,9 +1,9 @@
 //! The scrubber finds corruption that no request reads, and the member rewrites what it has in memory.
 
-use crate::support::corruption::{alarmed, eventually, flip_bit, flip_bit_at};
+use crate::support::corruption::{alarmed, flip_bit, flip_bit_at};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 
@@ -35,7 +35,7 @@ async fn defragment(server: &Server) {
 async fn whole_pass(server: &Server) {
     for _ in 0..2 {
         let before = metric(server, LAST_PASS);
-        eventually("a pass completes", async || metric(server, LAST_PASS) > before).await;
+        wait::until_async("a pass completes", async || metric(server, LAST_PASS) > before).await;
     }
 }
 
@@ -48,7 +48,7 @@ fn corrupt_resident_page_is_found_without_a_request() {
         whole_pass(&server).await;
         flip_bit(&server, 1).await;
         let is_alarmed = async || alarmed(&server).await.is_some_and(|members| !members.is_empty());
-        eventually("the alarm is raised", is_alarmed).await;
+        wait::until_async("the alarm is raised", is_alarmed).await;
         assert!(metric(&server, r#"ringd_scrub_findings_total{file="pages"}"#) >= 1.0);
         assert!(server.log().contains("db.ringd: page "), "{}", server.log());
     });
@@ -71,7 +71,7 @@ fn idle_member_rewrites_its_active_segment_and_meta_pages_and_survives_a_kill() 
             whole_pass(&server).await;
             flip_bit_at(&path.expect("a segment"), offset);
             let rewrites = format!(r#"ringd_corruption_rewrites_total{{file="{file}"}}"#);
-            eventually("the file is rewritten", async || metric(&server, &rewrites) >= 1.0).await;
+            wait::until_async("the file is rewritten", async || metric(&server, &rewrites) >= 1.0).await;
             assert!(metric(&server, &format!(r#"ringd_scrub_findings_total{{file="{file}"}}"#)) >= 1.0);
             assert_eq!(alarmed(&server).await, Some(Vec::new()));
             revision

@@ -1,11 +1,11 @@
 //! SIGTERM and SIGINT: the member stops accepting connections, finishes requests in flight, closes streams, writes a
 //! final checkpoint, and exits with 0 in bounded time, whatever clients do.
 
-use crate::support::block_on;
 use crate::support::etcd;
 use crate::support::frames::{END_STREAM, GOAWAY, HEADERS, RawConnection};
 use crate::support::grpc::{self, Channel, Stream};
 use crate::support::server::{Program, Server};
+use crate::support::{block_on, wait};
 use prost::Message;
 use ringd::pages::{self, PageStore};
 use ringd::proto::etcdserverpb as pb;
@@ -49,11 +49,8 @@ async fn begin_list(server: &Server) -> (Stream, usize) {
 
 /// Waits until connections are refused.
 async fn await_refusal(server: &Server) {
-    let until = Instant::now() + SHUTDOWN_MAX;
-    while TcpStream::connect(server.address()).is_ok() {
-        assert!(Instant::now() < until, "connections are still accepted");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_refused = async || TcpStream::connect(server.address()).is_err();
+    wait::within_async(SHUTDOWN_MAX, "connections are refused", is_refused).await;
 }
 
 /// The revision that the page file holds.
@@ -228,9 +225,7 @@ fn writes_acknowledged_during_shutdown_are_kept() {
         });
         let writers: Vec<_> = writers.collect();
         tokio::time::sleep(Duration::from_millis(500)).await;
-        while writing.get() < writers.len() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait::until_async("every writer has written", async || writing.get() >= writers.len()).await;
         server.signal("TERM");
         let mut acknowledged = Vec::new();
         for writer in writers {

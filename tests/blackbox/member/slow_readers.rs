@@ -3,16 +3,15 @@
 
 use crate::support::grpc::{Channel, Status, Stream};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use std::time::{Duration, Instant};
 
 const KEYS: usize = 200;
 const VALUE_BYTES: usize = 100 << 10;
 /// The client's flow-control window: smaller than one part of any response here.
 const WINDOW: u32 = 64 << 10;
-/// The timeout of `etcdctl compact --physical`.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The grace period for readers must leave time within the five-second timeout of `etcdctl compact --physical`.
+const _: () = assert!(ringd::limits::COMPACTION_READER_GRACE.as_millis() <= 2500);
 const CODE_OUT_OF_RANGE: i32 = 11;
 
 async fn put_all(channel: &Channel, value: u8) -> i64 {
@@ -76,9 +75,9 @@ fn a_compaction_waits_for_no_client() {
             revision,
             physical: true,
         };
-        let began = Instant::now();
-        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
-        assert!(began.elapsed() < TIMEOUT, "it took {:?}", began.elapsed());
+        // No client reads until the compaction has returned, so it would hang if it waited for them.
+        let compacted = tokio::time::timeout(wait::LIMIT, channel.call::<()>(etcd::COMPACT, &compaction)).await;
+        compacted.expect("no wait for the readers").expect("a compaction");
         for call in unary {
             let (bytes, status) = read_to_end(call).await;
             assert_eq!(status, Status::ok());
@@ -128,13 +127,9 @@ async fn wait_for_version(channel: &Channel, version: i64) {
         keys_only: true,
         ..etcd::get("key")
     };
-    let began = Instant::now();
-    loop {
+    wait::until_async(&format!("version {version}"), async || {
         let got: pb::RangeResponse = channel.call(etcd::RANGE, &get).await.expect("a get");
-        if got.kvs.first().is_some_and(|kv| kv.version == version) {
-            return;
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "put {version} had no effect");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+        got.kvs.first().is_some_and(|kv| kv.version == version)
+    })
+    .await;
 }

@@ -4,7 +4,7 @@ use crate::support::grpc::{Channel, Status};
 use crate::support::mount::MountedFileSystem;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible};
+use crate::support::{block_on, etcd, incompressible, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,8 +12,6 @@ use std::time::{Duration, Instant};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TXN_OPERATIONS: usize = 128;
-/// A generous timeout, for loaded machines.
-const EVENTUALLY: Duration = Duration::from_secs(120);
 
 async fn connect(server: &Server) -> Channel {
     Channel::connect(&server.address()).await.expect("a connection")
@@ -66,14 +64,6 @@ async fn count(channel: &Channel, prefix: &str) -> i64 {
     };
     let range: pb::RangeResponse = channel.call(etcd::RANGE, &request).await.expect("a read");
     range.count
-}
-
-fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < EVENTUALLY, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
 }
 
 #[test]
@@ -151,16 +141,12 @@ fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
         assert_eq!(count(&channel, "kept/").await, KEYS as i64 / 10);
         assert_eq!(count(&channel, "gone/").await, 0);
         // Exceed the limit on uncheckpointed changes, which forces a checkpoint that needs the freed space.
-        let (began, mut written) = (Instant::now(), 0);
-        while written < 20 {
-            match put(&channel, &format!("new/{written}"), 1 << 20).await {
-                Ok(_) => written += 1,
-                Err(status) => {
-                    assert_eq!(status.message, NO_SPACE);
-                    assert!(began.elapsed() < EVENTUALLY, "still refused after {written} puts");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-            }
+        for written in 0..20 {
+            wait::until_async("a put is accepted", async || {
+                let response = put(&channel, &format!("new/{written}"), 1 << 20).await;
+                response.inspect_err(|status| assert_eq!(status.message, NO_SPACE))
+            })
+            .await;
         }
     });
 }
@@ -175,7 +161,7 @@ fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
         assert!(server.stop().success());
         server.set_arguments(&[budget]);
         server.spawn().expect("a process");
-        eventually("it is live", || {
+        wait::until("it is live", || {
             server.http_body("/livez").is_ok_and(|body| body == "ok\n")
         });
     };
@@ -195,7 +181,7 @@ fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
         assert!(status.errors.iter().any(|error| error.contains(CAUSE)), "{status:?}");
         assert_eq!(put(&channel, "key", 1).await.expect_err("a refusal").message, NO_SPACE);
     });
-    eventually("NOSPACE is raised", || {
+    wait::until("NOSPACE is raised", || {
         server.http_body("/health").is_ok_and(|body| body.contains("NOSPACE"))
     });
     restart_with(&mut server, advised.expect("a budget"));
@@ -234,7 +220,7 @@ fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
     let began = Instant::now();
     block_on(async { put(&connect(&server).await, "key", 1).await.expect_err("a timeout") });
     files.delay_syncs(Duration::ZERO);
-    eventually("/readyz fails", || get("/readyz") != "ok\n");
+    wait::until("/readyz fails", || get("/readyz") != "ok\n");
     assert!(began.elapsed() >= Duration::from_secs(60));
     let ready = server.http_get("/readyz").expect("a response");
     assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
@@ -245,6 +231,6 @@ fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
     assert!(get("/metrics").contains("\nringd_apply_stalled 1\n"));
     assert_eq!(get("/livez") + &get("/readyz?exclude=apply_progress"), "ok\nok\n");
     assert!(server.log().contains("apply is stalled"), "{}", server.log());
-    eventually("/readyz recovers", || get("/readyz?verbose") == healthy);
+    wait::until("/readyz recovers", || get("/readyz?verbose") == healthy);
     assert!(get("/metrics").contains("\nringd_apply_stalled 0\n"));
 }

@@ -2,24 +2,22 @@
 
 mod collector;
 
-use std::{collections::BTreeSet, thread, time::Duration};
+use std::collections::BTreeSet;
 
 use prost::Message;
 use ringd::proto::{
     etcdserverpb as pb,
     otlp::{KeyValue, Span, Value},
 };
-use tokio::time::Instant;
 
 use self::collector::MockTraceCollector;
 use crate::support::{
     block_on, etcd,
     grpc::Channel,
     server::{Program, Server},
+    wait,
 };
 
-/// Time limit for spans to arrive, on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
 
@@ -113,19 +111,6 @@ fn spans_match_etcd() {
     assert_eq!(ours, exported_by(Program::Reference));
 }
 
-/// Waits for at least `count` spans, and returns them.
-fn wait_for(collector: &MockTraceCollector, count: usize) -> Vec<Span> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let spans = spans(collector);
-        if spans.len() >= count {
-            return spans;
-        }
-        assert!(Instant::now() < deadline, "only {} spans arrived", spans.len());
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Makes more calls than fit in one export request, first without a collector and then with one.
 #[test]
 fn unreachable_collector_only_drops_spans() {
@@ -141,14 +126,12 @@ fn unreachable_collector_only_drops_spans() {
         });
     };
     put_all();
-    let deadline = Instant::now() + TIMEOUT;
-    while !server.log().contains("dropped tracing spans") {
-        assert!(Instant::now() < deadline, "no line in the log:\n{}", server.log());
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the loss is logged", || server.log().contains("dropped tracing spans"));
     collector.listen();
     put_all();
-    let spans = wait_for(&collector, CALLS);
+    let spans = wait::until("all spans arrive", || {
+        Some(spans(&collector)).filter(|spans| spans.len() >= CALLS)
+    });
     let traces: BTreeSet<_> = spans.iter().map(|span| &span.trace_id).collect();
     assert_eq!(traces.len(), spans.len());
     assert!(spans.iter().all(|span| span.parent_span_id.is_empty()));

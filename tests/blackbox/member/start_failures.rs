@@ -1,15 +1,14 @@
 //! Startup failures of the real binary. Each has its own message that says what to do, and an exit code: 2 for an
 //! invalid command line, 1 for a problem with the environment.
 
-use crate::support::confined;
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server, bound_to_this_thread};
+use crate::support::{confined, wait};
 use socket2::{Domain, Socket, Type};
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 /// A command for ringd in a directory, on ports that the system chooses.
 fn ringd(directory: &Path) -> Command {
@@ -159,13 +158,11 @@ fn startup_waits_for_a_port_and_a_lock_to_be_released() {
     let port = TcpListener::bind(server.address()).expect("the server's port");
     let lock = File::open(server.data_directory()).expect("the data directory");
     lock.lock().expect("its lock");
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let waits = |server: &Server| server.log().matches("waiting for its release").count();
     let wait_until_blocked = |server: &mut Server, count: usize| {
-        while waits(server) < count {
-            assert!(server.is_running() && Instant::now() < deadline, "{}", server.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        wait::until("startup is blocked", || {
+            assert!(server.is_running());
+            server.log().matches("waiting for its release").count() >= count
+        });
     };
     server.spawn().expect("it starts");
     wait_until_blocked(&mut server, 1);

@@ -4,14 +4,13 @@
 use crate::compression::{self, MIGRATION_FINISHED, MIGRATION_STARTED};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible, users};
+use crate::support::{block_on, etcd, incompressible, users, wait};
 use prost::Message;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 const KEYS: usize = 200;
 const LEASES: [i64; 3] = [7, 8, 1 << 40];
@@ -227,15 +226,9 @@ fn make() {
 
 /// Polls `/readyz`, because `/health` fails on the stored alarm.
 fn wait_until_ready(server: &Server) {
-    let began = Instant::now();
-    while !server.http_body("/readyz").is_ok_and(|body| body == "ok\n") {
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "the server is not ready: {}",
-            server.log()
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the server is ready", || {
+        server.http_body("/readyz").is_ok_and(|body| body == "ok\n")
+    });
 }
 
 fn assert_recorded_responses(server: &Server, fixture: &Path) {

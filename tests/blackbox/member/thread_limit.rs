@@ -4,21 +4,20 @@
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible, skipped, users};
+use crate::support::{block_on, etcd, incompressible, skipped, users, wait};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::roles::CpuSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const PUTS: usize = 20;
 /// Root is exempt from RLIMIT_NPROC, so the server runs as this user.
 const USER: &str = "--reuid=65534";
 /// Time limit for idle io_uring kernel workers to exit. They do after 5 s; kernels before 6.3 keep the last one.
 const WORKERS_GONE: Duration = Duration::from_secs(25);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server process under a thread limit, killed on drop.
 struct ThreadLimitedServer(Child);
@@ -36,17 +35,6 @@ fn as_user() -> Command {
     command.args([USER, "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]);
     command.args(["--pdeathsig=KILL", "--"]);
     command
-}
-
-fn eventually(bound: Duration, condition: impl Fn() -> bool) -> bool {
-    let began = Instant::now();
-    while !condition() {
-        if began.elapsed() > bound {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(250));
-    }
-    true
 }
 
 /// The thread IDs of the process's io_uring kernel workers.
@@ -84,9 +72,9 @@ fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
     let limited = ThreadLimitedServer(command.spawn().expect("a process"));
     let log = || fs::read_to_string(log).expect("the log");
     let is_healthy = || server.http_get("/health").is_ok_and(|body| body.contains("\"true\""));
-    assert!(eventually(TIMEOUT, is_healthy), "{}", log());
+    wait::until("the server is healthy", || is_healthy().then_some(()).ok_or_else(log));
     let process = limited.0.id();
-    if log().contains("instead of io_uring") || !eventually(WORKERS_GONE, || evict_workers(process)) {
+    if log().contains("instead of io_uring") || wait::try_within(WORKERS_GONE, || evict_workers(process)).is_err() {
         skipped("a ring without kernel workers");
         return None;
     }

@@ -21,7 +21,7 @@ use crate::support::{
     grpc::Channel,
     http,
     server::{Program, Server},
-    users,
+    users, wait,
 };
 
 const OK: &str = "HTTP/1.1 200 OK";
@@ -175,8 +175,13 @@ fn certificate_that_is_revoked_during_its_handshake_is_rejected() {
         (attempt, rest)
     });
     files.write("crl", authority.revoke([&revoked]).der());
-    // After this pause the server has checked the open connections against the new CRL.
+    // The handshakes must outlast the server's check of its open connections against the new CRL.
     sleep(Duration::from_secs(2));
+    for address in [server.address(), server.peer_address()] {
+        wait::until("the CRL is reloaded", || {
+            served(&address, &authority.client(Some(&revoked))).is_err()
+        });
+    }
     for (attempt, rest) in attempts {
         assert_eq!(attempt.finish(&rest).ok(), None);
     }
@@ -278,10 +283,9 @@ fn rejections_are_logged_once_with_their_reason_and_closed_connections_not_at_al
         "is not among the allowed ones",
         "certificate signed by unknown authority",
     ];
-    while !reasons.iter().all(|reason| server.log().contains(reason)) {
-        assert!(began.elapsed() < Duration::from_secs(20), "{}", server.log());
-        sleep(Duration::from_millis(20));
-    }
+    wait::until("both reasons are logged", || {
+        reasons.iter().all(|reason| server.log().contains(reason))
+    });
     let log = server.log();
     let lines: Vec<&str> = log
         .lines()

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::{JoinHandle, LocalSet},
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
 use crate::support::{
@@ -24,6 +24,7 @@ use crate::support::{
     http::status_with_tls,
     number_from_environment,
     server::{Program, Server, ports::ReservedPort},
+    wait,
 };
 
 /// Time limit for the server to act on changed files, which it polls every two seconds.
@@ -147,15 +148,6 @@ fn handshake(address: &str, client: &Arc<ClientConfig>) -> io::Result<(Vec<u8>, 
     Ok((presented, connection.handshake_kind() == Some(HandshakeKind::Resumed)))
 }
 
-/// Waits until a condition holds.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + RELOAD_TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}: not within {RELOAD_TIMEOUT:?}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// Clients with valid certificates that run until `is_over`: one keeps its connection, and one keeps reconnecting.
 struct BackgroundClients {
     is_over: Rc<Cell<bool>>,
@@ -252,7 +244,7 @@ async fn rotate(secret: &mut MountedSecret, pki: &mut Pki, server: &Server, roun
     let (_, valid) = pki.client(&pki.authority);
     let (presented, _) = handshake(&address, &valid).expect("a handshake");
     assert_eq!(presented, own.certificate.der().to_vec());
-    until("a revoked client's connection is closed", async || {
+    wait::within_async(RELOAD_TIMEOUT, "a revoked client's connection is closed", async || {
         write(&connection, "revoked", round).await.is_err()
     })
     .await;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use prost::Message;
 use ringd::proto::authpb::{UserAddOptions, permission::Type};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
-use tokio::time::{Instant, sleep};
 
 use crate::support::{
     block_on,
@@ -16,6 +15,7 @@ use crate::support::{
     http::response_with_tls,
     server::{Program, Server},
     users::{self, AuthTokenClient},
+    wait,
 };
 
 const DENIED: &str = "etcdserver: permission denied";
@@ -301,11 +301,12 @@ fn jwt_is_invalidated_by_a_new_key_or_password() {
             .await
             .expect("a read");
         std::fs::write(secret.path(), "another").expect("it is written");
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while ann.call::<pb::RangeResponse>(&channel, etcd::RANGE, &get).await.is_ok() {
-            assert!(Instant::now() < deadline, "the old key is still accepted");
-            sleep(Duration::from_millis(100)).await;
-        }
+        let is_rejected = async || {
+            ann.call::<pb::RangeResponse>(&channel, etcd::RANGE, &get)
+                .await
+                .is_err()
+        };
+        wait::within_async(Duration::from_secs(20), "the old key is rejected", is_rejected).await;
     });
 }
 

@@ -18,6 +18,7 @@ use crate::support::{
     grpc::{Channel, Stream},
     number_from_environment,
     server::Server,
+    wait,
 };
 use ringd::proto::etcdserverpb as pb;
 use tokio::{
@@ -318,10 +319,9 @@ fn watch_under_load(flags: &[&str], streams_per_connection: usize) {
         rate
     }));
     let all_put = Instant::now();
-    while !reading.iter().all(|thread| thread.is_finished()) {
-        assert!(all_put.elapsed() < load.catch_up, "the watches do not catch up");
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait::within(load.catch_up, "the watches catch up", || {
+        reading.iter().all(|thread| thread.is_finished())
+    });
     let (took, lag) = (began.elapsed(), all_put.elapsed());
     let progress = reading
         .into_iter()

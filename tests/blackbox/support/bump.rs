@@ -1,6 +1,6 @@
 //! Shared by the tests of `snapshot restore --bump-revision`.
 
-use super::cli::{CliProgram, RINGCTL};
+use super::cli::{CliProgram, ringctl_path};
 use super::exited::ProcessOutput;
 use super::grpc::Channel;
 use super::server::{Program, Server, tool};
@@ -16,7 +16,7 @@ pub const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 /// for a single-node server.
 pub fn restore(server: &Server, file: &Path, cluster: Option<&str>, flags: &[&str]) {
     let mut command = match server.program() {
-        Program::Ringd => Command::new(RINGCTL),
+        Program::Ringd => Command::new(ringctl_path()),
         _ => Command::new(tool("reference/etcdutl")),
     };
     let own_url = cluster.map_or("http://127.0.0.1:2380".to_string(), |_| server.peer_url());

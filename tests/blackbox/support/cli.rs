@@ -1,11 +1,15 @@
 //! The command-line clients: two versions of etcdctl, and ringctl in its place.
 
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::server::tool;
 
-pub const RINGCTL: &str = env!("CARGO_BIN_EXE_ringctl-under-test");
+/// The ringctl binary: `RINGCTL_BINARY`, or else the one that is built with the tests.
+pub fn ringctl_path() -> PathBuf {
+    std::env::var_os("RINGCTL_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_ringctl-under-test").into(), PathBuf::from)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CliProgram {
@@ -22,7 +26,7 @@ impl CliProgram {
         let mut command = match self {
             CliProgram::Etcdctl => Command::new(tool("reference/etcdctl")),
             CliProgram::Etcdctl351 => Command::new(tool("etcd-3.5.1/etcdctl")),
-            CliProgram::Ringctl => Command::new(RINGCTL),
+            CliProgram::Ringctl => Command::new(ringctl_path()),
         };
         command.arg0("etcdctl").env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());

@@ -1,11 +1,6 @@
 //! Clusters of servers as child processes: of ringd, of etcd, or mixed.
 
-use std::{
-    collections::BTreeMap,
-    process::Stdio,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, process::Stdio, time::Duration};
 
 use ringd::proto::etcdserverpb as pb;
 
@@ -14,6 +9,7 @@ use super::{
     etcd::{MOVE_LEADER, STATUS},
     grpc::{Channel, Status},
     server::{InitialCluster, Program, Server},
+    wait,
 };
 
 /// Time limit for a cluster to converge, on a loaded machine.
@@ -138,13 +134,9 @@ impl Cluster {
         if self.members.len() < 2 || !self.members.iter().all(is_started_ringd) {
             return;
         }
-        let deadline = Instant::now() + Duration::from_secs(2);
         let is_off = |metrics: String| metrics.contains(r#"ringd_cluster_feature_enabled{name="failover"} 0"#);
-        for member in &self.members {
-            while member.http_body("/metrics").is_ok_and(is_off) && Instant::now() < deadline {
-                thread::sleep(Duration::from_millis(20));
-            }
-        }
+        let is_on = |member: &Server| !member.http_body("/metrics").is_ok_and(is_off);
+        let _ = wait::try_within(Duration::from_secs(2), || self.members.iter().all(is_on));
     }
 
     /// The sum of a member's series whose names start with `series`.
@@ -163,6 +155,16 @@ impl Cluster {
     /// Runs etcdctl 3.7.5 against these members, or against all if the list is empty.
     pub fn etcdctl(&self, members: &[usize], arguments: &[&str]) -> CommandOutput {
         self.run_cli(CliProgram::Etcdctl, members, arguments)
+    }
+
+    /// Repeats an etcdctl `member` command until it succeeds, and returns its output. Adding or removing a member
+    /// requires the others to be connected for some seconds, and promoting a learner requires it to have caught up.
+    #[track_caller]
+    pub fn change_membership(&self, member: usize, arguments: &[&str]) -> String {
+        wait::until(&arguments.join(" "), || match self.etcdctl(&[member], arguments) {
+            CommandOutput { code: Some(0), out, .. } => Ok(out),
+            failed => Err(failed),
+        })
     }
 
     /// Runs a command-line client against these members, or against all if the list is empty.
@@ -195,43 +197,47 @@ impl Cluster {
 
     /// Waits for a leader that responds and that a majority reports, and returns it.
     pub async fn leader(&self) -> usize {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        wait::until_async("a leader", async || {
             let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-            let mut own = Vec::new();
+            let (mut own, mut states) = (Vec::new(), Vec::new());
             for member in 0..self.members.len() {
-                if let Some(status) = self.status(member).await {
-                    *votes.entry(status.leader).or_default() += 1;
-                    own.push((member, status.header.map_or(0, |header| header.member_id)));
-                }
+                let Some(status) = self.status(member).await else {
+                    states.push(format!("member {member} does not respond"));
+                    continue;
+                };
+                let id = status.header.map_or(0, |header| header.member_id);
+                *votes.entry(status.leader).or_default() += 1;
+                own.push((member, id));
+                states.push(format!(
+                    "member {member} is {id:x}: leader {:x}, term {}, index {}, {:?}",
+                    status.leader, status.raft_term, status.raft_index, status.errors
+                ));
             }
             let majority = self.members.len() / 2 + 1;
             let leader = votes.iter().find(|(id, count)| **id != 0 && **count >= majority);
             let leader = leader.and_then(|(leader, _)| own.iter().find(|(_, id)| id == leader));
-            if let Some((member, _)) = leader {
-                return *member;
-            }
-            assert!(Instant::now() < deadline, "no leader: {votes:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            leader.map(|(member, _)| *member).ok_or(states)
+        })
+        .await
     }
 
     /// Transfers leadership to `member`.
     pub async fn transfer_leadership(&self, member: usize) {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        wait::until_async("leadership moves", async || {
             let leader = self.leader().await;
             if leader == member {
-                return;
+                return Ok(());
             }
-            let target = self.id(member).await;
+            let target_id = self.id(member).await;
             let channel = Channel::connect(&self.members[leader].address())
                 .await
                 .expect("a connection");
-            let request = pb::MoveLeaderRequest { target_id: target };
-            let moved: Result<pb::MoveLeaderResponse, Status> = channel.call(MOVE_LEADER, &request).await;
-            assert!(Instant::now() < deadline, "leadership is not moved: {moved:?}");
-        }
+            let moved: Result<pb::MoveLeaderResponse, Status> =
+                channel.call(MOVE_LEADER, &pb::MoveLeaderRequest { target_id }).await;
+            // The next attempt checks that a majority has followed.
+            Err(moved)
+        })
+        .await;
     }
 
     /// A member's id.
@@ -242,8 +248,7 @@ impl Cluster {
 
     /// Waits until all running members have the same revision and hash. No client may be writing.
     pub async fn settle(&mut self) {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        wait::until_async("the members have the same hash", async || {
             let mut hashes = Vec::new();
             for member in 0..self.members.len() {
                 if !self.members[member].is_running() {
@@ -258,12 +263,10 @@ impl Cluster {
                 let summary = |hash: pb::HashKvResponse| (hash.hash, hash.compact_revision, revision(&hash));
                 hashes.push(hash.map(summary).ok());
             }
-            if hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0]) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "members differ: {hashes:?}");
-            thread::sleep(Duration::from_millis(50));
-        }
+            let are_equal = hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0]);
+            are_equal.then_some(()).ok_or(hashes)
+        })
+        .await;
     }
 }
 

@@ -39,23 +39,26 @@ pub fn without_io_uring(command: &mut Command, errno: i32) {
 
 /// Runs `test` on a thread with a seccomp filter for `io_uring_setup`. Processes started there inherit the filter.
 pub fn confine(io_uring: IoUringSeccompMode, test: impl FnOnce() + Send + 'static) {
-    let confined = thread::spawn(move || {
+    on_new_thread(move || {
         filter(libc::SYS_io_uring_setup as u32, io_uring.action()).expect("a filter for this thread");
         test();
     });
-    if let Err(panic) = confined.join() {
-        std::panic::resume_unwind(panic);
-    }
 }
 
 /// Runs `test` on a thread in a new network namespace, which processes started there inherit. It has only the loopback
 /// device, and all ports are free. Reports a skip if that is not permitted.
 pub fn in_network_namespace(test: impl FnOnce() + Send + 'static) {
-    let alone = thread::spawn(move || match make_network() {
+    on_new_thread(move || match make_network() {
         Ok(()) => test(),
         Err(error) => super::skipped(&format!("a network namespace: {error}")),
     });
-    if let Err(panic) = alone.join() {
+}
+
+/// Runs `test` to its end on a new thread, which keeps the test's name for panics and skips.
+fn on_new_thread(test: impl FnOnce() + Send + 'static) {
+    let name = thread::current().name().unwrap_or_default().to_string();
+    let thread = thread::Builder::new().name(name).spawn(test).expect("a thread");
+    if let Err(panic) = thread.join() {
         std::panic::resume_unwind(panic);
     }
 }

@@ -4,7 +4,7 @@ use super::exited::ProcessOutput;
 use super::grpc::Channel;
 use super::server::{Program, Server};
 use super::users::{self, AuthTokenClient};
-use super::{block_on, etcd, incompressible};
+use super::{block_on, cli::ringctl_path, etcd, incompressible, wait};
 use prost::Message;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb as pb;
@@ -12,18 +12,17 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Flags with which etcd commits its database only when it must, so that a kill leaves the WAL far ahead. They also
 /// avoid a bug of 3.5.1, whose periodic commit can record an entry as applied before it is.
 pub const LAZY_COMMITS: [&str; 2] = ["--backend-batch-interval=1h", "--backend-batch-limit=1000000"];
-const TIMEOUT: Duration = Duration::from_secs(60);
 const LEASE: i64 = 0x77;
 const COMPACTED_AT: i64 = 20;
 
 /// ringctl with these arguments, on the server's data directory.
 pub fn ringctl(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut command = Command::new(ringctl_path());
     command.args(arguments).arg("--data-dir").arg(server.data_directory());
     command
 }
@@ -66,19 +65,13 @@ pub struct RootUserConnection {
 impl RootUserConnection {
     /// Waits until the server accepts the login. Unlike a health check, that works while an alarm is raised.
     pub async fn open(server: &Server) -> RootUserConnection {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let attempt = async {
-                let channel = Channel::connect(&server.address()).await.ok()?;
-                let client = AuthTokenClient::login(&channel, "root", "root").await.ok()?;
-                Some(RootUserConnection { channel, client })
-            };
-            if let Ok(Some(session)) = tokio::time::timeout(Duration::from_secs(10), attempt).await {
-                return session;
-            }
-            assert!(Instant::now() < deadline, "no login at {:?}", server.program());
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let log_in = async || {
+            let channel = Channel::connect(&server.address()).await.ok()?;
+            let client = AuthTokenClient::login(&channel, "root", "root").await.ok()?;
+            Some(RootUserConnection { channel, client })
+        };
+        let attempt = async || tokio::time::timeout(Duration::from_secs(10), log_in()).await.ok()?;
+        wait::until_async("root logs in", attempt).await
     }
 
     /// Makes a call that must succeed.
@@ -227,11 +220,7 @@ pub async fn kill_under_load(
         }
     };
     let kill = async {
-        let deadline = Instant::now() + TIMEOUT;
-        while count() < 150 {
-            assert!(Instant::now() < deadline, "the writes do not succeed");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        wait::until_async("writes succeed", async || count() >= 150).await;
         before_kill(&root).await;
         let mut durable_count = usize::MAX;
         if server.program() == Program::Etcd351 {

@@ -3,13 +3,12 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use ringd::proto::etcdserverpb as pb;
 
 use super::grpc::Channel;
 use super::server::Server;
-use super::{etcd, incompressible};
+use super::{etcd, incompressible, wait};
 
 /// With this budget, only a few MiB of values stay in memory.
 pub const SMALL_BUDGET: &str = "--memory-budget=64MiB";
@@ -18,7 +17,6 @@ pub const KEYS: usize = 240;
 /// A key whose value is neither among the oldest nor among the newest.
 pub const KEY_ON_DISK: usize = KEYS / 4;
 const VALUE_BYTES: usize = 100_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes the keys `0`, `1` and so on.
 pub async fn fill(server: &Server) {
@@ -50,7 +48,7 @@ pub async fn flip_bit(server: &Server, key: usize) {
     let path = server.data_directory().join("member/snap/db.ringd");
     let value = incompressible(key, VALUE_BYTES);
     let mut offset = None;
-    eventually("the value is in the page file", async || {
+    wait::until_async("the value is in the page file", async || {
         let bytes = fs::read(&path).expect("the page file");
         let mut blocks = (0..bytes.len().saturating_sub(16)).step_by(VALUE_BYTES / 2);
         offset = blocks.find(|at| is_part_of(&bytes[*at..at + 16], &value));
@@ -83,13 +81,4 @@ pub async fn alarmed(server: &Server) -> Option<Vec<u64>> {
     };
     let listed: pb::AlarmResponse = channel.call(etcd::ALARM, &list).await.ok()?;
     Some(listed.alarms.iter().map(|alarm| alarm.member_id).collect())
-}
-
-/// Waits until `condition` holds.
-pub async fn eventually(expected: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !condition().await {
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {expected}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }

@@ -1,10 +1,10 @@
 //! Runs programs that are expected to exit by themselves, and captures their exit code and output.
 
+use super::wait;
 use std::{
     fs,
     process::{Command, Stdio},
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// Time limit for a program to exit by itself.
@@ -31,20 +31,14 @@ impl ProcessOutput {
             .stderr(file);
         let mut child = command.spawn().expect("the program starts");
         let output = || String::from_utf8_lossy(&fs::read(&path).expect("the output")).into_owned();
-        let until = Instant::now() + EXIT_TIMEOUT;
-        loop {
-            if let Some(status) = child.try_wait().expect("wait for a child") {
-                return Self {
-                    code: status.code(),
-                    output: output(),
-                };
-            }
-            if Instant::now() > until {
-                child.kill().expect("kill a child");
-                child.wait().expect("wait for a child");
-                panic!("{command:?} did not exit within {EXIT_TIMEOUT:?}: {}", output());
-            }
-            thread::sleep(Duration::from_millis(10));
+        let Ok(status) = wait::try_within(EXIT_TIMEOUT, || child.try_wait().expect("wait for a child")) else {
+            child.kill().expect("kill a child");
+            child.wait().expect("wait for a child");
+            panic!("{command:?} did not exit within {EXIT_TIMEOUT:?}: {}", output());
+        };
+        Self {
+            code: status.code(),
+            output: output(),
         }
     }
 

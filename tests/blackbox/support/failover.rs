@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
-    cluster::CLUSTER_TIMEOUT,
     grpc::{Channel, Status, Stream},
+    wait,
 };
 
 /// The timeout of one attempt, before a retrying call tries the next member.
@@ -33,16 +33,7 @@ impl FailoverClient {
 
     /// Tries the members in turn until a call succeeds.
     pub async fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> R {
-        let deadline = Instant::now() + 2 * CLUSTER_TIMEOUT;
-        loop {
-            match self.once(path, request, ATTEMPT_TIMEOUT).await {
-                Ok(response) => return response,
-                Err(problem) => {
-                    assert!(Instant::now() < deadline, "the call fails on every member: {problem:?}");
-                    sleep(Duration::from_millis(20)).await;
-                }
-            }
-        }
+        wait::until_async(path, async || self.once(path, request, ATTEMPT_TIMEOUT).await).await
     }
 
     /// Calls the current member once. After an error or a timeout, the next call goes to the next member.

@@ -26,9 +26,13 @@ pub mod server;
 pub mod updates;
 pub mod users;
 
+pub use server::wait;
+
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
+use std::sync::Mutex;
 
 use rand::{RngCore, SeedableRng};
 
@@ -68,8 +72,13 @@ pub fn number_from_environment(name: &str, default: u64) -> u64 {
     }
 }
 
-/// Reports that a test is skipped, and why. Avoids `eprintln!`, whose output is hidden when a test passes.
+/// Reports that the calling thread's test is skipped, and why, in one line per test. `scripts/test` counts these lines.
 pub fn skipped(requirement: &str) {
-    let line = format!("SKIPPED, not available on this machine: {requirement}\n");
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error");
+    static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let test = std::thread::current().name().unwrap_or("an unnamed thread").to_string();
+    let line = format!("SKIPPED, {test} needs {}\n", requirement.replace('\n', " "));
+    if REPORTED.lock().expect("not poisoned").insert(test) {
+        // The output of `eprintln!` is hidden when a test passes.
+        std::io::stderr().write_all(line.as_bytes()).expect("standard error");
+    }
 }

@@ -3,20 +3,25 @@
 //!
 //! A cut applies to the traffic from one member to another, regardless of which opened the connection. Bytes in flight
 //! and connection closes are held until the cut is healed, so a member sees only silence. A connection's owner is
-//! looked up in `/proc`, because not every peer request names its sender.
+//! looked up in the kernel, because not every peer request names its sender.
+//!
+//! That lookup must be cheap and must not delay forwarding. Members redial connections that stay silent, so a proxy
+//! that falls behind gets ever more connections to look up, and does not recover.
 
 use std::{
+    collections::BTreeMap,
     fs,
-    io::{Error, Result},
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener},
+    io::{Error, Read, Result},
+    net::{SocketAddr, TcpListener},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     thread,
     time::Duration,
 };
 
+use socket2::{Socket, Type};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -34,46 +39,47 @@ const PIECE: usize = 64 * 1024;
 /// Whether the traffic from the member at the first index to the member at the second is blocked.
 type CutMatrix = Vec<Vec<bool>>;
 
-/// A proxy in front of every member of a cluster. They run until the test process exits.
-pub struct PeerTrafficProxies {
+/// A proxy in front of every member of a cluster. They run until the test process exits. If the test is failing,
+/// dropping them prints what became of their connections.
+pub struct PeerTrafficProxies(Arc<ProxyState>);
+
+/// The state that the proxies of a cluster share.
+struct ProxyState {
     cuts: watch::Sender<CutMatrix>,
-    processes: Arc<[AtomicU32]>,
-    delay_ms: Arc<AtomicU64>,
+    processes: Vec<AtomicU32>,
+    delay_ms: AtomicU64,
     severed: watch::Sender<()>,
+    /// How often each event occurred at the proxy of each member.
+    events: Mutex<BTreeMap<(usize, String), u64>>,
 }
 
 impl PeerTrafficProxies {
     /// Routes the peer traffic of a cluster through proxies. Call this before it is bootstrapped.
     pub fn between(cluster: &mut Cluster) -> Self {
         let count = cluster.members.len();
-        let (cuts, _) = watch::channel(vec![vec![false; count]; count]);
-        let processes: Arc<[AtomicU32]> = (0..count).map(|_| AtomicU32::new(0)).collect();
-        let delay_ms = Arc::new(AtomicU64::new(0));
-        let (severed, _) = watch::channel(());
+        let state = Arc::new(ProxyState {
+            cuts: watch::Sender::new(vec![vec![false; count]; count]),
+            processes: (0..count).map(|_| AtomicU32::new(0)).collect(),
+            delay_ms: AtomicU64::new(0),
+            severed: watch::Sender::new(()),
+            events: Mutex::default(),
+        });
         for (to, member) in cluster.members.iter_mut().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
             member.advertise_peers_at(listener.local_addr().expect("an address"));
             let proxy = PeerTrafficProxy {
                 to,
                 member: member.peer_address(),
-                cuts: cuts.clone(),
-                processes: processes.clone(),
-                delay_ms: delay_ms.clone(),
-                severed: severed.clone(),
+                state: state.clone(),
             };
-            thread::spawn(move || proxy.run(listener));
+            thread::spawn(move || super::block_on(proxy.run(listener)));
         }
-        Self {
-            cuts,
-            processes,
-            delay_ms,
-            severed,
-        }
+        Self(state)
     }
 
     /// Registers the members' process ids. Connections from other processes are not forwarded.
     pub fn register_processes(&self, cluster: &Cluster) {
-        for (process, member) in self.processes.iter().zip(&cluster.members) {
+        for (process, member) in self.0.processes.iter().zip(&cluster.members) {
             let id = if member.is_started() { member.process_id() } else { 0 };
             process.store(id, Ordering::SeqCst);
         }
@@ -81,117 +87,178 @@ impl PeerTrafficProxies {
 
     /// Cuts the traffic from one member to another.
     pub fn cut(&self, from: usize, to: usize) {
-        self.cuts.send_modify(|cuts| cuts[from][to] = true);
+        self.0.cuts.send_modify(|cuts| cuts[from][to] = true);
     }
 
     /// Adds this latency in each direction.
     pub fn delay(&self, time: Duration) {
-        self.delay_ms.store(time.as_millis() as u64, Ordering::SeqCst);
+        self.0.delay_ms.store(time.as_millis() as u64, Ordering::SeqCst);
     }
 
     /// Closes all connections between members. They may open new ones.
     pub fn sever(&self) {
-        self.severed.send_replace(());
+        self.0.severed.send_replace(());
     }
 
     /// Unblocks the traffic between all members.
     pub fn heal(&self) {
-        self.cuts
+        self.0
+            .cuts
             .send_modify(|cuts| cuts.iter_mut().for_each(|cuts| cuts.fill(false)));
     }
 }
 
+impl Drop for PeerTrafficProxies {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!(
+                "--- proxies ---\ncuts: {:?}\nprocesses: {:?}",
+                *self.0.cuts.borrow(),
+                self.0.processes
+            );
+            for ((to, event), count) in self.0.events.lock().expect("not poisoned").iter() {
+                eprintln!("to member {to}: {count} times {event}");
+            }
+        }
+    }
+}
+
 /// The proxy in front of one member.
+#[derive(Clone)]
 struct PeerTrafficProxy {
     to: usize,
     member: String,
-    cuts: watch::Sender<CutMatrix>,
-    processes: Arc<[AtomicU32]>,
-    delay_ms: Arc<AtomicU64>,
-    severed: watch::Sender<()>,
+    state: Arc<ProxyState>,
 }
 
 impl PeerTrafficProxy {
-    fn run(self, listener: TcpListener) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime for a proxy").block_on(async {
-            listener.set_nonblocking(true).expect("a listener that does not block");
-            let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
-            while let Ok((stream, _)) = listener.accept().await {
-                // If no member's process has the connecting socket, the connection has already been closed.
-                let Ok(Some(from)) = self.owner(&stream) else { continue };
-                let (outbound, inbound) = (self.link(from, self.to), self.link(self.to, from));
-                let forwarding = forward(stream, self.member.clone(), outbound, inbound);
-                let mut severed = self.severed.subscribe();
-                tokio::spawn(async move {
-                    tokio::select! {
-                        _ = forwarding => {}
-                        _ = severed.changed() => {}
-                    }
-                });
-            }
-        });
-    }
-
-    fn link(&self, from: usize, to: usize) -> DirectedPeerLink {
-        let cuts = self.cuts.subscribe();
-        let delay_ms = self.delay_ms.clone();
-        DirectedPeerLink {
-            from,
-            to,
-            cuts,
-            delay_ms,
+    async fn run(self, listener: TcpListener) {
+        listener.set_nonblocking(true).expect("a listener that does not block");
+        let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
+        loop {
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
+                // Another test may have used up the file descriptors for a moment.
+                Err(error) => {
+                    self.count(format!("failed to accept: {error}"));
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    continue;
+                }
+            };
+            self.count("accepted".into());
+            let (proxy, mut severed) = (self.clone(), self.state.severed.subscribe());
+            tokio::spawn(async move {
+                tokio::select! {
+                    ended = proxy.forward(stream) => match ended {
+                        Ok(()) => proxy.count("closed".into()),
+                        Err(error) => proxy.count(error.to_string()),
+                    },
+                    _ = severed.changed() => proxy.count("severed".into()),
+                }
+            });
         }
     }
 
-    /// The member that opened a connection.
-    fn owner(&self, stream: &TcpStream) -> Result<Option<usize>> {
-        let Some(inode) = inode(stream.peer_addr()?, stream.local_addr()?)? else {
-            return Ok(None);
-        };
-        let wanted = format!("socket:[{inode}]");
-        let holds = |process: &AtomicU32| {
-            let Ok(files) = fs::read_dir(format!("/proc/{}/fd", process.load(Ordering::SeqCst))) else {
-                return false;
-            };
-            let mut targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
-            targets.any(|target| target.as_os_str() == wanted.as_str())
-        };
-        Ok(self.processes.iter().position(holds))
+    fn count(&self, event: String) {
+        let mut events = self.state.events.lock().expect("not poisoned");
+        *events.entry((self.to, event)).or_default() += 1;
+    }
+
+    /// Forwards a connection until it is closed or fails.
+    async fn forward(&self, stream: TcpStream) -> Result<()> {
+        let inode = socket_inode(stream.peer_addr()?, stream.local_addr()?)?;
+        let state = self.state.clone();
+        let owner = tokio::task::spawn_blocking(move || owner(&state.processes, inode)).await?;
+        let owner = owner.ok_or_else(|| Error::other("not opened by a registered process"))?;
+        self.count(format!("opened by member {owner}"));
+        let (mut outbound, mut inbound) = (self.link(owner, self.to), self.link(self.to, owner));
+        outbound.open().await?;
+        let other = TcpStream::connect(&self.member).await?;
+        stream.set_nodelay(true)?;
+        other.set_nodelay(true)?;
+        let (from, to) = stream.into_split();
+        let (other_from, other_to) = other.into_split();
+        tokio::try_join!(outbound.forward(from, other_to), inbound.forward(other_from, to))?;
+        Ok(())
+    }
+
+    fn link(&self, from: usize, to: usize) -> DirectedPeerLink<'_> {
+        DirectedPeerLink {
+            from,
+            to,
+            cuts: self.state.cuts.subscribe(),
+            delay_ms: &self.state.delay_ms,
+        }
     }
 }
 
-/// The inode of the socket that is bound here and connected outbound.
-fn inode(bound: SocketAddr, connected: SocketAddr) -> Result<Option<String>> {
-    let text = |address: SocketAddr| match address {
-        SocketAddr::V4(address) => Ok(hexadecimal(address)),
-        SocketAddr::V6(_) => Err(Error::other("not an IPv4 address")),
-    };
-    let (bound, connected) = (text(bound)?, text(connected)?);
-    let table = fs::read_to_string("/proc/net/tcp")?;
-    let found = table.lines().find_map(|line| {
-        let mut columns = line.split_whitespace().skip(1);
-        let is_match = columns.next() == Some(&bound) && columns.next() == Some(&connected);
-        is_match.then(|| columns.nth(6)).flatten()
-    });
-    Ok(found.map(str::to_string))
+/// The index of the process that holds the socket with this inode.
+fn owner(processes: &[AtomicU32], inode: u32) -> Option<usize> {
+    let wanted = format!("socket:[{inode}]");
+    processes.iter().position(|process| {
+        let Ok(files) = fs::read_dir(format!("/proc/{}/fd", process.load(Ordering::SeqCst))) else {
+            return false;
+        };
+        let mut targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
+        targets.any(|target| target.as_os_str() == wanted.as_str())
+    })
 }
 
-/// An address in the format of `/proc/net/tcp`.
-fn hexadecimal(address: SocketAddrV4) -> String {
-    let number = u32::from_ne_bytes(Ipv4Addr::octets(address.ip()));
-    format!("{number:08X}:{:04X}", address.port())
+/// The inode of the open TCP socket with these local and remote addresses, from sock_diag(7). That is one hash lookup,
+/// whereas `/proc/net/tcp` lists every socket of the machine, including the thousands that tests leave in TIME_WAIT.
+fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Result<u32> {
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else {
+        return Err(Error::other("not an IPv4 address"));
+    };
+    let request: [&[u8]; 14] = [
+        // `nlmsghdr`: length, type, flags, sequence number and port ID.
+        &72_u32.to_ne_bytes(),
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
+        &[0; 8],
+        // `inet_diag_req_v2`: family, protocol, no extensions, all states.
+        &[libc::AF_INET as u8, libc::IPPROTO_TCP as u8, 0, 0],
+        &[0xff; 4],
+        // `inet_diag_sockid`: ports, addresses of 16 bytes each, any interface, no cookie.
+        &local.port().to_be_bytes(),
+        &remote.port().to_be_bytes(),
+        &local.ip().octets(),
+        &[0; 12],
+        &remote.ip().octets(),
+        &[0; 12],
+        &[0; 4],
+        &[0xff; 8],
+    ];
+    let mut kernel = Socket::new(
+        libc::AF_NETLINK.into(),
+        Type::DGRAM,
+        Some(libc::NETLINK_SOCK_DIAG.into()),
+    )?;
+    kernel.send(&request.concat())?;
+    let mut response = [0; 512];
+    let length = kernel.read(&mut response)?;
+    let word = |at: usize| response[at..at + 4].try_into().expect("four bytes");
+    if length < 88 || response[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
+        let error = Error::from_raw_os_error(-i32::from_ne_bytes(word(16)));
+        return Err(Error::other(format!("not found by sock_diag: {error}")));
+    }
+    // The last field of `inet_diag_msg`.
+    match u32::from_ne_bytes(word(84)) {
+        0 => Err(Error::other("abandoned before it was accepted")),
+        inode => Ok(inode),
+    }
 }
 
 /// One direction of the traffic between two members.
-struct DirectedPeerLink {
+struct DirectedPeerLink<'a> {
     from: usize,
     to: usize,
     cuts: watch::Receiver<CutMatrix>,
-    delay_ms: Arc<AtomicU64>,
+    delay_ms: &'a AtomicU64,
 }
 
-impl DirectedPeerLink {
+impl DirectedPeerLink<'_> {
     /// Waits while the link is cut.
     async fn open(&mut self) -> Result<()> {
         let (from, to) = (self.from, self.to);
@@ -215,21 +282,4 @@ impl DirectedPeerLink {
             }
         }
     }
-}
-
-/// Forwards a connection until it is closed or fails.
-async fn forward(
-    stream: TcpStream,
-    member: String,
-    mut outbound: DirectedPeerLink,
-    mut inbound: DirectedPeerLink,
-) -> Result<()> {
-    outbound.open().await?;
-    let other = TcpStream::connect(member).await?;
-    stream.set_nodelay(true)?;
-    other.set_nodelay(true)?;
-    let (from, to) = stream.into_split();
-    let (other_from, other_to) = other.into_split();
-    tokio::try_join!(outbound.forward(from, other_to), inbound.forward(other_from, to))?;
-    Ok(())
 }

@@ -9,6 +9,8 @@
 // Declared here because other packages include this file without `support/mod.rs`.
 #[path = "ports.rs"]
 pub mod ports;
+#[path = "wait.rs"]
+pub mod wait;
 
 use std::{
     fs,
@@ -17,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use ports::ReservedPort;
@@ -255,19 +257,13 @@ impl Server {
         if self.initial_cluster.is_some() || !matches!(self.program, Program::Reference | Program::Etcd36) {
             return Ok(());
         }
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
+        let decided = wait::try_within(START_TIMEOUT, || {
             // With client TLS the plaintext port has no `/version`, so both fields are absent.
             let versions = self.http_body("/version").map_err(|error| error.to_string())?;
             let field = |name: &str| versions.split_once(&format!("\"{name}\":\""))?.1.split('"').next();
-            if field("storage") == field("etcdcluster") {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                return Err(format!("{:?} still reports {versions}", self.program));
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
+            (field("storage") == field("etcdcluster")).then_some(()).ok_or(versions)
+        });
+        decided.map_err(|last| format!("{:?} has not decided its versions; {last}", self.program))
     }
 
     /// Starts the process, and does not wait for it.
@@ -325,28 +321,24 @@ impl Server {
 
     /// Waits until `/health` succeeds.
     pub fn wait_until_healthy(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        let mut last = String::from("no response");
-        while Instant::now() < deadline {
-            if let Some(status) = self
-                .child
-                .as_mut()
-                .and_then(|child| child.try_wait().expect("wait for a child"))
-            {
+        let exited = wait::try_within(START_TIMEOUT, || {
+            if let Some(status) = self.exit_status() {
+                return Ok(Some(status));
+            }
+            let response = self.http_get("/health").map_err(|error| error.to_string())?;
+            response.contains("\"health\":\"true\"").then_some(None).ok_or(response)
+        });
+        match exited {
+            Ok(None) => Ok(()),
+            Ok(Some(status)) => {
                 self.child = None;
-                return Err(format!("{:?} exited during startup: {status}", self.program));
+                Err(format!("{:?} exited during startup: {status}", self.program))
             }
-            match self.http_get("/health") {
-                Ok(response) if response.contains("\"health\":\"true\"") => return Ok(()),
-                Ok(response) => last = response,
-                Err(error) => last = error.to_string(),
-            }
-            thread::sleep(Duration::from_millis(20));
+            Err(last) => Err(format!(
+                "{:?} did not serve within {START_TIMEOUT:?}; {last}",
+                self.program
+            )),
         }
-        Err(format!(
-            "{:?} did not serve within {START_TIMEOUT:?}: {last}",
-            self.program
-        ))
     }
 
     /// The URL scheme, which depends on whether this certificate flag is set.
@@ -400,19 +392,10 @@ impl Server {
 
     /// Waits for the process to exit, usually after SIGTERM, and returns its status. Panics on timeout.
     pub fn wait_for_exit(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("the server is running");
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        loop {
-            if let Some(status) = child.try_wait().expect("wait for a child") {
-                return status;
-            }
-            if Instant::now() > deadline {
-                child.kill().expect("kill a child");
-                child.wait().expect("wait for a child");
-                panic!("{:?} did not exit within {STOP_TIMEOUT:?}", self.program);
-            }
-            thread::sleep(Duration::from_millis(10));
-        }
+        assert!(self.is_started(), "the server is not running");
+        let status = wait::within(STOP_TIMEOUT, "the server exits", || self.exit_status());
+        self.child = None;
+        status
     }
 
     /// Sends a signal, named without `SIG`. For `STOP`, waits until the process has stopped.
@@ -430,12 +413,10 @@ impl Server {
     /// Waits until SIGSTOP has taken effect. One thread receives the signal when it is next scheduled, and only then
     /// stops the others, which serve until then.
     fn wait_until_paused(&self) {
-        let deadline = Instant::now() + STOP_TIMEOUT;
         let status = format!("/proc/{}/status", self.process_id());
-        while !fs::read_to_string(&status).expect("a process").contains("State:\tT") {
-            assert!(Instant::now() < deadline, "{:?} does not pause", self.program);
-            thread::sleep(Duration::from_millis(1));
-        }
+        wait::until("the server pauses", || {
+            fs::read_to_string(&status).expect("a process").contains("State:\tT")
+        });
     }
 
     /// The process id of the running server.

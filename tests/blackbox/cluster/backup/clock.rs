@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::support::server::Server;
+use crate::support::wait;
 use std::fs;
 use std::process::Command;
 
@@ -102,9 +103,9 @@ fn time_that_the_clock_showed_twice_or_never_is_refused() {
     let seconds = |arguments: &[&str]| date("UTC", arguments).trim().parse::<i64>().unwrap();
     set_clock(&backup, seconds(&["+%s", "-d", &shown_twice]) - seconds(&["+%s"]) - 6);
     backup.wait_for_revision(put(&server, "key", "4"));
-    wait_for("the second pass", || {
+    wait::until("the second pass", || {
         let last = backup.timelines()[0]["ranges"][0]["last"]["time"].clone();
-        (last.as_str() > Some(&shown_twice)).then_some(())
+        last.as_str() > Some(&shown_twice)
     });
     assert_fails(
         backup.restore(&["--to-time", &shown_twice]),

@@ -3,7 +3,7 @@
 use crate::support::cluster::CommandOutput;
 use crate::support::server::ports::ReservedPort;
 use crate::support::server::{Program, Server, bound_to_this_thread, tool};
-use crate::support::{block_on, http};
+use crate::support::{block_on, cli::ringctl_path, http, wait};
 use ringd_client::proto::{HashKvRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest};
 use ringd_client::{Client, Request};
 use serde_json::Value;
@@ -17,21 +17,9 @@ use tempfile::TempDir;
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Polls until `condition` returns a value.
-#[track_caller]
-pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = condition() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 /// ringctl with an empty environment, so that no proxy or AWS setting of the machine applies.
 pub fn ringctl(arguments: &[&str]) -> Command {
-    let mut command = bound_to_this_thread(env!("CARGO_BIN_EXE_ringctl-under-test").into());
+    let mut command = bound_to_this_thread(ringctl_path());
     command.env_clear().args(arguments).stdin(Stdio::null());
     command
 }
@@ -116,7 +104,7 @@ impl BackupFixture {
     }
 
     pub fn wait_for_exit(&mut self) -> ExitStatus {
-        let status = wait_for("the exit", || self.process.as_mut().unwrap().try_wait().unwrap());
+        let status = wait::until("the exit", || self.process.as_mut().unwrap().try_wait().unwrap());
         self.process = None;
         status
     }
@@ -131,12 +119,12 @@ impl BackupFixture {
 
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) {
-        wait_for(text, || self.log().contains(text).then_some(()));
+        wait::until(text, || self.log().contains(text));
     }
 
     pub fn metric(&self, name: &str) -> f64 {
         let address = format!("127.0.0.1:{}", self.metrics_port.number());
-        wait_for("the metrics port", || TcpStream::connect(&address).ok());
+        wait::until("the metrics port", || TcpStream::connect(&address).ok());
         let body = http::request(&address, "GET", "/metrics").body;
         let prefix = format!("ringd_backup_{name} ");
         body.lines()
@@ -146,7 +134,7 @@ impl BackupFixture {
 
     #[track_caller]
     pub fn wait_for_metric(&self, name: &str, least: f64) {
-        wait_for(name, || (self.metric(name) >= least).then_some(()));
+        wait::until(name, || self.metric(name) >= least);
     }
 
     #[track_caller]
@@ -157,9 +145,9 @@ impl BackupFixture {
     /// Waits until the backup covers the present, and returns that time.
     pub fn wait_for_now(&self) -> String {
         let (time, since) = (now(), Instant::now());
-        wait_for("the present", || {
+        wait::until("the present", || {
             let elapsed = since.elapsed().as_secs_f64();
-            (self.metric("age_seconds") < elapsed).then_some(())
+            self.metric("age_seconds") < elapsed
         });
         time
     }

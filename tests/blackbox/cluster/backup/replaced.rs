@@ -3,6 +3,7 @@
 use super::harness::*;
 use crate::support::bump::{compact, save};
 use crate::support::server::{Program, Server};
+use crate::support::wait;
 use std::fs;
 
 fn replace_with_saved(server: &mut Server, backup: &BackupFixture) {
@@ -114,12 +115,12 @@ fn last_state_of_a_lost_cluster_outlives_the_retention() {
     restart_empty(&mut server);
     // Retention has been applied to both timelines once the new one has lost its first full backup.
     let is_new = |path: &std::path::PathBuf| path.to_string_lossy().contains("/000002-");
-    let first = wait_for("the new timeline", || backup.objects("full").into_iter().find(is_new));
-    wait_for("the removal", || (!first.exists()).then_some(()));
+    let first = wait::until("the new timeline", || backup.objects("full").into_iter().find(is_new));
+    wait::until("the removal", || !first.exists());
     let restored = backup.serve(Program::Ringd, &["--timeline=1"]);
     assert_eq!(contents(&restored), ["key=value"]);
 
     backup.stop();
     backup.start(&server.address(), &["--retention=1s", "--timeline-retention=1s"]);
-    wait_for("the expiry", || (backup.timelines().len() == 1).then_some(()));
+    wait::until("the expiry", || backup.timelines().len() == 1);
 }

@@ -7,6 +7,7 @@ mod selection;
 mod yaml;
 
 use super::harness::*;
+use crate::support::cli::ringctl_path;
 use crate::support::cluster::CommandOutput;
 use crate::support::server::{Program, Server};
 use ringd_client::proto::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest};
@@ -228,7 +229,7 @@ fn new_commands_are_absent_from_etcds_tools_and_keep_abbreviations() {
     let directory = tempfile::tempdir().unwrap();
     for name in ["etcdctl", "etcdutl"] {
         let link = directory.path().join(name);
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_ringctl-under-test"), &link).unwrap();
+        std::os::unix::fs::symlink(ringctl_path(), &link).unwrap();
         for command in ["backup", "history", "revert"] {
             assert_fails(output(Command::new(&link).arg(command)), &[command, "command"]);
             assert!(

@@ -2,7 +2,7 @@
 
 use super::harness::*;
 use crate::support::server::{Program, Server, bound_to_this_thread, tool};
-use crate::support::{confined, incompressible, skipped};
+use crate::support::{confined, incompressible, skipped, wait};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -51,8 +51,8 @@ impl S3Server {
         );
         // SeaweedFS creates a missing bucket on the first write, so a running backup can get there first and make the
         // creation fail with 409.
-        wait_for("the bucket", || {
-            (bucket_request_succeeds("-XPUT") || bucket_request_succeeds("--head")).then_some(())
+        wait::until("the bucket", || {
+            bucket_request_succeeds("-XPUT") || bucket_request_succeeds("--head")
         });
         server
     }
@@ -108,7 +108,7 @@ fn back_up_and_restore(program: PathBuf) {
     assert_same_history(&server, &restored, middle);
 
     backup.start(&server.address(), &["--retention=1s", "--full-interval=1s"]);
-    wait_for("the removal", || (backup.ranges() == [(last, last)]).then_some(()));
+    wait::until("the removal", || backup.ranges() == [(last, last)]);
     backup.kill();
 
     // A line ending comes from a CRLF file, or from a Kubernetes secret that `echo` wrote.

@@ -1,9 +1,9 @@
 //! Backup targets that fail, are shared by two backup processes, or have expired objects.
 
 use super::harness::*;
-use crate::support::incompressible;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
+use crate::support::{incompressible, wait};
 use std::fs;
 use std::path::Path;
 
@@ -43,9 +43,9 @@ fn second_process_takes_over_and_the_first_exits() {
     let mut second = BackupFixture::new();
     second.url = first.url.clone();
     second.start(&server.address(), &[]);
-    wait_for("the takeover", || {
+    wait::until("the takeover", || {
         put(&server, "key", "during the takeover");
-        first.log().contains("took over").then_some(())
+        first.log().contains("took over")
     });
     assert_eq!(first.wait_for_exit().code(), Some(1));
     let last = put(&server, "key", "after the takeover");
@@ -67,9 +67,9 @@ fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     backup.start(&server.address(), &["--retention=3s", "--full-interval=1s"]);
     backup.wait_for_revision(1);
     let first = backup.objects("full").pop().unwrap();
-    wait_for("the removal", || {
+    wait::until("the removal", || {
         put(&server, "key", "value");
-        (!first.exists() && backup.timelines().len() == 1).then_some(())
+        !first.exists() && backup.timelines().len() == 1
     });
     backup.stop();
 

@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::support::server::{Program, Server};
+use crate::support::wait;
 use ringd_client::proto::CompactionRequest;
 
 #[test]
@@ -61,7 +62,7 @@ fn restored_cluster_with_the_same_id_and_a_higher_revision_gets_its_own_timeline
     server.kill();
     backup.restore_into(&mut server);
     backup.wait_for_log("the revision went back from 4 to 2");
-    wait_for("the third timeline", || (backup.ranges().len() == 3).then_some(()));
+    wait::until("the third timeline", || backup.ranges().len() == 3);
     put(&server, "key", "third");
     backup.wait_for_now();
     assert_fails(

@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::support::server::{Program, Server};
+use crate::support::wait;
 use ringd_client::proto::StatusRequest;
 use std::fs;
 
@@ -18,7 +19,7 @@ fn deleted_user_stops_the_age_and_does_not_return_unasked() {
     control(&server, "user delete ann");
     backup.wait_for_metric("full_backup_errors_total", 1.0);
     let last = put(&server, "key", "3");
-    wait_for("the segment", || (backup.ranges()[0].1 == last).then_some(()));
+    wait::until("the segment", || backup.ranges()[0].1 == last);
 
     backup.wait_for_metric("age_seconds", 2.0);
     assert_eq!(backup.metric("revision"), 2.0);
@@ -45,10 +46,10 @@ fn polls_of_users_write_nothing_to_an_idle_cluster_and_miss_no_change() {
         let server = Server::start(program, &[]);
         let backup = BackupFixture::of(&server, &[]);
         let raft_index = || call(&server, StatusRequest {}).raft_index;
-        wait_for("polls that write nothing", || {
+        wait::until("polls that write nothing", || {
             let before = raft_index();
             (0..3).for_each(|_| drop(backup.wait_for_now()));
-            (raft_index() == before).then_some(())
+            raft_index() == before
         });
         control(&server, "role add reader");
         backup.wait_for_now();

@@ -2,6 +2,7 @@
 
 use super::{relay::TruncatingProxy, *};
 use crate::support::cluster::Cluster;
+use crate::support::wait;
 use ringd_client::proto::*;
 use ringd_client::{Code, Error};
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ async fn serving_members(client: &Client, reads: usize) -> BTreeSet<u64> {
 }
 
 pub async fn wait_for_round_robin(client: &Client, members: usize) {
-    wait_until("round-robin", async || {
+    wait::until_async("round-robin", async || {
         serving_members(client, members).await.len() == members
     })
     .await;
@@ -70,7 +71,7 @@ async fn without_quorum(cluster: &mut Cluster, client: &Client) {
     // The write is refused until there is a leader again, so it can be retried.
     let (written, ()) = tokio::join!(client.put("late", ""), async { cluster.members[0].spawn().unwrap() });
     assert!(matches!(written, Ok(_) | Err(Error::OutcomeUnknown(_))), "{written:?}");
-    wait_until("a write", async || client.put("late", "").await.is_ok()).await;
+    wait::until_async("a write", async || client.put("late", "").await.is_ok()).await;
     assert_eq!(next_events(&mut patient).await[0].kv.as_ref().unwrap().version, 1);
 }
 
@@ -85,7 +86,7 @@ fn a_removed_endpoint_finishes_its_calls_and_then_closes() {
         let guard = session.lock("lock").await.unwrap();
         let lease = client.grant_lease(Duration::from_secs(600)).await.unwrap().id;
         let switching = async {
-            wait_until("the waiter", async || {
+            wait::until_async("the waiter", async || {
                 client.get(RangeRequest::prefix("lock/")).await.unwrap().count == 2
             })
             .await;
@@ -102,7 +103,7 @@ fn a_removed_endpoint_finishes_its_calls_and_then_closes() {
         .0
         .unwrap();
         let closing = async {
-            wait_until("the old connection to close", async || relay.open() == 0).await;
+            wait::until_async("the old connection to close", async || relay.open() == 0).await;
             client.put("key", "").await.unwrap();
         };
         assert_eq!(event_keys(&tokio::join!(next_events(&mut watcher), closing).0), ["key"]);
@@ -123,7 +124,7 @@ fn calls_avoid_learners() {
                 .unwrap();
             cluster.members[learner].spawn().unwrap();
             let pinned = connect(&cluster.members[learner]).await;
-            wait_until("the learner", async || {
+            wait::until_async("the learner", async || {
                 pinned.maintenance().status().await.unwrap().is_learner
             })
             .await;

@@ -1,6 +1,7 @@
 //! Sessions, locks and elections, also together with clientv3's recipes, which the servers' Lock and Election use.
 
 use super::*;
+use crate::support::wait;
 use futures::FutureExt;
 use ringd_client::proto::*;
 use ringd_client::{Error, Session};
@@ -18,7 +19,7 @@ async fn wait_for_queue(client: &Client, name: &str, length: i64) {
             .unwrap()
             .count
     };
-    wait_until("the queue's length", async || count().await == length).await;
+    wait::until_async("the queue's length", async || count().await == length).await;
 }
 
 #[test]
@@ -66,7 +67,7 @@ async fn cancellation(client: &Client) {
     }
     wait_for_queue(client, "cancel", 1).await;
     guard.unlock().await.unwrap();
-    wait_until("the lock", async || waiter.try_lock("cancel").await.unwrap().is_some()).await;
+    wait::until_async("the lock", async || waiter.try_lock("cancel").await.unwrap().is_some()).await;
 }
 
 async fn lost_locks(client: &Client) {
@@ -103,7 +104,7 @@ async fn lost_locks(client: &Client) {
     ));
     assert!(matches!(waiter.lock("another").await, Err(Error::LeaseExpired { .. })));
     drop(guard);
-    wait_until("the dropped session's revocation", async || {
+    wait::until_async("the dropped session's revocation", async || {
         client.renew_lease(lease).await.is_err()
     })
     .await;

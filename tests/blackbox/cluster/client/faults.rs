@@ -4,7 +4,7 @@
 //! carries a unique ID, by which the history is compared with the result that its writer was given.
 
 use super::{balancing::wait_for_round_robin, *};
-use crate::support::{cluster::Cluster, number_from_environment, proxy::PeerTrafficProxies};
+use crate::support::{cluster::Cluster, number_from_environment, proxy::PeerTrafficProxies, wait};
 use futures::future::join_all;
 use ringd_client::Error;
 use ringd_client::proto::*;
@@ -68,7 +68,7 @@ impl TxnWorkloadState {
     /// Waits for more acknowledged writes, and returns the latest revision.
     async fn advance(&self) -> i64 {
         let target = self.revision.get() + 10;
-        wait_until("acknowledged writes", async || self.revision.get() >= target).await;
+        wait::until_async("acknowledged writes", async || self.revision.get() >= target).await;
         self.revision.get()
     }
 
@@ -188,7 +188,7 @@ async fn inject(
     let lease = renewing.grant_lease(Duration::from_secs(18)).await.unwrap().id;
     let (mut observers, mut members) = (Vec::new(), BTreeSet::new());
     let start = workload.advance().await;
-    wait_until("a watch on every member", async || {
+    wait::until_async("a watch on every member", async || {
         let mut observer = TxnIdWatcher::start(&watching, start).await;
         observer.follow_to(start).await;
         observers.extend(members.insert(observer.member).then_some(observer));

@@ -1,7 +1,7 @@
 //! Connections and streams that break at a chosen point.
 
 use super::{keys::fill, relay::TruncatingProxy, *};
-use crate::support::incompressible;
+use crate::support::{incompressible, wait};
 use futures::TryStreamExt;
 use ringd_client::Error;
 use ringd_client::proto::*;
@@ -57,7 +57,7 @@ fn broken_connections_repeat_no_write_and_split_no_revision() {
         assert_eq!(event_keys(&next_events(&mut watcher).await), ["last"]);
 
         drop((watcher, client));
-        wait_until("the dropped client's connection to close", async || relay.open() == 0).await;
+        wait::until_async("the dropped client's connection to close", async || relay.open() == 0).await;
     });
 }
 

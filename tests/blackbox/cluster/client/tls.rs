@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
+use crate::support::wait;
 use ringd_client::{Error, TlsOptions};
 
 /// Waits until the error of a call names `cause`, which takes as long as the first dial.
@@ -14,7 +15,7 @@ async fn assert_refused(builder: ClientBuilder, cause: &str) {
         }
         other => panic!("{other:?}"),
     };
-    wait_until(cause, names_cause).await;
+    wait::until_async(cause, names_cause).await;
 }
 
 #[test]

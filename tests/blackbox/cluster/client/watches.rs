@@ -1,6 +1,7 @@
 //! Watches and keep-alives on one server, also across its restart.
 
 use super::*;
+use crate::support::wait;
 use futures::FutureExt;
 use ringd_client::proto::{watch_create_request::FilterType, watch_request::RequestUnion, *};
 use ringd_client::{Error, Method};
@@ -54,7 +55,7 @@ fn watches_filter_report_progress_resume_and_report_compaction() {
                 .unwrap()
                 .contains("\netcd_debugging_mvcc_watcher_total 0\n")
         };
-        wait_until("dropped watchers to be canceled", is_idle).await;
+        wait::until_async("dropped watchers to be canceled", is_idle).await;
         raw_stream(client).await;
     });
 }
@@ -113,7 +114,7 @@ fn a_keep_alive_renews_until_the_lease_is_revoked() {
         }
         assert_eq!(client.leases().await.unwrap().leases, [LeaseStatus { id: lease }]);
         client.revoke_lease(lease).await.unwrap();
-        wait_until("the end of the lease", async || match renewals.next().await.unwrap() {
+        wait::until_async("the end of the lease", async || match renewals.next().await.unwrap() {
             Ok(_) => false,
             Err(error) => matches!(error, Error::LeaseExpired { .. }),
         })

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    task::{LocalSet, spawn_blocking},
-    time::{Instant, sleep},
-};
+use tokio::task::{LocalSet, spawn_blocking};
 
 use super::workload::ClusterWithClients;
 use crate::support::{
@@ -20,14 +17,13 @@ use crate::support::{
     http::peer_request,
     proxy::PeerTrafficProxies,
     server::Program,
+    wait,
 };
 
 /// How often each invalid request is sent to each member.
 const ROUNDS: usize = 20;
 /// The allowed growth in file descriptors, for client connections. The invalid requests use ten times as many.
 const CLIENTS_DESCRIPTORS: u64 = 60;
-/// Longer than the read timeout of peer streams.
-const SILENCE: Duration = Duration::from_secs(8);
 /// A member with a small memory budget stays below this, whatever lengths are announced to it.
 const RESIDENT_MAX: u64 = 400 << 20;
 
@@ -78,14 +74,8 @@ async fn send_invalid_requests(workload: &mut ClusterWithClients) {
         let resident = workload.cluster.members[member].usage().peak_resident_bytes;
         assert!(resident < RESIDENT_MAX, "{resident} bytes");
     }
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    while descriptors(workload) > before + CLIENTS_DESCRIPTORS {
-        assert!(
-            Instant::now() < deadline,
-            "connections leak: {before} descriptors before"
-        );
-        sleep(Duration::from_millis(100)).await;
-    }
+    let are_closed = async || descriptors(workload) <= before + CLIENTS_DESCRIPTORS;
+    wait::within_async(CLUSTER_TIMEOUT, "the connections are closed", are_closed).await;
     workload.check_clients().await;
 }
 
@@ -143,28 +133,19 @@ async fn fall_silent(workload: &mut ClusterWithClients, proxies: &PeerTrafficPro
     };
     let before = lines(workload, &name);
     proxies.cut(silent, receiver);
-    sleep(SILENCE).await;
+    wait::until_async("the silent peer is logged", async || lines(workload, &name) > before).await;
     workload.wait_for_write(&[leader]).await;
-    assert!(
-        lines(workload, &name) > before,
-        "the log of {receiver} does not name {name}"
-    );
     proxies.heal();
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let active = format!("Remote=\"{name}\"}} 1");
-    loop {
-        let metrics = workload.cluster.members[receiver]
-            .http_body("/metrics")
-            .expect("metrics");
-        let mut lines = metrics
-            .lines()
-            .filter(|line| line.starts_with("etcd_network_active_peers{"));
-        if lines.any(|line| line.ends_with(&active)) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{name} does not come back: {metrics}");
-        sleep(Duration::from_millis(200)).await;
-    }
+    wait::until_async("the silent peer is active again", async || {
+        let peers = crate::metrics::series(&workload.cluster, receiver, "etcd_network_active_peers{");
+        peers
+            .iter()
+            .any(|line| line.ends_with(&active))
+            .then_some(())
+            .ok_or(peers)
+    })
+    .await;
     workload.wait_for_write(&[silent]).await;
     workload.wait_for_write(&[receiver]).await;
     workload.check_clients().await;

@@ -19,6 +19,7 @@ use crate::support::{
     failover::FailoverClient,
     http,
     server::Program,
+    wait,
 };
 
 const ADDRESSES: [&str; 3] = ["127.0.1.1:2379", "127.0.1.2:2379", "127.0.1.3:2379"];
@@ -109,18 +110,19 @@ async fn drive_clients(signals: &Path, version: &str, has_script_ended: impl Fn(
 
 /// Checks that every member accepts a write, runs the expected server, and reaches this cluster version.
 async fn check_members(load: &SharedWorkloadState, runs_ringd: bool, version: &str) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let expected = format!(r#""etcdcluster":"{version}""#);
     for address in ADDRESSES {
         let mut client = FailoverClient::new(vec![address.to_string()], 0);
-        loop {
-            let reported = http::request(address, "GET", "/version").body;
-            if reported.contains(&expected) && load.write(&mut client, "probe".into(), 0, CLUSTER_TIMEOUT).await {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{address} reports {reported}");
-            sleep(Duration::from_millis(100)).await;
-        }
+        wait::until_async(
+            &format!("{address} reports {version} and accepts a write"),
+            async || {
+                let reported = http::request(address, "GET", "/version").body;
+                let is_ready =
+                    reported.contains(&expected) && load.write(&mut client, "probe".into(), 0, CLUSTER_TIMEOUT).await;
+                is_ready.then_some(()).ok_or(reported)
+            },
+        )
+        .await;
         let metrics = http::request(address, "GET", "/metrics").body;
         assert_eq!(metrics.contains("\nringd_"), runs_ringd, "at {address}");
     }

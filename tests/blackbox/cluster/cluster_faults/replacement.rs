@@ -12,11 +12,12 @@ use tokio::{
 use super::workload::ClusterWithClients;
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::Cluster,
     etcd::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE},
     failover::FailoverClient,
     grpc::Status,
     server::Program,
+    wait,
 };
 
 /// How long one attempt to change the membership may take.
@@ -60,14 +61,10 @@ async fn replace(workload: &mut ClusterWithClients, old: usize, new: usize, othe
     workload.pin_clients_to(new);
     workload.wait_for_write(&[new]).await;
     admin.remove(id).await;
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    let ended = loop {
-        if let Some(status) = workload.cluster.members[old].exit_status() {
-            break status;
-        }
-        assert!(Instant::now() < deadline, "the removed member does not exit");
-        sleep(PAUSE).await;
-    };
+    let ended = wait::until_async("the removed member exits", async || {
+        workload.cluster.members[old].exit_status()
+    })
+    .await;
     assert!(
         ended.success(),
         "a supervisor would restart a member that exits with {ended}"
@@ -98,44 +95,38 @@ impl MembershipClient {
 
     /// Adds a learner with this peer URL, and returns its ID.
     async fn add(&mut self, url: String) -> u64 {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let request = pb::MemberAddRequest {
             peer_ur_ls: vec![url.clone()],
             is_learner: true,
         };
-        loop {
+        wait::until_async("the member is added", async || {
             // The request is rejected until all members have been connected for some time.
             let added: Result<pb::MemberAddResponse, _> = self.attempt(MEMBER_ADD, &request).await;
             let members = self.members().await;
-            if let Some(member) = members.iter().find(|member| member.peer_ur_ls.contains(&url)) {
-                return member.id;
-            }
-            assert!(Instant::now() < deadline, "no member is added: {added:?}");
-        }
+            let member = members.iter().find(|member| member.peer_ur_ls.contains(&url));
+            member.map(|member| member.id).ok_or(added)
+        })
+        .await
     }
 
     async fn promote(&mut self, id: u64) {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        wait::until_async("the learner is promoted", async || {
             let request = pb::MemberPromoteRequest { id };
             let promoted: Result<pb::MemberPromoteResponse, _> = self.attempt(MEMBER_PROMOTE, &request).await;
             let members = self.members().await;
-            if members.iter().any(|member| member.id == id && !member.is_learner) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "the learner is not promoted: {promoted:?}");
-        }
+            let is_voter = members.iter().any(|member| member.id == id && !member.is_learner);
+            is_voter.then_some(()).ok_or(promoted)
+        })
+        .await;
     }
 
     async fn remove(&mut self, id: u64) {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        loop {
+        wait::until_async("the member is removed", async || {
             let request = pb::MemberRemoveRequest { id };
             let removed: Result<pb::MemberRemoveResponse, _> = self.attempt(MEMBER_REMOVE, &request).await;
-            if self.members().await.iter().all(|member| member.id != id) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "the member is not removed: {removed:?}");
-        }
+            let is_gone = self.members().await.iter().all(|member| member.id != id);
+            is_gone.then_some(()).ok_or(removed)
+        })
+        .await;
     }
 }

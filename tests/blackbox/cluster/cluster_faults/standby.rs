@@ -1,34 +1,26 @@
 //! Three voters and a standby lose two voters, one after the other, while clients keep running and no operator acts.
 
-use std::time::Duration;
-
-use tokio::{
-    task::LocalSet,
-    time::{Instant, sleep},
-};
+use tokio::task::LocalSet;
 
 use super::workload::ClusterWithClients;
 use crate::autopilot::{add_member, roles, start};
-use crate::support::{
-    block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
-    server::Program,
-};
+use crate::support::{block_on, cluster::Cluster, server::Program, wait};
 use ringd::proto::ringdpb::member_role::Role;
 
 const STANDBY: usize = 3;
 
 /// Waits until the standby knows that the members are three voters, and that it is one of them.
 async fn await_replacement(cluster: &Cluster, id: u64) {
-    let deadline = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    let roles = wait::until_async("the standby replaces a voter", async || {
         let roles = roles(&cluster.members[STANDBY]).await;
         if roles.get(&id) == Some(&Role::Voter) {
-            return assert_eq!(Vec::from_iter(roles.into_values()), [Role::Voter; 3]);
+            Ok(roles)
+        } else {
+            Err(roles)
         }
-        assert!(Instant::now() < deadline, "the standby replaces no voter: {roles:?}");
-        sleep(Duration::from_millis(100)).await;
-    }
+    })
+    .await;
+    assert_eq!(Vec::from_iter(roles.into_values()), [Role::Voter; 3]);
 }
 
 /// Kills the leader, and the next leader once the standby learner is promoted. Then checks the clients' history.
@@ -49,11 +41,7 @@ pub fn run() {
         // The replaced voter comes back with its data, and must leave.
         let replaced = &mut workload.cluster.members[first];
         replaced.spawn().expect("it starts");
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
-        while replaced.exit_status().is_none() {
-            assert!(Instant::now() < deadline, "the replaced voter does not exit");
-            sleep(Duration::from_millis(100)).await;
-        }
+        wait::until_async("the replaced voter exits", async || replaced.exit_status()).await;
         assert!(replaced.log().contains("this member was removed from the cluster"));
 
         workload.cluster.transfer_leadership(second).await;

@@ -5,7 +5,7 @@ use std::{rc::Rc, time::Duration};
 use ringd::proto::etcdserverpb as pb;
 use tokio::{
     task::{JoinHandle, JoinSet, spawn_local},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 use super::{
@@ -16,6 +16,7 @@ use crate::support::{
     cluster::{CLUSTER_TIMEOUT, Cluster},
     etcd::{RANGE, get_prefix},
     failover::FailoverClient,
+    wait,
 };
 
 /// The interval between writes that probe whether the cluster is available again.
@@ -112,12 +113,11 @@ impl ClusterWithClients {
 
     /// Stops the load and checks the recorded history.
     pub async fn finish(mut self) {
-        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         self.load.stop.set(true);
         for client in std::mem::take(&mut self.clients) {
             client.await.expect("a client detected a violation");
         }
-        self.load.until.set(self.wait_for_lease_expiry(deadline).await);
+        self.load.until.set(self.wait_for_lease_expiry().await);
         let mut seen = Vec::new();
         for watcher in std::mem::take(&mut self.watchers) {
             seen.push(watcher.await.expect("a watcher detected a violation"));
@@ -139,20 +139,17 @@ impl ClusterWithClients {
     }
 
     /// Waits until the keys of all leases have expired, and returns the store's revision.
-    async fn wait_for_lease_expiry(&self, deadline: Instant) -> i64 {
+    async fn wait_for_lease_expiry(&self) -> i64 {
         let mut client = FailoverClient::new(self.cluster.addresses(), 0);
-        loop {
+        wait::within_async(CLUSTER_TIMEOUT, "no key outlives its lease", async || {
             let (mut left, mut revision) = (0, 0);
             for prefix in ["kept/", "expiring/"] {
                 let answer: pb::RangeResponse = client.call(RANGE, &get_prefix(prefix)).await;
                 (left, revision) = (left + answer.count, answer.header.expect("a header").revision);
             }
-            if left == 0 {
-                return revision;
-            }
-            assert!(Instant::now() < deadline, "{left} keys outlive their leases");
-            sleep(Duration::from_millis(100)).await;
-        }
+            (left == 0).then_some(revision).ok_or(left)
+        })
+        .await
     }
 
     /// Checks that no lease expired early.

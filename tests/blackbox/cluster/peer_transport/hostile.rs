@@ -3,6 +3,7 @@
 use super::member::{Member, MemberConfig, TestMemberCommand};
 use super::{TICK, listener};
 use crate::support::http::{HttpResponse, exchange, send_raw};
+use crate::support::wait;
 use raft::eraftpb::{Message, MessageType};
 use ringd::limits::transport::SERVED_CONNECTIONS_MAX;
 use ringd::mvcc::watch::{ProgressHint, ProgressHintMessage};
@@ -421,11 +422,7 @@ fn streams_that_break_are_dialed_again() {
     for (reason, bytes) in answers {
         let (url, count) = mock_peer(move |_| bytes.clone());
         let (member, _) = member(url);
-        let until = Instant::now() + BOUND;
-        while count.load(Ordering::SeqCst) < 6 {
-            assert!(Instant::now() < until, "{reason}: not dialed again");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait::until(&format!("redials after {reason}"), || count.load(Ordering::SeqCst) >= 6);
         assert!(logged().contains(reason), "{reason} was not logged");
         drop(member);
     }
@@ -507,9 +504,7 @@ fn removal_is_reported_once() {
     let (member, _) = member(url);
     let state = member.wait("for the removal notice", |state| !state.removed_by.is_empty());
     assert_eq!(state.removed_by, [OTHER]);
-    while count.load(Ordering::SeqCst) < 6 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait::until("redials", || count.load(Ordering::SeqCst) >= 6);
     assert_eq!(member.state().removed_by.len(), 1);
     member.send(TestMemberCommand::Propose(Vec::new()));
 }

@@ -1,5 +1,6 @@
 //! A minimal member on its own thread: ringd's transport and message validation, and raft-rs with an in-memory log.
 
+use crate::support::wait;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
@@ -107,25 +108,23 @@ impl Member {
     }
 
     /// Waits until the member's state satisfies `holds`.
+    #[track_caller]
     pub fn wait(&self, what: &str, holds: impl Fn(&MemberState) -> bool) -> MemberState {
-        let until = Instant::now() + Duration::from_secs(60);
-        loop {
+        wait::until(what.trim_start_matches("for "), || {
             let state = self.state();
             if holds(&state) {
-                return state;
+                return Ok(state);
             }
-            assert!(
-                Instant::now() < until,
-                "member {:x} timed out waiting {what}; leader {:x} term {} committed {} active {} refused {:?}",
+            Err(format!(
+                "member {:x}: leader {:x} term {} committed {} active {} refused {:?}",
                 self.setup.id,
                 state.leader,
                 state.term,
                 state.committed,
                 state.active,
                 state.refused.first()
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+            ))
+        })
     }
 }
 

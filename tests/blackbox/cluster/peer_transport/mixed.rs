@@ -9,14 +9,12 @@ use crate::support::grpc::Channel;
 use crate::support::http::send_raw;
 use crate::support::server::ports::ReservedPort;
 use crate::support::server::{Program, Server};
+use crate::support::wait;
 use ringd::proto::etcdserverpb as pb;
 use sha1::{Digest, Sha1};
 use std::net::TcpListener;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
-
-/// The timeout for a response, including startup.
-const PATIENCE: Duration = Duration::from_secs(60);
+use std::time::Duration;
 
 fn first_eight(hash: Sha1) -> u64 {
     u64::from_be_bytes(hash.finalize()[..8].try_into().expect("twenty bytes"))
@@ -91,8 +89,7 @@ impl EtcdAndRaftRsCluster {
 
     /// Retries a call until it succeeds, since there may be no leader for a while.
     fn call<R: prost::Message + Default>(&self, method: &str, request: &impl prost::Message) -> R {
-        let until = Instant::now() + PATIENCE;
-        loop {
+        wait::until(method, || {
             let answer = support::block_on(async {
                 let channel = Channel::connect(&self.client)
                     .await
@@ -101,12 +98,8 @@ impl EtcdAndRaftRsCluster {
                 let answer = called.await.map_err(|_| "no response in 10 seconds".to_string())?;
                 answer.map_err(|status| format!("{status:?}"))
             });
-            match answer {
-                Ok(answer) => return answer,
-                Err(error) if Instant::now() >= until => panic!("{method}: {error}\n{}", self.log()),
-                Err(_) => std::thread::sleep(Duration::from_millis(50)),
-            }
-        }
+            answer.map_err(|error| (error, self.log()))
+        })
     }
 
     /// Writes and reads through etcd, and waits until the raft-rs node has applied the write.
@@ -125,13 +118,10 @@ impl EtcdAndRaftRsCluster {
 
     fn transfer_leadership_to_ours(&self) {
         let target_id = self.ours.setup.id;
-        let until = Instant::now() + PATIENCE;
-        while !self.ours.state().is_leader {
-            assert!(
-                Instant::now() < until,
-                "etcd did not transfer leadership\n{}",
-                self.log()
-            );
+        wait::until("etcd transfers leadership", || {
+            if self.ours.state().is_leader {
+                return Ok(());
+            }
             support::block_on(async {
                 let request = pb::MoveLeaderRequest { target_id };
                 let channel = Channel::connect(&self.client).await.expect("etcd listens");
@@ -139,17 +129,18 @@ impl EtcdAndRaftRsCluster {
                 // The member may be the leader already.
                 let _ = tokio::time::timeout(Duration::from_secs(10), moved).await;
             });
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            Err(self.log())
+        });
     }
 
     fn transfer_leadership_to_etcd(&self) {
-        let until = Instant::now() + PATIENCE;
-        while self.ours.state().leader != self.etcd_id {
-            assert!(Instant::now() < until, "etcd did not become leader\n{}", self.log());
+        wait::until("etcd leads", || {
+            if self.ours.state().leader == self.etcd_id {
+                return Ok(());
+            }
             self.ours.send(TestMemberCommand::Transfer(self.etcd_id));
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            Err(self.log())
+        });
     }
 }
 

@@ -3,10 +3,10 @@
 
 use super::{RINGD, connect, is_ready, overwrite, page_file, wal_files};
 use crate::support::cluster::Cluster;
-use crate::support::corruption::{alarmed, eventually};
+use crate::support::corruption::alarmed;
 use crate::support::grpc::Channel;
 use crate::support::server::Server;
-use crate::support::{block_on, etcd, incompressible, number_from_environment};
+use crate::support::{block_on, etcd, incompressible, number_from_environment, wait};
 use ringd::io::medium::SeededRng;
 use ringd::proto::etcdserverpb as pb;
 use std::cell::Cell;
@@ -22,13 +22,22 @@ fn value(key: &str, version: i64) -> Vec<u8> {
     value
 }
 
+/// The member that is being corrupted, and the member that each writer is connected to.
+struct Targets {
+    /// `None` ends the test.
+    victim: Cell<Option<usize>>,
+    of_writers: [Cell<usize>; 4],
+}
+
 /// Reads and updates its own keys through a member that is not the victim. No call may fail, or return a wrong value.
-async fn write(addresses: Vec<String>, writer: usize, victim: &Cell<Option<usize>>, slowest: &Cell<Duration>) -> u64 {
+async fn write(addresses: Vec<String>, writer: usize, targets: &Targets, slowest: &Cell<Duration>) -> u64 {
     let mut versions = vec![0; KEYS as usize];
     let (mut connection, mut count) = (None::<(usize, Channel)>, 0);
-    while let Some(spared) = victim.get() {
+    while let Some(spared) = targets.victim.get() {
         if connection.as_ref().is_none_or(|(avoided, _)| *avoided != spared) {
-            let channel = Channel::connect(&addresses[(spared + 1 + writer % 2) % 3]).await;
+            let member = (spared + 1 + writer % 2) % 3;
+            targets.of_writers[writer].set(member);
+            let channel = Channel::connect(&addresses[member]).await;
             connection = Some((spared, channel.expect("a connection")));
         }
         let (_, channel) = connection.as_ref().expect("a connection");
@@ -107,16 +116,15 @@ async fn await_clean_pass(server: &Server) {
         let now = UNIX_EPOCH.elapsed().expect("a time").as_secs_f64();
         began > unchanged.get_or_insert((findings, now)).1
     };
-    eventually("the scrubber finds nothing", is_clean).await;
+    wait::until_async("the scrubber finds nothing", is_clean).await;
 }
 
-async fn corrupt_in_turn(cluster: &mut Cluster, victim: &Cell<Option<usize>>) {
+async fn corrupt_in_turn(cluster: &mut Cluster, targets: &Targets) {
     let seed = number_from_environment("RINGD_CORRUPTION_SEED", 1);
     let (mut random, mut done) = (SeededRng::new(seed), 0);
     while done < number_from_environment("RINGD_CORRUPTIONS", 4) {
         let (member, restarts) = (random.below(3) as usize, random.coin());
-        victim.set(Some(member));
-        // The calls that are on their way to that member end first.
+        targets.victim.set(Some(member));
         let put = etcd::put("round", done.to_string());
         let channel = connect(&cluster.members[(member + 1) % 3]).await;
         let written: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
@@ -128,7 +136,10 @@ async fn corrupt_in_turn(cluster: &mut Cluster, victim: &Cell<Option<usize>>) {
             .call::<()>(etcd::COMPACT, &compaction)
             .await
             .expect("a compaction");
+        // Let the writers add records after the compaction.
         tokio::time::sleep(Duration::from_millis(500)).await;
+        let is_unused = async || targets.of_writers.iter().all(|used| used.get() != member);
+        wait::until_async("the writers have left the victim", is_unused).await;
         let server = &mut cluster.members[member];
         if restarts {
             server.kill();
@@ -141,7 +152,7 @@ async fn corrupt_in_turn(cluster: &mut Cluster, victim: &Cell<Option<usize>>) {
         println!("seed {seed}, corruption {done}: member {member}, killed {restarts}: {corrupted:?}");
         await_clean_pass(server).await;
     }
-    victim.set(None);
+    targets.victim.set(None);
 }
 
 #[test]
@@ -155,15 +166,19 @@ fn random_corruptions_of_one_member_fail_no_write_at_the_others() {
     let mut cluster = Cluster::unstarted(&[RINGD; 3], &flags);
     cluster.bootstrap();
     cluster.wait();
-    let (addresses, victim, slowest) = (cluster.addresses(), Cell::new(Some(0)), Cell::default());
+    let (addresses, slowest) = (cluster.addresses(), Cell::default());
+    let targets = Targets {
+        victim: Cell::new(Some(0)),
+        of_writers: Default::default(),
+    };
     block_on(async {
-        let writer = |number| write(addresses.clone(), number, &victim, &slowest);
+        let writer = |number| write(addresses.clone(), number, &targets, &slowest);
         let counts = tokio::join!(
             writer(0),
             writer(1),
             writer(2),
             writer(3),
-            corrupt_in_turn(&mut cluster, &victim)
+            corrupt_in_turn(&mut cluster, &targets)
         );
         cluster.settle().await;
         assert_eq!(alarmed(&cluster.members[0]).await, Some(vec![]));

@@ -4,7 +4,7 @@
 use super::harness::*;
 use crate::support::cluster::Cluster;
 use crate::support::server::Program;
-use crate::support::{block_on, number_from_environment};
+use crate::support::{block_on, number_from_environment, wait};
 use rand::prelude::*;
 use rand_chacha::ChaCha8Rng;
 use ringd_client::proto::compare::CompareResult;
@@ -109,9 +109,7 @@ impl Sites {
             site => self.kill_and_restart_leader(site),
         }
         let before = load.acknowledged.load(Relaxed);
-        wait_for("writes", || {
-            (load.acknowledged.load(Relaxed) > before + 20).then_some(())
-        });
+        wait::until("writes", || load.acknowledged.load(Relaxed) > before + 20);
         let [source, destination] = self.endpoints();
         let command = || between(&source, &destination, "switchover --yes");
         let mut first = command().stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();

@@ -4,7 +4,7 @@ pub use crate::backup::harness::*;
 use crate::support::cluster::CommandOutput;
 use crate::support::server::ports::ReservedPort;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, http};
+use crate::support::{block_on, http, wait};
 use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::admin::{StandbyChangeRequest, StandbyState, StandbyStatusRequest};
 use ringd_client::proto::{HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest};
@@ -96,13 +96,13 @@ impl Replicator {
 
     #[track_caller]
     pub fn assert_exits(mut self, code: i32, text: &str) {
-        let status = wait_for("the replicator's exit", || self.exit_status());
+        let status = wait::until("the replicator's exit", || self.exit_status());
         assert!(status.code() == Some(code) && self.log().contains(text), "{status}");
     }
 
     pub fn metric(&mut self, name: &str) -> f64 {
         let address = format!("127.0.0.1:{}", self.metrics_port.number());
-        wait_for("the metrics port", || {
+        wait::until("the metrics port", || {
             assert_eq!(self.exit_status(), None);
             TcpStream::connect(&address).ok()
         });
@@ -115,9 +115,9 @@ impl Replicator {
     /// Waits until the destination has the source's present revision.
     pub fn wait_for_present(&mut self) {
         let since = std::time::Instant::now();
-        wait_for("the present", || {
+        wait::until("the present", || {
             let elapsed = since.elapsed().as_secs_f64();
-            (self.metric("lag_seconds") < elapsed && self.metric("queued_bytes") == 0.0).then_some(())
+            self.metric("lag_seconds") < elapsed && self.metric("queued_bytes") == 0.0
         });
     }
 }
@@ -191,8 +191,6 @@ pub fn assert_converges(source: &Server, destination: &Server) {
             leases(server),
         )
     };
-    wait_for("equal clusters", || {
-        (summary(source) == summary(destination)).then_some(())
-    });
+    wait::until("equal clusters", || summary(source) == summary(destination));
     assert!(listing(source, 0) == listing(destination, 0), "the keys differ");
 }

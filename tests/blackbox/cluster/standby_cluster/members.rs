@@ -4,7 +4,7 @@ use super::harness::*;
 use crate::autopilot;
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, bump, conversion, incompressible};
+use crate::support::{block_on, bump, conversion, incompressible, wait};
 use ringd_client::Reason;
 use ringd_client::proto::MemberAddRequest;
 use ringd_client::proto::admin::standby_change_request::Action;
@@ -46,13 +46,13 @@ fn rule_36_etcd_is_kept_out_of_a_fenced_cluster_and_never_replays_a_refused_writ
     assert_eq!(refusal(&cluster.members[1], "key"), Some(Reason::Fenced));
     cluster.members[etcd].spawn().unwrap();
     let is_reported = || cluster.members[0].log().contains("or open the cluster");
-    wait_for("the refusal", || is_reported().then_some(()));
+    wait::until("the refusal", || is_reported());
     assert!(!cluster.members[etcd].log().contains("elected leader"));
     change(&cluster.members[0], Action::Unfence, &destination);
     let written = put(&cluster.members[0], "key", "");
     let revision = || block_on(cluster.status(etcd)).and_then(|status| Some(status.header?.revision));
     assert_eq!(
-        wait_for("etcd", || revision().filter(|revision| *revision > 1)),
+        wait::until("etcd", || revision().filter(|revision| *revision > 1)),
         written
     );
     assert!(cluster.members[etcd].log().contains("applying snapshot"));

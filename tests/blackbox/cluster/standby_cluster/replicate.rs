@@ -3,7 +3,7 @@
 use super::harness::*;
 use crate::support::bump::{self, compact};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, incompressible};
+use crate::support::{block_on, incompressible, wait};
 use prost::Message;
 use ringd_client::proto::admin::standby_change_request::Action;
 use ringd_client::proto::admin::{ReplicatedChanges, ReplicatedRecord, StandbyAppendRequest};
@@ -107,8 +107,8 @@ fn users_guard_the_standby_and_follow_their_changes() {
         let flags = "--user=root:r --dest-user=ann:old";
         Replicator::start(&source, &destination, flags).assert_exits(1, "the destination refuses the credentials");
         control(&source, "--user=root:r user delete ann");
-        wait_for("the deletion of the user", || {
-            (run(&destination, "--user=ann:old get a").code != Some(0)).then_some(())
+        wait::until("the deletion of the user", || {
+            run(&destination, "--user=ann:old get a").code != Some(0)
         });
         assert_succeeds(switchover(&source, &destination, "--user=root:r --yes"));
         replicator.assert_exits(0, "has been opened");
@@ -152,7 +152,7 @@ fn newer_replicator_displaces_the_older_which_takes_over_when_it_dies() {
     let second = Replicator::synced(&source, &destination, "");
     write_history(&source, 10);
     assert_converges(&source, &destination);
-    wait_for("the spare", || first.log().contains("taken over").then_some(()));
+    wait::until("the spare", || first.log().contains("taken over"));
     drop(second);
     put(&source, "later", "");
     assert_converges(&source, &destination);
@@ -292,7 +292,7 @@ fn standby_expires_and_compacts_nothing_until_promote_which_bumps_and_compacts()
     );
     let old = RangeRequest::key("key").with_revision(last + 1);
     assert_eq!(try_call(&destination, old).err(), Some(Some(Reason::Compacted)));
-    wait_for("the expiry", || contents(&destination).is_empty().then_some(()));
+    wait::until("the expiry", || contents(&destination).is_empty());
     compact(&destination, put(&destination, "key", ""));
     assert_eq!(revision(&destination), 1_000_000_000_005);
 }

@@ -23,6 +23,7 @@ use crate::support::{
     etcd,
     grpc::{Channel, PREFIX_LENGTH, Reply, Status, Stream},
     server::{Program, Server},
+    wait,
 };
 
 /// Every stream watches this key, so that progress requests get a response even if it has no other watch.
@@ -38,9 +39,6 @@ const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout and poll interval for events that a progress response has overtaken.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(60);
 const OVERTAKEN_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout and poll interval for a lease to expire.
-const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of a request or response in a failure report.
 const REPORT_LENGTH: usize = 6000;
 
@@ -152,26 +150,14 @@ impl ServerWithStreams {
         Ok(())
     }
 
-    async fn wait_for_lease_expiry(&self, id: i64) -> Result<(), String> {
-        let deadline = Instant::now() + LEASE_EXPIRY_TIMEOUT;
+    async fn wait_for_lease_expiry(&self, id: i64) {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-        loop {
-            let lease: pb::LeaseTimeToLiveResponse = self
-                .channel
-                .call(etcd::LEASE_TIME_TO_LIVE, &request)
-                .await
-                .map_err(|status| format!("{status:?}"))?;
-            if lease.ttl < 0 {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                return Err(format!(
-                    "lease {id} did not expire on {:?}: {lease:?}",
-                    self.server.program()
-                ));
-            }
-            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
-        }
+        wait::until_async("the lease expires", async || {
+            let lease = self.channel.call(etcd::LEASE_TIME_TO_LIVE, &request).await;
+            let lease: pb::LeaseTimeToLiveResponse = lease.expect("a lease's time");
+            (lease.ttl < 0).then_some(()).ok_or((self.server.program(), lease))
+        })
+        .await;
     }
 }
 
@@ -316,11 +302,10 @@ impl ComparedServers {
 
     /// Waits until a lease has expired on both servers.
     pub async fn wait_for_lease_expiry(&self, id: i64) {
-        let both = tokio::join!(
+        tokio::join!(
             self.subject.wait_for_lease_expiry(id),
             self.reference.wait_for_lease_expiry(id)
         );
-        both.0.and(both.1).unwrap_or_else(|problem| panic!("{problem}"));
     }
 
     async fn run(&mut self, step: &GeneratedAction, generator: &mut RequestGenerator) -> Result<(), ResponseMismatch> {

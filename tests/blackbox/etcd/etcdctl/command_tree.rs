@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use super::comparison::prepare;
-use crate::support::cli::{CliProgram, RINGCTL};
+use crate::support::cli::{CliProgram, ringctl_path};
 use crate::support::server::{Server, tool};
 
 fn stdout(command: &mut Command) -> String {
@@ -56,7 +56,7 @@ fn ringctl_has_all_commands_and_flags_of_etcdctl() {
         .iter()
         .filter(|entry| !entry.is_empty() && !entry.contains(" -"))
     {
-        let help = stdout(Command::new(RINGCTL).args(command.split(' ')).arg("-h"));
+        let help = stdout(Command::new(ringctl_path()).args(command.split(' ')).arg("-h"));
         assert!(help.contains(&format!("Usage:\n  ringctl {command} ")), "{help}");
     }
 }
@@ -69,7 +69,7 @@ fn links_select_the_program() {
         ("etcdctl", "make-mirror", "dump-db"),
         ("etcdutl", "restore", "make-mirror"),
     ] {
-        symlink(RINGCTL, directory.path().join(name)).expect("a link");
+        symlink(ringctl_path(), directory.path().join(name)).expect("a link");
         let original = stdout(Command::new(tool(&format!("reference/{name}"))).arg("version"));
         assert_eq!(stdout(link(name).arg("version")), original);
         for shell in ["bash", "zsh", "fish", "powershell"] {
@@ -80,8 +80,8 @@ fn links_select_the_program() {
             );
         }
     }
-    assert!(stdout(Command::new(RINGCTL).arg("version")).starts_with("ringctl version: "));
-    let script = stdout(Command::new(RINGCTL).args(["completion", "bash"]));
+    assert!(stdout(Command::new(ringctl_path()).arg("version")).starts_with("ringctl version: "));
+    let script = stdout(Command::new(ringctl_path()).args(["completion", "bash"]));
     assert!(script.contains("--dest-prefix") && script.contains("--bump-revision"));
     // etcdutl's `defrag` cannot work on a running member, so it demands `--data-dir`.
     let refused = link("etcdutl").arg("defrag").output().expect("the program starts");
@@ -94,7 +94,7 @@ fn ringctl_mixes_online_and_offline_commands() {
     prepare(&server, "put s value");
     let directory = tempfile::tempdir().expect("a temporary directory");
     let ringctl = |line: &str| {
-        let mut command = Command::new(RINGCTL);
+        let mut command = Command::new(ringctl_path());
         command.env_clear().env("ETCDCTL_ENDPOINTS", server.address());
         command.env("ETCDCTL_COMMAND_TIMEOUT", "60s");
         stdout(command.args(line.split(' ')).current_dir(&directory))

@@ -7,11 +7,11 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use super::{CommandOutput, TIMEOUT_FLAGS, WATCH_TIMEOUT, mask_after};
+use super::{CommandOutput, TIMEOUT_FLAGS, mask_after};
 use crate::support::cli::CliProgram;
 use crate::support::server::Server;
+use crate::support::wait;
 
 pub const CLIS: [CliProgram; 2] = [CliProgram::Ringctl, CliProgram::Etcdctl];
 pub const SERVER_FLAGS: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
@@ -59,14 +59,6 @@ pub fn prepare(server: &Server, line: &str) -> String {
     output.out
 }
 
-pub fn wait_until(description: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WATCH_TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {description}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 impl RunningCliProcess {
     pub fn start(mut command: Command) -> RunningCliProcess {
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -94,7 +86,7 @@ impl RunningCliProcess {
     }
 
     pub fn wait_for_output(&self, expected: &str) {
-        wait_until(&format!("{expected:?} is printed"), || {
+        wait::until(&format!("{expected:?} is printed"), || {
             self.read("out").contains(expected)
         });
     }
@@ -102,15 +94,11 @@ impl RunningCliProcess {
     /// Closes standard input and waits for the exit.
     pub fn finish(mut self) -> CommandOutput {
         drop(self.child.stdin.take());
-        let mut status = None;
-        wait_until("the client exits", || {
-            status = self.child.try_wait().expect("a child");
-            status.is_some()
-        });
+        let status = wait::until("the client exits", || self.child.try_wait().expect("a child"));
         CommandOutput {
             out: self.read("out"),
             error: without_log_and_usage(&self.read("error")),
-            code: status.and_then(|status| status.code()),
+            code: status.code(),
         }
     }
 }

@@ -3,10 +3,11 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, command, prepare, run, wait_until};
+use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, command, prepare, run};
 use super::{CommandOutput, mask_after};
 use crate::support::cli::CliProgram;
 use crate::support::server::{Server, tool};
+use crate::support::wait;
 
 /// Runs a scenario with each client on its own server, and compares the outputs. Lease IDs in keys are masked.
 fn compare(
@@ -30,7 +31,9 @@ fn compare(
 fn wait_for_keys(server: &Server, prefix: &str, count: usize) {
     let line = format!("get {prefix} --prefix --count-only -w fields");
     let expected = format!("\"Count\" : {count}\n");
-    wait_until(&expected, || prepare(server, &line).ends_with(&expected));
+    wait::within(super::WATCH_TIMEOUT, &expected, || {
+        prepare(server, &line).ends_with(&expected)
+    });
 }
 
 /// Revokes the lease of the only key of the lock or election `name`.
@@ -205,7 +208,7 @@ fn checks_write_report_and_clean_up() {
         &server.address(),
         "check perf --prefix perf/",
     ));
-    wait_until("the load starts", || {
+    wait::until("the load starts", || {
         !prepare(&server, "get perf/ --prefix --limit 1").is_empty()
     });
     perf.signal("-INT");

@@ -6,7 +6,7 @@ use ringd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, prepare, run};
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
-use crate::support::cli::{CliProgram, RINGCTL};
+use crate::support::cli::{CliProgram, ringctl_path};
 use crate::support::server::Server;
 use crate::support::{block_on, etcd, grpc::Channel};
 
@@ -71,7 +71,11 @@ fn password_prompts_match() {
 #[test]
 fn password_is_not_echoed_on_a_terminal() {
     let server = Server::subject(&SERVER_FLAGS);
-    let line = format!("{RINGCTL} --endpoints {} user add ann; stty -a", server.address());
+    let line = format!(
+        "{} --endpoints {} user add ann; stty -a",
+        ringctl_path().display(),
+        server.address()
+    );
     let mut script = Command::new("script");
     script.args([
         "--quiet",

@@ -6,8 +6,8 @@
 
 use super::{FIRST_SEGMENT, member_path};
 use crate::support::conversion::{LAZY_COMMITS, copy_over};
-use crate::support::number_from_environment;
 use crate::support::server::{Program, Server};
+use crate::support::{number_from_environment, wait};
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
 use rand::{Rng, SeedableRng};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufWriter, Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The IDs that a history uses are 1 to `IDS`, and its URLs have the numbers below `URLS`.
 const IDS: u64 = 4;
@@ -160,8 +160,10 @@ type MemberList = BTreeMap<u64, (Value, bool)>;
 
 /// The member list that a server gives its peers, once that has the member `last_id`. `None` if the server exits.
 fn wait_for_members(server: &mut Server, last_id: u64) -> Option<MemberList> {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while server.is_running() {
+    wait::until("the last member is listed", || {
+        if !server.is_running() {
+            return Ok(None);
+        }
         let response = fetch_members(server).unwrap_or_default();
         let member = |member: &Value| {
             let is_learner = member["isLearner"] == true;
@@ -172,12 +174,11 @@ fn wait_for_members(server: &mut Server, last_id: u64) -> Option<MemberList> {
         };
         let list: MemberList = response.iter().map(member).collect();
         if list.contains_key(&last_id) {
-            return Some(list);
+            Ok(Some(list))
+        } else {
+            Err(list)
         }
-        assert!(Instant::now() < deadline, "the members are {list:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    None
+    })
 }
 
 fn fetch_members(server: &Server) -> Option<Vec<Value>> {
@@ -234,10 +235,10 @@ fn check_history(origin: &Server, history: &History) -> bool {
         let snapshots = server.log().matches("saved snapshot").count();
         server.spawn().expect("etcd starts");
         wanted = wait_for_members(&mut server, last_id).expect("etcd applies the changes");
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while round.takes_snapshot && server.log().matches("saved snapshot").count() == snapshots {
-            assert!(Instant::now() < deadline, "etcd takes no snapshot");
-            std::thread::sleep(Duration::from_millis(20));
+        if round.takes_snapshot {
+            wait::until("etcd takes a snapshot", || {
+                server.log().matches("saved snapshot").count() != snapshots
+            });
         }
         server.kill();
     }

@@ -4,12 +4,11 @@
 use super::{count_keys, member_path, put_keys, restart_as, restored_by_etcdutl};
 use crate::support::grpc::Channel;
 use crate::support::server::{InitialCluster, Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use ringd::proto::etcdserverpb as pb;
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::{Duration, Instant};
 
 type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
@@ -107,19 +106,15 @@ fn live_member_in_members_removed_stays_in_a_snapshot_from_the_leader() {
     joiner.set_overrides(&["--log-level=info".to_string()]);
     joiner.spawn().expect("ringd starts");
     block_on(async {
-        let (channel, deadline) = (
-            channel().await.expect("a connection"),
-            Instant::now() + Duration::from_secs(60),
-        );
+        let channel = channel().await.expect("a connection");
         let promote = pb::MemberPromoteRequest {
             id: added.member.expect("a member").id,
         };
-        while !joiner.log().contains("applied snapshot")
-            || channel.call::<()>(etcd::MEMBER_PROMOTE, &promote).await.is_err()
-        {
-            assert!(Instant::now() < deadline, "the learner does not catch up");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait::until_async("the learner catches up", async || {
+            joiner.log().contains("applied snapshot")
+                && channel.call::<()>(etcd::MEMBER_PROMOTE, &promote).await.is_ok()
+        })
+        .await;
     });
     joiner.wait_until_healthy().expect("ringd serves");
     put_keys(&joiner, 20..21, 100);

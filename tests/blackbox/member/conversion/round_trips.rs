@@ -12,12 +12,11 @@ use crate::support::conversion::{
 };
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, skipped};
+use crate::support::{block_on, skipped, wait};
 use ringd::conversion::imported_from;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
-use std::time::{Duration, Instant};
 
 /// Starts `program` on a copy of a stopped server's directory, and describes its state.
 fn describe_copy(server: &Server, program: Program) -> Vec<String> {
@@ -311,12 +310,6 @@ fn both_conversions_warn_of_the_quota() {
     server.set_program(Program::Ringd);
     server.set_arguments(&["--value-compression=false", "--quota-backend-bytes=1000000"]);
     server.spawn().expect("ringd starts");
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !server
-        .log()
-        .contains("the imported database is near or above the quota")
-    {
-        assert!(Instant::now() < deadline, "{}", server.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let warning = "the imported database is near or above the quota";
+    wait::until(warning, || server.log().contains(warning));
 }

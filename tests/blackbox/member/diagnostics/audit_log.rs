@@ -1,11 +1,11 @@
 //! `--audit-log`: what is recorded, what never is, and what happens when the file cannot take more.
 
-use super::{enable_auth, eventually, metric, printed, row, run};
+use super::{enable_auth, metric, printed, row, run};
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::users::AuthTokenClient;
-use crate::support::{block_on, etcd, http};
+use crate::support::{block_on, etcd, http, wait};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use ringd::proto::{v3electionpb as election, v3lockpb as lock};
 use serde_json::{Value, json};
@@ -285,16 +285,14 @@ fn blocked_file_never_blocks_calls_and_dropped_lines_are_counted() {
     }
     assert_eq!(reported, dropped as u64);
     let written = || metric(&server, "ringd_audit_lines_total").filter(|lines| *lines as usize == 200 - dropped);
-    eventually("the counter", written);
+    wait::until("the counter", written);
 }
 
 #[test]
 fn failed_writes_are_counted_and_logged() {
     let server = start(Path::new("/dev/full"), &[]);
     printed(&server, "put k v");
-    eventually("the warning", || {
-        server.log().contains("No space left on device").then_some(())
-    });
+    wait::until("the warning", || server.log().contains("No space left on device"));
     assert_eq!(metric(&server, "ringd_audit_dropped_lines_total"), Some(1.0));
 }
 

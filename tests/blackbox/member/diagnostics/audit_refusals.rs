@@ -1,11 +1,11 @@
 //! Audit lines are bounded, and refused calls cannot push other records out of the audit log.
 
 use super::audit_log::{final_lines, start, txn};
-use super::{eventually, metric};
+use super::metric;
 use crate::support::grpc::Channel;
 use crate::support::server::Server;
 use crate::support::users::{self, AuthTokenClient};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use serde_json::Value;
 use std::fs;
@@ -85,7 +85,7 @@ fn refusals_overflow_into_their_own_file_and_rotate_no_record_away() {
     );
     refuse(&server, REFUSALS);
     let written = || metric(&server, "ringd_audit_lines_total").filter(|lines| *lines as usize == REFUSALS + 5);
-    eventually("all lines are written", written);
+    wait::until("all lines are written", written);
     let mut calls: Vec<Value> = final_lines(server, &path)
         .iter()
         .map(|line| line["call"].clone())
@@ -110,7 +110,7 @@ fn excess_refusals_are_dropped_and_counted_if_the_log_is_no_regular_file() {
     let flags = [r#"--audit-log-rotation-config-json={"maxsize": 1}"#];
     let server = start(Path::new("/dev/stdout"), &flags);
     refuse(&server, 100);
-    let log = eventually("the last line", || {
+    let log = wait::until("the last line", || {
         Some(server.log()).filter(|log| log.contains(r#""key":"last""#))
     });
     let lines: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();

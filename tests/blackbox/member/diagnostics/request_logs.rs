@@ -1,9 +1,9 @@
 //! The log lines that name a call's client: slow requests, and etcd's `request stats`.
 
-use super::{enable_auth, eventually, printed, run};
+use super::{enable_auth, printed, run};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ fn slow_request_names_its_client_and_user() {
     let server = Server::start(Program::Ringd, &["--warning-apply-duration=1ns", "--bcrypt-cost=4"]);
     enable_auth(&server);
     printed(&server, "put /ann/k v --user=ann:ann-secret");
-    let line = eventually("the line", || lines(&server, "apply request took too long").pop());
+    let line = wait::until("the line", || lines(&server, "apply request took too long").pop());
     assert_eq!(line["user"], "ann");
     assert!(
         line["remote"]
@@ -59,7 +59,7 @@ fn request_stats(program: Program) -> Vec<Value> {
     }
     run(&server, "get t --rev 99").expect(1, &["future revision"]);
     printed(&server, "lease grant 100");
-    eventually("the last line", || {
+    wait::until("the last line", || {
         let stats = lines(&server, "request stats");
         let is_last = |line: &Value| line["response type"] == "/etcdserverpb.Lease/LeaseGrant";
         assert!(!stats.iter().any(|line| line.to_string().contains("secret")));

@@ -1,11 +1,12 @@
 //! `ringctl top`, and the metrics by prefix.
 
-use super::{RINGCTL, command, enable_auth, eventually, json, metric, printed, row, run};
+use super::{command, enable_auth, json, metric, printed, row, run};
+use crate::support::cli::ringctl_path;
 use crate::support::cluster::Cluster;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, bound_to_this_thread};
 use crate::support::users::AuthTokenClient;
-use crate::support::{block_on, etcd};
+use crate::support::{block_on, etcd, wait};
 use futures::future::join_all;
 use ringd::limits::diagnostics::{LOAD_MEASUREMENTS_MAX, LOAD_ROWS_MAX, METRICS_PREFIXES_MAX};
 use ringd::proto::etcdserverpb as pb;
@@ -122,11 +123,11 @@ fn stopped_member_is_listed_as_behind() {
     let summary = printed(&cluster.members[running], "top --cluster --interval=100ms");
     assert!(summary.starts_with("3 of 3 members"), "{summary}");
     cluster.members[stopped].kill();
-    eventually("the leader's report", || {
+    wait::until("the leader's report", || {
         run(&cluster.members[running], "put k v");
         let report = json(&cluster.members[block_on(cluster.leader())], "top --interval=100ms");
         let member = row(&report["members"], "name", cluster.members[stopped].name());
-        (member["entries_behind"].as_u64() > Some(0)).then_some(())
+        member["entries_behind"].as_u64() > Some(0)
     });
 }
 
@@ -191,7 +192,8 @@ fn live_view_draws_and_restores_the_terminal_and_metrics_name_no_prefix() {
     printed(&server, "put /private/k v");
     let screen = tempfile::NamedTempFile::new().expect("a file");
     let line = format!(
-        "stty rows 24 cols 80; {RINGCTL} top --interval=100ms --endpoints={}",
+        "stty rows 24 cols 80; {} top --interval=100ms --endpoints={}",
+        ringctl_path().display(),
         server.address()
     );
     let mut script = bound_to_this_thread("script".into());
@@ -207,7 +209,7 @@ fn live_view_draws_and_restores_the_terminal_and_metrics_name_no_prefix() {
     let mut keys = script.stdin.take().expect("a pipe");
     // Wait for "byte", not "bytes": only changed cells are redrawn, and the "s" remains from "calls".
     for (text, key) in [("UNAPPLIED", "s"), ("byte", "q")] {
-        eventually(text, || shown().contains(text).then_some(()));
+        wait::until(text, || shown().contains(text));
         keys.write_all(key.as_bytes()).expect("a key press");
     }
     assert!(script.wait().expect("an exit").success());

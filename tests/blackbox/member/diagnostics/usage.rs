@@ -1,6 +1,7 @@
 //! `ringctl usage` on a running member, a data directory and a backup.
 
-use super::{RINGCTL, enable_auth, json, printed, row, run};
+use super::{enable_auth, json, printed, row, run};
+use crate::support::cli::ringctl_path;
 use crate::support::exited::ProcessOutput;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
@@ -92,7 +93,7 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
     }
     let bumped = files.path().join("bumped").display().to_string();
     let flags = format!("--data-dir={bumped} --bump-revision=1000 --mark-compacted");
-    let mut restore = std::process::Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut restore = std::process::Command::new(ringctl_path());
     restore
         .args(["snapshot", "restore"])
         .arg(&backup)
@@ -170,7 +171,7 @@ fn links_lack_the_commands_and_abbreviations_keep_their_meaning() {
     let run = |name: &str, line: &str| {
         let link = links.path().join(name);
         if !link.exists() {
-            std::os::unix::fs::symlink(RINGCTL, &link).expect("a link");
+            std::os::unix::fs::symlink(ringctl_path(), &link).expect("a link");
         }
         let mut command = Command::new(link);
         command.args(line.split(' '));

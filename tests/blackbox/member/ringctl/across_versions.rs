@@ -2,15 +2,13 @@
 //! `scripts/soak backups` runs this with a million keys.
 
 use super::{command, expect_same, printed, save, text};
-use crate::support::cluster::CLUSTER_TIMEOUT;
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
-use crate::support::{block_on, etcd, number_from_environment};
+use crate::support::{block_on, etcd, number_from_environment, wait};
 use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 const CHAIN: [Program; 6] = [
     Program::Ringd,
@@ -124,24 +122,12 @@ async fn summary(server: &Server, [compacted, newest]: [i64; 2]) -> Vec<String> 
 
 /// Waits until a server responds. With an alarm it is never healthy.
 async fn wait_until_serving(server: &Server) {
-    let until = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
-        if let Ok(channel) = Channel::connect(&server.address()).await
-            && let Ok(_) = channel
-                .call::<pb::StatusResponse>(etcd::STATUS, &pb::StatusRequest {})
-                .await
-            && let Ok(_) = etcd::hash_at(&channel, 0).await
-        {
-            return;
-        }
-        assert!(
-            Instant::now() < until,
-            "{:?} does not start: {}",
-            server.program(),
-            server.log()
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_async("the server responds", async || {
+        let channel = Channel::connect(&server.address()).await.ok()?;
+        channel.call::<()>(etcd::STATUS, &pb::StatusRequest {}).await.ok()?;
+        etcd::hash_at(&channel, 0).await.ok()
+    })
+    .await;
 }
 
 /// Enables or cancels a downgrade to 3.6, without which etcd 3.6 refuses the data. Retries while the cluster has no
@@ -156,20 +142,17 @@ async fn downgrade(server: &Server, is_enabled: bool) {
         action: action as i32,
         version: "3.6".into(),
     };
-    let until = Instant::now() + CLUSTER_TIMEOUT;
-    loop {
+    wait::until_async("the downgrade changes", async || {
         let response: Result<pb::DowngradeResponse, _> = channel.call(etcd::DOWNGRADE, &request).await;
         let status: pb::StatusResponse = channel
             .call(etcd::STATUS, &pb::StatusRequest {})
             .await
             .expect("a status");
         let now = status.downgrade_info.is_some_and(|downgrade| downgrade.enabled);
-        if now == is_enabled && (status.storage_version == "3.6.0" || !is_enabled) {
-            return;
-        }
-        assert!(Instant::now() < until, "no downgrade: {response:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        let is_done = now == is_enabled && (status.storage_version == "3.6.0" || !is_enabled);
+        is_done.then_some(()).ok_or(response)
+    })
+    .await;
 }
 
 async fn members(server: &Server) -> usize {

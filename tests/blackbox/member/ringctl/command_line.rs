@@ -1,6 +1,7 @@
 //! ringctl parses command lines as etcdutl does.
 
 use super::{backup, command};
+use crate::support::cli::ringctl_path;
 use crate::support::server::{Program, tool};
 use std::fs;
 use std::path::Path;
@@ -85,7 +86,7 @@ fn snapshot_save_works_after_a_separate_flag_value_and_with_a_full_stderr() {
     let server = crate::support::server::Server::subject(&[]);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("backup");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringctl-under-test"));
+    let mut command = Command::new(ringctl_path());
     command.args(["--endpoints", &server.address(), "snapshot", "save"]);
     let full = std::fs::File::options()
         .write(true)

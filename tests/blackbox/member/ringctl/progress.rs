@@ -1,6 +1,7 @@
 //! The progress of long operations, which is shown only on a terminal.
 
 use super::{backup, command, printed, text};
+use crate::support::cli::ringctl_path;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::Program;
 use std::path::Path;
@@ -17,9 +18,7 @@ fn restore<'a>(backup: &'a Path, data: &'a Path) -> [&'a str; 5] {
 /// The output of a command on a terminal.
 fn terminal_output(arguments: &[&str]) -> String {
     let mut script = Command::new("script");
-    let line = [&[env!("CARGO_BIN_EXE_ringctl-under-test")], arguments]
-        .concat()
-        .join(" ");
+    let line = format!("{} {}", ringctl_path().display(), arguments.join(" "));
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     printed(script)
 }

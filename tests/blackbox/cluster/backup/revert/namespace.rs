@@ -1,6 +1,7 @@
 //! `revert --namespace` on objects that the tests write. `tests/k8s/recovery` has the runs with real controllers.
 
 use super::*;
+use crate::support::wait;
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "namespaces/shop";
@@ -349,7 +350,7 @@ fn second_run_after_an_interruption_writes_endpoint_slices_with_their_pods() {
     ]);
     command.args(["--endpoints", &server.address()]);
     let mut first = command.stdout(Stdio::null()).spawn().unwrap();
-    wait_for("the first stage", || find(&server, "services/specs/shop/web"));
+    wait::until("the first stage", || find(&server, "services/specs/shop/web"));
     first.kill().unwrap();
     first.wait().unwrap();
 
