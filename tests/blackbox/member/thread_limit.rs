@@ -7,6 +7,7 @@ use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible, skipped, users, wait};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::roles::CpuSet;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
@@ -46,23 +47,27 @@ fn workers(process: u32) -> Vec<OsString> {
     workers.map(|thread| thread.file_name()).collect()
 }
 
-/// The last idle io_uring worker exits only if it wakes on a CPU outside its ring's affinity mask, which is the first
-/// CPU here.
-fn evict_workers(process: u32) -> bool {
+/// Waits for the idle io_uring workers to exit, if this kernel lets them. A thread's last worker exits only if it wakes
+/// on a CPU outside its ring's affinity mask, so this moves them away from the server's only CPU, the first.
+fn evict_workers(process: u32) {
     let cpus = CpuSet::of_this_thread().expect("a mask").cpus();
     let last = cpus.last().expect("a CPU").to_string();
-    let workers = workers(process);
-    for worker in &workers {
-        // Ignore errors: the io_uring kernel worker may have exited meanwhile.
-        let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
-    }
-    workers.is_empty()
+    let mut moved = BTreeSet::new();
+    let evicted = wait::try_within(WORKERS_GONE, || {
+        let workers = workers(process);
+        for worker in workers.iter().filter(|worker| moved.insert(worker.to_os_string())) {
+            // Ignore errors: the io_uring kernel worker may have exited meanwhile.
+            let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
+        }
+        workers.is_empty()
+    });
+    println!("eviction of the io_uring workers: {evicted:?}");
 }
 
-/// Starts `server`, waits until it has no kernel worker, and forbids new threads.
+/// Starts `server`, evicts its kernel workers, and forbids new threads.
 fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
     if !as_user().arg("true").status().is_ok_and(|status| status.success()) {
-        skipped("running a server as another user");
+        skipped("permission to run a server as another user");
         return None;
     }
     let (plain, mut command) = (server.command(Program::Ringd), as_user());
@@ -74,10 +79,11 @@ fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
     let is_healthy = || server.http_get("/health").is_ok_and(|body| body.contains("\"true\""));
     wait::until("the server is healthy", || is_healthy().then_some(()).ok_or_else(log));
     let process = limited.0.id();
-    if log().contains("instead of io_uring") || wait::try_within(WORKERS_GONE, || evict_workers(process)).is_err() {
-        skipped("a ring without kernel workers");
+    if log().contains("instead of io_uring") {
+        skipped("io_uring");
         return None;
     }
+    evict_workers(process);
     let mut prlimit = as_user();
     prlimit.args(["prlimit", "--nproc=1", &format!("--pid={process}")]);
     assert!(prlimit.status().expect("prlimit runs").success());
@@ -85,7 +91,13 @@ fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
 }
 
 fn puts_succeed(parent: &Path, after_each: impl Fn()) {
-    let flags = ["--wal-writer=ring-linked", "--io-driver=auto", "--memory-budget=64MiB"];
+    let cpus = format!("--cpus={}", CpuSet::of_this_thread().expect("a mask").cpus()[0]);
+    let flags = [
+        &cpus,
+        "--wal-writer=ring-linked",
+        "--io-driver=auto",
+        "--memory-budget=64MiB",
+    ];
     let value = incompressible(0, 500_000);
     let mut server = Server::start_in(parent, Program::Ringd, &flags);
     block_on(async {
@@ -114,7 +126,7 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
         added.expect("a user");
     });
     let log = fs::read_to_string(log).expect("the log");
-    // A checkpoint may have created an io_uring worker just before the thread limit was set.
+    // A worker remains if the kernel keeps the last one, or if a checkpoint created one just before the limit was set.
     let noticed = log.matches("the kernel cancelled a disk operation").count();
     assert!(noticed == 1 || !workers(limited.0.id()).is_empty(), "{log}");
 }

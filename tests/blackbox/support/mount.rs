@@ -89,6 +89,6 @@ fn run(command: &mut Command) -> Option<()> {
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
         Err(error) => error.to_string(),
     };
-    super::skipped(&format!("{command:?}: {}", problem.trim()));
+    super::skipped(&format!("{command:?} to succeed: {}", problem.trim()));
     None
 }

@@ -68,7 +68,7 @@ impl PassThroughFuseMount {
                 table,
             }),
             Err(error) => {
-                super::skipped(&format!("mounting a FUSE file system: {error}"));
+                super::skipped(&format!("a FUSE mount: {error}"));
                 None
             }
         }
