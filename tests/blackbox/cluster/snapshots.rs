@@ -178,7 +178,7 @@ async fn read_with_retries(channel: Channel) -> pb::RangeResponse {
     }
 }
 
-/// Reads serializably forever, on connections that different server threads may own, and checks that the revision never
+/// Reads serializably forever, on connections that different serve cores may own, and checks that the revision never
 /// decreases.
 async fn check_monotonic_reads(channels: [Channel; 2]) {
     let mut revision = 0;

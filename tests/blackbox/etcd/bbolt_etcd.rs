@@ -67,7 +67,7 @@ fn describe_bucket(file: &File, path: &[u8], bucket: &Bucket, source: &mut std::
 /// A bucket: name, key count, key length, and range of value lengths.
 type BucketShape<'a> = (&'a str, u32, usize, Range<usize>);
 
-/// Writes a database file with ringd's writer.
+/// Writes a bbolt file with ringd's writer.
 fn write_file(path: &Path, buckets: &[BucketShape]) {
     let key = |at: u32, length: usize| [&at.to_be_bytes()[..], &vec![b'k'; length - 4]].concat();
     let value = |at: u32, lengths: &Range<usize>| vec![at as u8; lengths.start + at as usize * 7919 % lengths.len()];

@@ -49,7 +49,7 @@ fn random_requests() {
     compare_random(&runs(), &[], 1);
 }
 
-/// A write must be visible to the next request, a watch and a keep-alive, even if other server threads handle them.
+/// A write must be visible to the next request, a watch and a keep-alive, even if other serve cores handle them.
 #[test]
 fn random_requests_on_four_serve_cores() {
     let runs = runs();

@@ -296,7 +296,7 @@ async fn maintenance(recorder: &mut RpcTranscriptRecorder, member: usize) {
         .await;
     let hash = recorder.send(member, call(etcd::HASH, &pb::HashRequest {})).await;
     let hash: pb::HashResponse = hash.message().expect("a hash");
-    // The hash covers the whole database file, which is member-specific.
+    // The hash covers the whole bbolt or page file, which is member-specific.
     recorder.normalize_last(&format!(" hash: {}", hash.hash), " hash: some");
     recorder
         .send(member, call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}))

@@ -256,7 +256,7 @@ fn migration_survives_kills_at_random_moments() {
 
 /// The number of page cache misses, summed over all threads.
 fn misses(server: &Server) -> f64 {
-    // Each server thread publishes its counters four times a second.
+    // Each core publishes its counters four times a second.
     std::thread::sleep(Duration::from_millis(600));
     let metrics = server.http_body("/metrics").expect("metrics");
     let series = metrics

@@ -95,7 +95,7 @@ impl WellBehavedClient {
 }
 
 /// Runs `attack`, and checks that a well-behaved client is still served and that resources are released afterwards. The
-/// attack writes `stored` bytes, which the server may hold twice in memory: as recent events, and for the page file.
+/// attack writes `stored` bytes, which the server may hold twice in memory: in the event window, and for the page file.
 fn survives(name: &str, stored: u64, attack: impl FnOnce(&Server)) {
     survives_within(BUDGET, ATTACKED_BYTES, name, stored, attack);
 }
@@ -535,7 +535,7 @@ fn many_leases_that_expire_together() {
 /// Messages of the maximum size that lack their last byte.
 #[test]
 fn incomplete_messages() {
-    // The allocator may retain some of a server thread's request buffers for a while.
+    // The allocator may retain some of a serve core's request buffers for a while.
     survives("incomplete messages", 32 << 20, |server| {
         let message = vec![0; 2 << 20];
         let mut body = vec![0];

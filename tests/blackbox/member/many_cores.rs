@@ -1,4 +1,4 @@
-//! A member with many serve cores (client-facing threads): which threads a write wakes, and on which CPUs they run.
+//! A member with many serve cores: which threads a write wakes, and on which CPUs they run.
 
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const SERVE_CORES: usize = 8;
-/// An idle client-facing thread has three periodic timers; this is a generous bound for their wakeups.
+/// An idle serve core has three periodic timers; this is a generous bound for their wakeups.
 const TIMER_WAKEUPS_PER_SECOND: f64 = 40.0;
 
 /// The value of `field` in `/proc/PID/task/*/status`, by thread name.
@@ -23,7 +23,7 @@ fn thread_status(server: &Server, field: &str) -> BTreeMap<String, String> {
     (statuses.map(|status| (value(&status, "Name:"), value(&status, field)))).collect()
 }
 
-/// How often each of the server's client-facing threads has gone to sleep.
+/// How often each of the server's serve cores has gone to sleep.
 fn sleeps(server: &Server) -> Vec<u64> {
     let switches = thread_status(server, "voluntary_ctxt_switches:");
     let of_core = |core| switches[&format!("serve-{core}")].parse().expect("a number");

@@ -56,7 +56,7 @@ async fn read_live(channel: &Channel) {
         let one: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(&kv.key)).await.expect("a get");
         assert_eq!(one.kvs, [kv]);
     }
-    // Each server thread publishes its cache metrics four times a second.
+    // Each core publishes its cache metrics four times a second.
     tokio::time::sleep(Duration::from_millis(600)).await;
 }
 

@@ -287,7 +287,7 @@ fn many_watches_lose_nothing() {
     watch_under_load(&[], STREAMS_PER_CONNECTION);
 }
 
-/// Each stream has its own connection, so that every client-facing thread of the server has watches.
+/// Each stream has its own connection, so that every serve core of the server has watches.
 #[test]
 fn many_watches_lose_nothing_on_four_serve_cores() {
     watch_under_load(four_serve_cores(), 1);

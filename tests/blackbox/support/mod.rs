@@ -54,7 +54,7 @@ pub fn incompressible(seed: impl Hash, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Flags that give ringd four client-facing threads, however few CPUs there are. Empty if etcd is under test.
+/// Flags that give ringd four serve cores, however few CPUs there are. Empty if etcd is under test.
 pub fn four_serve_cores() -> &'static [&'static str] {
     match server::Program::subject() {
         server::Program::Ringd => &["--cores=5"],

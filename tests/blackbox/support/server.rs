@@ -222,7 +222,7 @@ impl Server {
         Self::start(Program::subject(), arguments)
     }
 
-    /// Starts the program under test. ringd gets at most two client-facing threads and this memory budget, so that its
+    /// Starts the program under test. ringd gets at most two serve cores and this memory budget, so that its
     /// memory usage does not depend on the machine.
     pub fn subject_of_fixed_size(memory_budget: &str, arguments: &[&str]) -> Self {
         if Program::subject() != Program::Ringd {

@@ -74,7 +74,7 @@ pub fn compare(method: &str, request: &[u8], subject: &Reply, reference: &Reply)
             (response.raft_index, response.raft_applied_index, response.raft_term) = (0, 0, 0);
         }),
         etcd::HASH_KV => same::<pb::HashKvResponse>(subject, reference, |_| ()),
-        // The hash covers the whole database file, which is member-specific.
+        // The hash covers the whole bbolt or page file, which is member-specific.
         etcd::HASH => same::<pb::HashResponse>(subject, reference, |response| response.hash = 0),
         // etcd lists alarms in Go's random map order.
         etcd::ALARM => same::<pb::AlarmResponse>(subject, reference, |response| {
