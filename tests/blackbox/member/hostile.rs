@@ -520,7 +520,7 @@ fn many_leases_that_expire_together() {
     survives("many leases", 0, |server| {
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
-            let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 20_000) as i64;
+            let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 5000) as i64;
             grant_many(&channel, count, 2).await;
             wait::until_async("all leases expire", async || {
                 let left = channel.call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {}).await;

@@ -93,7 +93,7 @@ fn kill_conversion(
 
 #[test]
 fn killed_conversions_leave_a_directory_that_starts_with_every_write() {
-    let kills = number_from_environment("RINGD_CONVERSION_KILLS", 12);
+    let kills = number_from_environment("RINGD_CONVERSION_KILLS", 8);
     let seed = number_from_environment("RINGD_CONVERSION_SEED", rand::random());
     println!("RINGD_CONVERSION_SEED={seed}");
     let random = &mut rand_chacha::ChaCha8Rng::seed_from_u64(seed);

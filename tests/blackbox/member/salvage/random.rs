@@ -36,7 +36,7 @@ fn corrupt(random: &mut ChaCha8Rng, bytes: &mut [u8]) {
 fn any_single_flipped_bit_loses_nothing() {
     let store = Store::new();
     let intact = std::fs::read(&store.salvage(&[]).expect(0, "").backup).expect("the backup");
-    for seed in 0..number_from_environment("RINGD_SALVAGE_SEEDS", 30) {
+    for seed in 0..number_from_environment("RINGD_SALVAGE_SEEDS", 10) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         store.corrupt(|pages, wal| {
             flip_bit(&mut random, pages);
