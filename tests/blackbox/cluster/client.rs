@@ -16,7 +16,7 @@ use crate::support::cluster::CLUSTER_TIMEOUT;
 use crate::support::server::{Program, Server};
 use ringd_client::proto::{Event, KeyValue};
 use ringd_client::{Client, ClientBuilder, Reason, Watcher};
-use std::fmt::Debug;
+use std::{fmt::Debug, time::Duration};
 
 const PROGRAMS: [Program; 4] = [Program::Ringd, Program::Reference, Program::Etcd36, Program::Etcd351];
 

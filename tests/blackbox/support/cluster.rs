@@ -199,7 +199,8 @@ impl Cluster {
     pub async fn leader(&self) -> usize {
         wait::until_async("a leader", async || {
             let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-            let (mut own, mut states) = (Vec::new(), Vec::new());
+            let mut own = Vec::new();
+            let mut states = Vec::new();
             for member in 0..self.members.len() {
                 let Some(status) = self.status(member).await else {
                     states.push(format!("member {member} does not respond"));

@@ -166,7 +166,8 @@ fn random_corruptions_of_one_member_fail_no_write_at_the_others() {
     let mut cluster = Cluster::unstarted(&[RINGD; 3], &flags);
     cluster.bootstrap();
     cluster.wait();
-    let (addresses, slowest) = (cluster.addresses(), Cell::default());
+    let addresses = cluster.addresses();
+    let slowest = Cell::default();
     let targets = Targets {
         victim: Cell::new(Some(0)),
         of_writers: Default::default(),
