@@ -15,11 +15,9 @@ fn leader_is_elected_while_abandoned_connections_arrive_at_the_proxies() {
     cluster.bootstrap();
     let abandon = async || {
         for member in &cluster.members {
-            drop(
-                TcpStream::connect(member.advertised_peer_address())
-                    .await
-                    .expect("a connection"),
-            );
+            // A full accept queue must not slow the arrivals down.
+            let connection = TcpStream::connect(member.advertised_peer_address());
+            drop(tokio::time::timeout(Duration::from_millis(20), connection).await);
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     };

@@ -6,7 +6,7 @@
 //! looked up in the kernel, because not every peer request names its sender.
 //!
 //! That lookup must be cheap and must not delay forwarding. Members redial connections that stay silent, so a proxy
-//! that falls behind gets ever more connections to look up, and does not recover.
+//! that falls behind gets ever more connections to look up, and falls further behind.
 
 use std::{
     collections::BTreeMap,

@@ -16,7 +16,6 @@ use tempfile::TempDir;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Polls until `condition` returns a value.
 /// ringctl with an empty environment, so that no proxy or AWS setting of the machine applies.
 pub fn ringctl(arguments: &[&str]) -> Command {
     let mut command = bound_to_this_thread(ringctl_path());

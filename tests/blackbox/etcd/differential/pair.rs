@@ -33,9 +33,6 @@ const SENTINEL_ID: i64 = 1_000_000;
 /// The number of puts of the `SENTINEL` key that advance the store to the start revision of every watch that starts a
 /// few revisions in the future.
 const SENTINEL_PUTS: usize = 6;
-/// Maximum number of polls for a background compaction, and their interval.
-const COMPACTION_POLLS: u32 = 12_000;
-const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout and poll interval for events that a progress response has overtaken.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(60);
 const OVERTAKEN_INTERVAL: Duration = Duration::from_millis(100);
@@ -123,12 +120,11 @@ impl ServerWithStreams {
         if self.server.program() == Program::Etcd351 {
             return;
         }
-        for _ in 0..COMPACTION_POLLS {
-            match etcd::hash_at(&self.channel, revision).await {
-                Ok(hash) if hash.compact_revision == revision => tokio::time::sleep(COMPACTION_POLL_INTERVAL).await,
-                _ => return,
-            }
-        }
+        wait::until_async("the compaction completes", async || {
+            let hash = etcd::hash_at(&self.channel, revision).await;
+            !hash.is_ok_and(|hash| hash.compact_revision == revision)
+        })
+        .await;
     }
 
     async fn wait_for_watches(&mut self, revision: i64) -> Result<(), String> {
