@@ -53,15 +53,6 @@ async fn in_time<T>(subject: &str, future: impl Future<Output = T>) -> T {
     result.unwrap_or_else(|_| panic!("timed out waiting for {subject}"))
 }
 
-async fn wait_until(subject: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    in_time(subject, polling).await;
-}
-
 async fn next_events(watcher: &mut Watcher) -> Vec<Event> {
     in_time("a watch response", watcher.next())
         .await

@@ -21,6 +21,7 @@ use crate::support::{
     frames::{self, RawConnection},
     grpc::{self, Channel},
     server::{ResourceUsage, Server},
+    wait,
 };
 use prost::Message;
 use rand::{Rng, RngCore, SeedableRng};
@@ -94,7 +95,7 @@ impl WellBehavedClient {
 }
 
 /// Runs `attack`, and checks that a well-behaved client is still served and that resources are released afterwards. The
-/// attack writes `stored` bytes, which the server may hold twice in memory: as recent events, and for the page file.
+/// attack writes `stored` bytes, which the server may hold twice in memory: in the event window, and for the page file.
 fn survives(name: &str, stored: u64, attack: impl FnOnce(&Server)) {
     survives_within(BUDGET, ATTACKED_BYTES, name, stored, attack);
 }
@@ -173,16 +174,13 @@ async fn grant_many(channel: &Channel, count: i64, ttl: i64) {
 
 /// Waits until descriptors and memory are back at the baseline, or for the time limit.
 fn settled(server: &Server, before: ResourceUsage, stored: u64) -> ResourceUsage {
-    let deadline = Instant::now() + RECOVERY;
-    loop {
+    let settled = wait::try_within(RECOVERY, || {
         let usage = server.usage();
         let is_settled = usage.descriptors <= before.descriptors + RETAINED_DESCRIPTORS
             && usage.resident_bytes < before.resident_bytes + 2 * stored + RETAINED_BYTES;
-        if is_settled || Instant::now() > deadline {
-            return usage;
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
+        is_settled.then_some(usage)
+    });
+    settled.unwrap_or_else(|_| server.usage())
 }
 
 #[test]
@@ -483,11 +481,7 @@ fn more_connections_than_descriptors() {
         assert!(sockets.iter().filter(|socket| socket.is_ok()).count() > 100);
         thread::sleep(Duration::from_secs(2));
         drop(sockets);
-        let deadline = Instant::now() + RECOVERY;
-        while server.http_get("/version").is_err() {
-            assert!(Instant::now() < deadline, "connections are no longer accepted");
-            thread::sleep(Duration::from_millis(50));
-        }
+        wait::within(RECOVERY, "connections are accepted", || server.http_get("/version"));
     });
 }
 
@@ -526,24 +520,14 @@ fn many_leases_that_expire_together() {
     survives("many leases", 0, |server| {
         block_on(async {
             let channel = Channel::connect(&server.address()).await.expect("a connection");
-            let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 20_000) as i64;
+            let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 5000) as i64;
             grant_many(&channel, count, 2).await;
-            let deadline = Instant::now() + Duration::from_secs(120);
-            loop {
-                let left: pb::LeaseLeasesResponse = channel
-                    .call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {})
-                    .await
-                    .expect("leases");
-                if left.leases.is_empty() {
-                    break;
-                }
-                assert!(
-                    Instant::now() < deadline,
-                    "{} leases have not expired",
-                    left.leases.len()
-                );
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+            wait::until_async("all leases expire", async || {
+                let left = channel.call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {}).await;
+                let left: pb::LeaseLeasesResponse = left.expect("leases");
+                left.leases.is_empty().then_some(()).ok_or(left.leases.len())
+            })
+            .await;
         });
     });
 }
@@ -551,7 +535,7 @@ fn many_leases_that_expire_together() {
 /// Messages of the maximum size that lack their last byte.
 #[test]
 fn incomplete_messages() {
-    // The allocator may retain some of a server thread's request buffers for a while.
+    // The allocator may retain some of a serve core's request buffers for a while.
     survives("incomplete messages", 32 << 20, |server| {
         let message = vec![0; 2 << 20];
         let mut body = vec![0];

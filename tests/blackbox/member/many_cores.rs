@@ -1,4 +1,4 @@
-//! A member with many serve cores (serve cores): which threads a write wakes, and on which CPUs they run.
+//! A member with many serve cores: which threads a write wakes, and on which CPUs they run.
 
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};

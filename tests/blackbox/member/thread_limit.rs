@@ -4,21 +4,21 @@
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible, skipped, users};
+use crate::support::{block_on, etcd, incompressible, skipped, users, wait};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::roles::CpuSet;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const PUTS: usize = 20;
 /// Root is exempt from RLIMIT_NPROC, so the server runs as this user.
 const USER: &str = "--reuid=65534";
 /// Time limit for idle io_uring kernel workers to exit. They do after 5 s; kernels before 6.3 keep the last one.
 const WORKERS_GONE: Duration = Duration::from_secs(25);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server process under a thread limit, killed on drop.
 struct ThreadLimitedServer(Child);
@@ -38,17 +38,6 @@ fn as_user() -> Command {
     command
 }
 
-fn eventually(bound: Duration, condition: impl Fn() -> bool) -> bool {
-    let began = Instant::now();
-    while !condition() {
-        if began.elapsed() > bound {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(250));
-    }
-    true
-}
-
 /// The thread IDs of the process's io_uring kernel workers.
 fn workers(process: u32) -> Vec<OsString> {
     let threads = fs::read_dir(format!("/proc/{process}/task")).expect("the process runs");
@@ -58,23 +47,27 @@ fn workers(process: u32) -> Vec<OsString> {
     workers.map(|thread| thread.file_name()).collect()
 }
 
-/// The last idle io_uring worker exits only if it wakes on a CPU outside its ring's affinity mask, which is the first
-/// CPU here.
-fn evict_workers(process: u32) -> bool {
+/// Waits for the idle io_uring workers to exit, if this kernel lets them. A thread's last worker exits only if it wakes
+/// on a CPU outside its ring's affinity mask, so this moves them away from the server's only CPU, the first.
+fn evict_workers(process: u32) {
     let cpus = CpuSet::of_this_thread().expect("a mask").cpus();
     let last = cpus.last().expect("a CPU").to_string();
-    let workers = workers(process);
-    for worker in &workers {
-        // Ignore errors: the io_uring kernel worker may have exited meanwhile.
-        let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
-    }
-    workers.is_empty()
+    let mut moved = BTreeSet::new();
+    let evicted = wait::try_within(WORKERS_GONE, || {
+        let workers = workers(process);
+        for worker in workers.iter().filter(|worker| moved.insert(worker.to_os_string())) {
+            // Ignore errors: the io_uring kernel worker may have exited meanwhile.
+            let _ = as_user().args(["taskset", "-pc", &last]).arg(worker).output();
+        }
+        workers.is_empty()
+    });
+    println!("eviction of the io_uring workers: {evicted:?}");
 }
 
-/// Starts `server`, waits until it has no kernel worker, and forbids new threads.
+/// Starts `server`, evicts its kernel workers, and forbids new threads.
 fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
     if !as_user().arg("true").status().is_ok_and(|status| status.success()) {
-        skipped("running a server as another user");
+        skipped("permission to run a server as another user");
         return None;
     }
     let (plain, mut command) = (server.command(Program::Ringd), as_user());
@@ -84,12 +77,13 @@ fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
     let limited = ThreadLimitedServer(command.spawn().expect("a process"));
     let log = || fs::read_to_string(log).expect("the log");
     let is_healthy = || server.http_get("/health").is_ok_and(|body| body.contains("\"true\""));
-    assert!(eventually(TIMEOUT, is_healthy), "{}", log());
+    wait::until("the server is healthy", || is_healthy().then_some(()).ok_or_else(log));
     let process = limited.0.id();
-    if log().contains("instead of io_uring") || !eventually(WORKERS_GONE, || evict_workers(process)) {
-        skipped("a ring without kernel workers");
+    if log().contains("instead of io_uring") {
+        skipped("io_uring");
         return None;
     }
+    evict_workers(process);
     let mut prlimit = as_user();
     prlimit.args(["prlimit", "--nproc=1", &format!("--pid={process}")]);
     assert!(prlimit.status().expect("prlimit runs").success());
@@ -97,7 +91,13 @@ fn start_limited(server: &Server, log: &Path) -> Option<ThreadLimitedServer> {
 }
 
 fn puts_succeed(parent: &Path, after_each: impl Fn()) {
-    let flags = ["--wal-writer=ring-linked", "--io-driver=auto", "--memory-budget=64MiB"];
+    let cpus = format!("--cpus={}", CpuSet::of_this_thread().expect("a mask").cpus()[0]);
+    let flags = [
+        &cpus,
+        "--wal-writer=ring-linked",
+        "--io-driver=auto",
+        "--memory-budget=64MiB",
+    ];
     let value = incompressible(0, 500_000);
     let mut server = Server::start_in(parent, Program::Ringd, &flags);
     block_on(async {
@@ -126,7 +126,7 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
         added.expect("a user");
     });
     let log = fs::read_to_string(log).expect("the log");
-    // A checkpoint may have created an io_uring worker just before the thread limit was set.
+    // A worker remains if the kernel keeps the last one, or if a checkpoint created one just before the limit was set.
     let noticed = log.matches("the kernel cancelled a disk operation").count();
     assert!(noticed == 1 || !workers(limited.0.id()).is_empty(), "{log}");
 }

@@ -23,6 +23,7 @@ use crate::support::{
     etcd,
     grpc::{Channel, PREFIX_LENGTH, Reply, Status, Stream},
     server::{Program, Server},
+    wait,
 };
 
 /// Every stream watches this key, so that progress requests get a response even if it has no other watch.
@@ -32,15 +33,9 @@ const SENTINEL_ID: i64 = 1_000_000;
 /// The number of puts of the `SENTINEL` key that advance the store to the start revision of every watch that starts a
 /// few revisions in the future.
 const SENTINEL_PUTS: usize = 6;
-/// Maximum number of polls for a background compaction, and their interval.
-const COMPACTION_POLLS: u32 = 12_000;
-const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout and poll interval for events that a progress response has overtaken.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(60);
 const OVERTAKEN_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout and poll interval for a lease to expire.
-const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of a request or response in a failure report.
 const REPORT_LENGTH: usize = 6000;
 
@@ -125,12 +120,11 @@ impl ServerWithStreams {
         if self.server.program() == Program::Etcd351 {
             return;
         }
-        for _ in 0..COMPACTION_POLLS {
-            match etcd::hash_at(&self.channel, revision).await {
-                Ok(hash) if hash.compact_revision == revision => tokio::time::sleep(COMPACTION_POLL_INTERVAL).await,
-                _ => return,
-            }
-        }
+        wait::until_async("the compaction completes", async || {
+            let hash = etcd::hash_at(&self.channel, revision).await;
+            !hash.is_ok_and(|hash| hash.compact_revision == revision)
+        })
+        .await;
     }
 
     async fn wait_for_watches(&mut self, revision: i64) -> Result<(), String> {
@@ -152,26 +146,14 @@ impl ServerWithStreams {
         Ok(())
     }
 
-    async fn wait_for_lease_expiry(&self, id: i64) -> Result<(), String> {
-        let deadline = Instant::now() + LEASE_EXPIRY_TIMEOUT;
+    async fn wait_for_lease_expiry(&self, id: i64) {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-        loop {
-            let lease: pb::LeaseTimeToLiveResponse = self
-                .channel
-                .call(etcd::LEASE_TIME_TO_LIVE, &request)
-                .await
-                .map_err(|status| format!("{status:?}"))?;
-            if lease.ttl < 0 {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                return Err(format!(
-                    "lease {id} did not expire on {:?}: {lease:?}",
-                    self.server.program()
-                ));
-            }
-            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
-        }
+        wait::until_async("the lease expires", async || {
+            let lease = self.channel.call(etcd::LEASE_TIME_TO_LIVE, &request).await;
+            let lease: pb::LeaseTimeToLiveResponse = lease.expect("a lease's time");
+            (lease.ttl < 0).then_some(()).ok_or((self.server.program(), lease))
+        })
+        .await;
     }
 }
 
@@ -316,11 +298,10 @@ impl ComparedServers {
 
     /// Waits until a lease has expired on both servers.
     pub async fn wait_for_lease_expiry(&self, id: i64) {
-        let both = tokio::join!(
+        tokio::join!(
             self.subject.wait_for_lease_expiry(id),
             self.reference.wait_for_lease_expiry(id)
         );
-        both.0.and(both.1).unwrap_or_else(|problem| panic!("{problem}"));
     }
 
     async fn run(&mut self, step: &GeneratedAction, generator: &mut RequestGenerator) -> Result<(), ResponseMismatch> {
