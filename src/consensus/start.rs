@@ -117,7 +117,7 @@ pub enum ReplicaError {
     },
     /// The WAL's entries contradict the page store's applied index and term.
     #[error(
-        "the WAL does not match the page file: it has entry {found} of term {found_term}, but the database \
+        "the WAL does not match the page file: it has entry {found} of term {found_term}, but the page \
          file holds entry {applied} of term {applied_term}; check that --wal-dir is this member's"
     )]
     WalMismatch {

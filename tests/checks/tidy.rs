@@ -13,6 +13,15 @@ const MARKERS: &[&str] = &[
     concat!("TO", "DO"),
 ];
 
+/// Synonyms of the glossary's terms, split for the same reason.
+const SYNONYMS: &[(&str, &str)] = &[
+    (concat!("raft ", "thread"), "log core"),
+    (concat!("raft ", "loop"), "log core"),
+    (concat!("serving ", "thread"), "serve core"),
+    (concat!("client-facing ", "thread"), "serve core"),
+    (concat!("watch ", "dispatcher"), "watch hub"),
+];
+
 fn problems(source: &RustSourceFile) -> Vec<String> {
     let mut problems = Vec::new();
     if !source.text.starts_with("//!") {
@@ -22,6 +31,9 @@ fn problems(source: &RustSourceFile) -> Vec<String> {
         let mut words = line.split(|c: char| !c.is_ascii_alphanumeric());
         if let Some(marker) = words.find(|word| MARKERS.contains(word)) {
             problems.push(format!("{}:{number}: leftover {marker}", source.path));
+        }
+        if let Some((synonym, term)) = SYNONYMS.iter().find(|(synonym, _)| line.contains(synonym)) {
+            problems.push(format!("{}:{number}: write {term}, not {synonym}", source.path));
         }
         if line.chars().count() > COLUMNS_MAX {
             problems.push(format!("{}:{number}: longer than {COLUMNS_MAX} columns", source.path));
@@ -39,6 +51,6 @@ fn sources_are_tidy() {
 
 #[test]
 fn planted_problems_are_found() {
-    let text = format!("// {}\n{}\n", MARKERS[0], "/".repeat(COLUMNS_MAX + 1));
-    assert_eq!(problems(&RustSourceFile::new("a.rs", &text)).len(), 3);
+    let text = format!("// {} {}\n{}\n", MARKERS[0], SYNONYMS[0].0, "/".repeat(COLUMNS_MAX + 1));
+    assert_eq!(problems(&RustSourceFile::new("a.rs", &text)).len(), 4);
 }

@@ -77,7 +77,7 @@ impl FlagType {
 pub fn find_subcommand<'a>(
     command: &'a Command,
     word: &OsStr,
-    may_abbreviate: fn(&str) -> bool,
+    may_abbreviate: impl Fn(&str) -> bool,
 ) -> Option<&'a Command> {
     let abbreviated = (command.get_subcommands()).filter(|next| may_abbreviate(next.get_name()));
     let mut candidates = abbreviated.filter(|next| next.get_name().as_bytes().starts_with(word.as_bytes()));
@@ -86,7 +86,8 @@ pub fn find_subcommand<'a>(
 }
 
 impl<'a> CommandPath<'a> {
-    /// Finds the command that `arguments` name, and removes its names from them.
+    /// Finds the command that `arguments` name, and removes its names from them. `may_abbreviate` applies to the top
+    /// level only.
     pub fn resolve(
         root: &'a Command,
         arguments: &mut Vec<OsString>,
@@ -97,7 +98,9 @@ impl<'a> CommandPath<'a> {
             command: root,
         };
         while let Some(position) = path.first_operand(arguments)
-            && let Some(next) = find_subcommand(path.command, &arguments[position], may_abbreviate)
+            && let Some(next) = find_subcommand(path.command, &arguments[position], |name| {
+                !path.is_root() || may_abbreviate(name)
+            })
         {
             arguments.remove(position);
             path.ancestors.push(std::mem::replace(&mut path.command, next));

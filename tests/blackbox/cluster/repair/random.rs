@@ -192,7 +192,7 @@ fn random_corruptions_of_one_member_fail_no_write_at_the_others() {
             "{} updates, the slowest with its get in {:?}; {} page files and {} WALs replaced, {} segments retired",
             counts.0 + counts.1 + counts.2 + counts.3,
             slowest.get(),
-            sum("repaired the database file"),
+            sum("repaired the page file"),
             sum("setting the WAL"),
             sum("retired the corrupt WAL segment"),
         );

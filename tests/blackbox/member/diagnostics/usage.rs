@@ -185,5 +185,8 @@ fn links_lack_the_commands_and_abbreviations_keep_their_meaning() {
     run("etcdctl", "compaction latest").expect(1, &["invalid syntax"]);
     run("ringctl", "--help").expect(0, &["Diagnostic commands", "by key prefix"]);
     run("ringctl", "us --help").expect(0, &["Manages users"]);
+    for name in ["ringctl", "etcdctl"] {
+        run(name, "member p --help").expect(0, &["member promote <"]);
+    }
     run("ringctl", "t --help").expect(0, &["Runs a transaction"]);
 }
