@@ -36,10 +36,9 @@ OWN_TABLES = {
     "scripts/backup": "A backup during puts",
     "scripts/growth": "One, ten and thirty million keys",
     "scripts/stages": "CPU by stage",
-    "scripts/executors": "One job on several runtimes",
 }
 # The other scripts whose results it shows, by their folder in target/.
-OTHER_SCRIPTS = ("cross-check", "overload", "backup", "growth", "stages", "executors")
+OTHER_SCRIPTS = ("cross-check", "overload", "backup", "growth", "stages")
 # A load generator's own clock may show a little less than the seconds that it was given.
 CLOCK_TOLERANCE = 1.05
 
@@ -266,7 +265,6 @@ def script_table(script: str, results: Json) -> str:
         "backup": lambda: tables.markdown_table(["", *results["found"]], tables.backup_rows(results)),
         "growth": lambda: tables.markdown_table(tables.GROWTH_HEADINGS, tables.growth_rows(results)),
         "stages": lambda: stages.table(results["found"]),
-        "executors": lambda: tables.executors_table(results),
     }
     return str(writers[script]())
 

@@ -303,14 +303,6 @@ def growth_rows(results):
     ]
 
 
-def executors_table(results):
-    """Markdown: a row to each runtime, and to those that did not start with the reason."""
-    lines = [[title, name, *columns(run)] for title, seen in results["found"].items() for name, run in seen.items()]
-    for name, reason in results["missing"].items():
-        lines.append(["Does not start here", name, reason.replace("|", "/"), *["–"] * (len(HEADINGS) - 1)])
-    return markdown_table(["work", "runtime", *HEADINGS], lines)
-
-
 def curve_rows(curve):
     return [
         [

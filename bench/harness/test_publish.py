@@ -132,12 +132,10 @@ class Documents(unittest.TestCase):
         point = {"share": 5.0, "rate": 900, "renewals_p99_us": 20_000}
         found = {"ringd": {"most": 1000, "points": [point]}, SERVERS[-1]: {"most": 100, "points": []}}
         self.keep(results(found={"puts": found}), "overload")
-        self.keep(results(found={"Durable writes": {"ringd": {"rate": 5000}}}, missing={}), "executors")
         self.assertNotIn("| Durable puts, 512 in flight |", self.written())
         text = self.written("docs/measurements.md")
         self.assertRegex(text, r"### Calls with TLS\n\n.*\n\n.*\n.*\n\| Durable puts, 512 in flight \|")
         self.assertIn("| puts: with 5 × the peak offered | 900/s | broke down above 0 × |", text)
-        self.assertIn("| Durable writes | ringd | 5 000/s |", text)
 
     def test_supplementary_table_that_was_not_measured_again_stays_with_its_command(self) -> None:
         self.keep(pods(1, 2, 3))
