@@ -1,12 +1,12 @@
-"""What `scripts/bench` and `scripts/compare.sh` share: servers under load, the scenarios, the report.
+"""The benchmarks of `scripts/bench`, which `__main__` lists, and what they share: servers, scenarios, the report.
 
-Python's standard library only. Modules, each using only those before it:
+Python's standard library only. The modules of `compare`, each using only those before it:
 
   machine    what is measured on: processor, kernel, disk, commit
   network    the network namespace that servers and loads run in
   figures    what a published figure is: the median of enough rounds, with its range
-  grpc       one unary call to a server, for checks that need no load
-  server     a server process on its core: start, load, stop, what it takes of memory and disk
+  grpc       the gRPC client, for checks that need no load
+  server     the launcher of all servers: start, load, stop, what it takes of memory and disk
   steady     puts at a steady pace at one member, for what a client sees while the leader is gone
   cluster    three servers as one, and what its leader's end costs
   cloud      a cluster with a delay between its members and limited disks
@@ -23,5 +23,5 @@ Python's standard library only. Modules, each using only those before it:
   small_values  the published tables of small values
   headlines  the tables of README.md
   publish    which results may be published, and the documents with them
-  compare    the command line of scripts/compare.sh
+  compare    the command line of `scripts/bench compare`
 """

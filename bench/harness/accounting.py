@@ -48,7 +48,7 @@ RoundTimes = dict[str, dict[str, float]]
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/accounting", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench accounting", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--binaries", type=pathlib.Path, default=TARGET / "release", help="ringd, ringctl, ringd-bench")
     parser.add_argument("--seconds", type=float, default=100, help="the duration of all rounds together")
@@ -165,4 +165,4 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(exit_code(run, parse(), lambda message: print(message, file=sys.stderr)))
+    sys.exit(exit_code(run, parse()))

@@ -32,7 +32,7 @@ SETTLED_SECONDS, REST_SECONDS, BACKUP_SECONDS_MAX = 60, 20, 900
 
 def parse():
     parser = argparse.ArgumentParser(
-        prog="scripts/backup", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench backup", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="a smoke run: its figures mean nothing")
     parser.add_argument("--keys", type=int, help=f"of {VALUE_BYTES} bytes each (1000000)")
@@ -134,7 +134,6 @@ def run(arguments):
     ringd, arguments.loader, _ = build(arguments)
     programs = {OURS: ringd} if arguments.no_etcd else {OURS: ringd, THEIRS: TOOLS / "reference"}
     work = TARGET / "tmp"
-    work.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(work) as directory, TemporaryDirectory(IN_MEMORY if IN_MEMORY.is_dir() else work) as other:
         results = {"machine": isolated_machine(directory), "ours": OURS, "references": [*programs][1:]}
         results["settings"] = {

@@ -44,7 +44,7 @@ RoundResults = dict[str, dict[str, dict[str, float]]]
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/compare-builds", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench builds", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("old", metavar="OLD", type=pathlib.Path, help="the ringd binary to compare with")
     parser.add_argument("new", metavar="NEW", type=pathlib.Path, nargs="?", default=TARGET / "release/ringd")
@@ -122,4 +122,4 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(exit_code(run, parse(), lambda message: print(message, file=sys.stderr)))
+    sys.exit(exit_code(run, parse()))

@@ -54,12 +54,14 @@ class Failover:
 class Cluster:
     """As a `Server` to those who measure. Its figures are its members' together."""
 
-    def __init__(self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, members=None):
+    def __init__(
+        self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, members=None, flags=()
+    ):
         ports = free_ports(2 * len(NAMES))
         peers = dict(zip(NAMES, ports[len(NAMES) :], strict=True))
-        self.name, self.program = name, program
+        self.name, self.program, self.cores, self.flags = name, program, cores, flags
         self.members = members or [
-            Server(f"{name} {member}", program, directory, loader, cores=cores, place=Place(member, port, peers))
+            Server(f"{name} {member}", program, directory, loader, cores=cores, place=Place(member, port, peers), flags=flags)
             for member, port in zip(NAMES, ports, strict=False)
         ]
         self.command = self.members[0].command
@@ -92,6 +94,35 @@ class Cluster:
                     pass
             time.sleep(0.05)
         raise Failure(f"{self.name} has no leader; the members' logs end with:\n{self.log_end()}")
+
+    def add_learner(self, member: str, *flags: str) -> tuple[Server, int]:
+        """Adds a learner and starts it beside the members. Returns its server, which the caller stops, and its ID."""
+        client, peer = free_ports(2)
+        request = grpc.message(f1=f"{self.leader.peer.rsplit(':', 1)[0]}:{peer}".encode(), f2=True)
+        deadline = time.monotonic() + READY_SECONDS
+        while True:
+            try:
+                added = grpc.call(self.address, "etcdserverpb.Cluster/MemberAdd", request)
+                break
+            except grpc.CallFailed as error:
+                # The cluster refuses new members until its own have been connected for five seconds.
+                if time.monotonic() > deadline:
+                    raise Failure(f"failed to add the learner {member}: {error}") from error
+                time.sleep(0.5)
+        # A linearizable read on each voter makes sure that it lists the new member.
+        for voter in self.members:
+            grpc.revision(voter.address)
+        peers = {name: int(each.peer.rsplit(":", 1)[1]) for name, each in zip(NAMES, self.members, strict=True)}
+        learner = Server(
+            f"{self.name} {member}",
+            self.program,
+            self.leader.data.parent,
+            self.leader.loader,
+            cores=self.cores,
+            place=Place(member, client, peers | {member: peer}),
+            flags=(*self.flags, "--initial-cluster-state=existing", *flags),
+        )
+        return learner, grpc.fields(added[2])[1]
 
     def log_end(self):
         return "\n".join(f"{member.name}: {member.log_end()}" for member in self.members)

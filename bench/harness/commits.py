@@ -1,4 +1,4 @@
-"""Compares two commits by the criterion benches of benches/hot: both are built, each in a temporary git worktree, then
+"""Compares two commits by the criterion benches of bench/micro: both are built, each in a temporary git worktree, then
 their benches run in turn, A B, B A, and so on, and the ratios are printed.
 
 A ratio is B's time over A's; a bench counts as slower or faster when every round says so and their median by more
@@ -27,6 +27,8 @@ from .machine import ROOT, TARGET, Failure
 
 WORK = TARGET / "bench-commits"
 BENCH = "hot"
+# Where a commit has its benches; the second is that of builds before 0.2.0.
+SOURCES = ("bench/micro", "benches/hot")
 # Beside what was asked for: filling the stores that are measured, and criterion's own analysis.
 SECONDS_BESIDE = 60
 CORE = "0"
@@ -34,7 +36,7 @@ CORE = "0"
 
 def parse(words=None):
     parser = argparse.ArgumentParser(
-        prog="scripts/bench-commits", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench commits", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("a", metavar="A", help="a commit, as git names it: the one before")
     parser.add_argument("b", metavar="B", nargs="?", default="HEAD", help="the one after (HEAD)")
@@ -73,9 +75,10 @@ class Worktree:
     def __enter__(self):
         self.remove()
         git("worktree", "add", "--quiet", "--detach", str(self.path), self.commit)
-        if not (self.path / "benches" / BENCH).is_dir():
+        self.benches = next((self.path / each for each in SOURCES if (self.path / each).is_dir()), None)
+        if self.benches is None:
             self.remove()
-            raise Failure(f"{self.name} ({self.commit[:12]}) has no benches/{BENCH}: it is older than they are")
+            raise Failure(f"{self.name} ({self.commit[:12]}) has no {SOURCES[0]}: it is older than they are")
         return self
 
     def __exit__(self, *_):
@@ -198,8 +201,8 @@ def bench(arguments):
             raise Failure(f"another run works in {WORK}") from error
         with Worktree("a", arguments.a) as a, Worktree("b", arguments.b) as b:
             if not arguments.own_benches:
-                shutil.rmtree(a.path / "benches")
-                shutil.copytree(b.path / "benches", a.path / "benches")
+                shutil.rmtree(a.benches)
+                shutil.copytree(b.benches, a.benches)
             programs = {"A": build(a, arguments.profile), "B": build(b, arguments.profile)}
             load = os.getloadavg()[0]
             found = rounds(programs, arguments)

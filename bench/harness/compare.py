@@ -62,7 +62,7 @@ def parse():
     epilog += f"\n{standby_cluster.NAME}: the lag of a standby cluster, and a switchover's pause; runs only alone"
     epilog += "\nsweeps: " + ", ".join(f"{each.name}-sweep" for each in scenarios.SWEEPS)
     parser = argparse.ArgumentParser(
-        prog="scripts/compare.sh",
+        prog="scripts/bench compare",
         description=__doc__,
         epilog=epilog,
         formatter_class=argparse.RawDescriptionHelpFormatter,

@@ -34,7 +34,7 @@ from .compare import build as build_ringd
 from .machine import TARGET, Failure, command_line, results_folder
 from .network import isolated_machine
 from .runs import TemporaryDirectory
-from .server import NotAvailable, Server, settle
+from .server import Server, exit_code, settle
 
 VALUE_BYTES, KEYS = 256, 10_000
 PUT, RANGE = "etcdserverpb.KV/Put", "etcdserverpb.KV/Range"
@@ -110,7 +110,7 @@ ROWS = (
 
 def parse():
     parser = argparse.ArgumentParser(
-        prog="scripts/cross-check", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench cross-check", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="a smoke run: nothing is judged but that it works")
     parser.add_argument("--seconds", type=float, help="of each run, about (4)")
@@ -297,7 +297,6 @@ def keep(found, about, arguments, version, checks):
 
 def check(arguments):
     work = TARGET / "tmp"
-    work.mkdir(parents=True, exist_ok=True)
     others.build()
     if not arguments.etcd:
         subprocess.run([others.ROOT / "scripts/setup-tests", "etcd-3.5.1"], check=True)
@@ -333,17 +332,5 @@ def check(arguments):
     return 1 if wrong or differs and not arguments.quick else 0
 
 
-def main():
-    arguments = parse()
-    try:
-        return check(arguments)
-    except (Failure, NotAvailable, grpc.CallFailed, subprocess.CalledProcessError) as failure:
-        say(failure)
-        return 1
-    except KeyboardInterrupt:
-        say("stopped")
-        return 130
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(exit_code(check, parse(), say))

@@ -34,7 +34,7 @@ SETTLED_SECONDS, READY_SECONDS = 60, 300
 
 def parse():
     parser = argparse.ArgumentParser(
-        prog="scripts/growth", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench growth", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="a smoke run: its figures mean nothing")
     parser.add_argument("--keys", type=int, action="append", help="instead of those; may be repeated")
@@ -101,7 +101,6 @@ def run(arguments):
     subprocess.run([ROOT / "scripts/setup-tests", "reference"], check=True)
     ringd, arguments.loader, _ = build(arguments)
     work = TARGET / "tmp"
-    work.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(work) as directory:
         results = {"machine": isolated_machine(directory), "ours": OURS, "references": [THEIRS], "found": {}}
     results["settings"] = {

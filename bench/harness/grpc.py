@@ -1,4 +1,4 @@
-"""One unary gRPC call over a connection of its own, for the checks beside the load: as little HTTP/2 as that takes.
+"""The harness's gRPC client: one call over a connection of its own, with as little HTTP/2 as that takes.
 
 The status of a failed call is not read, since that takes HPACK's tables: a call without a message in its answer has
 failed.
@@ -8,10 +8,13 @@ import os
 import socket
 import ssl
 import struct
+from collections.abc import Iterator
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, ACK, END_HEADERS, PADDED = 1, 1, 4, 8
+INITIAL_WINDOW_SIZE, WINDOW_BYTES = 4, 1 << 24
+MESSAGE_PREFIX_BYTES = 5
 KEYS = b"/bench/key/"
 
 
@@ -92,7 +95,8 @@ def every_field(data):
 
 def opening():
     """What a connection begins with; the answers on it may have 16 MiB together before more is allowed."""
-    return PREFACE + frame(SETTINGS, 0, 0, b"") + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", 1 << 24))
+    settings = frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, WINDOW_BYTES))
+    return PREFACE + settings + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW_BYTES))
 
 
 def asking(stream, address, method, request):
@@ -125,15 +129,25 @@ def call(address, method, request, timeout=60):
 
 def ask(address, method, request, timeout=60):
     """The answer's bytes."""
+    responses = list(messages(address, method, request, timeout))
+    if not responses:
+        raise CallFailed(f"{method} at {address}: no message in the answer")
+    return responses[0]
+
+
+def messages(address: str, method: str, request: bytes, timeout: float) -> Iterator[bytes]:
+    """Yields the response messages of a unary or server-streaming call."""
     try:
-        with connect(address, timeout) as connection:
+        with connect(address, timeout) as connection, connection.makefile("rb", 1 << 20) as reader:
             connection.sendall(opening() + asking(1, address, method, request))
-            answer = receive(connection, connection.makefile("rb"))
+            buffer = bytearray()
+            for payload in receive(connection, reader):
+                buffer += payload
+                while len(buffer) >= (end := MESSAGE_PREFIX_BYTES + int.from_bytes(buffer[1:5], "big")):
+                    yield bytes(buffer[MESSAGE_PREFIX_BYTES:end])
+                    del buffer[:end]
     except OSError as error:
         raise CallFailed(f"{method} at {address}: {error}") from error
-    if len(answer) < 5:
-        raise CallFailed(f"{method} at {address}: no message in the answer")
-    return answer[5:]
 
 
 def read_frame(stream):
@@ -155,18 +169,22 @@ def acknowledgement(kind, flags, payload):
 
 
 def receive(connection, stream):
-    """The data of stream 1, to its end."""
-    answer = b""
+    """Yields the data of stream 1, to its end."""
+    unacknowledged = 0
     while found := read_frame(stream):
         kind, flags, _, payload = found
         if due := acknowledgement(kind, flags, payload):
             connection.sendall(due)
         elif kind == DATA:
-            answer += payload[1 : len(payload) - payload[0]] if flags & PADDED else payload
+            yield payload[1 : len(payload) - payload[0]] if flags & PADDED else payload
+            unacknowledged += len(payload)
+            if unacknowledged > WINDOW_BYTES // 2:
+                increment, unacknowledged = struct.pack(">I", unacknowledged), 0
+                connection.sendall(frame(WINDOW_UPDATE, 0, 0, increment) + frame(WINDOW_UPDATE, 0, 1, increment))
         elif kind in (RESET, GOAWAY):
             raise CallFailed(f"the server gave the call up ({payload.hex()})")
         if kind in (DATA, HEADERS) and flags & END_STREAM:
-            return answer
+            return
     raise CallFailed("the connection was closed before the answer")
 
 
@@ -201,6 +219,11 @@ def revision(address):
     """The store's revision, linearizable."""
     answer = call(address, "etcdserverpb.KV/Range", message(f1=KEYS, f3=1))
     return fields(answer[1]).get(3, 0)
+
+
+def compact(address: str, revision: int, timeout: float) -> None:
+    """Compacts the history up to a revision, and waits until its records are removed."""
+    call(address, "etcdserverpb.KV/Compact", message(f1=revision, f2=True), timeout)
 
 
 def hash_kv(address, revision):

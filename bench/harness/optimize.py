@@ -136,7 +136,7 @@ def run(arguments):
 
 def main():
     parser = argparse.ArgumentParser(
-        prog="scripts/optimize", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench optimize", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
         "--glibc", metavar="VERSION", help="for scripts/package: link for this glibc with cargo-zigbuild, and strip"

@@ -18,13 +18,13 @@ import pathlib
 import subprocess
 import sys
 
-from . import grpc, report
+from . import report
 from .charts import Axis, Line, lines
 from .compare import build
 from .machine import ROOT, TARGET, Failure, command_line, results_folder
 from .network import isolated_machine
 from .runs import TemporaryDirectory
-from .server import NotAvailable, Server, settle
+from .server import Server, exit_code, settle
 
 KEYS, VALUE_BYTES = 100_000, 256
 OURS, THEIRS = "ringd", "etcd 3.7.5"
@@ -58,7 +58,7 @@ LOADS = (
 
 def parse():
     parser = argparse.ArgumentParser(
-        prog="scripts/overload", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench overload", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="a smoke run: nothing is judged but that it works")
     parser.add_argument("--seconds", type=float, help="of each run (5)")
@@ -193,7 +193,6 @@ def programs_of(arguments, ringd):
 
 def run(arguments):
     work = TARGET / "tmp"
-    work.mkdir(parents=True, exist_ok=True)
     ringd, loader, _ = build(arguments)
     programs = programs_of(arguments, ringd)
     output = results_folder("overload", arguments.output)
@@ -219,17 +218,5 @@ def run(arguments):
     return 1 if missed else 0
 
 
-def main():
-    arguments = parse()
-    try:
-        return run(arguments)
-    except (Failure, NotAvailable, grpc.CallFailed, subprocess.CalledProcessError) as failure:
-        say(failure)
-        return 1
-    except KeyboardInterrupt:
-        say("stopped")
-        return 130
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(exit_code(run, parse(), say))

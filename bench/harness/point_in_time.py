@@ -32,7 +32,7 @@ SIZE_RATIO_MAX, SPEED_RATIO_MIN = 1 / 5, 5
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/point-in-time", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench point-in-time", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--revisions", type=int, default=1_000_000, help="at least so many (%(default)s)")
     parser.add_argument("--keys", type=int, default=30_000, help=f"pods of {VALUE_BYTES} bytes (%(default)s)")
@@ -146,7 +146,6 @@ def run(arguments: argparse.Namespace) -> int:
         subprocess.run(["cargo", "build", "--quiet", "--locked", "-p", "ringctl", *profile], cwd=ROOT, check=True)
         arguments.ringctl = TARGET / ("debug" if arguments.debug else "release") / "ringctl"
     arguments.ringctl = arguments.ringctl.resolve()
-    (TARGET / "tmp").mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(TARGET / "tmp") as directory:
         results = {"machine": isolated_machine(directory), "command": command_line("scripts/point-in-time")}
         etcd_rate = measure_etcd(arguments, directory)

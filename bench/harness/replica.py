@@ -5,40 +5,16 @@ import contextlib
 import pathlib
 import signal
 import statistics
-import time
 
 from . import grpc
-from .cluster import NAMES, Cluster
+from .cluster import Cluster
 from .machine import Failure
-from .server import READY_SECONDS, Place, Server, free_ports
+from .server import Server
 
 NAME = "replica-watchers"
 WATCHERS, KEYS, PUTS_PER_SECOND = 10_000, 100, 1_000
 SECONDS, ROUNDS = 5.0, 3
 CASES = ("none", "on the leader", "on the replica")
-
-
-def add_replica(cluster: Cluster, ringd: pathlib.Path, directory: pathlib.Path, loader: pathlib.Path) -> Server:
-    """Adds a learner to the cluster, and starts it as a read-only replica."""
-    client, peer = free_ports(2)
-    request = grpc.message(f1=f"http://127.0.0.1:{peer}".encode(), f2=1)
-    deadline = time.monotonic() + READY_SECONDS
-    while True:
-        try:
-            grpc.call(cluster.address, "etcdserverpb.Cluster/MemberAdd", request)
-            break
-        except grpc.CallFailed as error:
-            # The cluster refuses new members until its own have been connected for five seconds.
-            if time.monotonic() > deadline:
-                raise Failure(f"failed to add the replica: {error}") from error
-            time.sleep(0.5)
-    # A linearizable read on each voter makes sure that it lists the new member.
-    cluster.await_ready()
-    peers = {name: int(member.peer.rsplit(":", 1)[1]) for name, member in zip(NAMES, cluster.members, strict=True)}
-    program = (ringd, "--learner-role=read-only", "--initial-cluster-state=existing")
-    return Server(
-        "ringd replica", program, directory, loader, place=Place("replica", client, peers | {"replica": peer})
-    )
 
 
 def cpu_percent(leader: Server, watched: Server | None, measured: Server, seconds: float) -> float:
@@ -58,7 +34,7 @@ def run(arguments: argparse.Namespace, ringd: pathlib.Path, loader: pathlib.Path
         cluster = Cluster("ringd", ringd, directory, loader)
         stack.callback(cluster.stop, signal.SIGKILL)
         cluster.await_ready()
-        replica = add_replica(cluster, ringd, directory, loader)
+        replica, _ = cluster.add_learner("replica", "--learner-role=read-only")
         stack.callback(replica.stop, signal.SIGKILL)
         replica.await_ready()
         leader = cluster.leader

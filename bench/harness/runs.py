@@ -514,6 +514,7 @@ class TemporaryDirectory(tempfile.TemporaryDirectory):
     """On the disk of the build, not in /tmp, which is memory on many machines."""
 
     def __init__(self, work):
+        work.mkdir(parents=True, exist_ok=True)
         super().__init__(prefix="compare-", dir=work, ignore_cleanup_errors=True)
 
     def __enter__(self):

@@ -8,6 +8,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import time
 
 from . import grpc
@@ -41,10 +42,13 @@ class Place:
 
 class Server:
     """One server on core 0, or on so many of the first, with a data directory of its own in `directory`, named for
-    people by `name`. `program` is a path, or one with flags behind it. The load has the cores behind them, or the
-    machine's last."""
+    people by `name`. `program` is a path, or one with flags behind it. `flags` come last, so they override the
+    launcher's own. The load has the cores behind the server's, or the machine's last."""
 
-    def __init__(self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, place=None, logs=None):
+    def __init__(
+        self, name, program, directory, loader=TARGET / "release/ringd-bench", peer=None, cores=1, place=None, logs=None,
+        flags=(),
+    ):  # fmt: skip
         self.name, self.program, self.loader = name, program, loader
         self.load_core, self.load_threads = place_of_load(cores, os.cpu_count())
         plain = "".join(letter if letter.isalnum() or letter in ".-" else "-" for letter in name)
@@ -66,7 +70,7 @@ class Server:
             "--listen-client-urls", f"{scheme}://{self.address}", "--advertise-client-urls", f"{scheme}://{self.address}",
             "--listen-peer-urls", f"{peer_host}:{listen}",
             "--initial-advertise-peer-urls", self.peer, "--initial-cluster", ",".join(f"{member}={url}" for member, url in urls.items()),
-            *tls_flags(),
+            *tls_flags(), *flags,
         ]  # fmt: skip
         self.start()
 
@@ -224,11 +228,11 @@ def free_ports(count):
     return ports
 
 
-def exit_code(run, arguments, say):
+def exit_code(run, arguments, say=lambda message: print(message, file=sys.stderr)):
     """Runs a script's work: its exit code, and on the terminal why there are no figures."""
     try:
         return run(arguments)
-    except (Failure, NotAvailable, subprocess.CalledProcessError) as failure:
+    except (Failure, NotAvailable, grpc.CallFailed, subprocess.CalledProcessError) as failure:
         say(failure)
         return 1
     except KeyboardInterrupt:

@@ -99,7 +99,7 @@ def table(found):
 
 def parse():
     parser = argparse.ArgumentParser(
-        prog="scripts/stages", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench stages", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--keys", type=int, default=1_000_000, help="loaded first (1000000)")
     parser.add_argument("--seconds", type=float, default=5, help="of each load (5)")

@@ -68,7 +68,7 @@ def pod_counts(text: str) -> list[int]:
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="scripts/large-cluster", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="scripts/bench large-cluster", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add, path = parser.add_argument, pathlib.Path
     add("--only", action="append", choices=PARTS, help="a part to run; may be repeated")

@@ -7,7 +7,6 @@ import os
 import pathlib
 import shutil
 import signal
-import struct
 import tempfile
 import time
 import urllib.request
@@ -20,9 +19,6 @@ from ..server import Place, free_ports
 from .store import PODS_PER_NODE, PODS_PREFIX, DiskTooSmall, StoreServer
 
 TIMEOUT_SECONDS = 1800
-WINDOW_BYTES = 1 << 24
-SETTINGS_INITIAL_WINDOW_SIZE = 4
-MESSAGE_PREFIX_BYTES = 5
 COPY_BYTES = 1 << 20
 POLL_SECONDS = 0.02
 SAMPLE_SECONDS = 0.25
@@ -65,37 +61,14 @@ def compact(server: StoreServer) -> tuple[int, float]:
     # A compaction to the same revision as the last one is an error.
     grpc.call(server.address, "etcdserverpb.KV/Put", grpc.message(f1=b"/bench/compaction"))
     revision, began = grpc.revision(server.address), time.monotonic()
-    grpc.call(server.address, "etcdserverpb.KV/Compact", grpc.message(f1=revision, f2=True), TIMEOUT_SECONDS)
+    grpc.compact(server.address, revision, TIMEOUT_SECONDS)
     return revision, time.monotonic() - began
-
-
-def stream_messages(address: str, method: str) -> Iterator[bytes]:
-    """Yields the messages of a server-streaming call with an empty request."""
-    settings = grpc.frame(grpc.SETTINGS, 0, 0, struct.pack(">HI", SETTINGS_INITIAL_WINDOW_SIZE, WINDOW_BYTES))
-    with grpc.connect(address, TIMEOUT_SECONDS) as connection, connection.makefile("rb", 1 << 20) as reader:
-        connection.sendall(grpc.opening() + settings + grpc.asking(1, address, method, b""))
-        buffer, unacknowledged = bytearray(), 0
-        while frame := grpc.read_frame(reader):
-            kind, flags, _, payload = frame
-            if acknowledgement := grpc.acknowledgement(kind, flags, payload):
-                connection.sendall(acknowledgement)
-            elif kind in (grpc.RESET, grpc.GOAWAY) or (kind == grpc.HEADERS and flags & grpc.END_STREAM):
-                return
-            elif kind == grpc.DATA:
-                buffer += payload
-                unacknowledged += len(payload)
-            if unacknowledged > WINDOW_BYTES // 2:
-                increment, unacknowledged = struct.pack(">I", unacknowledged), 0
-                connection.sendall(b"".join(grpc.frame(grpc.WINDOW_UPDATE, 0, stream, increment) for stream in (0, 1)))
-            while len(buffer) >= (end := MESSAGE_PREFIX_BYTES + int.from_bytes(buffer[1:MESSAGE_PREFIX_BYTES], "big")):
-                yield bytes(buffer[MESSAGE_PREFIX_BYTES:end])
-                del buffer[:end]
 
 
 def back_up(server: StoreServer) -> tuple[int, float]:
     """Receives a backup and verifies its checksum without storing it. Returns its bytes and seconds."""
     began, digest, size, last_blob = time.monotonic(), hashlib.sha256(), 0, b""
-    for message in stream_messages(server.address, "etcdserverpb.Maintenance/Snapshot"):
+    for message in grpc.messages(server.address, "etcdserverpb.Maintenance/Snapshot", b"", TIMEOUT_SECONDS):
         digest.update(last_blob)
         size += len(last_blob)
         last_blob = grpc.fields(message).get(3, b"")

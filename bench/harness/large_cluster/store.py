@@ -54,21 +54,18 @@ class StoreServer(Server):
 
     def __init__(self, spec: Program, directory: pathlib.Path, place: Place, joins: bool = False) -> None:
         self.spec, self.directory, self.place, self.joins = spec, directory, place, joins
-        super().__init__(
-            f"{spec.name}-{place.member}", spec.binary, directory, spec.loader, cores=spec.cores, place=place
-        )
+        flags = [f"--quota-backend-bytes={QUOTA_BYTES}", *spec.flags]
+        if joins:
+            flags.append("--initial-cluster-state=existing")
+        name = f"{spec.name}-{place.member}"
+        super().__init__(name, spec.binary, directory, spec.loader, cores=spec.cores, place=place, flags=flags)
 
     def start(self) -> None:
-        # Without a free core, the load generator shares the first: ringd's raft thread is less busy than the others.
+        # Without a free core, the load generator shares the first: ringd's log core is less busy than the others.
         if self.spec.cores >= (os.cpu_count() or 1):
             self.load_core = "0"
-        # Of a repeated flag, the last value counts.
-        flags = [f"--quota-backend-bytes={QUOTA_BYTES}", *self.spec.flags]
         if self.joins:
-            flags.append("--initial-cluster-state=existing")
             self.command[self.command.index("-c") + 1] = self.load_core
-        if flags[0] not in self.command:
-            self.command += flags
         super().start()
 
     def pods(self) -> int:

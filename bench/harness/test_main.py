@@ -1,0 +1,41 @@
+"""Tests of the entry point, scripts/bench, and of the released script names."""
+
+import subprocess
+import unittest
+
+from .__main__ import BENCHMARKS
+from .machine import ROOT
+
+SCRIPT_NAMES = {
+    "compare": "compare.sh",
+    "builds": "compare-builds",
+    "clients": "compare-clients",
+    "commits": "bench-commits",
+}
+
+
+def run_script(name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([ROOT / "scripts" / name, *arguments], capture_output=True, text=True, cwd="/")
+
+
+class EntryPoint(unittest.TestCase):
+    def test_help_and_manual_list_every_benchmark(self) -> None:
+        usage = run_script("bench", "--help").stdout
+        manual = (ROOT / "docs/benchmarking.md").read_text()
+        for name in BENCHMARKS:
+            self.assertIn(f"\n  {name} ", usage)
+            self.assertIn(f"scripts/bench {name}", manual)
+
+    def test_released_script_runs_its_benchmark(self) -> None:
+        # `executors` would check out another commit, and `goals` has no script of its own.
+        for name in BENCHMARKS.keys() - {"executors", "goals"}:
+            with self.subTest(name):
+                self.assertIn(f"scripts/bench {name} ", run_script(SCRIPT_NAMES.get(name, name), "--help").stdout)
+
+    def test_options_without_a_name_go_to_goals(self) -> None:
+        self.assertIn("usage: scripts/bench goals ", run_script("bench", "--quick", "--help").stdout)
+
+    def test_unknown_name_exits_with_2(self) -> None:
+        result = run_script("bench", "nothing")
+        self.assertEqual(result.returncode, 2)
+        self.assertIn("unknown benchmark 'nothing'", result.stderr)
