@@ -1,5 +1,5 @@
-//! `ringd-bench`: generates load on one etcd server and prints the results as one JSON object. `scripts/bench` and
-//! `scripts/compare.sh` use it to compare servers.
+//! `ringd-bench`: generates load on one etcd server and prints the results as one JSON object. `scripts/bench` uses
+//! it to compare servers.
 
 mod channel;
 mod control_plane;

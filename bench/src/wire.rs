@@ -1,24 +1,28 @@
-//! The HTTP/2 framing shared by this package's clients: the socket, its buffers, the HPACK decoder and the connection's
-//! receive window. The clients interpret the frames.
+//! The load generator's HTTP/2 connection: the socket and its buffers, the handshake, settings, pings and the
+//! connection's flow control. Its users handle only the frames of their streams, each in the way that is cheapest for
+//! its load: `load::connection` for small calls, `objects::client` for large values, `watch::streams` for fan-out.
 //!
 //! Windows are large and replenished as they are used, so flow control never blocks the server. Any error aborts the
 //! run, so a connection is not used after one.
 
 use crate::channel::Channel;
-use ringd::http::HeaderList;
 use ringd::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
 use ringd::http::hpack::Decoder;
+use ringd::http::{ErrorCode, HeaderList};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 /// The length of a gRPC message prefix: the compression flag and the message length.
 pub const PREFIX_LENGTH: usize = 5;
 /// The initial flow-control window, RFC 9113 §6.9.2.
-pub const INITIAL_WINDOW: u32 = 65_535;
+const INITIAL_WINDOW: u32 = 65_535;
 /// The initial size of the HPACK dynamic table, RFC 7541 §4.2.
 pub const TABLE_BYTES: usize = 4096;
 /// Stream IDs end at 2^31; a benchmark run that gets close is aborted.
 pub const LAST_STREAM: u32 = 0x7fff_fff0;
+/// The largest DATA frame that every server accepts, RFC 9113 §6.5.2.
+pub const FRAME_BYTES: usize = 16_384;
 /// The connection's receive window.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const LIST_BYTES: usize = 16 << 10;
@@ -34,6 +38,18 @@ pub struct Http2Connection {
     pub list: HeaderList,
     /// DATA bytes received since the last connection-level WINDOW_UPDATE.
     received: u32,
+    /// The connection's send window. Callers subtract the DATA that they queue.
+    pub send_window: i64,
+    pub server: ServerSettings,
+}
+
+/// The server's SETTINGS, or their defaults until they arrive.
+pub struct ServerSettings {
+    is_received: bool,
+    pub table_bytes: u32,
+    pub streams_max: usize,
+    /// The initial send window of a stream.
+    pub stream_window: i64,
 }
 
 /// The receive buffer, which splits the input into HTTP/2 frames.
@@ -72,6 +88,13 @@ impl Http2Connection {
             decoder: Decoder::new(TABLE_BYTES),
             list: HeaderList::new(LIST_BYTES),
             received: 0,
+            send_window: INITIAL_WINDOW.into(),
+            server: ServerSettings {
+                is_received: false,
+                table_bytes: TABLE_BYTES as u32,
+                streams_max: usize::MAX,
+                stream_window: INITIAL_WINDOW.into(),
+            },
         };
         wire.output.extend_from_slice(PREFACE);
         let settings = [(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, stream_window)];
@@ -82,6 +105,23 @@ impl Http2Connection {
         }
         wire.grant(0, CONNECTION_WINDOW - INITIAL_WINDOW);
         Ok(wire)
+    }
+
+    /// Waits for the server's SETTINGS, then makes the socket non-blocking. Call it before opening a stream.
+    pub fn handshake(&mut self, timeout: Duration) -> io::Result<()> {
+        self.socket().set_read_timeout(Some(timeout))?;
+        self.flush()?;
+        while !self.server.is_received {
+            let Some(mut input) = self.read()? else {
+                return Err(io::Error::new(ErrorKind::TimedOut, "the server sent no settings"));
+            };
+            while let Some((header, payload)) = input.next() {
+                self.control(header, payload)?;
+            }
+            self.put_back(input);
+            self.flush()?;
+        }
+        self.socket().set_nonblocking(true)
     }
 
     pub fn socket(&self) -> &TcpStream {
@@ -116,13 +156,48 @@ impl Http2Connection {
         }
     }
 
-    pub fn acknowledge_settings(&mut self) {
-        self.frame(kind::SETTINGS, flag::ACK, 0, 0);
+    /// Queues a RST_STREAM that cancels a call.
+    pub fn cancel(&mut self, stream: u32) {
+        self.frame(kind::RST_STREAM, 0, stream, 4);
+        self.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
     }
 
-    pub fn answer_ping(&mut self, payload: &[u8]) {
-        self.frame(kind::PING, flag::ACK, 0, payload.len());
-        self.output.extend_from_slice(payload);
+    /// Handles a frame that concerns the whole connection. Any other frame is an error, which includes those that the
+    /// benchmarked servers never send: padding, CONTINUATION and push.
+    pub fn control(&mut self, header: FrameHeader, payload: &[u8]) -> io::Result<()> {
+        match header.kind {
+            kind::SETTINGS | kind::PING if header.has(flag::ACK) => {}
+            kind::SETTINGS => self.apply_settings(payload),
+            kind::PING => {
+                self.frame(kind::PING, flag::ACK, 0, payload.len());
+                self.output.extend_from_slice(payload);
+            }
+            kind::WINDOW_UPDATE if header.stream == 0 => self.send_window += window_increment(payload)?,
+            kind::GOAWAY if let Some((&[.., a, b, c, d], reason)) = payload.split_first_chunk::<8>() => {
+                let code = ErrorCode(u32::from_be_bytes([a, b, c, d]));
+                let reason = reason.escape_ascii();
+                return Err(io::Error::other(format!("GOAWAY with {code:?}: {reason}")));
+            }
+            _ => {
+                let payload = payload[..payload.len().min(64)].escape_ascii();
+                return Err(io::Error::other(format!("unexpected frame {header:?}: {payload}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_settings(&mut self, payload: &[u8]) {
+        for &[high, low, ref value @ ..] in payload.as_chunks::<6>().0 {
+            let value = u32::from_be_bytes(*value);
+            match u16::from_be_bytes([high, low]) {
+                setting::HEADER_TABLE_SIZE => self.server.table_bytes = value,
+                setting::MAX_CONCURRENT_STREAMS => self.server.streams_max = value as usize,
+                setting::INITIAL_WINDOW_SIZE => self.server.stream_window = value.into(),
+                _ => {}
+            }
+        }
+        self.server.is_received = true;
+        self.frame(kind::SETTINGS, flag::ACK, 0, 0);
     }
 
     /// Decodes a header block into `list`.
@@ -187,6 +262,14 @@ impl Http2Connection {
         input.start = 0;
         self.input = input;
     }
+}
+
+/// The bytes that a WINDOW_UPDATE grants.
+pub fn window_increment(payload: &[u8]) -> io::Result<i64> {
+    let bytes = payload
+        .try_into()
+        .map_err(|_| io::Error::other("malformed WINDOW_UPDATE"))?;
+    Ok(i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff))
 }
 
 /// Appends the prefix of a gRPC message of `length` bytes.

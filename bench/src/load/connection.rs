@@ -1,18 +1,16 @@
 //! The client side of an HTTP/2 connection for gRPC calls: unary, server-streaming, and long-lived bidirectional
 //! streams with one response per request.
 //!
-//! It obeys the server's windows and settings, and acknowledges pings. It does not allocate per call, except for large
-//! messages. Frames that the benchmarked servers never send (padding, CONTINUATION, push) abort the run with an error.
+//! It obeys the server's windows and settings. It does not allocate per call, except for large messages.
 
 use super::fields::HeaderEncoder;
 use super::reply::ParsedResponse;
 use super::template::{Call, RequestTemplate, ResponseCheck};
 use crate::wire::{
-    Http2Connection, INITIAL_WINDOW, LAST_STREAM, PREFIX_LENGTH, TABLE_BYTES, message_length, write_prefix,
+    FRAME_BYTES, Http2Connection, LAST_STREAM, PREFIX_LENGTH, message_length, window_increment, write_prefix,
 };
-use ringd::http::ErrorCode;
-use ringd::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind, setting};
-use std::io::{self, ErrorKind};
+use ringd::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,8 +19,6 @@ use std::time::{Duration, Instant};
 const INPUT_BYTES: usize = 256 << 10;
 /// The receive window of a stream: the largest that HTTP/2 allows. It also limits the size of a response.
 const STREAM_WINDOW: u32 = 0x7fff_ffff;
-/// The largest DATA frame that every server accepts, RFC 9113 §6.5.2.
-const FRAME_BYTES: usize = 16_384;
 /// etcd's error when it is overloaded.
 pub const TOO_MANY: &[u8] = b"etcdserver: too many requests";
 const FAILURES_PRINTED_MAX: usize = 3;
@@ -96,12 +92,7 @@ pub struct Connection {
     /// A cached block of OK trailers that only references the HPACK table; cleared when that table may change.
     known_ok: Vec<u8>,
     fields: HeaderEncoder,
-    started: bool,
-    settings_received: bool,
-    send_window: i64,
-    stream_window: i64,
     streams_max: usize,
-    table_bytes: u32,
     next_stream: u32,
     slots: Vec<InFlightCallSlot>,
     /// The call slot of each open stream, indexed by stream ID / 2 modulo the length.
@@ -127,35 +118,20 @@ fn token() -> Option<&'static str> {
 impl Connection {
     /// Connects and waits for the server's SETTINGS. `methods` is the number of templates that its calls use.
     pub fn open(address: SocketAddr, methods: usize, streams: usize) -> io::Result<Self> {
-        let wire = Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
-        wire.socket().set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
-        let mut connection = Self {
-            wire,
+        let mut wire = Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
+        wire.handshake(HANDSHAKE_TIMEOUT)?;
+        Ok(Self {
             known_ok: Vec::with_capacity(64),
-            fields: HeaderEncoder::new(address.to_string(), token(), methods, TABLE_BYTES as u32),
-            started: false,
-            settings_received: false,
-            send_window: INITIAL_WINDOW.into(),
-            stream_window: INITIAL_WINDOW.into(),
-            streams_max: streams,
-            table_bytes: TABLE_BYTES as u32,
+            fields: HeaderEncoder::new(address.to_string(), token(), methods, wire.server.table_bytes),
+            streams_max: streams.min(wire.server.streams_max),
+            wire,
             next_stream: 1,
             slots: vec![InFlightCallSlot::default(); streams],
             slot_by_stream: vec![None; (2 * streams).next_power_of_two()],
             free: (0..streams).rev().collect(),
             in_flight: 0,
             refused: false,
-        };
-        connection.wire.flush()?;
-        while !connection.settings_received {
-            connection.receive(&mut |_| ())?;
-            connection.wire.flush()?;
-        }
-        if connection.table_bytes < TABLE_BYTES as u32 {
-            connection.fields = HeaderEncoder::new(address.to_string(), token(), methods, connection.table_bytes);
-        }
-        connection.wire.socket().set_nonblocking(true)?;
-        Ok(connection)
+        })
     }
 
     /// A free call slot for the next call, if the stream limit and the send windows allow one now.
@@ -168,11 +144,11 @@ impl Connection {
     pub fn can_start(&self, slot: usize, message_bytes_max: usize) -> bool {
         let needs = (message_bytes_max + PREFIX_LENGTH).min(FRAME_BYTES) as i64;
         let window = if self.slots[slot].stream == 0 {
-            self.stream_window
+            self.wire.server.stream_window
         } else {
             self.slots[slot].window
         };
-        self.in_flight < self.streams_max && self.send_window >= needs && window >= needs
+        self.in_flight < self.streams_max && self.wire.send_window >= needs && window >= needs
     }
 
     /// Queues a call in `slot`, for which `can_start` must hold, and returns its stream ID. Latency counts from
@@ -205,7 +181,6 @@ impl Connection {
         (state.reply, state.length) = (ParsedResponse::default(), 0);
         state.head.clear();
         (state.streaming, state.accept) = (template.streaming, Some(template.accept));
-        self.started = true;
         self.in_flight += 1;
         let length = PREFIX_LENGTH + template.length();
         if length > FRAME_BYTES {
@@ -217,7 +192,7 @@ impl Connection {
         self.wire.frame(kind::DATA, flags, state.stream, length);
         write_message(&mut self.wire.output, template, &call, stamp);
         state.window -= length as i64;
-        self.send_window -= length as i64;
+        self.wire.send_window -= length as i64;
         state.stream
     }
 
@@ -234,7 +209,7 @@ impl Connection {
         }
         self.slot_by_stream[bucket_of(self.next_stream)] = Some(slot);
         self.slots[slot].stream = self.next_stream;
-        self.slots[slot].window = self.stream_window;
+        self.slots[slot].window = self.wire.server.stream_window;
         self.next_stream += 2;
     }
 
@@ -267,8 +242,7 @@ impl Connection {
 
     fn reset(&mut self, slot: usize) {
         let state = &mut self.slots[slot];
-        self.wire.frame(kind::RST_STREAM, 0, state.stream, 4);
-        self.wire.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
+        self.wire.cancel(state.stream);
         state.stream = 0;
     }
 
@@ -280,7 +254,7 @@ impl Connection {
             let length = rest
                 .len()
                 .min(FRAME_BYTES)
-                .min(self.send_window.min(state.window).max(0) as usize);
+                .min(self.wire.send_window.min(state.window).max(0) as usize);
             if length == 0 {
                 break;
             }
@@ -290,7 +264,7 @@ impl Connection {
             self.wire.frame(kind::DATA, flags, state.stream, length);
             self.wire.output.extend_from_slice(part);
             state.window -= length as i64;
-            self.send_window -= length as i64;
+            self.wire.send_window -= length as i64;
             rest = remaining;
         }
         let sent = state.rest.len() - rest.len();
@@ -300,11 +274,7 @@ impl Connection {
     /// Reads from the socket once and calls `done` for every completed call.
     pub fn receive(&mut self, done: &mut impl FnMut(CallResult)) -> io::Result<()> {
         let Some(mut input) = self.wire.read()? else {
-            // During the handshake the socket is blocking, so no data means that the read timed out.
-            return match self.settings_received {
-                true => Ok(()),
-                false => Err(io::Error::new(ErrorKind::TimedOut, "the server sent no settings")),
-            };
+            return Ok(());
         };
         let now = Instant::now();
         while let Some((header, payload)) = input.next() {
@@ -334,24 +304,14 @@ impl Connection {
                 Ok(())
             }
             kind::RST_STREAM => self.finish(header.stream, false, now, done),
-            kind::SETTINGS if !header.has(flag::ACK) => self.settings(payload),
-            kind::PING if !header.has(flag::ACK) => {
-                self.wire.answer_ping(payload);
-                Ok(())
-            }
-            kind::WINDOW_UPDATE => self.window_update(header.stream, i64::from(number(payload)? & 0x7fff_ffff)),
-            kind::SETTINGS | kind::PING => Ok(()),
-            kind::GOAWAY => Err(io::Error::other(format!(
-                "the server sent GOAWAY: {}",
-                payload.escape_ascii()
-            ))),
-            _ => Err(io::Error::other(format!("unsupported HTTP/2 frame: {header:?}"))),
+            kind::WINDOW_UPDATE => self.window_update(header.stream, window_increment(payload)?),
+            _ => self.control(header, payload),
         }
     }
 
     fn window_update(&mut self, stream: u32, bytes: i64) -> io::Result<()> {
         if stream == 0 {
-            self.send_window += bytes;
+            self.wire.send_window += bytes;
             for slot in 0..self.slots.len() {
                 if !self.slots[slot].rest.is_empty() {
                     self.send_rest(slot);
@@ -455,32 +415,17 @@ impl Connection {
         done(finished);
     }
 
-    fn settings(&mut self, payload: &[u8]) -> io::Result<()> {
-        for entry in payload.chunks_exact(6) {
-            let value = number(&entry[2..])?;
-            match u16::from_be_bytes([entry[0], entry[1]]) {
-                setting::HEADER_TABLE_SIZE => self.table_bytes = value,
-                setting::MAX_CONCURRENT_STREAMS => self.streams_max = self.slots.len().min(value as usize),
-                setting::INITIAL_WINDOW_SIZE => self.stream_window = i64::from(value),
-                _ => {}
-            }
-        }
-        if self.started && self.table_bytes < TABLE_BYTES as u32 {
+    fn control(&mut self, header: FrameHeader, payload: &[u8]) -> io::Result<()> {
+        let table_bytes = self.wire.server.table_bytes;
+        self.wire.control(header, payload)?;
+        if self.wire.server.table_bytes < table_bytes {
             return Err(io::Error::other(
-                "the server shrank the HPACK table after calls had started",
+                "the server shrank the HPACK table after the handshake",
             ));
         }
-        self.settings_received = true;
-        self.wire.acknowledge_settings();
+        self.streams_max = self.slots.len().min(self.wire.server.streams_max);
         Ok(())
     }
-}
-
-fn number(bytes: &[u8]) -> io::Result<u32> {
-    let bytes = bytes
-        .first_chunk()
-        .ok_or_else(|| io::Error::other("truncated frame: expected a 4-byte field"))?;
-    Ok(u32::from_be_bytes(*bytes))
 }
 
 /// Appends a gRPC message.

@@ -4,9 +4,9 @@ use super::scan::{ProtobufScanner, RpcMethod, ScannedResponse};
 use crate::load::connection::TOO_MANY;
 use crate::load::fields::{HeaderEncoder, unindexed_field};
 use crate::load::ready::EpollPoller;
-use crate::wire::{Http2Connection, INITIAL_WINDOW, PREFIX_LENGTH, TABLE_BYTES};
+use crate::wire::{FRAME_BYTES, Http2Connection, PREFIX_LENGTH, window_increment};
 use ringd::http::ErrorCode;
-use ringd::http::frame::{FrameHeader, flag, kind, setting};
+use ringd::http::frame::{FrameHeader, flag, kind};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::io;
@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 const INPUT_BYTES: usize = 256 << 10;
 /// The largest window that grpc-go's bandwidth estimation reaches.
 const STREAM_WINDOW: u32 = 16 << 20;
-const FRAME_BYTES: usize = 16_384;
 /// The default of [`ConnectionPool::reads_per_turn`]. It suffices to read the watch events of all writes in flight, so
 /// that a saturated load generator slows its writers and does not fall behind on its watches.
 const READS_PER_TURN: usize = 64;
@@ -93,10 +92,6 @@ pub struct Client<T> {
     /// The `grpc-timeout` header of unary calls, encoded; empty for none.
     timeout_field: Vec<u8>,
     next_stream: u32,
-    send_window: i64,
-    initial_stream_window: i64,
-    /// The server's header table size, once its settings have arrived.
-    table_bytes: Option<u32>,
     /// The streams with request bytes that flow control holds back, oldest first.
     blocked: Vec<u32>,
     scratch: Vec<u8>,
@@ -108,32 +103,20 @@ impl<T, F: FnMut(T, &mut ScannedResponse, Instant) -> io::Result<()>> ResponseHa
 
 impl<T: Copy> Client<T> {
     fn connect(address: SocketAddr) -> io::Result<Self> {
-        let fields = |table_bytes| HeaderEncoder::new(address.to_string(), None, RpcMethod::COUNT, table_bytes);
-        let mut client = Client {
-            wire: Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?,
-            fields: fields(0),
+        let mut wire = Http2Connection::connect(address, INPUT_BYTES, STREAM_WINDOW)?;
+        wire.handshake(TIMEOUT)?;
+        Ok(Client {
+            fields: HeaderEncoder::new(address.to_string(), None, RpcMethod::COUNT, wire.server.table_bytes),
+            wire,
             streams: CounterMap::default(),
             spare_scanners: SpareScanners::default(),
             reports_errors: false,
             withholds_window: false,
             timeout_field: Vec::new(),
             next_stream: 1,
-            send_window: INITIAL_WINDOW.into(),
-            initial_stream_window: INITIAL_WINDOW.into(),
-            table_bytes: None,
             blocked: Vec::new(),
             scratch: Vec::new(),
-        };
-        client.wire.socket().set_read_timeout(Some(TIMEOUT))?;
-        while client.table_bytes.is_none() {
-            client.wire.flush()?;
-            if !client.read(&mut |_, _: &mut ScannedResponse, _| Ok(()))? {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "the server sent no settings"));
-            }
-        }
-        client.fields = fields(client.table_bytes.unwrap_or(0));
-        client.wire.socket().set_nonblocking(true)?;
-        Ok(client)
+        })
     }
 
     pub fn in_flight(&self) -> usize {
@@ -161,11 +144,11 @@ impl<T: Copy> Client<T> {
             tag,
             method,
             scanner: None,
-            send_window: self.initial_stream_window,
+            send_window: self.wire.server.stream_window,
             unsent: Vec::new(),
             received: 0,
         };
-        let sent = stream.send(id, &bytes, &mut self.wire, &mut self.send_window);
+        let sent = stream.send(id, &bytes, &mut self.wire);
         stream.unsent.extend_from_slice(&bytes[sent..]);
         if sent < bytes.len() {
             self.blocked.push(id);
@@ -196,22 +179,21 @@ impl<T: Copy> Client<T> {
     /// Resets a stream; frames that are still in transit for it are ignored.
     pub fn cancel(&mut self, id: u32) {
         if self.streams.remove(&id).is_some() {
-            self.wire.frame(kind::RST_STREAM, 0, id, 4);
-            self.wire.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
+            self.wire.cancel(id);
         }
     }
 
     /// Sends the requests that flow control held back, oldest first, as far as the send windows allow.
     fn resume(&mut self) {
         self.blocked.retain(|&id| {
-            if self.send_window <= 0 {
+            if self.wire.send_window <= 0 {
                 return true;
             }
             let Some(stream) = self.streams.get_mut(&id) else {
                 return false;
             };
             let mut bytes = std::mem::take(&mut stream.unsent);
-            bytes.drain(..stream.send(id, &bytes, &mut self.wire, &mut self.send_window));
+            bytes.drain(..stream.send(id, &bytes, &mut self.wire));
             stream.unsent = bytes;
             !stream.unsent.is_empty()
         });
@@ -278,17 +260,11 @@ impl<T: Copy> Client<T> {
                     self.complete(stream, now, handler)?;
                 }
             }
-            kind::SETTINGS if !head.has(flag::ACK) => self.settings(body),
-            kind::PING if !head.has(flag::ACK) => self.wire.answer_ping(body),
-            kind::WINDOW_UPDATE if let Ok(bytes) = body.try_into() => {
-                let bytes = i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff);
-                match self.streams.get_mut(&head.stream) {
-                    Some(stream) => stream.send_window += bytes,
-                    None if head.stream == 0 => self.send_window += bytes,
-                    None => {}
+            kind::WINDOW_UPDATE if head.stream != 0 => {
+                if let Some(stream) = self.streams.get_mut(&head.stream) {
+                    stream.send_window += window_increment(body)?;
                 }
             }
-            kind::SETTINGS | kind::PING => {}
             kind::RST_STREAM if let Ok(code) = body.try_into() => {
                 if let Some(mut stream) = self.streams.remove(&head.stream) {
                     let code = ErrorCode(u32::from_be_bytes(code));
@@ -296,17 +272,7 @@ impl<T: Copy> Client<T> {
                     self.complete(stream, now, handler)?;
                 }
             }
-            kind::GOAWAY if let Some((&[.., a, b, c, d], reason)) = body.split_first_chunk::<8>() => {
-                let code = ErrorCode(u32::from_be_bytes([a, b, c, d]));
-                return Err(io::Error::other(format!(
-                    "GOAWAY with {code:?}: {}",
-                    reason.escape_ascii()
-                )));
-            }
-            _ => {
-                let body = body[..body.len().min(64)].escape_ascii();
-                return Err(io::Error::other(format!("unexpected frame {head:?}: {body}")));
-            }
+            _ => self.control(head, body)?,
         }
         Ok(())
     }
@@ -329,23 +295,16 @@ impl<T: Copy> Client<T> {
         Ok(())
     }
 
-    fn settings(&mut self, payload: &[u8]) {
-        self.table_bytes.get_or_insert(TABLE_BYTES as u32);
-        for &[high, low, ref value @ ..] in payload.as_chunks::<6>().0 {
-            let value = u32::from_be_bytes(*value);
-            match u16::from_be_bytes([high, low]) {
-                setting::HEADER_TABLE_SIZE => self.table_bytes = Some(value),
-                setting::INITIAL_WINDOW_SIZE => {
-                    let change = i64::from(value) - self.initial_stream_window;
-                    self.initial_stream_window += change;
-                    self.streams
-                        .values_mut()
-                        .for_each(|stream| stream.send_window += change);
-                }
-                _ => {}
+    fn control(&mut self, head: FrameHeader, body: &[u8]) -> io::Result<()> {
+        let stream_window = self.wire.server.stream_window;
+        self.wire.control(head, body)?;
+        let change = self.wire.server.stream_window - stream_window;
+        if change != 0 {
+            for stream in self.streams.values_mut() {
+                stream.send_window += change;
             }
         }
-        self.wire.acknowledge_settings();
+        Ok(())
     }
 }
 
@@ -360,10 +319,8 @@ fn encode_message(bytes: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
 
 impl<T> GrpcCallStream<T> {
     /// Queues as much of the request's remaining `bytes` as the send windows allow, and returns how much that is.
-    fn send(&mut self, id: u32, bytes: &[u8], wire: &mut Http2Connection, connection_window: &mut i64) -> usize {
-        let allowed = bytes
-            .len()
-            .min(self.send_window.min(*connection_window).max(0) as usize);
+    fn send(&mut self, id: u32, bytes: &[u8], wire: &mut Http2Connection) -> usize {
+        let allowed = bytes.len().min(self.send_window.min(wire.send_window).max(0) as usize);
         let mut left = bytes.len();
         for part in bytes[..allowed].chunks(FRAME_BYTES) {
             left -= part.len();
@@ -372,7 +329,7 @@ impl<T> GrpcCallStream<T> {
             wire.output.extend_from_slice(part);
         }
         self.send_window -= allowed as i64;
-        *connection_window -= allowed as i64;
+        wire.send_window -= allowed as i64;
         allowed
     }
 }

@@ -110,18 +110,9 @@ impl WatchStreams {
                     false => Ok(()),
                 }
             }
-            kind::SETTINGS if !header.has(flag::ACK) => {
-                self.wire.acknowledge_settings();
-                Ok(())
-            }
-            kind::PING if !header.has(flag::ACK) => {
-                self.wire.answer_ping(payload);
-                Ok(())
-            }
-            kind::WINDOW_UPDATE | kind::SETTINGS | kind::PING => Ok(()),
-            _ => Err(io::Error::other(format!(
-                "unexpected frame on a watch connection: {header:?}"
-            ))),
+            // Callers stay within the send windows, so these are not tracked.
+            kind::WINDOW_UPDATE => Ok(()),
+            _ => self.wire.control(header, payload),
         }
     }
 
