@@ -1,0 +1,175 @@
+package robustness
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+)
+
+const callTimeout = time.Second
+
+var (
+	commonFlags = []string{
+		"--heartbeat-interval=50", "--election-timeout=500", "--snapshot-catchup-entries=10",
+		"--watch-progress-notify-interval=100ms", "--strict-reconfig-check=false",
+	}
+	// The smallest budget starts a checkpoint after every 2 MiB of writes.
+	ringdFlags = []string{"--cores=1", "--memory-budget=64MiB", "--max-wals=1"}
+	etcdFlags  = []string{"--snapshot-count=20"}
+)
+
+// A member is a ringd or etcd process, and keeps its addresses across restarts and a replacement.
+type member struct {
+	cluster       *cluster
+	name          string
+	isEtcd        bool
+	dataDirectory string
+	clientURL     string
+	// peerURL leads to peerAddress, directly or through a proxy.
+	peerURL, peerAddress string
+	id                   atomic.Uint64
+	// client is not recorded, so it must not write while the traffic runs.
+	client *clientv3.Client
+	// process is nil while the member is down.
+	process *exec.Cmd
+	exited  chan struct{}
+	mayExit bool
+	// peaks holds the highest value that was seen of each series, since a restart resets them.
+	peaks metrics
+}
+
+func newMember(c *cluster, index int, isEtcd bool) *member {
+	m := &member{cluster: c, name: fmt.Sprintf("ringd-%d", index), isEtcd: isEtcd, peaks: metrics{}}
+	if isEtcd {
+		m.name = fmt.Sprintf("etcd-%d", index)
+	}
+	m.dataDirectory = filepath.Join(c.directory, m.name)
+	m.clientURL = "http://" + reserveAddress(c.t)
+	m.peerAddress = reserveAddress(c.t)
+	m.peerURL = "http://" + m.peerAddress
+	reconnect := grpc.ConnectParams{
+		Backoff:           backoff.Config{BaseDelay: pollInterval, Multiplier: 1, MaxDelay: pollInterval},
+		MinConnectTimeout: waitTimeout,
+	}
+	var err error
+	m.client, err = clientv3.New(clientv3.Config{
+		Endpoints:   []string{m.clientURL},
+		Logger:      zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithConnectParams(reconnect)},
+	})
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() {
+		m.client.Close()
+		if m.process != nil {
+			m.process.Process.Kill()
+			<-m.exited
+		}
+	})
+	return m
+}
+
+func (m *member) String() string {
+	return m.name
+}
+
+func (m *member) start(extraFlags ...string) {
+	t, options := m.cluster.t, m.cluster.options
+	variable, flags := "RINGD_BINARY", slices.Concat(ringdFlags, options.flags)
+	if m.isEtcd {
+		variable, flags = "ETCD_BINARY", etcdFlags
+	}
+	identity := []string{
+		"--name=" + m.name, "--data-dir=" + m.dataDirectory, "--initial-cluster=" + m.cluster.initialCluster(),
+		"--listen-client-urls=" + m.clientURL, "--advertise-client-urls=" + m.clientURL,
+		"--listen-peer-urls=http://" + m.peerAddress, "--initial-advertise-peer-urls=" + m.peerURL,
+	}
+	log, err := os.OpenFile(m.dataDirectory+".log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	require.NoError(t, err)
+	defer log.Close()
+	process := exec.Command(os.Getenv(variable), slices.Concat(identity, commonFlags, flags, extraFlags)...)
+	process.Env = append([]string{"RUST_BACKTRACE=1"}, options.environment...)
+	process.Stdout, process.Stderr = log, log
+	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	require.NoError(t, process.Start(), "failed to start %s, which run.sh sets", variable)
+	exited := make(chan struct{})
+	go func() {
+		process.Wait()
+		close(exited)
+	}()
+	m.process, m.exited, m.mayExit = process, exited, false
+}
+
+func (m *member) signal(signal syscall.Signal) {
+	require.NoError(m.cluster.t, m.process.Process.Signal(signal), "failed to signal %s", m)
+}
+
+func (m *member) kill() {
+	m.tryMetrics()
+	m.signal(syscall.SIGKILL)
+	m.awaitKilled()
+}
+
+func (m *member) awaitKilled() {
+	require.Equal(m.cluster.t, syscall.SIGKILL, m.awaitExit().Signal(), "%s has exited by itself", m)
+}
+
+func (m *member) awaitCleanExit() {
+	require.Zero(m.cluster.t, m.awaitExit().ExitStatus(), "the exit code of %s", m)
+}
+
+func (m *member) awaitExit() syscall.WaitStatus {
+	select {
+	case <-m.exited:
+	case <-time.After(waitTimeout):
+		m.cluster.t.Fatalf("%s does not exit", m)
+	}
+	status := m.process.ProcessState.Sys().(syscall.WaitStatus)
+	m.process = nil
+	return status
+}
+
+func (m *member) requireNoCrash() {
+	select {
+	case <-m.exited:
+		if m.process != nil && !m.mayExit {
+			m.cluster.t.Fatalf("%s has exited by itself: %s", m, m.process.ProcessState)
+		}
+	default:
+	}
+}
+
+func (m *member) eraseData() {
+	require.NoError(m.cluster.t, os.RemoveAll(m.dataDirectory))
+}
+
+// walSegments returns the paths in log order.
+func (m *member) walSegments() []string {
+	paths, err := filepath.Glob(filepath.Join(m.dataDirectory, "member/wal/*.wal"))
+	require.NoError(m.cluster.t, err)
+	return paths
+}
+
+// get is a linearizable read, so it succeeds only on a member that has a leader and has caught up.
+func (m *member) get() (*clientv3.GetResponse, error) {
+	ctx, cancel := context.WithTimeout(m.cluster.t.Context(), callTimeout)
+	defer cancel()
+	return m.client.Get(ctx, "absent")
+}
+
+func (m *member) status() (*clientv3.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(m.cluster.t.Context(), callTimeout)
+	defer cancel()
+	return m.client.Status(ctx, m.clientURL)
+}

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Runs the traffic and the validation of etcd's robustness tests against three members with faults. Arguments go to
+# `go test`, such as `-run Robustness/kills`, or `-skip InjectedBug` for a release build, which has no injected bugs.
+# RINGD_BINARY names ringd; by default a debug build is made. The mixed cluster needs etcd from scripts/setup-tests.
+# RINGD_ROBUSTNESS_ROUNDS=N runs every scenario N times with every traffic profile, instead of once with one.
+# RINGD_ROBUSTNESS_SEED repeats the choice of faults, though not the requests or their timing.
+set -euo pipefail
+[[ -z "${RINGD_BINARY:-}" ]] || RINGD_BINARY="$(realpath "$RINGD_BINARY")"
+cd "$(dirname "$0")/../.."
+target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
+if [[ -z "${RINGD_BINARY:-}" ]]; then
+    cargo build --locked --package ringd --bin ringd
+    RINGD_BINARY="$target/debug/ringd"
+fi
+export RINGD_BINARY ETCD_BINARY="$target/reference/reference"
+# With the flags of scripts/test, etcd's packages are compiled only once.
+export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"
+# Every wait has its own timeout. scripts/check runs go vet.
+exec go -C tests/robustness test -v -count=1 -parallel=2 -timeout=0 -vet=off "$@"
