@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	waitTimeout  = 90 * time.Second
+	waitTimeout  = 25 * time.Second
 	pollInterval = 50 * time.Millisecond
 	// writesPerStep is the number of revisions that the traffic must add during a fault, and again after it.
 	writesPerStep = 20
@@ -94,7 +94,10 @@ func (c *cluster) others(m *member) []*member {
 
 func (c *cluster) step(name string, members ...*member) {
 	c.t.Helper()
-	c.t.Logf("%5.1fs %s %v", time.Since(c.startedAt).Seconds(), name, members)
+	if len(members) > 0 {
+		name = fmt.Sprint(name, ": ", members)
+	}
+	c.t.Logf("%5.1fs %s", time.Since(c.startedAt).Seconds(), name)
 }
 
 func (c *cluster) sleepUpTo(limit time.Duration) {

@@ -1,6 +1,8 @@
 package robustness
 
 import (
+	"fmt"
+
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
@@ -44,8 +46,8 @@ func requireSubstantialHistory(c *cluster, reports []report.ClientReport) {
 			}
 		}
 	}
-	c.t.Logf("validated %d successful and %d failed operations, %d watch events and %d log entries",
-		succeeded, failed, events, len(c.log.entries))
+	c.step(fmt.Sprintf("validated %d successful and %d failed operations, %d watch events and %d log entries",
+		succeeded, failed, events, len(c.log.entries)))
 	require.GreaterOrEqual(c.t, succeeded, 5*writesPerStep, "successful operations")
 	require.GreaterOrEqual(c.t, events, 5*writesPerStep, "watch events")
 }

@@ -14,6 +14,7 @@ import (
 )
 
 func TestRobustness(t *testing.T) {
+	t.Parallel()
 	rounds := environmentNumber(t, "RINGD_ROBUSTNESS_ROUNDS", 0)
 	seed := chooseSeed(t)
 	for _, s := range scenarios {
@@ -37,9 +38,11 @@ func runScenario(t *testing.T, s scenario, p profile, seed uint64) {
 	load := startTraffic(c, p)
 	c.awaitTrafficOnEveryMember()
 	s.inject(c)
+	c.step("let the traffic reach every member")
 	c.awaitTrafficOnEveryMember()
 	awaitCoverage(c, p)
 	reports := load.finish()
+	c.step("validate")
 	result := validateHistory(c, p, reports)
 	require.NoError(t, result.Error())
 	// A validation that was skipped is no error to etcd.
@@ -52,6 +55,7 @@ func runScenario(t *testing.T, s scenario, p profile, seed uint64) {
 
 // With this bug a member serves linearizable reads without ReadIndex, so an isolated follower returns stale data.
 func TestInjectedBugIsDetected(t *testing.T) {
+	t.Parallel()
 	seed := chooseSeed(t)
 	options := clusterOptions{hasProxies: true, environment: []string{"RINGD_INJECTED_BUG=stale-reads"}}
 	isDetected := false

@@ -48,6 +48,8 @@ type member struct {
 	mayExit bool
 	// peaks holds the highest value that was seen of each series, since a restart resets them.
 	peaks metrics
+	// earlierSnapshots counts the snapshots that the member's killed processes have received.
+	earlierSnapshots float64
 }
 
 func newMember(c *cluster, index int, isEtcd bool) *member {
@@ -116,7 +118,8 @@ func (m *member) signal(signal syscall.Signal) {
 }
 
 func (m *member) kill() {
-	m.tryMetrics()
+	last, _ := m.tryMetrics()
+	m.earlierSnapshots += last.sum(snapshotsSeries)
 	m.signal(syscall.SIGKILL)
 	m.awaitKilled()
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-const snapshotsReceived = "etcd_network_snapshot_receive_success"
+const snapshotsSeries = "etcd_network_snapshot_receive_success"
 
 // metrics maps a series, with its labels, to its value.
 type metrics map[string]float64
@@ -32,6 +32,10 @@ func (all metrics) sum(parts ...string) (total float64) {
 func (all metrics) acknowledgedWrites() float64 {
 	const handled, ok = "grpc_server_handled_total", `grpc_code="OK"`
 	return all.sum(handled, ok, `grpc_method="Put"`) + all.sum(handled, ok, `grpc_method="Txn"`)
+}
+
+func (m *member) snapshotsReceived() float64 {
+	return m.earlierSnapshots + m.metrics().sum(snapshotsSeries)
 }
 
 func (m *member) metrics() (all metrics) {

@@ -139,7 +139,7 @@ func replaceMember(c *cluster) {
 		func(ctx context.Context) { others[0].client.MemberPromote(ctx, m.id.Load()) },
 		func(voters, _ []uint64) bool { return len(voters) == len(c.members) })
 	c.awaitRecovery()
-	require.Positive(c.t, m.metrics().sum(snapshotsReceived), "the new member has received no snapshot")
+	require.Positive(c.t, m.snapshotsReceived(), "the new member has received no snapshot")
 
 	c.step("make the new member the leader", m)
 	c.moveLeader(m)
@@ -181,16 +181,13 @@ func awaitLag(c *cluster, m *member) {
 // lagUntilSnapshot disconnects m for more and more writes, until the leader has released the entries that m lacks.
 func lagUntilSnapshot(c *cluster, m *member, disconnect, reconnect func()) {
 	for writes := int64(2 * writesPerStep); writes <= 32*writesPerStep; writes *= 2 {
-		before, process := m.metrics().sum(snapshotsReceived), m.process
+		before := m.snapshotsReceived()
 		disconnect()
 		c.awaitWrites(c.others(m), writes)
 		c.checkpoint(c.others(m))
 		reconnect()
 		c.awaitRecovery()
-		if m.process != process {
-			before = 0
-		}
-		if m.metrics().sum(snapshotsReceived) > before {
+		if m.snapshotsReceived() > before {
 			return
 		}
 	}
