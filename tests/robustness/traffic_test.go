@@ -38,7 +38,7 @@ var (
 )
 
 const (
-	requestsPerSecond = 150
+	requestsPerSecond = 120
 	compactionPeriod  = 500 * time.Millisecond
 )
 

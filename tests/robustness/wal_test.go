@@ -35,6 +35,8 @@ func (l *committedLog) collect(c *cluster) {
 	if l.entries == nil {
 		l.entries = map[uint64]*raftpb.Entry{}
 	}
+	// Each member writes these entries itself, and etcd and ringd encode them differently.
+	bootstrapEntries := uint64(len(c.members))
 	for _, m := range c.members {
 		var reader walReader
 		for _, path := range m.walSegments() {
@@ -43,7 +45,7 @@ func (l *committedLog) collect(c *cluster) {
 		for _, entry := range reader.committed {
 			index := entry.GetIndex()
 			require.NoError(c.t, deflateEntry(entry), "entry %d of %s", index, m)
-			if known := l.entries[index]; known != nil && !isSameEntry(known, entry) {
+			if known := l.entries[index]; known != nil && index > bootstrapEntries && !isSameEntry(known, entry) {
 				c.t.Fatalf("%s has committed %v, but another WAL has %v", m, entry, known)
 			}
 			l.entries[index] = entry
