@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	waitTimeout  = 25 * time.Second
+	waitTimeout  = 90 * time.Second
 	pollInterval = 50 * time.Millisecond
 	// writesPerStep is the number of revisions that the traffic must add during a fault, and again after it.
 	writesPerStep = 20

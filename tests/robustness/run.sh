@@ -18,4 +18,4 @@ export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"
 # The clients allocate a lot and keep little.
 export GOGC=400
 # Every wait has its own timeout. scripts/check runs go vet.
-exec go -C tests/robustness test -v -count=1 -parallel=4 -timeout=0 -vet=off "$@"
+exec go -C tests/robustness test -v -count=1 -parallel=3 -timeout=0 -vet=off "$@"
