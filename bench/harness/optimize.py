@@ -49,12 +49,12 @@ def build(name, flag, glibc=None, strip=False):
     host, directory = rustc_prints("host-tuple"), OPTIMIZED / name
     flags = "\x1f".join([*os.environ.get("RUSTFLAGS", "").split(), flag])
     subcommand, target = ("zigbuild", f"{host}.{glibc}") if glibc else ("build", host)
-    command = ["cargo", subcommand, "--release", "--locked", "-p", "ringd", "--bin", "ringd", "--target", target]
+    command = ["cargo", subcommand, "--profile=dist", "--locked", "-p", "ringd", "--bin", "ringd", "--target", target]
     environment = {**os.environ, "CARGO_ENCODED_RUSTFLAGS": flags, "CARGO_TARGET_DIR": str(directory)}
     if strip:
         environment["CARGO_PROFILE_RELEASE_STRIP"] = "debuginfo"
     subprocess.run(command, cwd=ROOT, check=True, env=environment)
-    return directory / host / "release/ringd"
+    return directory / host / "dist/ringd"
 
 
 def load(server, stage):

@@ -46,7 +46,7 @@ fn rule_36_etcd_is_kept_out_of_a_fenced_cluster_and_never_replays_a_refused_writ
     assert_eq!(refusal(&cluster.members[1], "key"), Some(Reason::Fenced));
     cluster.members[etcd].spawn().unwrap();
     let is_reported = || cluster.members[0].log().contains("or open the cluster");
-    wait::until("the refusal", || is_reported());
+    wait::until("the refusal", is_reported);
     assert!(!cluster.members[etcd].log().contains("elected leader"));
     change(&cluster.members[0], Action::Unfence, &destination);
     let written = put(&cluster.members[0], "key", "");

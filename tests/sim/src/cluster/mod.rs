@@ -84,6 +84,15 @@ pub enum InjectedClusterBug {
     StaleScrubTargets,
 }
 
+impl InjectedClusterBug {
+    fn server_bug(self) -> Option<ServerBug> {
+        match self {
+            InjectedClusterBug::Server(bug) => Some(bug),
+            _ => None,
+        }
+    }
+}
+
 /// Statistics of a successful cluster simulation run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterRunStats {

@@ -258,10 +258,7 @@ impl SimulatedCluster {
         swarm: Option<SeedDerivedConfig>,
         scenario: Scenario,
     ) -> SimulatedCluster {
-        injected_bug::inject(match canary {
-            InjectedClusterBug::Server(bug) => Some(bug),
-            _ => None,
-        });
+        injected_bug::inject(canary.server_bug());
         let mut random = SeededRng::new(seed);
         let mut profile = WorkloadProfile::draw(&mut random);
         profile.keys = profile.keys.min(30);
