@@ -18,8 +18,8 @@ import (
 )
 
 // etcd's traffic writes only short numbers, which ringd neither compresses nor replicates as deltas, and its recording
-// client takes no options. So this process replaces gRPC's codec. It sends each such *token* as a large value, and turns
-// a received value back into its token only if every byte is right. Any other value contradicts etcd's model.
+// client takes no options. So this process replaces gRPC's codec. It sends each such *token* as a large value, and
+// turns a received value back into its token only if every byte is right. Any other value contradicts etcd's model.
 type inflatingCodec struct {
 	encoding.CodecV2
 }

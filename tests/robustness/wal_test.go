@@ -24,8 +24,9 @@ import (
 
 // A committedLog is the union of the committed entries in the members' WALs, with tokens in place of values.
 //
-// etcd's validation replays the requests in the WALs, but cannot decode delta entries, and a member's WAL has gaps after
-// a snapshot or a repair. So the entries are collected here with etcd's decoder, and written to one WAL that it can read.
+// etcd's validation replays the requests in the WALs, but cannot decode delta entries, and a member's WAL has gaps
+// after a snapshot or a repair. So the entries are collected here with etcd's decoder, and written to one WAL that it
+// can read.
 type committedLog struct {
 	entries map[uint64]*raftpb.Entry
 }
