@@ -598,9 +598,9 @@ pub const LOG_REQUESTS_PER_TURN: usize = 4096;
 pub const CONNECTIONS_PER_CORE: usize = 50_000;
 /// Minimum value of `--memory-budget`.
 pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
-/// Maximum size of the event window, regardless of the memory budget. Older records are served
-/// from the page caches. With a window four times as large, gets after many writes use 20% less CPU, but a million
-/// small keys use twice the memory.
+/// Maximum size of the event window, regardless of the memory budget. Older records are served from the page caches.
+/// With a window four times as large, gets after many writes use 20% less CPU, but a million small keys use twice the
+/// memory.
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
 /// Maximum total size of the serve cores' page caches, unless the quota is larger.
 pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;

@@ -15,8 +15,8 @@ pub const INDEX_PARTS: u64 = 7;
 /// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
-    /// The size of the event window after a checkpoint. Until the next checkpoint it may grow by
-    /// the changes not yet checkpointed.
+    /// The size of the event window after a checkpoint. Until the next checkpoint it may grow by the changes not yet
+    /// checkpointed.
     pub window: usize,
     /// Bytes not yet checkpointed that trigger a checkpoint.
     pub checkpoint_at: u64,

@@ -3,8 +3,8 @@
 //!
 //! [`core::LogCore`] owns one value of each part and runs them in a loop; `boot` builds it at startup. The folders of
 //! parts depend on each other in one direction only: `membership` on `replication`, `replication` and `apply` on
-//! `storage`, and all of them on `mailbox`, the interface to the serve cores. Everything is sans-IO, so the
-//! simulator runs the production code.
+//! `storage`, and all of them on `mailbox`, the interface to the serve cores. Everything is sans-IO, so the simulator
+//! runs the production code.
 
 mod apply;
 pub mod boot;

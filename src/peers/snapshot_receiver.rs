@@ -1,5 +1,5 @@
-//! The disk side of receiving a snapshot: write it to a file, import it into a page file, and
-//! rename that for installation.
+//! The disk side of receiving a snapshot: write it to a file, import it into a page file, and rename that for
+//! installation.
 //!
 //! These functions block, so they run on background threads with their own `Disk`. Until the page file is renamed to
 //! [`INSTALLING_FILE`], a failure or crash leaves the member on its current state, and startup deletes the partial
@@ -85,8 +85,8 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Imports the complete snapshot into a durable page file, named [`RECEIVED_FILE`]. Also
-    /// returns the snapshot's size in bytes.
+    /// Imports the complete snapshot into a durable page file, named [`RECEIVED_FILE`]. Also returns the snapshot's
+    /// size in bytes.
     pub fn finish<D: Disk>(
         mut self,
         disk: &mut D,

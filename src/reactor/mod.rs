@@ -1,7 +1,7 @@
 //! The runtime: event loops, CPU pinning, mailboxes, timers, sockets, blocking threads, and the real disks behind `io`.
 //!
-//! The log core runs a plain loop over [`log::LogReactor`]; each serve core
-//! runs the executor of [`serve`]. Threads communicate only through [`mailbox`]es.
+//! The log core runs a plain loop over [`log::LogReactor`]; each serve core runs the executor of [`serve`]. Threads
+//! communicate only through [`mailbox`]es.
 
 mod doorbell;
 mod eventfd;

@@ -1,5 +1,4 @@
-//! Starts the serve cores, connects them to the log core, and runs their
-//! main tasks.
+//! Starts the serve cores, connects them to the log core, and runs their main tasks.
 
 use super::MainThreadEvent;
 use super::Server;
@@ -230,8 +229,7 @@ impl ServeCores {
         Ok(cores)
     }
 
-    /// Starts the audit log and creates the queues for load measurements. Returns each serve core's
-    /// handles.
+    /// Starts the audit log and creates the queues for load measurements. Returns each serve core's handles.
     fn start_observers(
         &mut self,
         config: &Config,

@@ -1,8 +1,8 @@
 //! Startup and shutdown: reads the configuration, assigns CPUs and connects all parts.
 //!
 //! Startup order: determine the available resources, bind the sockets (so that a port conflict is found before anything
-//! is written), import etcd's data if there is any, lock the data directory, start the log core, start the
-//! serve cores, and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
+//! is written), import etcd's data if there is any, lock the data directory, start the log core, start the serve cores,
+//! and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
 
 mod audit_log;
 mod audit_refusals;

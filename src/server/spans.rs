@@ -1,7 +1,7 @@
 //! Exports spans to an OpenTelemetry collector (OTLP over gRPC), on a thread of its own so that no request blocks.
 //!
-//! The thread drains the serve cores' span queues once a second. While the collector is slow or
-//! unreachable, spans that do not fit are dropped, and their number is logged periodically.
+//! The thread drains the serve cores' span queues once a second. While the collector is slow or unreachable, spans that
+//! do not fit are dropped, and their number is logged periodically.
 
 use crate::api::core::observers::spans::{Span, SpanContext, Tracer};
 use crate::config::distributed_tracing::DistributedTracing;

@@ -6,10 +6,10 @@
 //! fetches the `required_records`) and no member-local state, so the same entries produce the same state on every
 //! member.
 //!
-//! The serve cores share the rest of this module: `validate` and `depth` check and decode requests;
-//! `range`, `plan` and `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend`
-//! exports the store as an etcd database file and imports one. `delta` compresses entries and expands them before
-//! apply, and `replay` applies them offline.
+//! The serve cores share the rest of this module: `validate` and `depth` check and decode requests; `range`, `plan` and
+//! `compare` evaluate them on an index; `hash` and `compaction_hash` compute hashes. `backend` exports the store as an
+//! etcd database file and imports one. `delta` compresses entries and expands them before apply, and `replay` applies
+//! them offline.
 
 pub mod alarm;
 pub mod apply;

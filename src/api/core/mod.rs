@@ -222,8 +222,8 @@ pub struct ApiCore {
 }
 
 impl ApiCore {
-    /// The API state of serve core `number`, which reads `store` through `pages` and reaches the log core
-    /// through `requests`.
+    /// The API state of serve core `number`, which reads `store` through `pages` and reaches the log core through
+    /// `requests`.
     pub fn new(
         services: &'static dyn RequestHandlers,
         settings: ApiServerSettings,

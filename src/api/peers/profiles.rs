@@ -61,8 +61,7 @@ impl VersionQuery {
         }
     }
 
-    /// Adds this member's profile to the `/version` response, if this kind of request
-    /// needs it.
+    /// Adds this member's profile to the `/version` response, if this kind of request needs it.
     pub fn respond(self, response: Response, own: &Profile, raft_status: &SharedRaftStatus) -> Response {
         if self == VersionQuery::Announcement {
             raft_status.request_profiles();
@@ -74,8 +73,8 @@ impl VersionQuery {
         }
     }
 
-    /// The profile of member `id` in its `/version` response. A malformed profile, or that
-    /// of another member which now has the URL, counts as no response.
+    /// The profile of member `id` in its `/version` response. A malformed profile, or that of another member which now
+    /// has the URL, counts as no response.
     fn profile_in(response: &PeerResponse, id: u64) -> Option<Profile> {
         let header = response.fields.iter().find(|(name, _)| name == HEADER);
         let profile = match header {

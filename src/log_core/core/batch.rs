@@ -262,8 +262,8 @@ impl LogCore {
         else {
             return false;
         };
-        // Check the revisions pinned by replies before those of registered readers: a serve core may
-        // register as a reader just before it drops a reply's compaction guard.
+        // Check the revisions pinned by replies before those of registered readers: a serve core may register as a
+        // reader just before it drops a reply's compaction guard.
         if self.outcomes.lowest_hold().min(self.views.lowest_reader()) < target {
             return false;
         }

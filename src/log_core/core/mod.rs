@@ -1,5 +1,4 @@
-//! The main loop of the log core: it makes proposals durable, applies them, publishes read snapshots
-//! and replies.
+//! The main loop of the log core: it makes proposals durable, applies them, publishes read snapshots and replies.
 //!
 //! Sans-IO: `handle` takes a request, `turn` runs one loop iteration, `completed` takes a disk completion, and
 //! `deadline` returns the next timer. `server` drives it on a real disk, and the simulator on a simulated one. It never
@@ -343,8 +342,8 @@ impl LogCore {
             self.leases.fail_renewals(&mut self.replies);
         }
         // With several voters, each lease renewal needs a ReadIndex quorum (safety rule 20), so only a sole voter lets
-        // serve cores renew directly. A new voter can't become leader before this member has voted for it
-        // or heard from it, and every loop iteration starts here.
+        // serve cores renew directly. A new voter can't become leader before this member has voted for it or heard from
+        // it, and every loop iteration starts here.
         lessor.set_delegating(is_established && is_sole_voter && !may_freeze_leases);
     }
 

@@ -162,8 +162,7 @@ pub struct AutopilotCounts {
     pub leader_transfers: u64,
 }
 
-/// The members' profiles and the counts of automatic membership changes, as part of a member's
-/// status.
+/// The members' profiles and the counts of automatic membership changes, as part of a member's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipStatus {
     /// This member's profile.

@@ -22,8 +22,8 @@ struct StoreUpdateSubscriber {
     woken_at_bytes: u64,
 }
 
-/// The store state whose change concerns every serve core: reads get deadlines after a compaction, watches
-/// are authorized again after a change of permissions, and readers of an expired checkpoint retry with a new one.
+/// The store state whose change concerns every serve core: reads get deadlines after a compaction, watches are
+/// authorized again after a change of permissions, and readers of an expired checkpoint retry with a new one.
 #[derive(PartialEq, Eq)]
 struct ChangesThatWakeAllCores {
     compact_revision: i64,
@@ -52,8 +52,8 @@ impl StoreUpdateSubscribers {
         self.cores[core].subscription = subscription;
     }
 
-    /// Calls `wake` for each serve core that the new read snapshot `view` concerns. `appended_bytes` is the
-    /// total appended to the in-memory event window.
+    /// Calls `wake` for each serve core that the new read snapshot `view` concerns. `appended_bytes` is the total
+    /// appended to the in-memory event window.
     pub fn announce(&mut self, view: &View, appended_bytes: u64, mut wake: impl FnMut(usize)) {
         let global = Some(ChangesThatWakeAllCores {
             compact_revision: view.compact_revision,

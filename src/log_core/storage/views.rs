@@ -55,8 +55,8 @@ impl MvccReadViewPublisher {
         self.index
     }
 
-    /// Replaces a serve core's subscription to store updates. The thread is notified once, because the old
-    /// subscription may have missed an update that was published while the request was queued.
+    /// Replaces a serve core's subscription to store updates. The thread is notified once, because the old subscription
+    /// may have missed an update that was published while the request was queued.
     pub fn subscribe(&mut self, core: usize, subscription: StoreUpdateSubscription, replies: &mut Replies) {
         self.subscriptions.set(core, subscription);
         replies.send(core, Reply::Published);

@@ -25,10 +25,10 @@
 //!
 //! # Usage
 //!
-//! The hub does no I/O, has no clock and pins no view between calls. The owner calls
-//! [`WatchHub::advance`] with the newest view after requests, after each published view, when a stream becomes
-//! writable and when [`WatchHub::next_tick`] is due. The result says which pages to load first and whether to
-//! call again immediately. Each call does a bounded amount of work.
+//! The hub does no I/O, has no clock and pins no view between calls. The owner calls [`WatchHub::advance`] with the
+//! newest view after requests, after each published view, when a stream becomes writable and when
+//! [`WatchHub::next_tick`] is due. The result says which pages to load first and whether to call again immediately.
+//! Each call does a bounded amount of work.
 
 mod batch;
 mod change;

@@ -1,5 +1,5 @@
-//! The reactor of a serve core: a single-threaded task executor with sockets, timers, files
-//! and helper threads for blocking calls.
+//! The reactor of a serve core: a single-threaded task executor with sockets, timers, files and helper threads for
+//! blocking calls.
 //!
 //! Other modules see only this public interface, so the executor can be replaced. Everything except [`ServeCore`] works
 //! only on a thread started by [`ServeCore::start`], and must stay on it.

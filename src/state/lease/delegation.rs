@@ -40,8 +40,8 @@ impl DelegatedLeaseExpiry {
         }))
     }
 
-    /// Lets serve cores renew the lease, which now expires at `expiry`. If they already may, keeps the
-    /// shared expiry, which may be later.
+    /// Lets serve cores renew the lease, which now expires at `expiry`. If they already may, keeps the shared expiry,
+    /// which may be later.
     pub fn delegate(&self, expiry: Duration) -> DelegatedRenewer {
         let at_ns = &self.0.at_ns;
         let _ = at_ns.compare_exchange(NOT_DELEGATED, nanoseconds(expiry), Ordering::AcqRel, Ordering::Acquire);

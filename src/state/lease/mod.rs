@@ -333,8 +333,8 @@ impl Lessor {
         }
     }
 
-    /// Returns a handle with which a serve core can renew the lease, if delegation is enabled. Leases that
-    /// use checkpoints are never delegated, because their remaining TTL has to go through the log.
+    /// Returns a handle with which a serve core can renew the lease, if delegation is enabled. Leases that use
+    /// checkpoints are never delegated, because their remaining TTL has to go through the log.
     pub fn delegate(&mut self, id: i64) -> Option<DelegatedRenewer> {
         if !self.delegating || self.config.checkpoint_interval.is_some() {
             return None;

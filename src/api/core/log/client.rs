@@ -1,5 +1,5 @@
-//! The client through which a serve core uses the log core. It sends
-//! requests, matches replies to their waiters, and bounds what is in flight.
+//! The client through which a serve core uses the log core. It sends requests, matches replies to their waiters, and
+//! bounds what is in flight.
 
 use super::read_index::ReadIndexQueue;
 use super::waiter::Waiter;

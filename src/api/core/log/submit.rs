@@ -195,8 +195,8 @@ impl ApiCore {
         }
     }
 
-    /// Fails all requests in flight after the log core has exited, so that their connections can
-    /// close. Requests that are sent as a consequence fail the next time this function is called.
+    /// Fails all requests in flight after the log core has exited, so that their connections can close. Requests that
+    /// are sent as a consequence fail the next time this function is called.
     pub fn log_core_ended(&mut self, net: &mut Net) {
         for key in self.log.keys() {
             let waiter = self.log.remove(key, net.now());

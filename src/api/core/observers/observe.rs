@@ -1,5 +1,5 @@
-//! Passes calls to the [observers](super) (load accounting, audit log, `request stats`), and runs their
-//! timers and load measurements.
+//! Passes calls to the [observers](super) (load accounting, audit log, `request stats`), and runs their timers and load
+//! measurements.
 
 use super::audit::{Auditor, is_audited};
 use super::load::{LoadMeasurementRequest, LoadReport};

@@ -149,8 +149,8 @@ fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 
     shares.map(|(share, bytes)| (name, share, bytes.used.get(), bytes.limit.get()))
 }
 
-/// The use and limit of each part of the memory budget that belongs to the log core. The limit for
-/// the event window includes the limit for records that are not checkpointed yet.
+/// The use and limit of each part of the memory budget that belongs to the log core. The limit for the event window
+/// includes the limit for records that are not checkpointed yet.
 fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [MemoryShareRow<'a>; 7] {
     let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
     let window = limits.window as u64 + limits.unstored_max;

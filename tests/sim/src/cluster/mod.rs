@@ -11,8 +11,7 @@
 //! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks
 //! detect it.
 //!
-//! Runs with the autopilot also give the members membership flags (`roles`), and check each of its actions
-//! (`audit`).
+//! Runs with the autopilot also give the members membership flags (`roles`), and check each of its actions (`audit`).
 
 mod alarms;
 mod audit;

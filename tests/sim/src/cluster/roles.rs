@@ -24,8 +24,7 @@ pub struct RolePlan {
 }
 
 impl RolePlan {
-    /// The profile of member `id`. For a third of the seeds, half of the members have none but their
-    /// role.
+    /// The profile of member `id`. For a third of the seeds, half of the members have none but their role.
     pub fn flags(&self, id: u64) -> MembershipConfig {
         let mut random = SeededRng::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32));
         let roles = [

@@ -1,6 +1,6 @@
 //! Simulates automatic membership changes (the autopilot): members exchange their roles and flags, an operator keeps
-//! adding learners, faults are aimed at the autopilot, and its actions are checked. Without the membership
-//! flags these functions return at once.
+//! adding learners, faults are aimed at the autopilot, and its actions are checked. Without the membership flags these
+//! functions return at once.
 
 use crate::cluster::audit::LeaderAtMemberChange;
 use crate::cluster::member::member_record;
@@ -81,8 +81,7 @@ impl SimulatedCluster {
         Some((autopilot.needs_profiles(), autopilot.own_profile().is_announced()))
     }
 
-    /// Delivers the profile of `peer` to the member `own`. Returns false if the peer is
-    /// unreachable.
+    /// Delivers the profile of `peer` to the member `own`. Returns false if the peer is unreachable.
     pub(in crate::cluster) fn poll_profile(&mut self, own: u64, peer: u64) -> bool {
         let now_us = self.now_us;
         let is_connected = self.network.connects(own, peer) && self.network.connects(peer, own);
