@@ -121,6 +121,8 @@ class Packages(unittest.TestCase):
         """That the unit is sound, and that what it starts serves, as systemd would start it."""
         if shutil.which("systemd-analyze"):
             run("chroot", root, "systemd-analyze", "verify", f"/{unit}")
+        else:
+            print(f"SKIPPED, the verification of {unit} needs systemd-analyze", flush=True)
         parser = configparser.ConfigParser(strict=False, interpolation=None)
         parser.optionxform = str  # type: ignore[assignment, method-assign]
         parser.read(root / unit)
