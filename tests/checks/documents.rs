@@ -75,18 +75,18 @@ fn readme_links_to_every_page() {
 
 #[test]
 fn scripts_and_test_variables_are_documented() {
-    let page = read("docs/development.md");
+    let page = read("docs/development.md") + &read("docs/testing.md");
     let mut names: BTreeSet<String> = list("scripts").into_iter().collect();
     for source in rust_files(&["tests"]) {
         let words = source.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
         names.extend(words.filter(|word| word.starts_with("RINGD_")).map(str::to_string));
     }
     let missing = names.iter().filter(|name| !page.contains(&name[..]));
-    assert_none(missing.map(|name| format!("docs/development.md does not mention {name}")));
+    assert_none(missing.map(|name| format!("neither development.md nor testing.md mentions {name}")));
     let commands = code_spans(&page).filter(|span| span.starts_with("scripts/"));
     let scripts = commands.filter_map(|command| command.split_whitespace().next());
     let unknown = scripts.filter(|script| !names.contains(*script));
-    assert_none(unknown.map(|script| format!("docs/development.md mentions {script}, which does not exist")));
+    assert_none(unknown.map(|script| format!("the manual mentions {script}, which does not exist")));
 }
 
 #[test]

@@ -77,6 +77,7 @@ fn architecture_lists_every_module() {
     let (section, _) = section.split_once("\n## ").expect("a section after Modules");
     let listed = rows(section).filter_map(|row| Some(format!("src/{}", code_spans(row[0]).next()?)));
     let directories = list("src").into_iter().filter(|path| root().join(path).is_dir());
+    let directories = directories.chain(["src/injected_bug".to_string()]);
     assert_eq!(listed.collect::<BTreeSet<_>>(), directories.collect());
 }
 

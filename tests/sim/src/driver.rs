@@ -123,7 +123,8 @@ impl SimulationSuite {
         let (reports, failures) = done.into_inner().expect("the lock is not poisoned");
         if let Some(SimulationFailure { seed, reason }) = failures.first() {
             panic!(
-                "{} of {} seeds failed; seed {seed}: {reason}\nreproduce with: {}_SEED={seed} cargo test -p ringd-sim {}",
+                "{} of {} seeds failed; seed {seed}: {reason}\n\
+                 reproduce with: {}_SEED={seed} cargo test -p ringd-sim {}",
                 failures.len(),
                 failures.len() + reports.len(),
                 self.env_prefix,
