@@ -5,10 +5,10 @@ It lists the same crates as the licence notices. The system files in the contain
 
 import hashlib
 import json
+import re
 import subprocess
-import tomllib
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 from pathlib import Path
 
 from notices import Crate, linked_crates
@@ -32,8 +32,9 @@ def crate_component(crate: Crate, checksum: str | None) -> dict[str, object]:
 
 def sbom(root: Path, version: str, architecture: str, programs: Mapping[str, bytes], time: int) -> bytes:
     """Returns the SBOM of `programs`, which are named after their packages in the workspace at `root`."""
-    locked = tomllib.loads((root / "Cargo.lock").read_text(encoding="utf-8"))["package"]
-    checksums = {(package["name"], package["version"]): package.get("checksum") for package in locked}
+    lock_file = (root / "Cargo.lock").read_text(encoding="utf-8")
+    locked = re.findall(r'name = "(.+)"\nversion = "(.+)"\nsource = .+\nchecksum = "(.+)"', lock_file)
+    checksums = {(name, version): checksum for name, version, checksum in locked}
     rustc = subprocess.run(["rustc", "--version"], cwd=root, check=True, stdout=subprocess.PIPE, text=True)
     components: list[dict[str, object]] = [
         {"type": "application", "name": name, "version": version, "hashes": sha256(hashlib.sha256(content).hexdigest())}
@@ -41,9 +42,9 @@ def sbom(root: Path, version: str, architecture: str, programs: Mapping[str, byt
     ]
     components.append({"type": "library", "name": "rust-std", "version": rustc.stdout.split()[1]})
     for crate in linked_crates(root, list(programs), f"{architecture}-unknown-linux-gnu"):
-        components.append(crate_component(crate, checksums[crate.name, crate.version]))
+        components.append(crate_component(crate, checksums.get((crate.name, crate.version))))
     metadata = {
-        "timestamp": datetime.fromtimestamp(time, UTC).isoformat(),
+        "timestamp": datetime.fromtimestamp(time, timezone.utc).isoformat(),
         "component": {"type": "application", "name": f"ringd-linux-{architecture}", "version": version},
     }
     document = {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1}
