@@ -192,8 +192,6 @@ fn panicking_messages() -> Vec<PanicCase> {
 
 #[test]
 fn messages_that_panic_raft_are_rejected() {
-    // Without overflow checks, as under `--release`, raft wraps an index around instead of panicking.
-    let overflow_panics = catch_unwind(|| std::hint::black_box(u64::MAX) + 1).is_err();
     for (what, mut member, message) in panicking_messages().into_iter().chain(panicking_snapshots()) {
         let refusal = against_raft_state(&message, &member);
         assert!(refusal.is_err(), "{what} was accepted");
@@ -201,9 +199,10 @@ fn messages_that_panic_raft_are_rejected() {
             let _ = member.raw.step(message);
             member.persist_all();
         }));
-        let may_wrap = !overflow_panics && what.ends_with("overflows");
+        // Some of these trip only raft's debug assertions or an overflow check, which `--release` turns off.
+        let may_survive = !cfg!(debug_assertions);
         assert!(
-            panicked.is_err() || may_wrap,
+            panicked.is_err() || may_survive,
             "raft survives {what}: is the rule needed?"
         );
     }
