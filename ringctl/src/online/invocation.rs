@@ -1,4 +1,4 @@
-//! What every command gets: its operands and the global flags, and from those a printer and clients.
+//! The context of a command: its operands and the global flags, and from those a printer and clients.
 
 use super::cli::environment::EnvVarProblems;
 use super::cli::{GlobalFlags, PositionalArgs};
