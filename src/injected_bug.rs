@@ -34,6 +34,8 @@ pub enum ServerBug {
     IgnoresTerm,
     /// A leader appends repeated proposals.
     IgnoresSequence,
+    /// A proposal that its client has withdrawn is proposed all the same.
+    IgnoresWithdrawals,
     /// A member that lacks a cluster feature is sent entries and snapshots like any other.
     OpensFeatureGate,
     /// A member applies the writes that a fence refuses.

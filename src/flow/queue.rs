@@ -96,13 +96,18 @@ impl<T> FairQueue<T> {
         self.clock += cost.div_ceil(self.weights + u64::from(flow.weight));
     }
 
-    /// Removes items from the front of each flow, for as long as `is_expired` accepts them.
+    /// Removes the items that `is_expired` accepts.
     pub fn expire(&mut self, is_expired: impl Fn(&T) -> bool) -> Vec<T> {
         let mut expired = Vec::new();
         self.order.retain(|Reverse((_, id))| {
             let lane = self.lanes.get_mut(id).expect("a flow with items has a lane");
-            while let Some((_, item)) = lane.items.pop_front_if(|(_, item)| is_expired(item)) {
-                expired.push(item);
+            if lane.items.iter().any(|(_, item)| is_expired(item)) {
+                for (rank, item) in std::mem::take(&mut lane.items) {
+                    match is_expired(&item) {
+                        true => expired.push(item),
+                        false => lane.items.push_back((rank, item)),
+                    }
+                }
             }
             self.weights -= u64::from(lane.items.is_empty()) * u64::from(lane.flow.weight);
             !lane.items.is_empty()

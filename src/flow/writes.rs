@@ -182,7 +182,8 @@ impl<T> WriteScheduler<T> {
         self.take_if(|write| write.deadline <= now)
     }
 
-    fn take_if(&mut self, is_taken: impl Fn(&PendingWrite<T>) -> bool) -> Vec<T> {
+    /// Removes the queued writes that `is_taken` accepts.
+    pub fn take_if(&mut self, is_taken: impl Fn(&PendingWrite<T>) -> bool) -> Vec<T> {
         let expired = self.queue.expire(is_taken);
         self.queued_cost -= expired.iter().map(|write| write.cost()).sum::<u64>();
         expired.into_iter().map(|write| write.write).collect()

@@ -73,6 +73,7 @@ impl LogCore {
             payload: change.encode_to_vec().into(),
             deadline: now,
             delta: None,
+            wanted_until: Duration::MAX,
             leader_only: true,
         };
         // The change bypasses the queue: after any wait, the membership that it was planned for could be outdated.

@@ -39,6 +39,7 @@ impl LogCore {
                 .into(),
             deadline: now,
             delta: None,
+            wanted_until: Duration::MAX,
             leader_only: false,
         };
         self.proposals.submit_conf_change(proposal, node, &mut self.replies);

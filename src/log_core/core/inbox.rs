@@ -45,6 +45,7 @@ impl LogCore {
                 };
                 self.schedule(proposal, flow, now)
             }
+            Request::Withdraw { token } => self.withdraw(Waiter { core, token }),
             Request::WatchPressure(pressure) => self.set_watch_pressure(core, pressure),
             Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
             Request::ChangeMembers {

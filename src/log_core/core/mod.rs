@@ -269,6 +269,7 @@ impl LogCore {
     fn tick(&mut self, now: Duration) {
         if self.ticker.next() <= now {
             self.reads.expire_waiters(&mut self.replies, &mut self.counters, now);
+            self.sweep_withdrawals();
             self.expire_forwarded(now);
             self.proposals.resend_overdue(self.replica.node(), now);
             self.update_features(now);

@@ -2,7 +2,9 @@
 
 use super::LogCore;
 use crate::flow::{BackgroundBudget, Flow, PendingWrite, Signals, Verdict, WatchPressure};
+use crate::injected_bug::is_injected;
 use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
+use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::storage::space::{self, WriteSpaceVerdict};
 use crate::proto::etcdserverpb::AlarmType;
@@ -28,6 +30,25 @@ impl LogCore {
         };
         let verdict = self.writes.arrive(flow, write, self.has_proposal_capacity());
         verdict.into_iter().for_each(|verdict| self.follow(verdict, now));
+    }
+
+    /// Ensures that a client's proposal is not passed to raft from now on.
+    pub(super) fn withdraw(&mut self, waiter: Waiter) {
+        if !is_injected!(IgnoresWithdrawals) && self.proposals.withdraw(waiter) {
+            self.sweep_withdrawals();
+        }
+    }
+
+    /// Removes the withdrawn proposals from the queues.
+    pub(super) fn sweep_withdrawals(&mut self) {
+        let Some(withdrawals) = self.proposals.sweep_withdrawals() else {
+            return;
+        };
+        let queued = self
+            .writes
+            .take_if(|write| withdrawals.contains(Some(write.write.waiter)));
+        (self.replies).fail_all(queued.iter().map(|write| write.waiter), RequestDropReason::Deadline);
+        self.changes.withdraw(&withdrawals, &mut self.replies);
     }
 
     /// Whether a scheduled write may be proposed. The limit is half of that at which backpressure begins, so

@@ -42,11 +42,14 @@ pub enum Request {
         delta: Option<Bytes>,
         /// The bytes charged against the quota; 0 for requests that the quota never blocks.
         quota_bytes: usize,
-        /// The client's deadline on the log core's clock, after which the request is not proposed again.
+        /// The client's deadline on the log core's clock, after which the request is not proposed, or not again.
         deadline: Option<Duration>,
-        /// The flow whose turn it waits for; `None` if it must not wait.
+        /// The flow whose turn it waits for; `None` if it is urgent, and takes the space that flows leave free.
         flow: Option<Flow>,
     },
+    /// The client of the sender's `Propose` or `ChangeMembers` with this token is gone: treat it as past its deadline.
+    /// That request still gets its reply, since raft may have it already. This one has none.
+    Withdraw { token: u64 },
     /// Reports that the lag of the sender's watches has changed. It has no reply.
     WatchPressure(WatchPressure),
     /// Renew a lease. Reply: `Renewed`.
@@ -153,6 +156,7 @@ impl Request {
         !matches!(
             self,
             Request::Corrupt { .. }
+                | Request::Withdraw { .. }
                 | Request::Rewrite(_)
                 | Request::RaiseCorrupt { .. }
                 | Request::SetClusterVersion { .. }
@@ -389,7 +393,7 @@ pub enum RequestDropReason {
     /// The leader changed, or there is none. The entry is in no log that this member knows of, but one that was already
     /// sent may still be committed.
     NoLeader,
-    /// No leader was available before the deadline; the request will not be applied.
+    /// The request was withdrawn, or no leader took it before the deadline; it will not be applied.
     Deadline,
     /// The leader that the proposal was sent to failed; the proposal may have been applied.
     LeaderFailed,

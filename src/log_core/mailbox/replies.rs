@@ -3,7 +3,7 @@
 use super::messages::{Reply, RequestDropReason};
 
 /// Identifies a request that waits for a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
     /// The index of the thread that sent the request.
     pub core: usize,

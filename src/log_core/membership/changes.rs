@@ -10,6 +10,7 @@ use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::proposals::{Proposal, Proposals};
+use crate::log_core::replication::withdrawals::Withdrawals;
 use crate::state::members::{Member, Members};
 use prost::Message as _;
 use raft::eraftpb::Entry;
@@ -64,6 +65,7 @@ impl MemberChanges {
             payload: change.encode_to_vec().into(),
             deadline: now + self.timeout,
             delta: None,
+            wanted_until: Duration::MAX,
             leader_only: false,
         });
     }
@@ -78,10 +80,19 @@ impl MemberChanges {
         self.waiting.drain(..).filter_map(|change| change.waiter)
     }
 
+    /// Fails the queued changes whose clients have withdrawn them.
+    pub fn withdraw(&mut self, withdrawals: &Withdrawals, replies: &mut Replies) {
+        self.waiting.retain(|change| {
+            let is_withdrawn = withdrawals.contains(change.waiter);
+            replies.fail_all(change.waiter.filter(|_| is_withdrawn), RequestDropReason::Deadline);
+            !is_withdrawn
+        });
+    }
+
     /// Proposes the next membership change unless another is pending, and fails those that have timed out.
     pub fn submit(&mut self, node: &mut Node, proposals: &mut Proposals, replies: &mut Replies, now: Duration) {
         while let Some(next) = self.waiting.front() {
-            let is_expired = next.deadline <= now;
+            let is_expired = !proposals.is_wanted(next, now);
             let must_wait = node.leader() == 0 || node.transferee().is_some() || node.has_pending_conf_change();
             if must_wait && !is_expired {
                 return;

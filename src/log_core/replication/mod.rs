@@ -15,3 +15,4 @@ pub mod read_index;
 pub mod snapshot_install;
 pub mod ticker;
 mod waiters;
+pub mod withdrawals;

@@ -3,6 +3,7 @@
 
 use super::bound_proposals;
 use super::waiters::{BoundProposal, ProposalWaiters};
+use super::withdrawals::Withdrawals;
 use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
@@ -38,6 +39,7 @@ pub struct Proposals {
     queued_bytes: usize,
     /// Proposals submitted to raft and not yet applied.
     in_flight: ProposalWaiters,
+    withdrawals: Withdrawals,
     /// Internal proposals have the IDs after `first_id`, up to and including `next_id`.
     first_id: u64,
     next_id: u64,
@@ -65,6 +67,7 @@ impl Proposals {
             queued: Vec::new(),
             queued_bytes: 0,
             in_flight: ProposalWaiters::default(),
+            withdrawals: Withdrawals::default(),
             first_id: options.first_id,
             next_id: options.first_id,
             timeout: options.proposal_timeout(),
@@ -99,17 +102,40 @@ impl Proposals {
         (proposal.deadline.unwrap_or(Duration::MAX)).min(proposal.since + self.timeout)
     }
 
-    /// Queues a client's proposal. One that may be proposed again times out no later than its client does.
-    pub fn add(&mut self, mut proposal: ClientProposal) {
-        proposal.deadline.take_if(|_| !self.binds);
+    /// Queues a client's proposal.
+    pub fn add(&mut self, proposal: ClientProposal) {
         self.push(Proposal {
             waiter: Some(proposal.waiter),
             id: proposal.id,
-            deadline: self.client_deadline(&proposal),
+            deadline: proposal.since + self.timeout,
+            wanted_until: self.client_deadline(&proposal),
             payload: proposal.payload,
             delta: proposal.delta,
             leader_only: false,
         });
+    }
+
+    /// Withdraws a client's proposal, wherever it waits. Returns whether [`Self::sweep_withdrawals`] is due.
+    pub fn withdraw(&mut self, waiter: Waiter) -> bool {
+        self.withdrawals.insert(waiter);
+        self.withdrawals.is_full()
+    }
+
+    /// Marks the withdrawn proposals that are here. Returns the withdrawals, for the queues in front of this one.
+    pub fn sweep_withdrawals(&mut self) -> Option<Withdrawals> {
+        let withdrawals = Some(std::mem::take(&mut self.withdrawals)).filter(|all| !all.is_empty())?;
+        self.in_flight.withdraw(&withdrawals);
+        for proposal in &mut self.queued {
+            if withdrawals.contains(proposal.waiter) {
+                proposal.wanted_until = Duration::ZERO;
+            }
+        }
+        Some(withdrawals)
+    }
+
+    /// Whether a proposal may be passed to raft. A client that has given up may have written a newer value since.
+    pub fn is_wanted(&self, proposal: &Proposal, now: Duration) -> bool {
+        now < proposal.deadline.min(proposal.wanted_until) && !self.withdrawals.contains(proposal.waiter)
     }
 
     /// Queues an internal proposal, which has no waiter. A follower forwards it to the leader.
@@ -143,6 +169,7 @@ impl Proposals {
             payload: request.encode_to_vec().into(),
             delta: None,
             deadline: now + self.timeout,
+            wanted_until: Duration::MAX,
             leader_only,
         });
     }
@@ -159,11 +186,11 @@ impl Proposals {
 
     /// Submits the queued proposals to raft; on the leader, as one message.
     pub fn submit(&mut self, node: &mut Node, replies: &mut Replies, now: Duration) {
-        if self.queued.is_empty() {
+        // While no leader accepts proposals, they are held until their deadline, as in etcd.
+        let must_hold = node.leader() == 0 || node.transferee().is_some();
+        self.drop_unwanted(must_hold, replies, now);
+        if must_hold || self.queued.is_empty() {
             return;
-        }
-        if node.leader() == 0 || node.transferee().is_some() {
-            return self.hold(replies, now);
         }
         if node.is_leader() {
             return self.append(node, replies);
@@ -184,15 +211,20 @@ impl Proposals {
         self.forward(message, node, replies, now);
     }
 
-    /// While no leader accepts proposals, holds the queued ones until their deadline, as etcd does.
-    fn hold(&mut self, replies: &mut Replies, now: Duration) {
-        for proposal in self.take_queued() {
-            if !proposal.leader_only && proposal.deadline > now {
-                self.push(proposal);
-            } else if let Some(waiter) = proposal.waiter {
-                replies.fail(waiter, RequestDropReason::Deadline);
-            }
+    /// Fails the queued proposals that nobody wants any more, and those for a leader only if the rest must be held.
+    fn drop_unwanted(&mut self, must_hold: bool, replies: &mut Replies, now: Duration) {
+        let mut queued = std::mem::take(&mut self.queued);
+        let is_dropped = |proposal: &mut Proposal| match must_hold {
+            true => proposal.leader_only || !self.is_wanted(proposal, now),
+            false => proposal.waiter.is_some() && !self.is_wanted(proposal, now),
+        };
+        let mut bytes = 0;
+        for proposal in queued.extract_if(.., is_dropped) {
+            bytes += proposal.payload.len();
+            replies.fail_all(proposal.waiter, RequestDropReason::Deadline);
         }
+        self.queued_bytes -= bytes;
+        self.queued = queued;
     }
 
     fn append(&mut self, node: &mut Node, replies: &mut Replies) {
@@ -254,6 +286,7 @@ impl Proposals {
             payload,
             delta,
             deadline,
+            wanted_until,
             ..
         } in proposals
         {
@@ -263,6 +296,7 @@ impl Proposals {
                 payload,
                 sequence,
                 resend_at,
+                wanted_until,
             };
             let data = delta.filter(|_| self.uses_deltas);
             entries.push(entry_of(sequence, data.unwrap_or_else(|| bound.payload.clone())));
@@ -279,12 +313,13 @@ impl Proposals {
         }
     }
 
-    /// Forwards the bound proposals again that are overdue, since the message may have been lost. Call it every tick.
+    /// Forwards the bound proposals again that are overdue, since the message may have been lost. Call it every tick,
+    /// after [`Self::sweep_withdrawals`].
     pub fn resend_overdue(&mut self, node: &mut Node, now: Duration) {
         let (mut floor, mut overdue) = (self.next_sequence, Vec::new());
         // While committed entries wait for apply, the proposal is more likely among them than lost.
         let may_resend = node.leader() != 0 && !node.is_leader() && !node.is_apply_behind();
-        for bound in self.in_flight.bound_to(node.term()) {
+        for bound in (self.in_flight.bound_to(node.term())).filter(|bound| bound.wanted_until > now) {
             floor = floor.min(bound.sequence);
             if may_resend && bound.resend_at <= now {
                 bound.resend_at = now + self.resend_after;
@@ -317,7 +352,7 @@ impl Proposals {
         self.in_flight.bind_appended(term, &mut self.next_sequence);
         let (lost, newer) = (self.in_flight.take_bound_before(term), self.take_queued());
         for proposal in lost {
-            match proposal.deadline > now {
+            match self.is_wanted(&proposal, now) {
                 true => self.push(proposal),
                 false => replies.fail_all(proposal.waiter, RequestDropReason::Deadline),
             }

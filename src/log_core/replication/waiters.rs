@@ -4,6 +4,7 @@
 //! O(1) to add and find, without hashing. Forwarded proposals are looked up by request ID when their entry is applied.
 //! Each waiter gets one reply: the entry's outcome, or `Dropped` if another entry replaced it.
 
+use super::withdrawals::Withdrawals;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::replies::Waiter;
 use bytes::Bytes;
@@ -23,6 +24,9 @@ pub struct Proposal {
     pub delta: Option<Bytes>,
     /// When the proposal times out.
     pub deadline: Duration,
+    /// When its client gives up, or zero if it has withdrawn it. From then on it is not passed to raft. The waiter
+    /// stays until `deadline`, because the audit log and locks need the outcome of a copy that raft already has.
+    pub wanted_until: Duration,
     /// Whether to drop the proposal, rather than forward it, if this member is no longer the leader.
     pub leader_only: bool,
 }
@@ -35,6 +39,8 @@ pub struct BoundProposal {
     pub sequence: u64,
     /// When to forward it to that leader again.
     pub resend_at: Duration,
+    /// See [`Proposal::wanted_until`].
+    pub wanted_until: Duration,
 }
 
 /// A proposal that this member appended as the leader.
@@ -123,6 +129,7 @@ impl ProposalWaiters {
                     payload,
                     sequence,
                     resend_at,
+                    wanted_until: proposal.wanted_until,
                 },
             );
             *next_sequence += 1;
@@ -139,6 +146,19 @@ impl ProposalWaiters {
         self.forwarded.values_mut().for_each(|forwarded| forwarded.bound = None);
     }
 
+    /// Ensures that the withdrawn proposals are neither forwarded nor proposed again.
+    pub fn withdraw(&mut self, withdrawals: &Withdrawals) {
+        let appended = (self.queue.iter_mut())
+            .filter_map(|appended| Some((appended.waiter, &mut appended.kept.as_mut()?.wanted_until)));
+        let forwarded = (self.forwarded.values_mut())
+            .filter_map(|forwarded| Some((forwarded.waiter, &mut forwarded.bound.as_mut()?.wanted_until)));
+        for (waiter, wanted_until) in appended.chain(forwarded) {
+            if withdrawals.contains(waiter) {
+                *wanted_until = Duration::ZERO;
+            }
+        }
+    }
+
     /// The proposals that are bound to `term`, in no particular order.
     pub fn bound_to(&mut self, term: u64) -> impl Iterator<Item = &mut BoundProposal> {
         let of_term = self
@@ -152,7 +172,12 @@ impl ProposalWaiters {
     pub fn take_bound_before(&mut self, term: u64) -> Vec<Proposal> {
         let lost = (self.forwarded).extract_if(|_, forwarded| forwarded.term < term && forwarded.bound.is_some());
         let lost = lost.filter_map(|(id, forwarded)| {
-            let BoundProposal { payload, sequence, .. } = forwarded.bound?;
+            let BoundProposal {
+                payload,
+                sequence,
+                wanted_until,
+                ..
+            } = forwarded.bound?;
             let (waiter, deadline, leader_only) = (forwarded.waiter, forwarded.deadline, false);
             Some((
                 sequence,
@@ -162,6 +187,7 @@ impl ProposalWaiters {
                     payload,
                     delta: None,
                     deadline,
+                    wanted_until,
                     leader_only,
                 },
             ))

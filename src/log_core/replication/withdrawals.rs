@@ -1,0 +1,31 @@
+//! The proposals that their clients have withdrawn since the last tick.
+//!
+//! Finding a proposal takes a scan of every queue, and a closed connection withdraws thousands at once. So they are
+//! collected here, and one scan per tick handles them all. Until then, whatever passes a proposal to raft looks it up.
+
+use crate::limits::PROPOSALS_PENDING_MAX;
+use crate::log_core::mailbox::replies::Waiter;
+use rustc_hash::FxHashSet;
+
+/// The waiters of withdrawn proposals. Some may have their reply already.
+#[derive(Default)]
+pub struct Withdrawals(FxHashSet<Waiter>);
+
+impl Withdrawals {
+    pub fn insert(&mut self, waiter: Waiter) {
+        self.0.insert(waiter);
+    }
+
+    pub fn contains(&self, waiter: Option<Waiter>) -> bool {
+        !self.is_empty() && waiter.is_some_and(|waiter| self.0.contains(&waiter))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the scan must not wait for the next tick.
+    pub fn is_full(&self) -> bool {
+        self.0.len() >= PROPOSALS_PENDING_MAX
+    }
+}
