@@ -46,6 +46,8 @@ pub enum ServerBug {
     FollowsOldLeader,
     /// A repair takes a snapshot that is older than the state that the member has served.
     TakesOlderSnapshot,
+    /// An export of a member that is installing a snapshot drops the entries after that.
+    ExportDropsLog,
     /// A corrupt WAL segment is removed before a checkpoint has its entries.
     RetiresEarly,
     /// The only WAL segment is recycled before a checkpoint has its entries.

@@ -38,6 +38,7 @@ pub mod reactor;
 #[cfg(not(fuzzing))]
 pub mod server;
 pub mod state;
+pub mod state_table;
 pub mod tls;
 pub mod wal;
 

@@ -1,6 +1,7 @@
 //! The table of gRPC methods: their paths, permissions and handlers.
 
 use crate::grpc::{Request, Status};
+use crate::state_table::Operation;
 
 /// Passes the method table to the macro `$then`. Each line has: the `Method` variant, the service and method name of
 /// the path, the [`Permission`] required while authentication is enabled, the kind of handler, and the handler.
@@ -166,6 +167,29 @@ macro_rules! define {
 methods!(define);
 
 impl Method {
+    /// The method's row in the table of states. A transaction that writes is a `Write` too, which apply decides.
+    #[inline]
+    pub fn operation(self) -> Operation {
+        use Method::*;
+        match self {
+            HealthCheck | HealthWatch | HealthList | Reflection | OldReflection => Operation::Probe,
+            Status | MemberRoles => Operation::Status,
+            Range | RangeStream | Txn | Watch | Leader | Observe => Operation::Read,
+            Put | DeleteRange | Compact | LeaseGrant | LeaseRevoke | LeaseKeepAlive => Operation::Write,
+            Lock | Unlock | Campaign | Proclaim | Resign => Operation::Write,
+            AuthEnable | AuthDisable | UserAdd | UserDelete | UserChangePassword => Operation::Write,
+            UserGrantRole | UserRevokeRole | RoleAdd | RoleDelete => Operation::Write,
+            RoleGrantPermission | RoleRevokePermission => Operation::Write,
+            Hash | HashKv => Operation::Hash,
+            Snapshot => Operation::Backup,
+            LeaseTimeToLive | LeaseLeases | Alarm | Defragment | MoveLeader | Downgrade => Operation::Administer,
+            MemberAdd | MemberRemove | MemberUpdate | MemberList | MemberPromote => Operation::Administer,
+            AuthStatus | Authenticate | UserGet | UserList | RoleGet | RoleList => Operation::Administer,
+            Usage | Load | QuotaSet | QuotaDelete | QuotaList => Operation::Administer,
+            StandbyStatus | StandbyChange | StandbyAppend | AccountsExport => Operation::Administer,
+        }
+    }
+
     /// Whether the method belongs to a ringd-specific service, which etcd lacks.
     pub fn is_extension(self) -> bool {
         self.path().0.starts_with("ringdpb.")

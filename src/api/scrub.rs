@@ -10,6 +10,7 @@ use crate::log_core::scrub::{ScrubStep, Scrubber};
 use crate::metrics::ScrubMetrics;
 use crate::net::Connections;
 use crate::reactor::serve::{self, PageFileReader};
+use crate::state_table::Operation;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -92,7 +93,9 @@ impl Pass<'_> {
     /// A log core replaces the store before its first reply. So if the store is still current after a reply, the reply
     /// describes the file that this pass reads.
     async fn targets(&self) -> Option<ScrubTargets> {
-        if (self.connections).with(|core, _| core.is_stopping() || !core.settings.raft_status.is_ready()) {
+        if (self.connections)
+            .with(|core, _| core.is_stopping() || !core.settings.raft_status.states().allows(Operation::Scrub))
+        {
             return None;
         }
         let targets = query(self.connections, rpc::ScrubTargets {}).await.ok()??;
@@ -113,7 +116,7 @@ impl Pass<'_> {
             let length = range.end - range.start;
             let due = Duration::from_secs_f64(length.max(SCRUB_READ_COST_MIN) as f64 / SCRUB_BYTES_PER_SECOND as f64);
             let began = Instant::now();
-            match file.read(range.start, length as usize).await {
+            match file.read_unreported(range.start, length as usize).await {
                 Ok((buffer, read)) => {
                     self.metrics.read_bytes.add(read as u64);
                     scrubber.completed(Ok(&buffer[..read]));

@@ -221,6 +221,16 @@ pub struct Config {
 }
 
 impl Config {
+    /// The most repairs in a day. A repair may restart the process with its flags, which with `--force-new-cluster`
+    /// would remove the other members again.
+    pub fn repair_limit(&self) -> usize {
+        if self.force_new_cluster {
+            0
+        } else {
+            self.self_repair_limit
+        }
+    }
+
     /// Validates and converts the raw flag values. An error also includes any warnings about the config file.
     pub fn from_raw(raw: RawConfig) -> Result<Config, ConfigError> {
         let file_warnings = raw

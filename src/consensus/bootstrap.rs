@@ -161,6 +161,13 @@ pub fn create_from_backup<D: Disk>(
     write_snapshot_record(disk, writer, &hard_state, applied)
 }
 
+/// Whether a WAL that was recovered from a snapshot's last entry on has that entry, and later ones that remain valid.
+pub fn continues(recovered: &wal::RecoveredWal, snapshot: EntryIndexAndTerm) -> bool {
+    recovered.entries_after == snapshot.index
+        && recovered.term_after == Some(snapshot.term)
+        && !recovered.entries.is_empty()
+}
+
 /// Makes the WAL in `directory` continue another member's snapshot. A log that has the snapshot's last entry is kept,
 /// since this member may have acknowledged later ones (safety rule 39). Any other is superseded. The term and vote are
 /// kept unless the snapshot's term is higher. Durable on return.
@@ -173,13 +180,12 @@ pub fn restart_from_snapshot<D: Disk>(
     let EntryIndexAndTerm { index, term } = applied.position;
     let mut recovered = wal::recover(disk, directory, options.wal.clone(), index, 0)?;
     let before = recovered.hard_state;
-    let is_continued = recovered.entries_after == index && !recovered.entries.is_empty();
     let hard_state = HardState {
         term: before.term.max(term),
         vote: if before.term >= term { before.vote } else { 0 },
         commit: before.commit.max(index),
     };
-    if is_continued && recovered.term_after == Some(term) {
+    if continues(&recovered, applied.position) {
         // A snapshot record at or below the commit index is an ordinary checkpoint.
         recovered.writer.append([], Some(&wal_state(&hard_state)));
     }

@@ -88,7 +88,8 @@ impl WalReader {
             Err(error) => {
                 let low = reading.low;
                 tracing::warn!(%error, low, "failed to read WAL entries for a lagging follower; sending a snapshot");
-                if matches!(error, wal::Error::ReadBackCorrupt { .. }) {
+                let is_unreadable = matches!(&error, wal::Error::Disk(error) if error.is_medium_error());
+                if is_unreadable || matches!(error, wal::Error::ReadBackCorrupt { .. }) {
                     self.corrupt = Some((reading.read_back.segment(), error.to_string()));
                 }
                 Vec::new()

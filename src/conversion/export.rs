@@ -7,13 +7,14 @@ use super::etcd_database::EtcdDatabase;
 use super::raft_log::RaftLog;
 use super::snapshot_file;
 use super::switch::{ImportExportSummary, ImportOrExport, convert};
+use crate::consensus::bootstrap::continues;
 use crate::consensus::replica::ReplicaError;
+use crate::injected_bug::is_injected;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskOpOutcome, Operation};
 use crate::limits::conversion::{EXPORT_CACHE_BYTES, EXPORT_STEP_RECORDS};
 use crate::limits::pages::{OPERATIONS, READ_AHEAD};
-use crate::log_core::boot::directory::{PAGE_FILE, make_guard, open_tracker};
-use crate::log_core::boot::lost_term;
+use crate::log_core::boot::directory::{PAGE_FILE, make_guard, open_tracker, stored_states};
 use crate::log_core::boot::{BootError, applied, read_state};
 use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, RecordId, StoredKeyVersion, TreeId};
 use crate::peers::snapshot_receiver::INSTALLING_FILE;
@@ -21,6 +22,7 @@ use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExpor
 use crate::state::members::Members;
 use crate::state::version::MinorVersion;
 use crate::state::{State, replay};
+use crate::state_table::{self, MemberState};
 use crate::wal;
 use std::io::Write;
 use std::path::Path;
@@ -37,7 +39,8 @@ pub fn export<D: Disk>(
     check_not_linked(directories)?;
     open_tracker(disk, &directories.data, &directories.wal)?;
     // The WAL may already continue a snapshot from the leader whose installation was interrupted.
-    let is_installing = directories.files.exists(&directories.snap.join(INSTALLING_FILE))?;
+    let states = stored_states(&directories.files.names_in(&directories.snap)?);
+    let is_installing = states.contains(MemberState::Installing);
     let path = (directories.snap).join(if is_installing { INSTALLING_FILE } else { PAGE_FILE });
     let store = PageStore::open(disk, &path, Options::new(0..OPERATIONS as u64)).map_err(BootError::from)?;
     let segments = directories.segments()?;
@@ -49,10 +52,9 @@ pub fn export<D: Disk>(
             ),
             false => ConversionError::from(error),
         })?;
-    if lost_term::among(&directories.files.names_in(&directories.snap)?).is_some() {
-        return Err(invalid(&directories.wal, lost_term::UNFINISHED));
-    }
+    (states.check(state_table::Operation::Export)).map_err(|state| invalid(&directories.wal, state))?;
     let state = read_state(disk, &store)?;
+    let is_restricted = !state.standby().role().allows(state_table::Operation::Export) || state.standby().has_fence();
     let mut exporter = EtcdDatabaseExporter {
         export: EtcdDbExporter::new(store.root().clone(), state.removed_records()),
         cache: PageCache::new(EXPORT_CACHE_BYTES),
@@ -63,7 +65,7 @@ pub fn export<D: Disk>(
     if let Some(cluster) = cluster.filter(|cluster| *cluster > target) {
         return Err(ConversionError::VersionTooNew { path, cluster, target });
     }
-    check_standby(exporter.meta(names::STANDBY)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
+    check_standby(is_restricted, &log).map_err(|problem| invalid(&path, problem))?;
     let warnings =
         check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
     exporter.expand_deltas(state, &mut log, &directories.wal)?;
@@ -97,8 +99,8 @@ pub fn export<D: Disk>(
 }
 
 /// Fails if etcd would accept writes that a standby cluster or a fence refuses.
-fn check_standby(is_active: bool, log: &RaftLog) -> Result<(), &'static str> {
-    if is_active || log.requests().any(|request| request.standby.is_some()) {
+fn check_standby(is_restricted: bool, log: &RaftLog) -> Result<(), &'static str> {
+    if is_restricted || log.requests().any(|request| request.standby.is_some()) {
         return Err(
             "the cluster is a standby or fenced, or was until recently, and etcd would accept the writes that it \
              refuses; start this member again, open the cluster (`ringctl promote`), and stop the member with SIGTERM \
@@ -151,7 +153,10 @@ fn read_log<D: Disk>(
     let mut recovered = wal::recover(disk, directory, options, applied, 0).map_err(ReplicaError::from)?;
     let last = (recovered.entries.last()).map_or(recovered.entries_after, |entry| entry.index);
     if is_installing {
-        recovered.entries.clear();
+        // As at startup: a member that is repaired has acknowledged entries after the snapshot (safety rule 39).
+        if !continues(&recovered, state.position) || is_injected!(ExportDropsLog) {
+            recovered.entries.clear();
+        }
     } else if recovered.entries_after > applied {
         let trimmed = wal::Error::Trimmed {
             directory: directory.to_path_buf(),

@@ -1,4 +1,15 @@
-//! The recovery advice that corruption errors include.
+//! The kinds of damage to a member's data, and the recovery advice that corruption errors include.
+
+/// What is wrong with a member's page file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// A checksum or a structure is wrong.
+    Corrupt,
+    /// The medium has failed a read. The next one may succeed, so this alone raises no alarm.
+    Unreadable,
+    /// Its checksums are valid, but a quorum has other data.
+    Diverged,
+}
 
 /// How to recover from corrupt data. A cluster member must not be restored from a backup: it would forget its votes and
 /// the entries that it acknowledged, and committed entries could be lost.

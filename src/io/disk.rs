@@ -153,10 +153,22 @@ pub struct DiskError {
     pub source: std::io::Error,
 }
 
+/// Whether an error means lost bytes. A direct read reports a bad sector as ENODATA and a failed integrity check as
+/// EILSEQ. File systems report wrong checksums as EBADMSG, and corrupt structures as EUCLEAN.
+pub fn is_medium_error(error: &std::io::Error) -> bool {
+    use libc::{EBADMSG, EILSEQ, EIO, ENODATA, EUCLEAN};
+    matches!(error.raw_os_error(), Some(EIO | ENODATA | EILSEQ | EBADMSG | EUCLEAN))
+}
+
 impl DiskError {
     /// Whether the disk is full (ENOSPC or EDQUOT), the only write failure that is not fatal.
     pub fn is_no_space(&self) -> bool {
         matches!(self.source.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
+    }
+
+    /// Whether the device or the file system has lost bytes, unlike when the process lacks memory or descriptors.
+    pub fn is_medium_error(&self) -> bool {
+        is_medium_error(&self.source)
     }
 
     /// Whether the path does not exist.

@@ -24,3 +24,9 @@ pub const KEPT_FILES_FREE_BYTES_MIN: u64 = 1 << 30;
 pub const KEPT_FILES_MAX: usize = 5;
 /// One startup repairs at most this often: the WAL's retained entries, the WAL, and the page file.
 pub const STARTUP_REPAIRS_MAX: usize = 3;
+/// How long apply waits for a peer's base before the member considers a snapshot instead.
+pub const BASE_WAIT_ELECTIONS: u32 = 1;
+/// The timeout of a request for a peer's versions of a key, which may be two large values.
+pub const KEY_VERSIONS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most such requests that a member serves at a time. Each peer sends one at a time.
+pub const KEY_VERSION_REQUESTS_MAX: usize = 8;

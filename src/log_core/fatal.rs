@@ -75,10 +75,10 @@ pub enum PageFileLoadError {
     Missing(Revision),
     /// A delta entry does not expand to the value that its checksum describes.
     #[error(
-        "the key-value at {base:?} differs from that of the member that proposed entry {index}, which is a delta \
-         against it; the data of one of the two members is corrupt"
+        "a key-value differs from that of the member that proposed entry {index}, which is a delta against it, and no \
+         peer has one that fits"
     )]
-    OtherBase { index: u64, base: Revision },
+    OtherBase { index: u64 },
     /// The checkpoint that was being read was released for page reuse during the read.
     #[error("failed to read the page file: the pages of its newest commit were released for reuse during the read")]
     Expired,

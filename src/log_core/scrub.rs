@@ -20,7 +20,7 @@ pub enum ScrubStep {
         /// Multiples of 4096. A range may extend past the end of the file.
         ranges: Vec<Range<u64>>,
     },
-    /// A node or an extent is corrupt: send `Request::Corrupt`. The pass skips the rest of the page file.
+    /// A node or an extent is corrupt: send `Request::Damaged`. The pass skips the rest of the page file.
     CorruptPage(Corrupt),
     /// Send `Request::Rewrite`.
     Rewritable(RewritableCorruption),
@@ -82,7 +82,7 @@ impl Scrubber {
     /// Takes the bytes of a read, which are fewer at the end of the file, or the error of the read or of its `open`.
     pub fn completed(&mut self, result: Result<&[u8], &DiskError>) {
         let error = result.err().map(DiskError::to_string).unwrap_or_default();
-        if result.is_err_and(|error| !is_data_loss(error)) {
+        if result.is_err_and(|error| !error.is_medium_error() && !error.is_not_found()) {
             self.failure = Some(error.clone());
         }
         let result = result.map_err(|_| error.as_str());
@@ -91,17 +91,4 @@ impl Scrubber {
             None => self.wal.completed(result),
         }
     }
-}
-
-/// Whether the device or the file system has lost the bytes, unlike when the process lacks memory or descriptors.
-fn is_data_loss(error: &DiskError) -> bool {
-    let lost = [
-        libc::EIO,
-        libc::ENODATA,
-        libc::EILSEQ,
-        libc::EBADMSG,
-        libc::EUCLEAN,
-        libc::ENOENT,
-    ];
-    error.source.raw_os_error().is_some_and(|number| lost.contains(&number))
 }

@@ -1,5 +1,6 @@
 //! Runs the peer transport on a serve core, and connects it to the log core through mailboxes.
 
+mod key_versions;
 mod native;
 mod repair;
 
@@ -13,11 +14,14 @@ use crate::pages::CompressionOptions;
 use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::peers::transport::{LocalFuture, NativeSnapshotHandler, PeerMessageSink, SnapshotBody, Transport};
+use crate::peers::transport::{
+    LocalFuture, NativeSnapshotHandler, PeerClient, PeerMessageSink, SnapshotBody, Transport,
+};
 use crate::reactor::mailbox::{Receiver, SendError, Sender};
 use crate::reactor::serve::{self, PageFileReader};
 use crate::state::backend::EtcdDbExporter;
 use crate::state::features::FeatureSet;
+use key_versions::KeyVersionClient;
 use native::NativeSnapshots;
 use raft::eraftpb::Message;
 use std::cell::{Cell, RefCell};
@@ -41,6 +45,7 @@ pub struct RaftTransportBridge {
     commands: Receiver<TransportCommand, 1>,
     link: Rc<LogCoreLink>,
     native: Rc<NativeSnapshots>,
+    key_versions: Rc<KeyVersionClient>,
     page_file: PathBuf,
 }
 
@@ -254,12 +259,14 @@ impl RaftTransportBridge {
             decision: RefCell::default(),
         });
         let native = NativeSnapshots::start(link.clone(), counters.clone(), page_file.to_path_buf());
+        let key_versions = KeyVersionClient::new(PeerClient::new(local.clone()), link.clone());
         let transport = Transport::new(local, Rc::new(LogCoreSink(link.clone(), native.clone())), counters);
         RaftTransportBridge {
             transport,
             commands: mailboxes.commands,
             link,
             native,
+            key_versions,
             page_file: page_file.to_path_buf(),
         }
     }
@@ -289,6 +296,11 @@ impl RaftTransportBridge {
                 } => self.send_snapshot(*message, EtcdDbExporter::new(root, removed), followers),
                 TransportCommand::Repair(request) => {
                     serve::spawn(repair::run(self.native.clone(), self.transport.clone(), request));
+                }
+                TransportCommand::FetchVersions { to, query } => {
+                    if let Some(peer) = self.transport.peers().into_iter().find(|peer| peer.id == to) {
+                        serve::spawn(self.key_versions.clone().fetch(peer, query));
+                    }
                 }
                 TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),

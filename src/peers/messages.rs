@@ -6,6 +6,7 @@ use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
 use crate::state::features::FeatureSet;
 use crate::state::members::Member;
+use bytes::Bytes;
 use raft::eraftpb::Message;
 
 /// A received snapshot, imported into a durable page file named
@@ -54,6 +55,33 @@ pub enum RepairFailure {
     NoHealthyPeer(String),
     /// Another attempt may succeed.
     Other(String),
+}
+
+/// A request for a peer's values of a key, about which two members may disagree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionQuery {
+    pub key: Bytes,
+    /// The mod revision of the disputed base.
+    pub base_revision: i64,
+    /// The revision that the delta entry writes if it succeeds; 0 if no entry waits.
+    pub next_revision: i64,
+    /// The CRC-32C of the sender's base.
+    pub checksum: u32,
+}
+
+/// A peer's reply to a [`VersionQuery`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VersionReply {
+    /// The key's values at the two revisions, as far as the peer has them.
+    Found {
+        applied_index: u64,
+        base: Option<Bytes>,
+        next: Option<Bytes>,
+    },
+    /// The peer has not reached the base's revision yet.
+    Behind,
+    /// The peer is etcd or an older ringd.
+    Unsupported,
 }
 
 /// The log core's decision on whether to install a received snapshot.
@@ -116,6 +144,11 @@ pub enum TransportEvent {
         index: u64,
     },
     RepairFailed(RepairFailure),
+    /// A peer's reply to [`TransportCommand::FetchVersions`].
+    Versions {
+        from: u64,
+        exchange: Box<(VersionQuery, VersionReply)>,
+    },
     /// Requests a [`CheckpointReport`], and a checkpoint if the entry `index` is applied but not stored.
     CheckpointWanted {
         index: u64,
@@ -146,6 +179,8 @@ pub enum TransportCommand {
     },
     /// Fetches a snapshot that repairs this member.
     Repair(RepairRequest),
+    /// Asks a peer for its versions of a key. The request or its reply may be lost.
+    FetchVersions { to: u64, query: VersionQuery },
     /// The reply to [`TransportEvent::CheckpointWanted`].
     Checkpoint(CheckpointReport),
     /// The log core's decision on whether to install the most recently received snapshot.

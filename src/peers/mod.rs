@@ -6,6 +6,7 @@
 //! transfers the page file itself, between members that support it.
 
 pub mod bridge;
+pub mod key_versions;
 pub mod messages;
 pub mod native;
 pub mod snapshot_receiver;

@@ -283,6 +283,7 @@ fn corruption_checks(config: &Config) -> CorruptionChecks {
         periodic,
         compactions: compactions.then_some(config.compact_hash_check_time),
         scrub: Some(config.scrub_interval).filter(|interval| !interval.is_zero()),
+        may_repair: config.repair_limit() > 0,
     }
 }
 
@@ -359,7 +360,7 @@ fn start_corruption_checks(
     if let Some((members, events)) = first {
         let connections = connections.clone();
         serve::spawn(async move {
-            let result = initial_check::run(&connections, &members).await;
+            let result = initial_check::run(&connections, &members, corruption_checks.may_repair).await;
             let _ = events.send(MainThreadEvent::InitialCheck(result));
         });
     }

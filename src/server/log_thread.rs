@@ -339,7 +339,7 @@ fn serve(
         send_replies(core, &mut ports.cores);
         send_to_peers(core, &mut ports.peers);
         reactor.end_turn();
-        if core.is_ready() && core.node().lost_term().is_none() {
+        if core.is_ready() {
             on_ready();
         }
         if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {

@@ -290,12 +290,7 @@ impl Server<'_> {
             },
             repairs: RepairHistory {
                 directory: snap_directory(&self.config.data_directory),
-                // A repair may restart the process with its flags, which would remove the other members again.
-                limit: if self.config.force_new_cluster {
-                    0
-                } else {
-                    self.config.self_repair_limit
-                },
+                limit: self.config.repair_limit(),
             },
             boot_cpus: self.roles.cpus(),
             boot,

@@ -105,6 +105,17 @@ pub fn find_base(keys: &impl KeyIndexReader, key: &[u8], revision: i64, at_main:
     Some(keys.get(key, at_main)?.revision).filter(|found| found.main == revision)
 }
 
+/// The record of the key's version with the mod revision `revision`, whether or not it is live.
+pub fn find_version(keys: &impl KeyIndexReader, key: &[u8], revision: i64) -> Option<Revision> {
+    find_base(keys, key, revision, revision)
+}
+
+/// The original entry, if `value` is the one that the delta entry was made from.
+pub fn with_value(delta: &DeltaEntry<'_>, value: &[u8]) -> Option<Bytes> {
+    let fits = value.len() == delta.value_length && crc32c(value) == delta.checksum;
+    fits.then(|| [delta.before, value, delta.after].concat().into())
+}
+
 /// The part of the base that the value's block number `block` may refer to.
 fn dictionary(base: &[u8], block: usize) -> &[u8] {
     let end = base.len().min((block + 1) * DELTA_BLOCK_BYTES + DELTA_SHIFT_BYTES_MAX);

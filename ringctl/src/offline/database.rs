@@ -2,7 +2,7 @@
 //!
 //! Both formats are presented as etcd's buckets, keys and values. Every page that is read is validated.
 
-use super::directory::DirectoryError;
+use super::directory::{DirectoryError, check_role, check_states};
 use super::disk::ReadOnlyDisk;
 use super::replay;
 use super::ringd_buckets::{BucketError, RingdBuckets};
@@ -15,8 +15,10 @@ use ringd::mvcc::marker::is_marker;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::usage::KeyVersionSizes;
+use ringd::mvcc::view::ClusterRole;
 use ringd::pages::{FatalStoreError, Options, PageStore};
 use ringd::state::backend::{Row, names};
+use ringd::state_table::Operation;
 use std::error::Error;
 use std::io;
 use std::ops::ControlFlow;
@@ -29,9 +31,9 @@ pub enum DatabaseError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The file or its data directory can't be locked.
+    /// The file or its data directory can't be locked, or is in a state that refuses the command.
     #[error(transparent)]
-    InUse(#[from] DirectoryError),
+    Directory(#[from] DirectoryError),
     /// The disk I/O threads can't be started.
     #[error("failed to initialize disk I/O: {0}")]
     System(#[from] io::Error),
@@ -85,10 +87,14 @@ enum DatabaseFile {
 }
 
 impl Database {
-    /// Opens the [`Source`] that `path` names, waiting up to `timeout` for a server to release its lock.
-    pub fn open(path: &Path, timeout: Duration) -> Result<Database, DatabaseError> {
+    /// Opens the [`Source`] that `path` names, waiting up to `timeout` for a server to release its lock. A page
+    /// file that is named by itself stands for its last checkpoint, whatever the state of its member.
+    pub fn open(path: &Path, operation: Operation, timeout: Duration) -> Result<Database, DatabaseError> {
         let source = Source::of(path)?;
         let (lock, path) = (source.lock(timeout)?, source.path());
+        if let (Source::Member { .. }, Some(snap)) = (&source, path.parent()) {
+            check_states(snap, operation)?;
+        }
         let mut disk = ReadOnlyDisk::open()?;
         let kind = if let Source::Bbolt(_) = source {
             let (id, length) = disk.open(path, OpenMode::ReadOnly)?;
@@ -110,7 +116,12 @@ impl Database {
                     path.display()
                 );
             }
-            DatabaseFile::Ringd(Box::new(RingdBuckets { store, later }))
+            let data = Box::new(RingdBuckets { store, later });
+            // A command that every role allows must not fail on a corrupt page that it does not need.
+            if !ClusterRole::ALL.iter().all(|role| role.allows(operation)) {
+                check_role(data.role(&mut disk)?, operation)?;
+            }
+            DatabaseFile::Ringd(data)
         };
         Ok(Database {
             path: path.to_path_buf(),

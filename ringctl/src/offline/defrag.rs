@@ -6,6 +6,7 @@ use crate::progress::Progress;
 use ringd::limits::pages::OPERATIONS;
 use ringd::log_core::boot::defragment::defragment;
 use ringd::pages::{Options, PageStore};
+use ringd::state_table::Operation;
 use std::error::Error;
 use std::time::Duration;
 
@@ -16,7 +17,12 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Exclusive, timeout)?;
+    let directory = LockedDataDirectory::open(
+        &arguments.directory,
+        Operation::Defragment,
+        LockMode::Exclusive,
+        timeout,
+    )?;
     if let Some(database) = &directory.etcd_database {
         return defrag_etcd::run(database);
     }

@@ -1,8 +1,9 @@
 //! Locks a member's data directory and locates its files.
 
 use ringd::conversion::SnapAndWalDirs;
-use ringd::log_core::boot::directory::PAGE_FILE;
-use ringd::log_core::boot::{directory::snap_directory, lost_term};
+use ringd::log_core::boot::directory::{PAGE_FILE, snap_directory, stored_states};
+use ringd::mvcc::view::ClusterRole;
+use ringd::state_table::{MemberState, Operation};
 use std::error::Error;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -29,6 +30,15 @@ pub enum DirectoryError {
         /// The OS error.
         source: std::io::Error,
     },
+    /// The member was stopped in a state that refuses the command.
+    #[error(transparent)]
+    State(#[from] MemberState),
+    /// The cluster's role refuses the command.
+    #[error(
+        "the member is of a standby cluster whose initial copy is incomplete, so it has only some of the keys; use the \
+         source, or let the copy finish"
+    )]
+    Copying,
     /// An import or export was interrupted.
     #[error("{}: an import or export was interrupted; repeat `ringctl import` or `ringctl export`", path.display())]
     Converting {
@@ -87,23 +97,19 @@ pub struct LockedDataDirectory {
 }
 
 impl LockedDataDirectory {
-    /// Whether the member has set its corrupt WAL aside, and has not recovered the entries.
-    pub fn has_lost_entries(&self) -> bool {
-        let files = std::fs::read_dir(snap_directory(&self.data))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let names: Vec<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
-        lost_term::among(&names).is_some()
+    /// Fails if the member was stopped in a state that refuses `operation`.
+    pub fn check(&self, operation: Operation) -> Result<(), DirectoryError> {
+        check_states(&snap_directory(&self.data), operation)
     }
 
     /// Locks ringd's or etcd's data directory, which must have a page file or a database, without modifying it.
     pub fn open(
         flags: &DataDirFlags,
+        operation: Operation,
         mode: LockMode,
         timeout: Duration,
     ) -> Result<LockedDataDirectory, Box<dyn Error>> {
-        let directory = LockedDataDirectory::open_for_wal(flags, mode, timeout)?;
+        let directory = LockedDataDirectory::open_for_wal(flags, operation, mode, timeout)?;
         if directory.etcd_database.is_none() && !directory.page_file.exists() {
             return Err(DirectoryError::NoPageFile { path: directory.data }.into());
         }
@@ -113,6 +119,7 @@ impl LockedDataDirectory {
     /// Like [`Self::open`], for a command that needs only the WAL.
     pub fn open_for_wal(
         flags: &DataDirFlags,
+        operation: Operation,
         mode: LockMode,
         timeout: Duration,
     ) -> Result<LockedDataDirectory, Box<dyn Error>> {
@@ -125,6 +132,8 @@ impl LockedDataDirectory {
         if directories.belongs_to_etcd()? && database.exists() {
             directory.locks.push(lock(&database, mode, timeout)?);
             directory.etcd_database = Some(database);
+        } else {
+            directory.check(operation)?;
         }
         Ok(directory)
     }
@@ -150,6 +159,18 @@ impl LockedDataDirectory {
             locks,
         })
     }
+}
+
+/// Fails if the files in `snap` record a state that refuses `operation`.
+pub fn check_states(snap: &Path, operation: Operation) -> Result<(), DirectoryError> {
+    let files = std::fs::read_dir(snap).into_iter().flatten().flatten();
+    let names: Vec<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
+    Ok(stored_states(&names).check(operation)?)
+}
+
+/// Fails if the cluster's role refuses `operation`.
+pub fn check_role(role: ClusterRole, operation: Operation) -> Result<(), DirectoryError> {
+    role.allows(operation).then_some(()).ok_or(DirectoryError::Copying)
 }
 
 /// How a file or directory is locked.

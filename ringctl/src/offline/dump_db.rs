@@ -7,6 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::{Row, names};
+use ringd::state_table::Operation;
 use serde_json::{Value, json};
 use std::error::Error;
 use std::io::{IsTerminal, stdout};
@@ -28,7 +29,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
     if path.is_dir() {
         path.push("member/snap/db");
     }
-    let mut database = Database::open(&path, timeout)?;
+    let mut database = Database::open(&path, Operation::ReadData, timeout)?;
     database.shows_progress = !stdout().is_terminal();
     let mut buckets = database.buckets()?;
     if let Some(name) = &arguments.bucket {

@@ -10,6 +10,7 @@ use ringd::proto::etcdserverpb::InternalRaftRequest;
 use ringd::proto::etcdserverpb::request_op::Request;
 use ringd::state::delta::DeltaDecoder;
 use ringd::state::legacy::V2Request;
+use ringd::state_table::Operation;
 use ringd::wal::Entry;
 use std::error::Error;
 use std::time::Duration;
@@ -24,7 +25,8 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = LockedDataDirectory::open_for_wal(&arguments.directory, LockMode::Shared, timeout)?;
+    let directory =
+        LockedDataDirectory::open_for_wal(&arguments.directory, Operation::ReadWal, LockMode::Shared, timeout)?;
     let log = log::read(&directory.wal)?;
     let (owner, state) = (log.metadata, log.hard_state);
     output::print(&format!(

@@ -9,6 +9,7 @@ use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
 use ringd::state::hash::KvHasher;
 use ringd::state::range::ReadableRevisions;
+use ringd::state_table::Operation;
 use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,7 +36,7 @@ struct HashKvResult {
 }
 
 pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let mut database = Database::open(&arguments.database, timeout)?;
+    let mut database = Database::open(&arguments.database, Operation::ReadData, timeout)?;
     let (keys, readable, marker) = index(&mut database)?;
     let mut hasher = KvHasher::new(arguments.rev, readable)?.with_marker(marker);
     while !hasher.prepare(&keys) {}

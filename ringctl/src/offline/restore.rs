@@ -14,6 +14,7 @@ use ringd::log_core::boot::backup::{Backup, restore};
 use ringd::server::budget::offline_compression;
 use ringd::state::backend::EtcdDbImportSummary;
 use ringd::state::members::{Member, initial_members};
+use ringd::state_table::Operation;
 use std::error::Error;
 use std::ffi::OsString;
 use std::io;
@@ -122,7 +123,9 @@ fn open_source(source: &Source, arguments: &Arguments, timeout: Duration) -> Res
             pages.display()
         )
         .into()),
-        Source::Member { .. } | Source::PageFile(_) => Ok(Some(Database::open(&arguments.backup, timeout)?)),
+        Source::Member { .. } | Source::PageFile(_) => {
+            Ok(Some(Database::open(&arguments.backup, Operation::Restore, timeout)?))
+        }
     }
 }
 

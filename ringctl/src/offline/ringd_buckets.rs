@@ -6,11 +6,13 @@ use ringd::mvcc::marker::PendingMarker;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::usage::KeyVersionSizes;
+use ringd::mvcc::view::ClusterRole;
 use ringd::pages::{
     KeyVersionScan, MetadataTreeScan, PageStore, RecordId, StateMachineMetadata, TreeId, TreeScanProgress,
 };
 use ringd::state::CheckpointChanges;
 use ringd::state::backend::{EtcdDbExportError, decode_marker, fixed_rows, names};
+use ringd::state::standby::stored_role;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -95,6 +97,15 @@ impl RingdBuckets {
             })?;
         }
         Ok(())
+    }
+
+    /// The role of the member's cluster.
+    pub fn role(&self, disk: &mut ReadOnlyDisk) -> Result<ClusterRole, BucketError> {
+        let pairs = self.read_tree(&mut BlockingPageReader::new(&self.store, disk), TreeId::Meta)?;
+        stored_role(pairs.get(names::STANDBY).map(Vec::as_slice)).map_err(|problem| BucketError::Metadata {
+            path: self.store.path().to_path_buf(),
+            source: EtcdDbExportError::Metadata(problem),
+        })
     }
 
     /// The commit fields that a checkpoint of all the data would have.

@@ -7,6 +7,7 @@ use crc32c::crc32c_append;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::state::backend::names;
+use ringd::state_table::Operation;
 use std::collections::HashSet;
 use std::error::Error;
 use std::path::PathBuf;
@@ -34,7 +35,7 @@ struct Status {
 
 pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
     check_hash(&arguments.backup)?;
-    let mut database = Database::open(&arguments.backup, timeout)?;
+    let mut database = Database::open(&arguments.backup, Operation::ReadData, timeout)?;
     let mut status = Status {
         total_size: database.length(),
         ..Default::default()

@@ -6,6 +6,7 @@ use ringd::log_core::boot::directory::PAGE_FILE;
 use ringd::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
 use ringd::proto::etcdserverpb::ResponseHeader;
 use ringd::proto::ringdpb::UsageResponse;
+use ringd::state_table::Operation;
 use std::collections::HashMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ pub fn database_of(directory: &Path) -> Result<PathBuf, Box<dyn Error>> {
 
 /// Totals the space that the keys of a database file use, waiting up to `timeout` for the file's lock.
 pub fn scan(path: &Path, mut tally: KeyspaceUsageTotals, timeout: Duration) -> Result<UsageResponse, Box<dyn Error>> {
-    let mut database = Database::open(path, timeout)?;
+    let mut database = Database::open(path, Operation::ReadData, timeout)?;
     // Key versions come in revision order, so a key's version counts as old once another of that key follows.
     let (mut newest, mut revision) = (HashMap::<Box<[u8]>, KeyVersionSizes>::new(), 1);
     database.for_each_size(&mut |main, key, record| {

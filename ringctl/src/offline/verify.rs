@@ -9,10 +9,10 @@ use super::{log, output};
 use crate::progress::Progress;
 use ringd::limits::pages::OPERATIONS;
 use ringd::log_core::boot::directory::open_tracker;
-use ringd::log_core::boot::lost_term;
 use ringd::log_core::boot::{AppliedState, check_state};
 use ringd::pages::{Options, PageStore};
 use ringd::state::backend::{KeyBucketDecoder, Row, names};
+use ringd::state_table::Operation;
 use ringd::wal::RecoveredWal;
 use std::error::Error;
 use std::fmt::Write;
@@ -31,7 +31,8 @@ pub struct Arguments {
 struct VerificationError(String);
 
 pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    let directory = LockedDataDirectory::open(&arguments.directory, LockMode::Shared, timeout)?;
+    // The files are checked in any state, which is then one more problem.
+    let directory = LockedDataDirectory::open(&arguments.directory, Operation::ReadWal, LockMode::Shared, timeout)?;
     if let Some(database) = &directory.etcd_database {
         return verify_etcd(&directory, database, timeout);
     }
@@ -52,7 +53,7 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
         }
     };
     problems.extend(tracked.err().map(|error| error.to_string()));
-    problems.extend(directory.has_lost_entries().then(|| lost_term::UNFINISHED.to_string()));
+    problems.extend(directory.check(Operation::Verify).err().map(|error| error.to_string()));
     match problems.is_empty() {
         true => Ok(()),
         false => Err(VerificationError(problems.join("\nError: ")).into()),
@@ -65,7 +66,7 @@ fn verify_etcd(directory: &LockedDataDirectory, path: &Path, timeout: Duration) 
         let path = directory.data.clone();
         return Err(DirectoryError::Outdated { path }.into());
     }
-    let mut database = Database::open(path, timeout)?;
+    let mut database = Database::open(path, Operation::Verify, timeout)?;
     let (mut decoder, mut records, mut applied) = (KeyBucketDecoder::default(), 0, 0);
     for bucket in database.buckets()? {
         database.for_each(&bucket, &mut |key, value| {

@@ -2,6 +2,7 @@
 
 use super::call::slots::{InFlightPermit, InFlightSemaphore};
 use crate::http::http1;
+use crate::limits::repair::KEY_VERSION_REQUESTS_MAX;
 use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
 use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{PeerClient, Transport};
@@ -16,6 +17,7 @@ pub(in crate::api) struct PeerLink {
     forwards: InFlightSemaphore,
     /// HashKV requests from other members that are in progress.
     hashes: InFlightSemaphore,
+    key_versions: InFlightSemaphore,
 }
 
 impl PeerLink {
@@ -25,6 +27,7 @@ impl PeerLink {
             transport: None,
             forwards: InFlightSemaphore::default(),
             hashes: InFlightSemaphore::default(),
+            key_versions: InFlightSemaphore::default(),
         }
     }
 
@@ -47,6 +50,11 @@ impl PeerLink {
     /// A permit to forward a request to the leader; `None` if too many are in flight.
     pub fn forward_slot(&self) -> Option<InFlightPermit> {
         self.forwards.take(API_FORWARDS)
+    }
+
+    /// A permit to read a key's versions for a peer; `None` if too many are in flight.
+    pub fn key_version_slot(&self) -> Option<InFlightPermit> {
+        self.key_versions.take(KEY_VERSION_REQUESTS_MAX)
     }
 
     /// A permit to compute a HashKV for a peer; `None` if too many are in flight.

@@ -21,6 +21,7 @@ use crate::log_core::mailbox::rpc;
 use crate::net::{Connections, HttpExchangeId, Net};
 use crate::reactor::serve;
 use crate::state::version::storage_version;
+use crate::state_table::Operation;
 use health::{Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 
@@ -176,7 +177,7 @@ fn misdirected(host: &[u8]) -> Response {
 async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpRequestAwaitingStatus) {
     // The probes report that the member is starting, and /health that it has no leader, without attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
-    let is_ready = connections.with(|core, _| core.settings.raft_status.is_ready());
+    let is_ready = connections.with(|core, _| core.settings.raft_status.states().allows(Operation::Read));
     let fails_anyway = match pending.endpoint {
         StatusEndpoint::Health { .. } => !has_leader || !is_ready,
         StatusEndpoint::Checks { .. } => !is_ready,

@@ -26,6 +26,8 @@ pub struct CorruptionChecks {
     pub compactions: Option<Duration>,
     /// `--scrub-interval`.
     pub scrub: Option<Duration>,
+    /// Whether a member that fails the initial check may be repaired.
+    pub may_repair: bool,
 }
 
 /// A peer's response to `/members/hashkv`.

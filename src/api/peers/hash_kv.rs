@@ -13,6 +13,7 @@ use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
 use crate::reactor::serve;
 use crate::state::StateError;
 use crate::state::hash::KvHasher;
+use crate::state_table::Operation;
 use serde_json::Value;
 use std::time::Instant;
 
@@ -133,6 +134,10 @@ pub(in crate::api) fn handle(
     let Some(revision) = revision_of(body) else {
         return reject(net, Response::error(400, "error unmarshalling request"));
     };
+    // A hash that is about to be replaced would only make the peer raise an alarm, or fail its initial check.
+    if let Err(state) = core.settings.raft_status.states().check(Operation::PeerHash) {
+        return reject(net, Response::error(503, &state.to_string()));
+    }
     let slot = core.peers.hash_slot();
     let (Some(connections), Some(slot)) = (core.connections(), slot) else {
         return reject(net, Response::error(503, "too many hash requests in flight"));

@@ -2,13 +2,16 @@
 //!
 //! Unlike etcd, a member serves its hash during its own check, so members that start together compare with each other.
 //! Healthy members then see a mismatch too, and must not all exit: a member whose hash agrees with a quorum continues.
+//! One that cannot read its history, or against which a quorum agrees, continues too if it can be repaired.
 
 use super::corruption::{PeerHash, request_hash};
-use super::hash_kv::{COMPACTED, FUTURE, hash_at};
+use super::hash_kv::{COMPACTED, FUTURE, HashError, hash_at};
 use super::task_context::PeerTaskContext;
 use crate::api::core::ApiCore;
 use crate::consensus::node::quorum;
+use crate::io::corruption::Damage;
 use crate::limits::client::INITIAL_CHECK_PAUSE;
+use crate::log_core::mailbox::messages::Request;
 use crate::mvcc::compactions::KvHash;
 use crate::net::Connections;
 use crate::reactor::serve;
@@ -55,14 +58,21 @@ impl PeerHashComparisons<'_> {
 }
 
 /// Runs the initial corruption check. The error text is etcd's.
-pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Result<(), String> {
+pub async fn run(connections: &Connections<ApiCore>, members: &[Member], may_repair: bool) -> Result<(), String> {
     let cx = PeerTaskContext::new(connections);
     let id = format!("{:x}", cx.member_id);
     tracing::info!("local-member-id" = id, timeout = ?cx.timeout, "starting initial corruption check");
-    let Ok((own, _)) = hash_at(connections, 0).await else {
-        return Err(format!("{id} failed to fetch hash"));
-    };
     let peers: Vec<&Member> = members.iter().filter(|member| member.id != cx.member_id).collect();
+    let own = match hash_at(connections, 0).await {
+        Ok((own, _)) => own,
+        // The reader has reported the damage to the log core.
+        Err(HashError::ReadFailed(_)) if may_repair && !peers.is_empty() => {
+            let what = "initial corruption check failed to read this member's data; continuing, so that it is repaired";
+            tracing::error!("local-member-id" = id, "{what}");
+            return Ok(());
+        }
+        Err(_) => return Err(format!("{id} failed to fetch hash")),
+    };
     let mut outcomes = vec![PeerHashComparison::Unreachable(String::new()); peers.len()];
     let deadline = Instant::now() + cx.timeout;
     loop {
@@ -82,7 +92,36 @@ pub async fn run(connections: &Connections<ApiCore>, members: &[Member]) -> Resu
             tracing::warn!("remote-peer-id" = peer, error, "failed hash kv request");
         }
     }
-    conclude(&id, &PeerHashComparisons(&outcomes))
+    let problem = match conclude(&id, &PeerHashComparisons(&outcomes)) {
+        Ok(()) => return Ok(()),
+        Err(problem) => problem,
+    };
+    if !may_repair || !is_outvoted(&cx, members, own.revision).await {
+        return Err(problem);
+    }
+    cx.post(Request::Damaged {
+        damage: Damage::Diverged,
+        description: problem,
+    });
+    Ok(())
+}
+
+/// Whether a quorum of the voters has one hash for a revision, and this member another. `newest` is its revision.
+async fn is_outvoted(cx: &PeerTaskContext, members: &[Member], newest: i64) -> bool {
+    let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
+    let hashes_at = async |revision| {
+        let others = voters.iter().filter(|voter| voter.id != cx.member_id);
+        let results = serve::join(others.map(|voter| request_hash(cx, voter, revision))).await;
+        Vec::from_iter(results.into_iter().flatten())
+    };
+    let revision = (hashes_at(0).await.iter()).fold(newest, |lowest, peer| lowest.min(peer.header.revision));
+    let Ok((own, _)) = hash_at(&cx.connections, revision).await else {
+        return false;
+    };
+    let mut others = hashes_at(revision).await;
+    others.retain(|peer| peer.compact_revision == own.compact_revision && peer.hash != own.hash);
+    let votes = |peer: &PeerHash| others.iter().filter(|other| other.hash == peer.hash).count();
+    others.iter().any(|peer| votes(peer) >= quorum(voters.len()))
 }
 
 fn conclude(id: &str, tally: &PeerHashComparisons<'_>) -> Result<(), String> {

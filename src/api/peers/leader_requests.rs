@@ -96,6 +96,10 @@ pub(in crate::api) fn try_handle(
         hash_kv::handle(core, net, exchange, request, body);
         return true;
     }
+    if request.path() == crate::peers::key_versions::PATH {
+        super::key_versions::handle(core, net, exchange, request, body);
+        return true;
+    }
     let cluster_id = core.settings.identity.cluster_id;
     let respond_text = move |net: &mut Net, response| respond(net, exchange, &None, &response);
     let parsed = match parse(request, body) {

@@ -420,7 +420,7 @@ mod tests {
                 KeyValueReadError::Expired => "expired".to_string(),
             };
             if let KeyValueReadError::Corrupt(text) = &failure {
-                assert_eq!(serve::next_corruption().await, *text);
+                assert_eq!(serve::next_corruption().await.1, *text);
             }
             let code = match TaskExit::from(failure) {
                 TaskExit::Failed(status) => Some(status.code),

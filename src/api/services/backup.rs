@@ -10,7 +10,6 @@ use crate::limits::backup::{
 };
 use crate::log_core::mailbox::rpc;
 use crate::mvcc::removed::RemovedRecords;
-use crate::mvcc::view::ClusterRole;
 use crate::net::Net;
 use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
@@ -19,6 +18,7 @@ use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::reactor::serve::{self, Either, PageFileReader};
 use crate::state::backend::EtcdDbExporter;
 use crate::state::version::storage_version;
+use crate::state_table::Operation;
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -46,7 +46,7 @@ async fn wait_for_checkpoint(cx: &Context) -> Result<(), TaskExit> {
 
 /// A backup of a standby cluster's incomplete copy would restore as if it were whole.
 fn check_complete(cx: &Context) -> Result<(), Status> {
-    if cx.view().role == ClusterRole::Copying {
+    if !cx.view().role.allows(Operation::Backup) {
         return Err(error::copying());
     }
     Ok(())

@@ -9,7 +9,6 @@ use crate::grpc::Status;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
 use crate::log_core::mailbox::messages::Request;
 use crate::log_core::mailbox::rpc;
-use crate::mvcc::view::ClusterRole;
 use crate::net::{Connections, Net};
 use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{
@@ -22,6 +21,7 @@ use crate::state::lease::{DelegatedRenewer, TimeToLive};
 use crate::state::outcome::ApplyResponse;
 use crate::state::quota;
 use crate::state::standby::StandbyError;
+use crate::state_table::Operation;
 use bytes::Bytes;
 use prost::Message;
 
@@ -137,10 +137,9 @@ pub(super) fn keep_alive(core: &mut ApiCore, net: &mut Net, caller: Caller, mess
     let request: LeaseKeepAliveRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     let id = request.id;
     // The log core would not renew the lease either, but the client would learn the reason only after a timeout.
-    match core.reads.role() {
-        ClusterRole::Open => {}
-        ClusterRole::Fenced => return Err(error::status(&StandbyError::Fenced.into())),
-        ClusterRole::Copying | ClusterRole::Standby => return Err(error::status(&StandbyError::Standby.into())),
+    let role = core.reads.role();
+    if !role.allows(Operation::Write) {
+        return Err(error::status(&StandbyError::of_write_in(role).into()));
     }
     let Some(state) = core.calls.get_mut(caller) else {
         return Ok(());

@@ -11,7 +11,7 @@ use crate::auth::{AuthError, Permissions};
 use crate::flow::Flow;
 use crate::grpc::Status;
 use crate::limits::WATCH_READ_RETRY;
-use crate::mvcc::view::{ClusterRole, View};
+use crate::mvcc::view::View;
 use crate::mvcc::watch::{CreateRequest, EventHistoryReadError, WatchOptions};
 use crate::net::Net;
 use crate::pages::{PageAddress, ReadFailure};
@@ -20,13 +20,14 @@ use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use crate::reactor::serve;
+use crate::state_table::Operation;
 use bytes::Bytes;
 use std::sync::Arc;
 
 pub(super) fn message(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let length = message.len();
     let request: WatchRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
-    if core.reads.role() == ClusterRole::Copying {
+    if !core.reads.role().allows(Operation::Read) {
         return Err(error::copying());
     }
     let refusal;
@@ -73,7 +74,7 @@ pub(super) fn advance(core: &mut ApiCore, net: &mut Net) {
 
 fn advance_hub(core: &mut ApiCore, net: &mut Net) {
     let view = core.reads.index.pin().view().clone();
-    if view.role == ClusterRole::Copying {
+    if !view.role.allows(Operation::Read) {
         for caller in core.calls.matching(|state| state.method == Method::Watch) {
             core.fail(net, caller, &error::copying());
         }

@@ -5,7 +5,7 @@ use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::config::values::CompactionPace;
 use crate::flow::BackgroundBudget;
-use crate::io::disk::Disk;
+use crate::io::disk::{Disk, DiskError};
 use crate::limits::flow::COMPACTION_SLICE_TIME;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
 use crate::log_core::counters::RaftLoopCounters;
@@ -29,6 +29,8 @@ pub enum CompactionStep {
     Finished(CompactionSummary, Vec<(Waiter, Outcome)>),
     /// A required page is corrupt; holds the description.
     Corrupt(String),
+    /// A read has failed, and is retried later.
+    Unreadable(DiskError),
 }
 
 /// The statistics of a finished compaction.
@@ -232,9 +234,10 @@ impl Compaction {
             Err(error) => {
                 self.resume_at = Some(now + COMPACTION_RETRY);
                 match error {
-                    PageFileLoadError::Disk { .. } => {
-                        tracing::error!(%error, "failed to read key-values for compaction; retrying later");
-                        CompactionStep::Idle
+                    PageFileLoadError::Disk { source, offset } => {
+                        let error = format!("{source}, at byte offset {offset}");
+                        tracing::error!(error, "failed to read key-values for compaction; retrying later");
+                        CompactionStep::Unreadable(source)
                     }
                     corrupt => CompactionStep::Corrupt(format!("page file {}: {corrupt}", store.path().display())),
                 }

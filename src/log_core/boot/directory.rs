@@ -7,12 +7,14 @@
 //! opens that file first, finds no database, and exits with an error that names it. Without the guard, etcd would
 //! replay or skip ringd's WAL and serve the result.
 
-use super::{BootError, BootOptions};
+use super::{BootError, BootOptions, lost_term};
 use crate::consensus::replica::ReplicaError;
 use crate::io::buffer::AlignedBuffer;
 use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
 use crate::log_core::storage::checkpoint::log_warnings;
 use crate::pages::PageStore;
+use crate::peers::snapshot_receiver::INSTALLING_FILE;
+use crate::state_table::{MemberState, MemberStates};
 use crate::wal;
 use std::path::{Path, PathBuf};
 
@@ -173,4 +175,14 @@ fn sync_directories<D: Disk>(disk: &mut D, data: &Path, member: &Path, snap: &Pa
         Err(error) if error.source.kind() == std::io::ErrorKind::PermissionDenied => Ok(()),
         other => other.map(|_| ()),
     }
+}
+
+/// The states of a stopped member, from the `names` in its `member/snap`.
+pub fn stored_states(names: &[String]) -> MemberStates {
+    MemberStates::NONE
+        .with_if(MemberState::WithoutLog, lost_term::among(names).is_some())
+        .with_if(
+            MemberState::Installing,
+            names.iter().any(|name| name == INSTALLING_FILE),
+        )
 }

@@ -5,9 +5,6 @@ use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
 use std::path::Path;
 
 pub const PREFIX: &str = "lost-term-";
-/// The problem with a directory that has the file.
-pub const UNFINISHED: &str = "this member has lost WAL entries, and has not recovered them from a leader yet; start it \
-                              in its cluster, or see \"A majority is corrupt\" in docs/repair.md";
 
 /// The highest term that a file among `names` records.
 pub fn among(names: &[String]) -> Option<u64> {

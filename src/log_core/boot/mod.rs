@@ -14,7 +14,7 @@ mod restore;
 
 use super::apply::loader::ApplyPageLoader;
 use super::core::LogCore;
-use super::fatal::FatalError;
+use super::fatal::{FatalError, PageFileLoadError};
 use super::membership::attributes::MemberAttributes;
 use super::storage::checkpoint::tombstone_bytes;
 use super::storage::conf_state;
@@ -29,6 +29,7 @@ use crate::pages::{FatalStoreError, PageStore, Root};
 use crate::state::lease::LessorConfig;
 use crate::state::members::Member;
 use crate::state::{RestoreError, State, version};
+use crate::state_table::{MemberState, Operation};
 use directory::{open_empty_pages, open_pages, open_tracker, snap_directory};
 use restore::restore;
 use std::path::{Path, PathBuf};
@@ -109,8 +110,8 @@ pub enum BootError {
         reason: String,
     },
     /// `--force-new-cluster` would make a log that lacks acknowledged entries the only one.
-    #[error("--force-new-cluster: {}", lost_term::UNFINISHED)]
-    ForcedDuringRepair,
+    #[error("--force-new-cluster: {0}")]
+    ForcedDuringRepair(MemberState),
     /// A file is corrupt, and the member has had too many repairs.
     #[error("{0}; {advice}", advice = DISK_FAILING)]
     DiskFailing(String),
@@ -172,6 +173,9 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         Some(lost) => core.repair_lost_state(lost.cause, lost.position.index, lost.voters),
         None => run_until(&mut core, disk, &clock, |core| core.is_up_to_date())?,
     }
+    if let Some(index) = core.awaited_entry().filter(|_| boot.replica.force_new_cluster) {
+        return Err(FatalError::from(PageFileLoadError::OtherBase { index }).into());
+    }
     core.publish_attributes(MemberAttributes {
         name: boot.member.name.clone(),
         client_urls: boot.member.client_urls.clone(),
@@ -199,9 +203,10 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
 /// Recovers the WAL, and starts raft on it.
 fn start_replica<D: Disk>(disk: &mut D, boot: &BootOptions, applied: &AppliedState) -> Result<Replica, BootError> {
     let snap = snap_directory(&boot.data_directory);
-    let lost_term = lost_term::among(&disk.list(&snap)?);
-    if boot.replica.force_new_cluster && lost_term.is_some() {
-        return Err(BootError::ForcedDuringRepair);
+    let names = disk.list(&snap)?;
+    if boot.replica.force_new_cluster {
+        let states = directory::stored_states(&names);
+        (states.check(Operation::ForceNewCluster)).map_err(BootError::ForcedDuringRepair)?;
     }
     let initial_members: Vec<InitialMember> = boot.initial_members.iter().map(initial_member).collect();
     let (mut replica, repair) = Replica::start(
@@ -217,7 +222,7 @@ fn start_replica<D: Disk>(disk: &mut D, boot: &BootOptions, applied: &AppliedSta
             "repaired the WAL: truncated a torn write that was never acknowledged"
         );
     }
-    if let Some(term) = lost_term {
+    if let Some(term) = lost_term::among(&names) {
         lost_term::apply(disk, &snap, term, replica.node())?;
     }
     Ok(replica)
@@ -287,7 +292,7 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
     Ok(())
 }
 
-/// Runs the log core until `done` returns true.
+/// Runs the log core until `done` returns true, or until apply needs a peer's value.
 fn run_until<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,
@@ -298,7 +303,7 @@ fn run_until<D: Disk>(
     let mut idle_iterations = 0;
     loop {
         let busy = core.startup_turn(disk, clock.now())?;
-        if done(core) {
+        if done(core) || core.awaited_entry().is_some() {
             return Ok(());
         }
         if busy {

@@ -56,7 +56,7 @@ impl fmt::Display for RepairPlan {
 }
 
 fn is_unreadable(error: &DiskError) -> bool {
-    error.operation == "read" && error.source.raw_os_error() == Some(libc::EIO)
+    matches!(error.operation, "open" | "read") && error.is_medium_error()
 }
 
 fn is_corrupt_store(error: &FatalStoreError) -> bool {

@@ -8,6 +8,7 @@ use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
 use crate::log_core::storage::space;
 use crate::proto::etcdserverpb::AlarmType;
+use crate::state_table::Operation;
 use prost::Message as _;
 use std::time::Duration;
 
@@ -15,13 +16,13 @@ impl LogCore {
     /// Brings this member's profile up to date, and tells raft which members are unfit to lead.
     pub(super) fn update_fitness(&mut self) {
         let space = self.space.report(&self.state, &self.checkpoints);
-        let is_unwell = self.is_repairing() || self.replica.node_ref().lost_term().is_some();
+        let may_lead = self.may(Operation::Lead);
         let node = self.replica.node();
         if node.conf_state().learners.contains(&node.id()) {
             self.space.log_as_learner(space.lacks);
         }
         // A leader of an older release reads only this flag.
-        let declines_leadership = is_unwell || self.shutdown.has_begun() || space.lacks == Some(SpaceShortage::Disk);
+        let declines_leadership = !may_lead || space.lacks == Some(SpaceShortage::Disk);
         self.autopilot.set_condition(space, declines_leadership);
         node.set_unfit(self.autopilot.unfit_members(&self.state));
     }

@@ -3,6 +3,7 @@
 use super::{FatalError, LogCore};
 use crate::auth;
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::io::corruption::Damage;
 use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
@@ -16,13 +17,14 @@ use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::entry::decode_entry;
 use crate::state::outcome::{ApplyResponse, Outcome};
 use crate::state::{quota, version};
+use crate::state_table::Operation;
 use raft::eraftpb::{Entry, EntryType};
 use std::time::Duration;
 
 impl LogCore {
     /// Applies up to one batch of entries. Returns true if more can be applied without waiting.
     pub(super) fn apply_some<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        if self.corruption.is_apply_halted() || self.repair.halts_apply() {
+        if !self.may(Operation::Apply) {
             return Ok(false);
         }
         if !self.is_up_to_date() {
@@ -52,7 +54,7 @@ impl LogCore {
                 if waits || !self.applier.may_begin_next(&mut self.replica) {
                     break;
                 }
-                let next = self.take_committed(disk);
+                let next = self.take_committed(disk, now);
                 let Some(entry) = next.or_else(|error| self.apply_failed(error, now).map(|()| None))? else {
                     break;
                 };
@@ -83,23 +85,25 @@ impl LogCore {
             .has_more(&mut self.replica, &self.checkpoints, &self.loader))
     }
 
-    /// Handles an entry that can't be applied. That is fatal unless a repair replaces a corrupt page. Without one, the
-    /// member first reports to the other voters. It can't apply the alarm itself, whose entry follows the failed one.
+    /// Handles an entry that can't be applied. That is fatal unless a repair replaces a damaged page.
     fn apply_failed(&mut self, error: FatalError, now: Duration) -> Result<(), FatalError> {
-        use PageFileLoadError::{Corrupt, Missing, OtherBase};
-        let FatalError::Load(problem @ (Corrupt(_) | Missing(_) | OtherBase { .. })) = &error else {
-            return Err(error);
+        use PageFileLoadError::{Corrupt, Disk, Missing, OtherBase};
+        let (damage, problem) = match &error {
+            _ if self.checkpoints.is_replaying => return Err(error),
+            FatalError::Load(problem @ (Corrupt(_) | Missing(_) | OtherBase { .. })) => (Damage::Corrupt, problem),
+            FatalError::Load(problem @ Disk { source, .. }) if source.is_medium_error() => {
+                (Damage::Unreadable, problem)
+            }
+            _ => return Err(error),
         };
-        if self.checkpoints.is_replaying {
-            return Err(error);
-        }
-        let path = self.checkpoints.store().path().display();
-        let description = format!("page file {path}: {problem}");
-        match problem {
-            // The proposer may be the corrupt one, and a repair would copy its data.
-            OtherBase { .. } => self.corruption.report(&description, self.state.alarms(), now),
-            _ => self.raise_corrupt(&description, now),
-        }
+        let description = format!("page file {}: {problem}", self.checkpoints.store().path().display());
+        self.on_damage(damage, &description, now);
+        self.halt_apply(error, now)
+    }
+
+    /// Stops apply until a repair has ended. Without one the member exits, after it has reported to the other voters.
+    /// It can't apply the alarm itself, whose entry follows the failed one.
+    pub(super) fn halt_apply(&mut self, error: FatalError, now: Duration) -> Result<(), FatalError> {
         let Some(error) = self.repair.on_apply_failed(error) else {
             return Ok(());
         };
@@ -196,6 +200,10 @@ impl LogCore {
     fn entry_applied(&mut self, entry: &DecodedEntry, outcome: Outcome, now: Duration) {
         let DecodedEntry { request, waiter, .. } = entry;
         self.counters.applied(request, &outcome);
+        if entry.position.index == self.deltas.last_from_peer {
+            // Otherwise the next startup would need the peer's value again.
+            self.checkpoints.request_checkpoint(&self.state);
+        }
         if let Some(written) = &request.lease_checkpoint {
             for (id, waiter) in self.leases.take_written(written) {
                 self.renew(waiter, id, now);
@@ -286,7 +294,11 @@ impl LogCore {
                 true
             }
             CompactionStep::Corrupt(description) => {
-                self.raise_corrupt(&description, now);
+                self.on_damage(Damage::Corrupt, &description, now);
+                false
+            }
+            CompactionStep::Unreadable(error) => {
+                self.on_read_failed(&error, now);
                 false
             }
         }

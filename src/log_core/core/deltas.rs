@@ -8,17 +8,21 @@
 
 use super::{FatalError, LogCore};
 use crate::config::value_deltas::ValueDeltas;
+use crate::io::crc::crc32c;
 use crate::io::disk::Disk;
 use crate::limits::LOADER_AHEAD_RECORDS;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::mvcc::index::NEWEST;
 use crate::mvcc::revision::Revision;
 use crate::pages::prefetch::PREFETCH_BATCH;
+use crate::peers::messages::VersionQuery;
 use crate::proto::delta::{DeltaEntry, is_delta_entry};
-use crate::state::delta::{DeltaDecoder, DeltaError, find_base};
+use crate::state::delta::{DeltaDecoder, DeltaError, find_base, with_value};
 use crate::state::features::{ClusterFeature, FeatureSet};
+use crate::state_table::Operation;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
+use std::time::Duration;
 
 /// The member-local state for delta entries.
 pub(super) struct DeltaExpansion {
@@ -26,6 +30,10 @@ pub(super) struct DeltaExpansion {
     decoder: DeltaDecoder,
     /// The index of the last delta entry that this log core has applied.
     last_applied: u64,
+    /// The next committed entry's index and data, if it was expanded with a peer's value.
+    from_peer: Option<(u64, Bytes)>,
+    /// The index of the last entry that was applied that way.
+    pub last_from_peer: u64,
 }
 
 impl DeltaExpansion {
@@ -34,6 +42,8 @@ impl DeltaExpansion {
             mode,
             decoder: DeltaDecoder::default(),
             last_applied: 0,
+            from_peer: None,
+            last_from_peer: 0,
         }
     }
 }
@@ -44,6 +54,15 @@ enum DeltaSubstitute {
     /// Nothing for now; raft sends the entry again.
     Later,
     Snapshot,
+}
+
+/// Why a delta entry was not expanded.
+enum ExpansionError {
+    /// The entry does not fit this member's base, which has this CRC-32C.
+    OtherBase {
+        checksum: u32,
+    },
+    Fatal(FatalError),
 }
 
 fn parse(entry: &Entry) -> Result<DeltaEntry<'_>, FatalError> {
@@ -61,7 +80,7 @@ impl LogCore {
             true => self.deltas.mode == ValueDeltas::Always,
             false => usable.contains(ClusterFeature::Deltas),
         };
-        let uses_deltas = is_on && !self.is_corrupt();
+        let uses_deltas = is_on && self.may(Operation::MakeDeltas);
         self.proposals.set_uses_deltas(uses_deltas);
         // Only a change is stored, since every serve core reads this cache line.
         if self.raft_status().uses_deltas() != uses_deltas {
@@ -88,21 +107,58 @@ impl LogCore {
         self.loader.prefetch(self.checkpoints.store().root(), stored);
     }
 
-    /// Takes the next committed entry, expanded. `None` if there is none, or while its base is being read.
-    pub(super) fn take_committed<D: Disk>(&mut self, disk: &mut D) -> Result<Option<Entry>, FatalError> {
+    /// Takes the next committed entry, expanded. `None` if there is none, or while its base is being read or fetched.
+    pub(super) fn take_committed<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<Option<Entry>, FatalError> {
         let next = self.replica.node_ref().committed().next();
         let Some(entry) = next.filter(|next| is_delta_entry(next)).cloned() else {
             return Ok(self.replica.node().next_committed());
         };
         let delta = parse(&entry)?;
         let base = find_base(self.state.keys(), delta.key(), delta.base_revision, NEWEST);
-        let Some(data) = self.expand(entry.index, &delta, base, Some(disk))? else {
-            return Ok(None);
+        let index = entry.index;
+        let expanded = match self.deltas.from_peer.take() {
+            Some((expanded, data)) if expanded == index => {
+                self.deltas.last_from_peer = index;
+                Ok(Some(data))
+            }
+            _ => self.expand(index, &delta, base, Some(disk)),
+        };
+        let data = match expanded {
+            Ok(Some(data)) => data,
+            Ok(None) => return Ok(None),
+            Err(ExpansionError::Fatal(error)) => return Err(error),
+            Err(ExpansionError::OtherBase { .. }) if self.replica.node_ref().is_sole_voter() => {
+                return Err(PageFileLoadError::OtherBase { index }.into());
+            }
+            Err(ExpansionError::OtherBase { checksum }) => {
+                let query = VersionQuery {
+                    key: Bytes::copy_from_slice(delta.key()),
+                    base_revision: delta.base_revision,
+                    next_revision: self.state.readable().revision + 1,
+                    checksum,
+                };
+                self.dispute_entry(index, query, now);
+                return Ok(None);
+            }
         };
         self.deltas.last_applied = entry.index;
         self.counters.count_delta(entry.data.len(), data.len());
         let entry = self.replica.node().next_committed();
         Ok(entry.map(|entry| Entry { data, ..entry }))
+    }
+
+    /// Expands the next committed entry with a peer's base, or with the value that it has written there. Returns whether
+    /// one of them fits the entry's checksum.
+    pub(super) fn expand_from_peer(&mut self, index: u64, base: Option<&[u8]>, value: Option<&[u8]>) -> bool {
+        let next = self.replica.node_ref().committed().next();
+        let Some(delta) = (next.filter(|next| next.index == index)).and_then(|next| DeltaEntry::parse(&next.data))
+        else {
+            return false;
+        };
+        let from_base = base.and_then(|base| self.deltas.decoder.expand(&delta, Some(base)).ok());
+        let expanded = from_base.or_else(|| with_value(&delta, value?));
+        self.deltas.from_peer = expanded.map(|data| (index, data));
+        self.deltas.from_peer.is_some()
     }
 
     /// Expands entry `index` against the record `base`. `None` if that is not in memory; with a `disk`, it is then read
@@ -113,29 +169,32 @@ impl LogCore {
         delta: &DeltaEntry<'_>,
         base: Option<Revision>,
         disk: Option<&mut D>,
-    ) -> Result<Option<Bytes>, FatalError> {
+    ) -> Result<Option<Bytes>, ExpansionError> {
         let (decoder, window, keys) = (&mut self.deltas.decoder, self.state.window().view(), self.state.keys());
-        let expanded = match base {
-            None => decoder.expand(delta, None),
-            Some(base) if let Some(recent) = window.get(base) => decoder.expand(delta, Some(recent.fields().value)),
+        let mut expand = |base: Option<&[u8]>| {
+            (decoder.expand(delta, base).map(Some)).map_err(|error| match (error, base) {
+                (DeltaError::Mismatch, Some(base)) => ExpansionError::OtherBase { checksum: crc32c(base) },
+                _ => ExpansionError::Fatal(FatalError::Entry {
+                    index,
+                    reason: error.to_string(),
+                }),
+            })
+        };
+        match base {
+            None => expand(None),
+            Some(base) if let Some(recent) = window.get(base) => expand(Some(recent.fields().value)),
             Some(base) => {
                 let upcoming = self.replica.node_ref().committed().take(LOADER_AHEAD_RECORDS);
                 let ahead = (upcoming.filter_map(|entry| DeltaEntry::parse(&entry.data)))
                     .filter_map(|delta| find_base(keys, delta.key(), delta.base_revision, NEWEST))
                     .filter(|base| base.main < window.first_main());
-                let Some(stored) = self.loader.base(disk, self.checkpoints.store().root(), base, ahead)? else {
-                    return Ok(None);
-                };
-                decoder.expand(delta, Some(stored.view().value))
+                match self.loader.base(disk, self.checkpoints.store().root(), base, ahead) {
+                    Ok(Some(stored)) => expand(Some(stored.view().value)),
+                    Ok(None) => Ok(None),
+                    Err(error) => Err(ExpansionError::Fatal(error.into())),
+                }
             }
-        };
-        expanded.map(Some).map_err(|error| match (error, base) {
-            (DeltaError::Mismatch, Some(base)) => PageFileLoadError::OtherBase { index, base }.into(),
-            _ => FatalError::Entry {
-                index,
-                reason: error.to_string(),
-            },
-        })
+        }
     }
 
     /// Replaces the delta entries in raft's appends to the members that are known to lack support. The transport

@@ -19,6 +19,7 @@ use crate::peers::messages::{
     CheckpointReport, ReceivedSnapshot, SnapshotInstallDecision, StoredCheckpoint, TransportEvent,
 };
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use crate::state_table::Operation;
 use std::time::Duration;
 
 impl LogCore {
@@ -85,7 +86,12 @@ impl LogCore {
             Request::Status { token } => self.reply_with_status(core, token, now),
             Request::Quotas { token, query } => self.list_quotas(Waiter { core, token }, query, now),
             Request::Standby { token, with_accounts } => self.reply_with_standby(core, token, with_accounts),
-            Request::Corrupt { description } => self.raise_corrupt(&description, now),
+            Request::Damaged { damage, description } => self.on_damage(damage, &description, now),
+            Request::BaseDiffers {
+                key,
+                revision,
+                checksum,
+            } => self.dispute_base(key, revision, checksum, now),
             Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
             Request::Rewrite(corruption) => self.rewrite(corruption),
             Request::RaiseCorrupt { member } => self.propose_internal(space::alarm(AlarmType::Corrupt, member), now),
@@ -117,7 +123,7 @@ impl LogCore {
     }
 
     fn set_cluster_version(&mut self, version: String, now: Duration) {
-        if self.leadership.is_established_leader() && !self.shutdown.is_stopping() {
+        if self.leadership.is_established_leader() && self.may(Operation::Propose) {
             let request = attributes::set_version(version, self.state.members());
             self.proposals.add_leader_only(request, now);
         }
@@ -154,7 +160,7 @@ impl LogCore {
         reachable: Option<&[u64]>,
         now: Duration,
     ) {
-        if self.shutdown.is_stopping() {
+        if !self.may(Operation::Propose) {
             return self.replies.fail(waiter, RequestDropReason::Stopping);
         }
         match self.check_change(change, reachable, now) {
@@ -328,6 +334,7 @@ impl LogCore {
                 | TransportEvent::SnapshotSent { .. }
                 | TransportEvent::Removed { .. }
                 | TransportEvent::SnapshotStarted
+                | TransportEvent::Versions { .. }
         );
         if self.snapshot_install.is_in_progress() && for_state {
             // Ignore peer messages during a snapshot installation: any response would come from the state that is being
@@ -353,8 +360,11 @@ impl LogCore {
                 node.snapshot_sent(id, received);
             }
             TransportEvent::Supports { id, features } => self.features.advertised(id, features, self.state.members()),
-            TransportEvent::Gone(_) if self.repair.is_silent() => {}
-            TransportEvent::Gone(id) => self.on_peer_gone(id, now),
+            TransportEvent::Gone(id) => {
+                if self.may(Operation::Raft) {
+                    self.on_peer_gone(id, now);
+                }
+            }
             TransportEvent::Removed { by } => self.removal.reported_by(by, now),
             TransportEvent::Connected { id, is_connected: true } => self.connected.on_connect(id, node, now),
             TransportEvent::Connected {
@@ -369,6 +379,7 @@ impl LogCore {
             TransportEvent::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
             TransportEvent::RepairFetched { index } => self.on_repair_fetched(index),
             TransportEvent::RepairFailed(failure) => self.on_repair_failed(&failure, now),
+            TransportEvent::Versions { from, exchange } => self.on_versions(from, &exchange.0, &exchange.1, now),
             TransportEvent::CheckpointWanted { index } => self.report_checkpoint(index),
         }
     }
@@ -377,10 +388,12 @@ impl LogCore {
     fn report_checkpoint(&mut self, index: u64) {
         let (store, applied_index) = (self.checkpoints.store(), self.state.applied_index());
         let (root, format) = (store.root().clone(), store.format());
-        // A corrupt leader is the last resort, and its corruption may lie in no live page.
         let is_corrupt = self.is_corrupt();
-        let is_unfit = is_corrupt && !self.replica.node_ref().is_leader();
-        let is_source = !is_unfit && !self.snapshot_install.is_in_progress();
+        let is_source = self.may(if self.replica.node_ref().is_leader() {
+            Operation::LeaderSnapshot
+        } else {
+            Operation::SendSnapshot
+        });
         let is_missing = root.fields().applied_index < index && index <= applied_index;
         if is_source && is_missing && !self.checkpoints.is_active() {
             self.checkpoints.request_checkpoint(&self.state);

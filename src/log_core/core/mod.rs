@@ -6,11 +6,12 @@
 //!
 //! [`LogCore`] is a list of parts. Each part owns its state and borrows only what it needs. The code that connects the
 //! parts is here and in submodules: `inbox` (requests and peer events), `writes` (flow control), `batch` (committed
-//! entries), `autopilot` (automatic membership changes), `repair` and `shutdown`.
+//! entries), `autopilot` (automatic membership changes), `repair` and `shutdown`. `states` decides which parts run.
 
 mod autopilot;
 mod batch;
 mod deltas;
+mod divergence;
 mod feature_gate;
 mod features;
 mod inbox;
@@ -19,6 +20,7 @@ mod repair;
 mod rewrite;
 mod shutdown;
 mod standby;
+mod states;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -39,6 +41,7 @@ use super::membership::changes::MemberChanges;
 use super::membership::features::FeatureSupport;
 use super::membership::removal::SelfRemovalTracker;
 use super::replication::connectivity::ConnectedPeers;
+use super::replication::divergence::Divergence;
 use super::replication::incoming::RaftMessageValidator;
 use super::replication::leader_loss::LeaderLossDetector;
 use super::replication::leadership::Leadership;
@@ -58,21 +61,23 @@ use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::flow::{WatchPressure, WriteScheduler};
 use crate::io::buffer::AlignedBuffer;
+use crate::io::corruption::Damage;
 use crate::io::disk::{Disk, DiskCompletion};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::mvcc::readers::ActiveReadRevisions;
-use crate::mvcc::view::ClusterRole;
 use crate::pages::{FileFormatMigration, PageStore};
 use crate::peers::messages::TransportCommand;
 use crate::proto::etcdserverpb::RequestHeader;
 use crate::state::State;
 use crate::state::features::{ClusterFeature, StoredFeature};
+use crate::state_table::Operation;
 use deltas::DeltaExpansion;
 use feature_gate::FeatureGate;
 use quotas::ScrapedUsage;
 use repair::SelfRepair;
 use rewrite::Rewrites;
 use shutdown::Shutdown;
+use states::Readiness;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,6 +100,7 @@ pub struct LogCore {
     space: StorageSpaceTracker,
     corruption: CorruptionAlarm,
     repair: SelfRepair,
+    divergence: Divergence,
     rewrites: Rewrites,
     stall: ApplyStallDetector,
     /// The peak of the tracked memory usage during startup, in bytes.
@@ -118,6 +124,9 @@ pub struct LogCore {
     leases: Leases,
 
     // This member's role in the cluster.
+    readiness: Readiness,
+    /// The last entry that changes users or roles among those that startup could not apply; 0 if there is none.
+    users_changed_at: u64,
     leadership: Leadership,
     leader_loss: LeaderLossDetector,
     features: FeatureSupport,
@@ -154,6 +163,7 @@ impl LogCore {
         LogCore {
             ticker: RaftTickSchedule::new(options.tick),
             repair: SelfRepair::new(&options, replica.node_ref().term()),
+            divergence: Divergence::new(member_id, options.tick, options.election_timeout),
             replica,
             state,
             loader,
@@ -178,6 +188,8 @@ impl LogCore {
             reads: ReadIndexRounds::new(&options, member_id),
             changes: MemberChanges::new(&options),
             leases: Leases::default(),
+            readiness: Readiness::default(),
+            users_changed_at: 0,
             leadership: Leadership::new(&options, member_id),
             leader_loss: LeaderLossDetector::default(),
             features: FeatureSupport::new(options.features),
@@ -203,6 +215,8 @@ impl LogCore {
     pub(super) fn start_multi_voter(&mut self, initial_tick_advance: usize) {
         self.connected.set_initial_tick_advance(initial_tick_advance);
         self.publish();
+        self.find_unconfirmed_users();
+        self.publish_states();
     }
 
     /// Sends the current member list to the transport.
@@ -225,11 +239,14 @@ impl LogCore {
         self.removal.check(self.state.members(), self.member_id(), now)?;
         self.snapshot_install.check()?;
         if self.snapshot_install.is_in_progress() {
+            // No part may touch the state that is being replaced.
+            self.publish_states();
             return Ok(false);
         }
         self.corruption.check(now)?;
+        self.poll_divergence(now)?;
         self.tick(now);
-        if !self.shutdown.is_stopping() && !self.repair.has_stopped() {
+        if self.may(Operation::Maintain) {
             self.propose_maintenance(now);
         }
         self.drive_raft(disk, now);
@@ -237,33 +254,18 @@ impl LogCore {
         self.release_writes(now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
-        if !self.repair.has_lost_state() {
+        let states = self.states();
+        if states.allows(Operation::Checkpoint) {
             self.advance_rewrites(disk, now);
         }
-        let checkpointing = !self.repair.has_lost_state() && self.checkpoint(disk, now)?;
-        let compacting = !self.repair.has_stopped() && self.compact_some(disk, now);
+        let checkpointing = states.allows(Operation::Checkpoint) && self.checkpoint(disk, now)?;
+        let compacting = states.allows(Operation::Compact) && self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
         self.publish_raft_status(now);
-        self.update_readiness();
+        self.publish_states();
         self.complete_reads(now);
         self.leases.reply_to_lists(self.state.lessor(), &mut self.replies);
         Ok(applying || checkpointing || compacting)
-    }
-
-    /// Lets the serve cores serve clients once the published view has caught up (safety rule 30).
-    fn update_readiness(&mut self) {
-        let published = self.views.index();
-        if self.is_ready() || self.repair.is_out_of_service() || published < self.state.applied_index() {
-            return;
-        }
-        let own = self.state.members().get(self.member_id());
-        if own.is_some_and(|member| !member.client_urls.is_empty()) {
-            self.raft_status().set_joined();
-        }
-        if self.reads.has_caught_up(published) && self.is_published() {
-            self.raft_status().set_ready(true);
-            self.views.wake_all(&mut self.replies);
-        }
     }
 
     fn tick(&mut self, now: Duration) {
@@ -290,12 +292,12 @@ impl LogCore {
             }
             self.poll_repair(now);
             self.poll_autopilot(now);
-            let is_applying = !self.is_up_to_date() && !self.repair.halts_apply();
+            let is_applying = !self.is_up_to_date() && (self.may(Operation::Apply) || self.divergence.blocks_apply());
             self.stall
                 .sample(is_applying, &self.state, &self.replica, &self.checkpoints, now);
         }
         while self.ticker.try_tick(now) {
-            if !self.repair.is_silent() {
+            if self.may(Operation::Raft) {
                 self.replica.node().tick();
             }
             // Reclaim old store views and index nodes even while nothing is written.
@@ -361,7 +363,7 @@ impl LogCore {
             let (state, reads) = (&mut self.state, &mut self.reads);
             Leases::expire(state, root_header, reads, node, proposals, &mut self.counters, now);
         }
-        let may_compact = is_established && self.state.standby().role() == ClusterRole::Open;
+        let may_compact = is_established && self.state.standby().role().allows(Operation::Write);
         if let Some(compaction) = self.compaction.begin_if_due(&self.state, may_compact, now) {
             proposals.add_leader_only(compaction, now);
         }
@@ -440,13 +442,11 @@ impl LogCore {
                 self.space.on_checkpoint_no_space(reason);
                 self.checkpoints.release_spare_wal(replica);
             }
-            CheckpointEvent::Unreadable(reason) => {
-                tracing::warn!(
-                    error = reason,
-                    "failed to read a page for a database checkpoint; retrying"
-                )
+            CheckpointEvent::Unreadable(error) => {
+                tracing::warn!(%error, "failed to read a page for a database checkpoint; retrying");
+                self.on_read_failed(&error, now);
             }
-            CheckpointEvent::Corrupt(description) => self.raise_corrupt(&description, now),
+            CheckpointEvent::Corrupt(description) => self.on_damage(Damage::Corrupt, &description, now),
         }
         Ok(true)
     }
@@ -473,10 +473,11 @@ impl LogCore {
             return self.ticker.next() + SNAPSHOT_ACCEPT_TIMEOUT;
         }
         // Expired leases can't be revoked while a ReadIndex round is in flight, or during shutdown.
-        let is_maintained = !self.shutdown.is_stopping() && !self.repair.has_stopped();
+        let states = self.states();
+        let is_maintained = states.allows(Operation::Maintain);
         let may_expire = self.leadership.is_established_leader() && is_maintained && !self.reads.is_in_flight();
         let lease = self.state.lessor().next_expiry().filter(|_| may_expire);
-        let compaction = self.compaction.deadline().filter(|_| !self.repair.has_stopped());
+        let compaction = self.compaction.deadline().filter(|_| states.allows(Operation::Compact));
         let log = self.replica.wal_deadline();
         [
             lease,
@@ -603,11 +604,6 @@ impl LogCore {
     /// Whether the entry that publishes this member's name and client URLs is applied.
     pub fn is_published(&self) -> bool {
         self.attribute_publisher.is_published(self.state.members())
-    }
-
-    /// Whether this member has published its attributes and caught up since startup; etcd calls this ready.
-    pub fn is_ready(&self) -> bool {
-        self.raft_status().is_ready()
     }
 
     /// Whether NOSPACE was disarmed while checkpoints are still reclaiming quota space.

@@ -1,13 +1,16 @@
 //! Drives the repair of a corrupt page file, and the recovery of lost entries. See `docs/repair.md`.
 
-use super::{FatalError, LogCore};
+use super::{FatalError, LogCore, Readiness};
 use crate::injected_bug::is_injected;
+use crate::io::corruption::Damage;
+use crate::io::disk::DiskError;
 use crate::limits::repair::{HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL};
 use crate::log_core::fatal::RepairRestart;
 use crate::log_core::options::Options;
 use crate::log_core::replication::new_term::NewTermRequests;
 use crate::log_core::storage::repair::{DISK_FAILING, Repair, RepairAllowance, RepairPhase};
 use crate::peers::messages::{RepairFailure, SnapshotInstallDecision};
+use crate::state_table::{MemberState, MemberStates, Operation};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
@@ -47,26 +50,8 @@ impl SelfRepair {
         self.allowance.is_some_and(|allowance| allowance.next_at <= now)
     }
 
-    pub fn is_out_of_service(&self) -> bool {
-        self.running.as_ref().is_some_and(Repair::is_out_of_service)
-    }
-
-    /// Whether the state waits to be replaced, so that no maintenance is proposed for it.
-    pub fn has_stopped(&self) -> bool {
-        self.running.as_ref().is_some_and(Repair::has_stopped)
-    }
-
-    pub fn halts_apply(&self) -> bool {
-        (self.running.as_ref()).is_some_and(|repair| repair.has_stopped() || repair.apply_error.is_some())
-    }
-
-    /// Whether the member has started without its page file. The empty one in its place is never checkpointed.
-    pub fn has_lost_state(&self) -> bool {
-        self.running.as_ref().is_some_and(|repair| repair.lost_voters.is_some())
-    }
-
-    pub fn is_silent(&self) -> bool {
-        (self.running.as_ref()).is_some_and(|repair| matches!(repair.phase, RepairPhase::Silent { .. }))
+    pub fn states(&self) -> MemberStates {
+        self.running.as_ref().map_or(MemberStates::NONE, Repair::states)
     }
 
     /// Halts apply until the repair has ended. Returns the error if there is no repair.
@@ -87,7 +72,7 @@ impl LogCore {
 
     /// Begins the repair of a member that has started without a state. Its WAL has the entries after `index`.
     pub(in crate::log_core) fn repair_lost_state(&mut self, cause: String, index: u64, voters: Vec<u64>) {
-        let mut repair = Repair::new(cause, RepairPhase::Waiting { until: Duration::MAX });
+        let mut repair = Repair::new(Damage::Corrupt, cause, RepairPhase::Waiting { until: Duration::MAX });
         (repair.index_min, repair.lost_voters) = (index, Some(voters));
         self.repair.running = Some(repair);
     }
@@ -97,31 +82,43 @@ impl LogCore {
         self.repair.running.is_some()
     }
 
-    /// Handles corruption of the page file. The reports of all readers, on every core, end here.
-    pub(super) fn raise_corrupt(&mut self, description: &str, now: Duration) {
-        if self.is_repairing() {
+    /// Handles damage to the page file. The reports of all readers, on every core, end here.
+    pub(super) fn on_damage(&mut self, damage: Damage, description: &str, now: Duration) {
+        if let Some(repair) = &mut self.repair.running {
+            // A later finding may be graver.
+            if repair.damage == Damage::Unreadable || damage == Damage::Diverged {
+                repair.damage = damage;
+            }
             return;
         }
         let (node, alarms) = (self.replica.node_ref(), self.state.alarms());
+        let is_allowed = self.repair.is_allowed(now);
         // Other voters carry on while this one waits for its next repair; a sole voter would stop the cluster.
-        let may_repair = match node.is_sole_voter() {
-            true => !node.is_only_member() && self.repair.is_allowed(now),
-            false => self.repair.allowance.is_some(),
-        };
-        if !may_repair || self.corruption.is_corrupt(alarms) {
-            return self.corruption.report(description, alarms, now);
+        let may_wait = self.repair.allowance.is_some() && !node.is_sole_voter() && damage != Damage::Unreadable;
+        if node.is_only_member() || !is_allowed && !may_wait || self.corruption.is_corrupt(alarms) {
+            if damage != Damage::Unreadable {
+                self.corruption.report(description, alarms, now);
+            }
+            return;
         }
-        match self.repair.is_allowed(now) {
+        match is_allowed {
             true => tracing::error!("{description}; repairing this member from a peer"),
             false => tracing::error!("{description}; {DISK_FAILING}"),
         }
         let phase = RepairPhase::HandingOver { since: now };
-        self.repair.running = Some(Repair::new(description.to_string(), phase));
+        self.repair.running = Some(Repair::new(damage, description.to_string(), phase));
+    }
+
+    /// Handles a failed read of the page file by the log core.
+    pub(super) fn on_read_failed(&mut self, error: &DiskError, now: Duration) {
+        if error.is_medium_error() {
+            self.on_damage(Damage::Unreadable, &error.to_string(), now);
+        }
     }
 
     /// Whether this member's page file is known to be corrupt.
     pub(super) fn is_corrupt(&self) -> bool {
-        self.is_repairing() || self.corruption.is_corrupt(self.state.alarms())
+        self.states().contains(MemberState::Corrupt)
     }
 
     /// The reason why a repair keeps this member from being ready.
@@ -186,14 +183,20 @@ impl LogCore {
                 let has_waited = now >= since + HANDOVER_ELECTIONS * timeout || node.is_sole_voter();
                 if node.leader() != 0 && (!node.is_leader() || has_waited) {
                     repair.phase = RepairPhase::Draining { since: now };
-                    self.raft_status().set_ready(false);
-                    self.views.wake_all(&mut self.replies);
+                    if self.readiness == Readiness::Serving {
+                        self.readiness = Readiness::CatchingUp;
+                    }
                 }
             }
             RepairPhase::Draining { since } if pending == 0 || now >= since + timeout => {
                 // Serve cores tell the views of two stores apart by their applied index (safety rule 39).
                 let is_any = is_injected!(TakesOlderSnapshot);
-                repair.index_min = if is_any { 0 } else { self.state.applied_index() + 1 };
+                repair.index_min = match repair.damage {
+                    _ if is_any => 0,
+                    // Only this member has the bases of its delta entries, until the source has applied them (rule 53).
+                    Damage::Diverged => node.last_index() + 1,
+                    Damage::Corrupt | Damage::Unreadable => self.state.applied_index() + 1,
+                };
                 repair.phase = RepairPhase::Waiting { until: now };
             }
             // Without a state the member knows no peer until one has contacted it.
@@ -254,7 +257,10 @@ impl LogCore {
         let abandoned = (self.repair.running).take_if(|repair| !repair.retry(is_hopeless, timeout, now));
         if let Some(repair) = abandoned {
             let description = format!("{}; no peer can repair it", repair.cause);
-            self.corruption.report(&description, self.state.alarms(), now);
+            match repair.damage {
+                Damage::Unreadable => tracing::error!("{description}"),
+                Damage::Corrupt | Damage::Diverged => self.corruption.report(&description, self.state.alarms(), now),
+            }
             if let Some(error) = repair.apply_error {
                 self.corruption.halt_apply(error, now);
             }
@@ -263,7 +269,9 @@ impl LogCore {
 
     /// Whether a snapshot that contains the entries up to `index` repairs this member.
     pub(super) fn is_repaired_by(&self, index: u64) -> bool {
-        (self.repair.running.as_ref()).is_some_and(|repair| repair.has_stopped() && index >= repair.index_min)
+        let is_awaited =
+            |repair: &Repair| repair.states().contains(MemberState::Repairing) && index >= repair.index_min;
+        self.repair.running.as_ref().is_some_and(is_awaited)
     }
 
     /// Decides on the snapshot that the transport has fetched for the repair. Any member's checkpoint is committed.
@@ -279,7 +287,11 @@ impl LogCore {
     /// rule 41).
     pub(super) fn withholds(&mut self, message: &Message, now: Duration) -> bool {
         use MessageType::*;
-        let (node, is_silent) = (self.replica.node_ref(), self.repair.is_silent());
+        let states = self.states();
+        if states.allows(Operation::Vote) {
+            return false;
+        }
+        let (node, is_silent) = (self.replica.node_ref(), states.contains(MemberState::Silent));
         let own_term = is_silent.then(|| node.term());
         let Some(term) = own_term.max(node.lost_term()) else {
             return false;

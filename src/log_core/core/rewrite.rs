@@ -9,6 +9,7 @@ use crate::io::disk::Disk;
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
 use crate::log_core::storage::conf_state;
+use crate::state_table::Operation;
 use crate::wal::{self, AppendDurabilityTicket, RetirementProgress};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub(super) struct Rewrites {
 impl LogCore {
     /// The scrubber's targets; `None` while the member is not ready, or its files are being replaced.
     pub fn scrub_targets(&self) -> Option<ScrubTargets> {
-        (self.is_ready() && !self.snapshot_install.is_in_progress()).then(|| ScrubTargets {
+        self.may(Operation::Scrub).then(|| ScrubTargets {
             page_file: self.pages().path().to_path_buf(),
             commit: self.pages().unpinned_commit(),
             wal: self.replica.wal_ref().durable_segments(),

@@ -6,7 +6,7 @@
 //! After a snapshot is installed (`replication::snapshot_install`), a new `LogCore` replaces this one in the same
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
-use super::{LogCore, RaftLoopCounters};
+use super::{LogCore, RaftLoopCounters, Readiness};
 use crate::flow::{WatchPressure, WriteScheduler};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
@@ -22,6 +22,7 @@ use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::proposals::{ClientProposal, Proposals};
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::log_core::storage::space::StorageSpaceTracker;
+use crate::state_table::Operation;
 use std::time::Duration;
 
 /// The progress of a graceful shutdown.
@@ -30,7 +31,7 @@ pub(super) struct Shutdown {
     /// When the shutdown began.
     since: Option<Duration>,
     /// Whether new proposals are refused.
-    is_stopping: bool,
+    is_finishing: bool,
     /// Whether the final checkpoint was started. If it aborts, the WAL still holds its entries.
     is_last_cut: bool,
 }
@@ -38,12 +39,12 @@ pub(super) struct Shutdown {
 impl Shutdown {
     /// Whether a shutdown is in progress.
     pub fn has_begun(&self) -> bool {
-        self.since.is_some() || self.is_stopping
+        self.since.is_some() || self.is_finishing
     }
 
     /// Whether new proposals are refused.
-    pub fn is_stopping(&self) -> bool {
-        self.is_stopping
+    pub fn is_finishing(&self) -> bool {
+        self.is_finishing
     }
 }
 
@@ -61,6 +62,7 @@ pub struct PostSnapshotState {
     replies: Replies,
     compaction: Compaction,
     space: StorageSpaceTracker,
+    readiness: Readiness,
     leadership: Leadership,
     autopilot: Autopilot,
     connected: ConnectedPeers,
@@ -92,7 +94,7 @@ impl LogCore {
         if self.replica.node().is_sole_voter() {
             return;
         }
-        self.shutdown.is_stopping = true;
+        self.shutdown.is_finishing = true;
         let replies = &mut self.replies;
         let queued = self.writes.take_expired(Duration::MAX).into_iter();
         replies.fail_all(queued.map(|proposal| proposal.waiter), RequestDropReason::Stopping);
@@ -106,9 +108,9 @@ impl LogCore {
     /// Advances the last phase of shutdown: refuses new proposals, applies the pending ones and writes a final
     /// checkpoint. Call it after every loop iteration once peer messages have stopped. Returns true when done.
     pub fn finish_shutdown(&mut self) -> bool {
-        self.shutdown.is_stopping = true;
+        self.shutdown.is_finishing = true;
         self.fail_pending_requests();
-        if self.repair.halts_apply() {
+        if !self.may(Operation::Apply) {
             return self.replica.wal().is_idle() || self.replica.wal().is_blocked();
         }
         // Without space for either file, nothing more can become durable.
@@ -158,6 +160,7 @@ impl LogCore {
             replies: self.replies,
             compaction: self.compaction,
             space: self.space,
+            readiness: self.readiness,
             leadership: self.leadership,
             autopilot: self.autopilot,
             connected: self.connected,
@@ -175,6 +178,7 @@ impl LogCore {
         self.replica.node().follow(leader, term);
         *self.replica.group_commits() = handoff.counters.group_commits.clone();
         self.leadership.inherit(handoff.leadership, leader);
+        self.readiness = handoff.readiness;
         self.autopilot = handoff.autopilot;
         self.writes = handoff.writes;
         self.watch_pressures = handoff.watch_pressures;

@@ -8,13 +8,16 @@ use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::storage::space::{self, WriteSpaceVerdict};
 use crate::proto::etcdserverpb::AlarmType;
+use crate::state_table::Operation;
 use std::time::Duration;
 
 impl LogCore {
     /// Proposes a client's request: at once if it has no flow, or else when it is its turn.
     pub(super) fn schedule(&mut self, proposal: ClientProposal, flow: Option<Flow>, now: Duration) {
         let flow = match flow {
-            _ if self.shutdown.is_stopping() => return self.replies.fail(proposal.waiter, RequestDropReason::Stopping),
+            _ if !self.may(Operation::Propose) => {
+                return self.replies.fail(proposal.waiter, RequestDropReason::Stopping);
+            }
             None if self.proposals.is_full(proposal.payload.len()) => {
                 return self.follow(Verdict::Refuse(proposal), now);
             }

@@ -8,6 +8,7 @@ use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::auth::AuthError;
 use crate::consensus::node::status::RaftStatus;
 use crate::flow::{Flow, Wait, WatchPressure};
+use crate::io::corruption::Damage;
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::memory::MemoryUse;
 use crate::mvcc::readers::CompactionGuard;
@@ -122,11 +123,14 @@ pub enum Request {
     Subscribe(StoreUpdateSubscription),
     /// Relay progress hints, or subscribe to them. No reply.
     ProgressHints(ProgressHintMessage),
-    /// Raise the CORRUPT alarm because a read found a corrupt page. No reply.
-    Corrupt {
-        /// The file, page and offset of the corruption, and its kind.
+    /// Repair this member, or else raise the CORRUPT alarm. No reply.
+    Damaged {
+        damage: Damage,
+        /// What was found, and where.
         description: String,
     },
+    /// A peer has another value for `key` at `revision` than this member, whose value has this CRC-32C. No reply.
+    BaseDiffers { key: Bytes, revision: i64, checksum: u32 },
     /// Get what the scrubber is to verify. Reply: `ScrubTargets`.
     ScrubTargets { token: u64 },
     /// Replace corrupt bytes from this member's memory. No reply.
@@ -155,7 +159,8 @@ impl Request {
     pub fn has_reply(&self) -> bool {
         !matches!(
             self,
-            Request::Corrupt { .. }
+            Request::Damaged { .. }
+                | Request::BaseDiffers { .. }
                 | Request::Withdraw { .. }
                 | Request::Rewrite(_)
                 | Request::RaiseCorrupt { .. }

@@ -1,15 +1,15 @@
-//! The leader's ID and this member's learner and readiness flags, which every call checks. The log core writes them,
+//! The leader's ID and this member's states and learner flag, which every call checks. The log core writes them,
 //! and the serve cores read them without sending it a request.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::state_table::{MemberState, MemberStates};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// The raft status as of the log core's last loop iteration.
 #[derive(Debug, Default)]
 pub struct SharedRaftStatus {
     leader: AtomicU64,
     is_learner: AtomicBool,
-    has_joined: AtomicBool,
-    is_ready: AtomicBool,
+    states: AtomicU32,
     /// Whether this member runs with `--learner-role=read-only`.
     has_read_only_role: bool,
     /// Whether the peers' profiles should be polled once more.
@@ -23,6 +23,7 @@ impl SharedRaftStatus {
     pub fn new(has_read_only_role: bool) -> SharedRaftStatus {
         SharedRaftStatus {
             is_learner: AtomicBool::new(has_read_only_role),
+            states: AtomicU32::new(MemberStates::from(MemberState::Joining).to_bits()),
             has_read_only_role,
             ..SharedRaftStatus::default()
         }
@@ -51,25 +52,15 @@ impl SharedRaftStatus {
         self.is_learner.store(is_learner, Ordering::Relaxed);
     }
 
-    /// Whether this member has published its client URLs, in this run or an earlier one. Its state then includes the
-    /// history from before it joined.
-    pub fn has_joined(&self) -> bool {
-        self.has_joined.load(Ordering::Acquire)
+    /// The member's states, which decide what it serves.
+    #[inline]
+    pub fn states(&self) -> MemberStates {
+        MemberStates::from_bits(self.states.load(Ordering::Acquire))
     }
 
-    /// Records that the published view has this member's client URLs.
-    pub fn set_joined(&self) {
-        self.has_joined.store(true, Ordering::Release);
-    }
-
-    /// Whether this member has caught up since startup, and serves clients (safety rule 30). Only a repair ends that.
-    pub fn is_ready(&self) -> bool {
-        self.is_ready.load(Ordering::Acquire)
-    }
-
-    /// Records whether the published view has caught up.
-    pub fn set_ready(&self, is_ready: bool) {
-        self.is_ready.store(is_ready, Ordering::Release);
+    /// Records the states that hold for the published view.
+    pub fn set_states(&self, states: MemberStates) {
+        self.states.store(states.to_bits(), Ordering::Release);
     }
 
     /// Whether any serve core or peer wants progress hints.

@@ -2,6 +2,7 @@
 
 pub mod bound_proposals;
 pub mod connectivity;
+pub mod divergence;
 pub mod incoming;
 pub mod leader_change;
 pub mod leader_loss;

@@ -6,7 +6,9 @@ use crate::log_core::storage::conf_state;
 use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::watch::ProgressHintMessage;
 use crate::pages::Root;
-use crate::peers::messages::{CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand};
+use crate::peers::messages::{
+    CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand, VersionQuery,
+};
 use crate::state::members::Members;
 use crate::state::{State, legacy};
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
@@ -128,6 +130,11 @@ impl PeerTransportCommands {
             leader,
             index_min,
         }));
+    }
+
+    /// Has the transport ask member `to` for its versions of a key.
+    pub fn fetch_versions(&mut self, to: u64, query: VersionQuery) {
+        self.commands.push(TransportCommand::FetchVersions { to, query });
     }
 
     /// Replies to the transport's query for a checkpoint.

@@ -25,7 +25,7 @@ use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
 use crate::flow::BackgroundBudget;
-use crate::io::disk::{Disk, DiskCompletion};
+use crate::io::disk::{Disk, DiskCompletion, DiskError};
 use crate::limits::flow::KEEP_FREE_PAGES_LOAD_PERCENT;
 use crate::limits::pages::{RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX};
@@ -70,7 +70,7 @@ pub enum CheckpointEvent {
     /// A page that the checkpoint needed is corrupt.
     Corrupt(String),
     /// Reading a page that the checkpoint needed failed; a retry may succeed.
-    Unreadable(String),
+    Unreadable(DiskError),
     /// The defragmentation that these requests waited for has ended.
     Defragmented(Vec<Waiter>, Result<(), DefragmentationError>),
 }
@@ -575,8 +575,7 @@ impl CheckpointScheduler {
             CheckpointAbortReason::Corrupt(_) => {
                 CheckpointEvent::Corrupt(format!("page file {}: {reason}", self.store.path().display()))
             }
-            // A failed read does not mean that the stored data is corrupt, so the checkpoint is retried.
-            CheckpointAbortReason::Read(_) => CheckpointEvent::Unreadable(reason.to_string()),
+            CheckpointAbortReason::Read(error) => CheckpointEvent::Unreadable(error),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The phases in which a member replaces its corrupt page file by a peer's. See `docs/repair.md`.
 
+use crate::io::corruption::Damage;
 use crate::limits::repair::{HOPELESS_ATTEMPTS, RETRY_ELECTIONS_MAX};
 use crate::log_core::fatal::FatalError;
+use crate::state_table::{MemberState, MemberStates};
 use std::time::Duration;
 
 /// Why a member that has reached `--self-repair-limit` is not repaired.
@@ -43,6 +45,7 @@ pub enum RepairPhase {
 pub struct Repair {
     /// The first corruption that was found.
     pub cause: String,
+    pub damage: Damage,
     pub phase: RepairPhase,
     /// The entry that the snapshot must contain.
     pub index_min: u64,
@@ -55,9 +58,10 @@ pub struct Repair {
 }
 
 impl Repair {
-    pub fn new(cause: String, phase: RepairPhase) -> Repair {
+    pub fn new(damage: Damage, cause: String, phase: RepairPhase) -> Repair {
         Repair {
             cause,
+            damage,
             phase,
             index_min: 0,
             lost_voters: None,
@@ -67,14 +71,19 @@ impl Repair {
         }
     }
 
-    /// Whether the member has stopped serving clients.
-    pub fn is_out_of_service(&self) -> bool {
-        !matches!(self.phase, RepairPhase::HandingOver { .. })
-    }
-
-    /// Whether the state waits to be replaced.
-    pub fn has_stopped(&self) -> bool {
-        self.is_out_of_service() && !matches!(self.phase, RepairPhase::Draining { .. })
+    /// The states that this repair puts the member in.
+    pub fn states(&self) -> MemberStates {
+        use MemberState::*;
+        let states = MemberStates::from(Corrupt)
+            .with_if(Diverged, self.damage == Damage::Diverged)
+            .with_if(WithoutPageFile, self.lost_voters.is_some())
+            .with_if(Halted, self.apply_error.is_some());
+        match self.phase {
+            RepairPhase::HandingOver { .. } => states,
+            RepairPhase::Draining { .. } => states.with(Draining),
+            RepairPhase::Waiting { .. } | RepairPhase::Fetching => states.with(Repairing),
+            RepairPhase::Silent { .. } => states.with(Repairing).with(Silent),
+        }
     }
 
     /// Schedules the next fetch. Returns false if the repair is to be abandoned, which needs a state to return to.

@@ -5,14 +5,15 @@
 
 use super::files::PageFileReader;
 use super::notify::Notify;
+use crate::io::corruption::Damage;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::rc::Rc;
 
-/// Holds only the newest report: any one of them begins a repair or raises the alarm.
+/// Holds only one report: any one of them begins a repair, and any but that of a failed read raises the alarm.
 #[derive(Default)]
 struct PendingReport {
-    description: Cell<Option<String>>,
+    report: Cell<Option<(Damage, String)>>,
     added: Notify,
 }
 
@@ -23,23 +24,28 @@ thread_local! {
 /// Reports that `file` is corrupt. Returns the description, which names the file.
 pub fn report_corruption(file: &PageFileReader, problem: &dyn Display) -> String {
     let description = format!("page file {}: {problem}", file.path().display());
-    // A read may finish on the file that a repair has just replaced.
-    if file.is_replaced() {
-        return description;
-    }
-    PENDING.with(|pending| {
-        pending.description.set(Some(description.clone()));
-        pending.added.notify();
-    });
+    report(file, Damage::Corrupt, description.clone());
     description
 }
 
+pub(super) fn report(file: &PageFileReader, damage: Damage, description: String) {
+    // A read may finish on the file that a repair has just replaced.
+    if file.is_replaced() {
+        return;
+    }
+    PENDING.with(|pending| {
+        let earlier = pending.report.take().filter(|_| damage == Damage::Unreadable);
+        pending.report.set(earlier.or(Some((damage, description))));
+        pending.added.notify();
+    });
+}
+
 /// Waits for the next report of this thread. Only one task may wait.
-pub async fn next_corruption() -> String {
+pub async fn next_corruption() -> (Damage, String) {
     let pending = PENDING.with(Rc::clone);
     loop {
-        if let Some(description) = pending.description.take() {
-            return description;
+        if let Some(report) = pending.report.take() {
+            return report;
         }
         pending.added.notified().await;
     }

@@ -1,8 +1,9 @@
 //! Positional file reads from async tasks, without copying or blocking.
 
 use super::notify::Notify;
-use super::waits;
+use super::{corruption, waits};
 use crate::io::buffer::AlignedBuffer;
+use crate::io::corruption::Damage;
 use crate::io::disk::{DiskError, OpenMode};
 use crate::limits::{DISK_CONTINUATIONS, PAGE_READS_IN_FLIGHT};
 use crate::reactor::disk::{IoProgress, OpenFile, after_read, open, read_at};
@@ -83,8 +84,17 @@ impl PageFileReader {
     }
 
     /// Reads `length` bytes at `offset`, both multiples of 4096. Also returns the number of bytes read, which is short
-    /// only at end of file.
+    /// only at end of file. An error of the medium is also reported, which begins a repair if there are peers.
     pub async fn read(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
+        let result = self.read_unreported(offset, length).await;
+        if let Some(error) = result.as_ref().err().filter(|error| error.is_medium_error()) {
+            corruption::report(self, Damage::Unreadable, format!("{error}, at byte offset {offset}"));
+        }
+        result
+    }
+
+    /// Like [`Self::read`], for a caller that reports errors itself.
+    pub async fn read_unreported(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
         let began = Instant::now();
         let _permit = FileReadPermit::acquire().await;
         let mut buffer = AlignedBuffer::zeroed(length);

@@ -1,5 +1,7 @@
 //! The errors of standby clusters and fences.
 
+use crate::mvcc::view::ClusterRole;
+
 /// Why a cluster refused a request because of its role, or a request that concerns the role. Clients match on the
 /// first five texts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,4 +34,14 @@ pub enum StandbyError {
     Unconfirmed(u64),
     #[error("invalid standby request: {0}")]
     Invalid(&'static str),
+}
+
+impl StandbyError {
+    /// The error for a write that is refused in `role`. An open cluster refuses only those to fenced prefixes.
+    pub fn of_write_in(role: ClusterRole) -> StandbyError {
+        match role {
+            ClusterRole::Copying | ClusterRole::Standby => StandbyError::Standby,
+            ClusterRole::Fenced | ClusterRole::Open => StandbyError::Fenced,
+        }
+    }
 }

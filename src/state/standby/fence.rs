@@ -5,12 +5,12 @@ use super::error::StandbyError;
 use crate::auth;
 use crate::injected_bug::is_injected;
 use crate::limits::standby::{STANDBY_PREFIX_BYTES_MAX, STANDBY_PREFIXES_MAX};
-use crate::mvcc::view::ClusterRole;
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op::Request,
 };
 use crate::proto::interval::RangeEnd;
 use crate::state::lease::Lessor;
+use crate::state_table::Operation;
 use bytes::Bytes;
 
 /// Whether `key` has one of `prefixes`. No prefix stands for all keys.
@@ -36,7 +36,7 @@ impl StandbyTracker {
     /// Fails if the cluster refuses a client's request. As with permissions, both branches of a transaction count.
     pub(in crate::state) fn admit(&self, request: &InternalRaftRequest, lessor: &Lessor) -> Result<(), StandbyError> {
         let role = self.role();
-        if role == ClusterRole::Copying && (request.range.is_some() || request.txn.is_some()) {
+        if !role.allows(Operation::Read) && (request.range.is_some() || request.txn.is_some()) {
             return Err(StandbyError::Copying);
         }
         let writes = FencedWrites { tracker: self, lessor };
@@ -45,18 +45,17 @@ impl StandbyTracker {
             || (request.delete_range.as_ref()).is_some_and(|delete| writes.has_delete(delete))
             || request.txn.as_ref().is_some_and(|txn| writes.has_any(txn))
             || (request.lease_revoke.as_ref()).is_some_and(|revoke| self.freezes_lease(revoke.id, lessor))
-            || role != ClusterRole::Open && is_global();
-        match role {
-            _ if !is_refused || is_injected!(IgnoresFences) => Ok(()),
-            ClusterRole::Copying | ClusterRole::Standby => Err(StandbyError::Standby),
-            ClusterRole::Fenced | ClusterRole::Open => Err(StandbyError::Fenced),
+            || !role.allows(Operation::Write) && is_global();
+        if is_refused && !is_injected!(IgnoresFences) {
+            return Err(StandbyError::of_write_in(role));
         }
+        Ok(())
     }
 
     /// Whether a lease belongs to another cluster, so that this one neither renews nor revokes it.
     pub fn freezes_lease(&self, id: i64, lessor: &Lessor) -> bool {
         let has_fenced_key = || self.fenced_prefixes().any(|prefix| lessor.has_key_under(id, prefix));
-        self.is_active() && (self.role() != ClusterRole::Open || has_fenced_key())
+        self.is_active() && (!self.role().allows(Operation::Write) || has_fenced_key())
     }
 
     fn fenced_prefixes(&self) -> impl Iterator<Item = &Bytes> {
@@ -73,7 +72,7 @@ struct FencedWrites<'a> {
 impl FencedWrites<'_> {
     fn has_range(&self, key: &[u8], end: RangeEnd<'_>) -> bool {
         let overlaps = |prefix: &Bytes| key.starts_with(prefix) || end.contains(key, prefix);
-        self.tracker.role() != ClusterRole::Open || self.tracker.fenced_prefixes().any(overlaps)
+        !self.tracker.role().allows(Operation::Write) || self.tracker.fenced_prefixes().any(overlaps)
     }
 
     /// A key that joined a frozen lease would never expire.

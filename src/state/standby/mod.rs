@@ -15,7 +15,7 @@ mod stored;
 pub(super) use check::ChangesCheck;
 pub use error::StandbyError;
 pub use fence::{covers, normalize_prefixes};
-pub use stored::decode_standby;
+pub use stored::{decode_standby, stored_role};
 
 use crate::io::crc::crc32c_append;
 use crate::limits::standby::{STANDBY_CHANGES_BYTES_MAX, STANDBY_PARTS_MAX, STANDBY_PREFIXES_MAX};
@@ -110,6 +110,11 @@ impl StandbyTracker {
             None if self.whole_fence().is_some() => ClusterRole::Fenced,
             None => ClusterRole::Open,
         }
+    }
+
+    /// Whether any key is fenced.
+    pub fn has_fence(&self) -> bool {
+        !self.state.fences.is_empty()
     }
 
     /// The fence of all keys, if there is one.

@@ -2,6 +2,7 @@
 
 use super::StandbyTracker;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
+use crate::mvcc::view::ClusterRole;
 use crate::proto::depth::decode;
 use crate::proto::ringdpb::StandbyState;
 use crate::state::backend::names::{STANDBY, STANDBY_ENDED, STANDBY_PART};
@@ -17,6 +18,13 @@ pub fn decode_standby(value: &[u8]) -> Result<StandbyState, &'static str> {
     };
     let valid = state.filter(|state| state.epoch != 0 && is_valid(state));
     valid.ok_or("an invalid state of a standby cluster")
+}
+
+/// The role that a value of [`STANDBY`] records; `None` is a store without that row.
+pub fn stored_role(value: Option<&[u8]>) -> Result<ClusterRole, &'static str> {
+    let mut tracker = StandbyTracker::default();
+    value.map_or(Ok(()), |value| tracker.restore(STANDBY, value))?;
+    Ok(tracker.role())
 }
 
 fn part_key(number: usize) -> Vec<u8> {

@@ -18,13 +18,13 @@ mod sources;
 mod trees;
 mod writes;
 
-use super::directory::{DataDirFlags, LockMode, LockedDataDirectory};
+use super::directory::{DataDirFlags, LockMode, LockedDataDirectory, check_role, check_states};
 use super::output::Format;
 use super::source::Source;
 use backup::Backup;
 use file::PageFile;
 use log::Log;
-use ringd::log_core::boot::lost_term;
+use ringd::state_table::Operation;
 use std::error::Error;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
@@ -81,6 +81,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
         mut losses,
         source,
     } = recovered.map_err(|error| format!("{}: {error}", arguments.source.display()))?;
+    check_role(replay.state.standby().role(), Operation::Salvage)?;
     let (mut rows, copies) = (replay.take_rows(), replay.checkpoint.copies.len());
     replay.access.is_outdated |= files.log.lost_end.is_some();
     let has_authentication = replay.access.settle(&mut rows, &arguments.access, &mut losses)?;
@@ -111,7 +112,12 @@ fn open(arguments: &Arguments, timeout: Duration) -> Result<MemberFiles, Box<dyn
         let path = arguments.source.clone();
         let lock = Source::PageFile(path.clone()).lock(timeout)?;
         let log = match &arguments.wal_dir {
-            Some(wal) => Log::read(wal, absolute(&path)?.parent().unwrap_or(Path::new("/")))?,
+            Some(wal) => {
+                let file = absolute(&path)?;
+                let snap = file.parent().unwrap_or(Path::new("/"));
+                check_states(snap, Operation::Salvage)?;
+                Log::read(wal, snap)?
+            }
             None => Log::missing("a page file was named without --wal-dir".to_string()),
         };
         return Ok(MemberFiles {
@@ -125,15 +131,12 @@ fn open(arguments: &Arguments, timeout: Duration) -> Result<MemberFiles, Box<dyn
         data_dir: arguments.source.clone(),
         wal_dir: arguments.wal_dir.clone(),
     };
-    let directory = LockedDataDirectory::open_for_wal(&flags, LockMode::Shared, timeout)?;
+    let directory = LockedDataDirectory::open_for_wal(&flags, Operation::Salvage, LockMode::Shared, timeout)?;
     if directory.etcd_database.is_some() {
         let source = arguments.source.display();
         return Err(
             format!("{source} is etcd's data directory; if it is ringd's, name its page file and --wal-dir").into(),
         );
-    }
-    if directory.has_lost_entries() {
-        return Err(lost_term::UNFINISHED.into());
     }
     // A member that repairs itself sets its corrupt page file aside.
     let paths = [

@@ -1,16 +1,17 @@
 //! Rejects calls because of this member's raft state: most methods on a learner, writes on a read-only replica, and
 //! calls with `hasleader: true` in their metadata while there is no leader. The checks run in the order of etcd's
-//! `v3rpc/interceptor.go`. Also decides which calls wait until the member has caught up (safety rule 30).
+//! `v3rpc/interceptor.go`. Also applies the table of states to calls (safety rules 30 and 52).
 
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::Status;
+use crate::grpc::{Code, Status};
 use crate::limits::{LEADERLESS_ELECTIONS, STARTUP_LEADERLESS_REDIRECT_DELAY, STARTUP_REDIRECT_DELAY};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::proto::depth::{decode, decode_txn};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, RangeRequest};
 use crate::state::validate;
+use crate::state_table::{MemberState, MemberStates, Operation, Permit};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use std::time::Duration;
 /// The learner and leader checks on calls, and the timer that closes streams that require a leader.
 pub(in crate::api::core) struct CallAdmission {
     raft_status: Arc<SharedRaftStatus>,
-    /// Whether this serve core has seen that the member is ready, and has dispatched the calls that waited for it.
-    is_ready: bool,
+    /// The member's states as of this serve core's last look at the delayed calls.
+    states: MemberStates,
     has_been_ready: bool,
     election_timeout: Duration,
     leaderless_since: Option<Duration>,
@@ -37,7 +38,7 @@ impl CallAdmission {
     ) -> CallAdmission {
         CallAdmission {
             raft_status,
-            is_ready: false,
+            states: MemberState::Joining.into(),
             has_been_ready: false,
             election_timeout,
             leaderless_since: None,
@@ -47,28 +48,53 @@ impl CallAdmission {
     }
 
     pub fn is_ready(&self) -> bool {
-        self.is_ready
+        self.states.allows(Operation::Read)
     }
 
-    /// Reads the member's readiness. The caller must then dispatch the delayed calls before any other.
-    pub fn update_readiness(&mut self) {
-        self.is_ready = self.raft_status.is_ready();
-        self.has_been_ready |= self.is_ready;
-    }
-
-    /// Whether the member's state is recent enough for `method`. `now` is the time since this serve core started.
+    /// Whether the member's states have changed since [`Self::update_states`].
     #[inline]
-    pub fn may_serve(&self, method: Method, now: Duration) -> bool {
-        use Method::*;
-        let status = &self.raft_status;
-        self.is_ready
-            || match method {
-                HealthCheck | HealthWatch | HealthList | Reflection | OldReflection => true,
-                Status | MemberRoles => status.has_joined(),
-                // For recovery from quorum loss. A member with a quorum finds its leader sooner.
-                Snapshot => status.has_joined() && status.leader() == 0 && now >= self.election_timeout,
-                _ => false,
+    pub fn is_outdated(&self) -> bool {
+        self.states != self.raft_status.states()
+    }
+
+    /// Reads the member's states. The caller must then dispatch the delayed calls before any other.
+    pub fn update_states(&mut self) {
+        self.states = self.raft_status.states();
+        self.has_been_ready |= self.is_ready();
+    }
+
+    /// The cell of the table for a call. `now` is the time since this serve core started.
+    #[inline]
+    pub fn permit(&self, method: Method, now: Duration) -> Permit {
+        self.states.permit(self.operation(method, now))
+    }
+
+    #[inline]
+    fn operation(&self, method: Method, now: Duration) -> Operation {
+        match method.operation() {
+            // A member with a quorum finds its leader sooner.
+            Operation::Backup if self.raft_status.leader() == 0 && now >= self.election_timeout => {
+                Operation::LeaderlessBackup
             }
+            operation => operation,
+        }
+    }
+
+    /// Fails if a state refuses the call. Clients do not retry after this status, which names the state.
+    #[inline]
+    pub fn check_states(&self, method: Method, now: Duration) -> Result<Permit, Status> {
+        let permit = self.permit(method, now);
+        if permit == Permit::Refused {
+            let refusal = self.states.check(self.operation(method, now));
+            refusal.map_err(|state| Status::new(Code::FailedPrecondition, format!("etcdserver: {state}")))?;
+        }
+        Ok(permit)
+    }
+
+    /// Whether a member that stops still accepts the call: clients have calls on the way that GOAWAY does not refuse.
+    pub fn accepts_while_stopping(&self, method: Method) -> bool {
+        let states = self.states.with(MemberState::Stopping);
+        states.allows(method.operation()) && (!method.is_endless() || states.allows(Operation::OpenStream))
     }
 
     /// Whether etcd's Go client should try another endpoint, after waiting this long for the member to catch up.
@@ -137,7 +163,7 @@ impl CallAdmission {
     /// for a grace period first, because streams are expensive to re-establish.
     pub fn poll_leaderless(&mut self, now: Duration) -> bool {
         // The streams of a member that is out of service for a repair stall as if it had no leader.
-        if self.raft_status.leader() != 0 && self.is_ready || !self.has_been_ready {
+        if self.raft_status.leader() != 0 && self.is_ready() || !self.has_been_ready {
             (self.leaderless_since, self.has_expired) = (None, false);
             return false;
         }

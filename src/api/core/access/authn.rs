@@ -16,11 +16,12 @@ use crate::auth::{AuthError, Permissions, Principal};
 use crate::grpc::Status;
 use crate::limits::auth::LOGINS_WAITING_MAX;
 use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::view::{ClusterRole, View};
+use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::{RangeRequest, RequestHeader, TxnRequest};
 use crate::reactor::serve;
 use crate::state::authz;
 use crate::state::range::ReadableRevisions;
+use crate::state_table::Operation;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -218,7 +219,7 @@ impl<'a> CallAuth<'a> {
             };
             permitted.map_err(error::auth)?;
         }
-        if view.role == ClusterRole::Copying {
+        if !view.role.allows(Operation::Read) {
             return Err(error::copying());
         }
         Ok(all_readable(view))

@@ -280,8 +280,8 @@ where
 /// Forwards the corruption that this serve core's readers find to the log core.
 pub async fn forward_corruption(connections: Connections<ApiCore>) {
     loop {
-        let description = serve::next_corruption().await;
-        connections.with(|core, _| core.log.post(Request::Corrupt { description }));
+        let (damage, description) = serve::next_corruption().await;
+        connections.with(|core, _| core.log.post(Request::Damaged { damage, description }));
     }
 }
 

@@ -23,6 +23,7 @@ use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::health::HealthCheckRequest;
 use crate::proto::v3electionpb::LeaderRequest;
 use crate::reactor::serve::{self, SocketStream};
+use crate::state_table::Permit;
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -190,7 +191,7 @@ impl RequestHandler for ApiCore {
         let caller = Caller { call, tag };
         let now = net.now();
         self.authenticator.set_time(now);
-        if !self.admission.is_ready() && self.settings.raft_status.is_ready() {
+        if self.admission.is_outdated() {
             self.resume_delayed(net);
         }
         let Some(state) = self.calls.get_mut(caller) else {
@@ -198,7 +199,8 @@ impl RequestHandler for ApiCore {
         };
         let (method, has_version) = (state.method, state.has_version);
         // etcd's Go client never gets "no leader" from a starting etcd, and ends a watch whose login fails that way.
-        let wants_leader = state.wants_leader && (!state.is_go_client || self.admission.may_serve(method, now));
+        let is_delayed = || self.admission.permit(method, now) == Permit::Delayed;
+        let wants_leader = state.wants_leader && !(state.is_go_client && is_delayed());
         (state.times.received, state.request_length) = (now, message.len());
         let is_first = state.request.receive();
         if !is_first && !method.streams_requests() {
@@ -362,15 +364,19 @@ fn refuse(method: Method, credentials: Rc<Credentials>, status: Status) -> Parse
 }
 
 impl ApiCore {
-    /// Whether a new call is served. During a shutdown, clients have calls on the way that GOAWAY does not refuse.
+    /// Whether a new call is served.
     fn accepts(&self, method: Method) -> bool {
-        !self.is_stopping() || !method.is_endless() && self.admission.is_ready()
+        !self.is_stopping() || self.admission.accepts_while_stopping(method)
     }
 
     /// Authorizes a request message and passes it to its handler.
     fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
         self.follow_store();
-        if !self.admission.may_serve(method, net.now()) {
+        let permit = match self.admission.check_states(method, net.now()) {
+            Ok(permit) => permit,
+            Err(status) => return self.fail(net, caller, &status),
+        };
+        if permit == Permit::Delayed {
             if !self
                 .delayed
                 .push(Awaited::Readiness, net.now(), caller, method, &message)
@@ -408,14 +414,14 @@ impl ApiCore {
 
     /// Dispatches the delayed requests that can be served now, and fails those that have waited too long.
     pub(in crate::api) fn resume_delayed(&mut self, net: &mut Net) {
-        self.admission.update_readiness();
+        self.admission.update_states();
         if self.delayed.is_empty() {
             return;
         }
         let (now, timeout) = (net.now(), self.settings.request_timeout);
         let applied_index = self.reads.index.pin().view().applied_index;
         let can_serve = |admission: &CallAdmission, request: &DelayedRequest| match request.awaited {
-            Awaited::Readiness => admission.may_serve(request.method, now),
+            Awaited::Readiness => admission.permit(request.method, now) != Permit::Delayed,
             Awaited::Login(index) => index < applied_index,
         };
         let due = self.delayed.take_if(|request| {

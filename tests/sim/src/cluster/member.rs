@@ -473,6 +473,7 @@ impl Member {
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
                 TransportCommand::Repair(request) => repairs.push(request),
                 TransportCommand::Checkpoint(_)
+                | TransportCommand::FetchVersions { .. }
                 | TransportCommand::Members { .. }
                 | TransportCommand::ProgressHints { .. } => {}
             }

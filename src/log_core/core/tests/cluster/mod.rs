@@ -127,6 +127,7 @@ impl Cluster {
                         TransportCommand::SnapshotDecided(_)
                         | TransportCommand::Checkpoint(_)
                         | TransportCommand::Repair(_)
+                        | TransportCommand::FetchVersions { .. }
                         | TransportCommand::Members { .. }
                         | TransportCommand::ProgressHints { .. } => {}
                     }

@@ -6,6 +6,7 @@ use crate::cluster::SimulatedCluster;
 use crate::cluster::member::Member;
 use crate::member::page_file;
 use ringd::consensus::node::quorum;
+use ringd::io::corruption::Damage;
 use ringd::io::disk::DiskError;
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::volume::SparseFileContents;
@@ -84,7 +85,8 @@ fn scrub(disk: &FaultyDisk, targets: &ScrubTargets) -> Result<ScrubPass, String>
         match scrub_step(&mut scrubber, disk, targets) {
             ScrubStep::Read { path, ranges } if path == page_file() => pass.live.extend(ranges),
             ScrubStep::Read { path, .. } => pass.segments.extend([path]),
-            ScrubStep::CorruptPage(page) => pass.findings.push(Request::Corrupt {
+            ScrubStep::CorruptPage(page) => pass.findings.push(Request::Damaged {
+                damage: Damage::Corrupt,
                 description: page.to_string(),
             }),
             ScrubStep::Rewritable(corruption) => pass.findings.push(Request::Rewrite(corruption)),
@@ -241,7 +243,8 @@ impl SimulatedCluster {
         let member = self.members.get_mut(&id).expect("the member exists");
         match read {
             Err(description) if member.is_tainted && description.contains("is corrupt") => {
-                member.requests.push(Request::Corrupt { description });
+                let damage = Damage::Corrupt;
+                member.requests.push(Request::Damaged { damage, description });
                 member.watchers.follow_store();
                 member.wake(self.now_us);
                 Ok(())

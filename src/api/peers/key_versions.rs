@@ -1,0 +1,89 @@
+//! `/members/key-versions`: gives a peer this member's values of a key whose delta entry it cannot expand.
+
+use crate::api::core::ApiCore;
+use crate::api::http::response::{Response, respond};
+use crate::api::read::records::{KeyValueReadError, PageReader};
+use crate::http::http1;
+use crate::io::crc::crc32c;
+use crate::log_core::mailbox::messages::Request;
+use crate::mvcc::revision::Revision;
+use crate::mvcc::view::View;
+use crate::net::{HttpExchangeId, Net};
+use crate::peers::key_versions::{BEHIND, decode_query, encode_found};
+use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
+use crate::reactor::serve;
+use crate::state::delta::find_version;
+
+pub(in crate::api) fn handle(
+    core: &mut ApiCore,
+    net: &mut Net,
+    exchange: HttpExchangeId,
+    request: &http1::Request,
+    body: &[u8],
+) {
+    let reject = move |net: &mut Net, response| respond(net, exchange, &None, &response);
+    if request.method != "POST" {
+        return reject(net, Response::error(405, "Method Not Allowed").with("Allow", "POST"));
+    }
+    let cluster_id = format!("{:x}", core.settings.identity.cluster_id);
+    if request.get(&field::CLUSTER_ID.to_ascii_lowercase()) != Some(cluster_id.as_bytes()) {
+        return reject(net, Response::error(412, CLUSTER_ID_MISMATCH));
+    }
+    let Some(query) = decode_query(body) else {
+        return reject(net, Response::error(400, "error unmarshalling request"));
+    };
+    let (Some(connections), Some(slot)) = (core.connections(), core.peers.key_version_slot()) else {
+        return reject(
+            net,
+            Response::error(503, "too many requests for key versions in flight"),
+        );
+    };
+    let (view, records) = {
+        // A record that the index has after the view was taken is in that view, whatever is compacted later.
+        let keys = core.reads.index.pin();
+        let view = keys.view().clone();
+        let find = |revision| find_version(&keys, &query.key, revision).filter(|_| revision <= view.revision);
+        let records = [query.base_revision, query.next_revision].map(find);
+        (view, records)
+    };
+    if view.revision < query.base_revision {
+        return reject(
+            net,
+            Response::error(BEHIND, "this member has not applied the revision yet"),
+        );
+    }
+    let pages = core.reads.pages.clone();
+    serve::spawn(async move {
+        let values = (
+            value(&pages, &view, records[0]).await,
+            value(&pages, &view, records[1]).await,
+        );
+        drop(slot);
+        connections.with(|core, net| {
+            let (Ok(base), Ok(next)) = values else {
+                return reject(net, Response::error(500, "failed to read the key-value"));
+            };
+            if let Some(checksum) = base.as_deref().map(crc32c).filter(|own| *own != query.checksum) {
+                core.log.post(Request::BaseDiffers {
+                    key: query.key,
+                    revision: query.base_revision,
+                    checksum,
+                });
+            }
+            let body = encode_found(view.applied_index, [base.as_deref(), next.as_deref()]);
+            let _ = net.respond(exchange, 200, &[("Content-Type", "application/octet-stream")], &body);
+        });
+    });
+}
+
+async fn value(
+    pages: &PageReader,
+    view: &View,
+    record: Option<Revision>,
+) -> Result<Option<Vec<u8>>, KeyValueReadError> {
+    let Some(revision) = record else { return Ok(None) };
+    if let Some(recent) = view.window.get(revision) {
+        return Ok(Some(recent.fields().value.to_vec()));
+    }
+    Ok(Some(pages.record(view, revision).await?.view().value.to_vec()))
+}

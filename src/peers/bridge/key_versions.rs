@@ -1,0 +1,63 @@
+//! Asks a peer for its versions of a disputed key, on behalf of the log core.
+
+use super::LogCoreLink;
+use crate::limits::repair::KEY_VERSIONS_TIMEOUT;
+use crate::peers::key_versions::{REQUEST_LINE, decode_reply, encode_query};
+use crate::peers::messages::{TransportEvent, VersionQuery};
+use crate::peers::transport::native::SourceMember;
+use crate::peers::transport::{PeerClient, PeerRequest};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Sends one request at a time to each peer, so that one that does not respond delays no other.
+pub(super) struct KeyVersionClient {
+    client: PeerClient,
+    link: Rc<LogCoreLink>,
+    /// The peers with a request in flight, each with the newest query that waits for it.
+    busy: RefCell<BTreeMap<u64, Option<VersionQuery>>>,
+}
+
+impl KeyVersionClient {
+    pub fn new(client: PeerClient, link: Rc<LogCoreLink>) -> Rc<KeyVersionClient> {
+        let busy = RefCell::default();
+        Rc::new(KeyVersionClient { client, link, busy })
+    }
+
+    /// Reports the peer's reply to the log core, which repeats a request that fails.
+    pub async fn fetch(self: Rc<Self>, peer: SourceMember, query: VersionQuery) {
+        if self.busy.borrow_mut().insert(peer.id, Some(query)).is_some() {
+            return;
+        }
+        while let Some(query) = self.take_waiting(peer.id) {
+            self.ask(&peer, query).await;
+        }
+        self.busy.borrow_mut().remove(&peer.id);
+    }
+
+    fn take_waiting(&self, id: u64) -> Option<VersionQuery> {
+        self.busy.borrow_mut().get_mut(&id)?.take()
+    }
+
+    async fn ask(&self, peer: &SourceMember, query: VersionQuery) {
+        let body = encode_query(&query);
+        for url in &peer.urls {
+            let request = PeerRequest {
+                url,
+                line: REQUEST_LINE,
+                content_type: "application/octet-stream",
+                body: &body,
+                token: None,
+            };
+            let response = self.client.send(&request, KEY_VERSIONS_TIMEOUT).await;
+            if let Some(reply) = response
+                .ok()
+                .and_then(|response| decode_reply(response.status, &response.body))
+            {
+                let (from, exchange) = (peer.id, Box::new((query, reply)));
+                self.link.try_send(TransportEvent::Versions { from, exchange });
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The encoding of the peer endpoint `/members/key-versions`, by which members compare a disputed base.
+//!
+//! `docs/replication.md` describes it.
+
+use super::messages::{VersionQuery, VersionReply};
+use crate::proto::wire::{put_varint, take_bytes, take_varint};
+use bytes::Bytes;
+
+pub const PATH: &str = "/members/key-versions";
+pub const REQUEST_LINE: &str = "POST /members/key-versions";
+/// The HTTP status of [`VersionReply::Behind`].
+pub const BEHIND: u16 = 409;
+
+pub fn encode_query(query: &VersionQuery) -> Vec<u8> {
+    let mut body = Vec::new();
+    for number in [query.base_revision, query.next_revision, query.checksum.into()] {
+        put_varint(&mut body, number as u64);
+    }
+    body.extend_from_slice(&query.key);
+    body
+}
+
+pub fn decode_query(mut body: &[u8]) -> Option<VersionQuery> {
+    Some(VersionQuery {
+        base_revision: take_varint(&mut body)?.try_into().ok()?,
+        next_revision: take_varint(&mut body)?.try_into().ok()?,
+        checksum: take_varint(&mut body)?.try_into().ok()?,
+        key: Bytes::copy_from_slice(body),
+    })
+}
+
+/// The body of [`VersionReply::Found`].
+pub fn encode_found(applied_index: u64, values: [Option<&[u8]>; 2]) -> Vec<u8> {
+    let mut body = Vec::new();
+    put_varint(&mut body, applied_index);
+    for value in values {
+        body.push(value.is_some().into());
+        let value = value.unwrap_or_default();
+        put_varint(&mut body, value.len() as u64);
+        body.extend_from_slice(value);
+    }
+    body
+}
+
+/// `None` for an error, after which the request is repeated.
+pub fn decode_reply(status: u16, mut body: &[u8]) -> Option<VersionReply> {
+    let value = |rest: &mut &[u8]| {
+        let (is_present, value) = (take_varint(rest)? != 0, take_bytes(rest)?);
+        Some(is_present.then(|| Bytes::copy_from_slice(value)))
+    };
+    match status {
+        200 => Some(VersionReply::Found {
+            applied_index: take_varint(&mut body)?,
+            base: value(&mut body)?,
+            next: value(&mut body)?,
+        }),
+        404 => Some(VersionReply::Unsupported),
+        BEHIND => Some(VersionReply::Behind),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn messages_round_trip_and_truncated_replies_are_rejected(
+            key: Vec<u8>,
+            base: Option<Vec<u8>>,
+            next: Option<Vec<u8>>,
+            base_revision in 0..i64::MAX,
+            checksum: u32,
+        ) {
+            let query = VersionQuery { key: key.into(), base_revision, next_revision: 0, checksum };
+            prop_assert_eq!(decode_query(&encode_query(&query)), Some(query));
+            let body = encode_found(7, [base.as_deref(), next.as_deref()]);
+            let (base, next) = (base.map(Bytes::from), next.map(Bytes::from));
+            prop_assert_eq!(decode_reply(200, &body), Some(VersionReply::Found { applied_index: 7, base, next }));
+            prop_assert!((0..body.len()).all(|length| decode_reply(200, &body[..length]).is_none()));
+        }
+
+        #[test]
+        fn random_bodies_cause_no_panic(body: Vec<u8>) {
+            let _ = (decode_query(&body), decode_reply(200, &body));
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The table of what a member may do in each of its states, and in each role of its cluster.
+//!
+//! Each row has a cell for every state and role, so neither a state nor an operation compiles without its cells.
+//! `docs/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
+
+mod states;
+#[cfg(test)]
+mod tests;
+
+use crate::mvcc::view::ClusterRole;
+
+pub use states::{MemberState, MemberStates};
+
+/// A cell of the table, from the most to the least permissive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Permit {
+    Allowed,
+    /// The call waits for another state, for at most the request timeout.
+    Delayed,
+    Refused,
+}
+
+/// One operation's cells, in the order of [`MemberState::ALL`] and [`ClusterRole::ALL`].
+struct Row {
+    states: [Permit; MemberState::ALL.len()],
+    roles: [Permit; ClusterRole::ALL.len()],
+}
+
+impl Row {
+    const fn states_with(&self, permit: Permit) -> MemberStates {
+        let (mut states, mut column) = (MemberStates::NONE, 0);
+        while column < self.states.len() {
+            if self.states[column] as u8 == permit as u8 {
+                states = states.with(MemberState::ALL[column]);
+            }
+            column += 1;
+        }
+        states
+    }
+}
+
+macro_rules! permit {
+    (y) => {
+        Permit::Allowed
+    };
+    (w) => {
+        Permit::Delayed
+    };
+    (N) => {
+        Permit::Refused
+    };
+}
+
+macro_rules! table {
+    ($($(#[$doc:meta])* $operation:ident [$($state:ident)*] [$($role:ident)*])*) => {
+        /// A row of the table: work of the log core, a kind of call, or a kind of offline command.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Operation {
+            $($(#[$doc])* $operation,)*
+        }
+
+        impl Operation {
+            pub const ALL: &[Operation] = &[$(Operation::$operation,)*];
+        }
+
+        const ROWS: [Row; Operation::ALL.len()] =
+            [$(Row { states: [$(permit!($state),)*], roles: [$(permit!($role),)*] },)*];
+    };
+}
+
+// y: allowed, w: delayed, N: refused. The letters of the columns are those of `MemberState::letter`, followed by the
+// roles open, copying, standby and fenced.
+table! {
+    //                S J C U K V D R Q P L H I T F   o c s f
+    /// Runs raft's timers, and responds to its messages.
+    Raft             [y y y y y y y y N y y y N y y] [y y y y]
+    /// Takes part in elections.
+    Vote             [y y y y y y y y N y N y N y y] [y y y y]
+    /// Accepts a leadership transfer.
+    Lead             [y y y y N N N N N N N N y N N] [y y y y]
+    /// Applies committed entries.
+    Apply            [y y y y y y y N N N y N N y y] [y y y y]
+    /// Removes compacted records.
+    Compact          [y y y y y y y N N N y y N y y] [y y y y]
+    /// Writes checkpoints, and rewrites corrupt parts of its files.
+    Checkpoint       [y y y y y y y y y N y y N y y] [y y y y]
+    /// Proposes lease expiries, alarms and its own attributes.
+    Maintain         [y y y y y y y N N N y y N y N] [y y y y]
+    /// Accepts the proposals of the serve cores.
+    Propose          [y y y y y y y y y y y y y y N] [y y y y]
+    /// Proposes delta entries.
+    MakeDeltas       [y y y y N N N N N N y N y y y] [y y y y]
+    /// Verifies its files.
+    Scrub            [y N N N y N N N N N N y N y y] [y y y y]
+    /// Sends a native snapshot as a follower.
+    SendSnapshot     [y y y y N N N N N N y y N y y] [y y y y]
+    /// Sends one as the leader, which is the last resort. Its corruption may lie in no live page.
+    LeaderSnapshot   [y y y y y N y y y N y y N y y] [y y y y]
+    /// Gives a peer its hash.
+    PeerHash         [y y y y y N N N N N y y y y y] [y y y y]
+
+    //                S J C U K V D R Q P L H I T F   o c s f
+    /// Serves gRPC's health and reflection services.
+    Probe            [y y y y y y y y y y y y y y y] [y y y y]
+    /// Reports its status.
+    Status           [y w y w y y y y y w w y y y y] [y y y y]
+    /// Reads or watches keys.
+    Read             [y w w w y w w w w w w y y y y] [y N y y]
+    /// Changes keys, leases, users or the compact revision.
+    Write            [y w w w y w w w w w w y y y y] [y N N N]
+    /// Serves any other call: membership, alarms, logins, quotas and the like.
+    Administer       [y w w w y w w w w w w y y y y] [y y y y]
+    /// Hashes the history for a client.
+    Hash             [y w w w y w w w w w w y y y y] [y y y y]
+    /// Streams a backup.
+    Backup           [y w w w y w w w w w w y y y y] [y N y y]
+    /// Streams a backup while it has no leader, for the recovery from a lost quorum.
+    LeaderlessBackup [y w y N y N N N N N N y y y y] [y N y y]
+    /// Accepts a stream that stays open until it is canceled.
+    OpenStream       [y y y y y y y y y y y y y N N] [y y y y]
+
+    // The files of a stopped member record only the states L and I.
+    //                S J C U K V D R Q P L H I T F   o c s f
+    /// Converts the directory for etcd.
+    Export           [y y y y y y y y y y N y y y y] [y N N N]
+    /// Restores a new member from the directory.
+    Restore          [y y y y y y y y y y N y N y y] [y N y y]
+    /// Writes a backup of what is intact.
+    Salvage          [y y y y y y y y y y N y N y y] [y N y y]
+    /// Hashes, counts or prints the member's data.
+    ReadData         [y y y y y y y y y y N y N y y] [y y y y]
+    /// Reports the directory as valid.
+    Verify           [y y y y y y y y y y N y N y y] [y y y y]
+    /// Defragments the page file.
+    Defragment       [y y y y y y y y y y y y N y y] [y y y y]
+    /// Prints the WAL.
+    ReadWal          [y y y y y y y y y y y y y y y] [y y y y]
+    /// Starts with `--force-new-cluster`.
+    ForceNewCluster  [y y y y y y y y y y N y y y y] [y y y y]
+}
+
+/// For each operation, the states that delay it and those that refuse it, so that a check is two bit tests.
+const BLOCKERS: [(MemberStates, MemberStates); ROWS.len()] = {
+    let (mut blockers, mut row) = ([(MemberStates::NONE, MemberStates::NONE); ROWS.len()], 0);
+    while row < ROWS.len() {
+        blockers[row] = (
+            ROWS[row].states_with(Permit::Delayed),
+            ROWS[row].states_with(Permit::Refused),
+        );
+        row += 1;
+    }
+    blockers
+};
+
+impl MemberStates {
+    /// The strictest cell of `operation` among these states.
+    #[inline]
+    pub fn permit(self, operation: Operation) -> Permit {
+        let (delaying, refusing) = BLOCKERS[operation as usize];
+        if self.intersects(refusing) {
+            Permit::Refused
+        } else if self.intersects(delaying) {
+            Permit::Delayed
+        } else {
+            Permit::Allowed
+        }
+    }
+
+    #[inline]
+    pub fn allows(self, operation: Operation) -> bool {
+        self.permit(operation) == Permit::Allowed
+    }
+
+    /// Fails with a state that refuses `operation`.
+    pub fn check(self, operation: Operation) -> Result<(), MemberState> {
+        let refuses = |state: &MemberState| ROWS[operation as usize].states[*state as usize] == Permit::Refused;
+        // The later states are the graver ones, whose remedies come first.
+        self.iter().rfind(refuses).map_or(Ok(()), Err)
+    }
+}
+
+impl ClusterRole {
+    #[inline]
+    pub fn allows(self, operation: Operation) -> bool {
+        ROWS[operation as usize].roles[self as usize] == Permit::Allowed
+    }
+}

@@ -1,0 +1,112 @@
+//! The states of a member. Several can hold at once: a member may lose its log, and be stopped before it has recovered.
+
+macro_rules! states {
+    ($($(#[$doc:meta])* $state:ident $letter:literal $description:literal;)*) => {
+        /// A column of the table. It is displayed as the reason for a refusal.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+        pub enum MemberState {
+            $($(#[$doc])* #[error($description)] $state,)*
+        }
+
+        impl MemberState {
+            pub const ALL: &[MemberState] = &[$(MemberState::$state,)*];
+
+            /// The heading of the state's column.
+            pub fn letter(self) -> char {
+                match self {
+                    $(MemberState::$state => $letter,)*
+                }
+            }
+        }
+    };
+}
+
+states! {
+    /// It has caught up since startup (safety rule 30).
+    Serving 'S' "this member is serving";
+    /// It has never published its client URLs, so its state may lack the history from before it joined.
+    Joining 'J' "this member is joining its cluster";
+    /// It has run before, and its state may lack what was committed since.
+    CatchingUp 'C' "this member has not caught up with its cluster yet";
+    /// It is catching up, and its WAL has a change of users or roles that it does not know to be committed.
+    UnconfirmedUsers 'U'
+        "this member's WAL has a change of users or roles that only a quorum can confirm; start the other members, or \
+         stop this one and restore its member/snap/db with `ringctl snapshot restore`";
+    /// Its page file is known to be corrupt. Checksums keep wrong bytes from clients.
+    Corrupt 'K' "this member's page file is corrupt";
+    /// A quorum has other data than it, although its checksums are valid.
+    Diverged 'V' "this member's data differs from that of a quorum; use another member";
+    /// A repair lets the calls in flight finish.
+    Draining 'D' "this member's page file is corrupt, and its repair has begun; use another member";
+    /// It fetches the snapshot that replaces its page file.
+    Repairing 'R' "this member is replacing its corrupt page file by a peer's; use another member";
+    /// A repair waits for the other members to elect a leader without it.
+    Silent 'Q' "this member is about to discard its corrupt files; use another member";
+    /// It has started on an empty page file, in place of one that it cannot open.
+    WithoutPageFile 'P' "this member has started without its page file; use another member, or see docs/salvage.md";
+    /// It has lost entries that it may have acknowledged (safety rule 41).
+    WithoutLog 'L'
+        "this member has lost WAL entries, and has not recovered them from a leader yet; start it in its cluster, or \
+         see \"A majority is corrupt\" in docs/repair.md";
+    /// The next entry needs a value that it cannot read, or that only a peer has.
+    Halted 'H' "this member cannot apply the next entry";
+    /// A snapshot is replacing its page file (safety rule 9).
+    Installing 'I'
+        "this member was installing a snapshot, which replaces its page file; start it once, which completes that \
+         even without its peers";
+    /// Its shutdown has begun.
+    Stopping 'T' "this member is stopping";
+    /// Its shutdown no longer waits for proposals.
+    Finishing 'F' "this member has stopped accepting proposals";
+}
+
+/// The states that hold for a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct MemberStates(u32);
+
+impl MemberStates {
+    pub const NONE: MemberStates = MemberStates(0);
+
+    #[must_use]
+    pub const fn with(self, state: MemberState) -> MemberStates {
+        self.with_if(state, true)
+    }
+
+    #[must_use]
+    pub const fn with_if(self, state: MemberState, holds: bool) -> MemberStates {
+        MemberStates(self.0 | (holds as u32) << state as u32)
+    }
+
+    pub fn contains(self, state: MemberState) -> bool {
+        self.intersects(state.into())
+    }
+
+    pub(super) fn intersects(self, other: MemberStates) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    pub fn iter(self) -> impl DoubleEndedIterator<Item = MemberState> {
+        (MemberState::ALL.iter().copied()).filter(move |state| self.contains(*state))
+    }
+
+    /// The set as a number, for an atomic.
+    pub fn to_bits(self) -> u32 {
+        self.0
+    }
+
+    pub fn from_bits(bits: u32) -> MemberStates {
+        MemberStates(bits)
+    }
+}
+
+impl From<MemberState> for MemberStates {
+    fn from(state: MemberState) -> MemberStates {
+        MemberStates::NONE.with(state)
+    }
+}
+
+impl std::fmt::Debug for MemberStates {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_set().entries(self.iter()).finish()
+    }
+}

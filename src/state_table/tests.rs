@@ -1,0 +1,61 @@
+//! Relations between the table's cells that the safety rules depend on.
+
+use super::*;
+
+fn every_set() -> impl Iterator<Item = MemberStates> {
+    (0..1 << MemberState::ALL.len()).map(MemberStates::from_bits)
+}
+
+#[test]
+fn strictest_state_decides_and_is_named() {
+    for states in every_set() {
+        for &operation in Operation::ALL {
+            let cells = states
+                .iter()
+                .map(|state| ROWS[operation as usize].states[state as usize]);
+            let strictest = cells.max().unwrap_or(Permit::Allowed);
+            assert_eq!(states.permit(operation), strictest, "{states:?} {operation:?}");
+            assert_eq!(states.check(operation).is_err(), strictest == Permit::Refused);
+        }
+    }
+}
+
+#[test]
+fn columns_are_in_the_order_of_their_enums() {
+    let letters: String = MemberState::ALL.iter().map(|state| state.letter()).collect();
+    assert_eq!(letters, "SJCUKVDRQPLHITF");
+    assert_eq!(ClusterRole::ALL.map(|role| role as usize), [0, 1, 2, 3]);
+}
+
+#[test]
+fn rule_52_member_without_its_log_neither_votes_nor_passes_its_data_on_as_complete() {
+    use Operation::*;
+    let states = MemberStates::from(MemberState::WithoutLog);
+    let offline = [Export, Restore, Salvage, ReadData, Verify, ForceNewCluster];
+    for operation in [Vote, Lead, Status, Read, Backup, LeaderlessBackup]
+        .iter()
+        .chain(&offline)
+    {
+        assert!(!states.allows(*operation), "{operation:?}");
+    }
+}
+
+#[test]
+fn member_that_needs_a_repair_can_receive_it() {
+    use MemberState::*;
+    for state in [
+        Corrupt,
+        Diverged,
+        Draining,
+        Repairing,
+        WithoutPageFile,
+        WithoutLog,
+        Halted,
+    ] {
+        let states = MemberStates::from(state);
+        assert!(
+            states.allows(Operation::Raft) && states.allows(Operation::Probe),
+            "{state:?}"
+        );
+    }
+}
