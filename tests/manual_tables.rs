@@ -1,4 +1,4 @@
-//! Compares the RPCs, feature gates, limits and flags listed in the manual with the code.
+//! Compares the RPCs, feature gates, limits, flags and states listed in the manual with the code.
 //!
 //! `tests/checks` has the checks on documents that do not need the ringd library.
 
@@ -6,6 +6,8 @@ use ringd::api::method::Method;
 use ringd::config::feature_gates::FeatureGates;
 use ringd::config::flags::FLAGS;
 use ringd::limits;
+use ringd::mvcc::view::ClusterRole;
+use ringd::state_table::{MemberState, MemberStates, Operation, Permit};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -105,4 +107,25 @@ fn documented_flags_exist() {
         }
     }
     assert!(unknown.is_empty(), "{unknown:#?}");
+}
+
+#[test]
+fn table_of_states_matches_the_code() {
+    let mut headings = Vec::from_iter(MemberState::ALL.iter().map(|state| state.letter().to_string()));
+    headings.extend(ClusterRole::ALL.map(|role| role.name().to_string()));
+    let rows = rows("docs/safety.md");
+    let rows = Vec::from_iter(rows.iter().filter(|row| row.len() == headings.len() + 1));
+    assert_eq!(rows[0][1..], headings);
+    let sign = |permit| match permit {
+        Permit::Allowed => "✓",
+        Permit::Delayed => "wait",
+        Permit::Refused => "–",
+    };
+    for (row, &operation) in rows[1..].iter().zip(Operation::ALL) {
+        let states = (MemberState::ALL.iter()).map(|state| sign(MemberStates::from(*state).permit(operation)));
+        let roles = ClusterRole::ALL.map(|role| if role.allows(operation) { "✓" } else { "–" });
+        assert_eq!(row[0], format!("`{operation:?}`"));
+        assert_eq!(row[1..], Vec::from_iter(states.chain(roles)), "{operation:?}");
+    }
+    assert_eq!(rows.len(), Operation::ALL.len() + 1);
 }

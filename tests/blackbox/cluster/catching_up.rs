@@ -90,7 +90,7 @@ fn watch_from_now() -> pb::WatchRequest {
 }
 
 /// Calls every method that needs a permission, and returns those that were served within `timeout` (in gRPC's form).
-async fn served(member: &Server, token: Option<&str>, voter: u64, timeout: &str) -> Vec<Method> {
+pub async fn served(member: &Server, token: Option<&str>, voter: u64, timeout: &str) -> Vec<Method> {
     let Ok(channel) = Channel::connect(&member.address()).await else {
         return Vec::new();
     };

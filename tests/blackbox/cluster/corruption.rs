@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message;
 use ringd::io::disk::{Disk, DiskCompletion};
 use ringd::proto::etcdserverpb as pb;
@@ -23,7 +24,7 @@ use crate::support::{
 };
 
 /// Appends a committed entry to the WAL of a stopped ringd member.
-fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) {
+pub fn append(log: &Path, index: u64, term: u64, data: Bytes) {
     let doorbell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let options = wal::Options::new(1, 0..wal::TOKENS);
@@ -34,7 +35,7 @@ fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) 
         kind: 0,
         term,
         index,
-        data: request.encode_to_vec().into(),
+        data,
     };
     let state = HardState { commit: index, ..state };
     writer.append([entry], Some(&state));
@@ -48,16 +49,25 @@ fn append(log: &Path, index: u64, term: u64, request: &pb::InternalRaftRequest) 
     }
 }
 
-async fn write(cluster: &Cluster, member: usize, key: &str, value: &str) -> Result<pb::PutResponse, Status> {
+async fn write(
+    cluster: &Cluster,
+    member: usize,
+    key: &str,
+    value: impl AsRef<[u8]>,
+) -> Result<pb::PutResponse, Status> {
     let channel = Channel::connect(&cluster.members[member].address())
         .await
         .expect("a connection");
     channel.call(PUT, &put(key, value)).await
 }
 
-/// Stops member 2, a ringd follower, and appends to its WAL a next entry that differs from the cluster's. The member
-/// stays stopped.
 fn diverge(cluster: &mut Cluster, leader: usize) {
+    diverge_with(cluster, leader, b"right", b"wrong");
+}
+
+/// Stops member 2, a ringd follower, and appends to its WAL a put of the key `other` that differs from the cluster's.
+/// The member stays stopped.
+pub fn diverge_with(cluster: &mut Cluster, leader: usize, right: &[u8], wrong: &[u8]) {
     block_on(async {
         cluster.transfer_leadership(leader).await;
         write(cluster, leader, "key", "value").await.expect("a write");
@@ -67,7 +77,7 @@ fn diverge(cluster: &mut Cluster, leader: usize) {
     block_on(cluster.settle());
     let before = block_on(cluster.status(leader)).expect("a status");
     cluster.members[2].stop();
-    block_on(write(cluster, leader, "other", "right")).expect("a write");
+    block_on(write(cluster, leader, "other", right)).expect("a write");
     let after = block_on(cluster.status(leader)).expect("a status");
     let (index, term) = (after.raft_index, after.raft_term);
     assert_eq!(
@@ -80,14 +90,14 @@ fn diverge(cluster: &mut Cluster, leader: usize) {
             id: 1,
             ..Default::default()
         }),
-        put: Some(put("other", "wrong")),
+        put: Some(put("other", wrong)),
         ..Default::default()
     };
     append(
         &cluster.members[2].data_directory().join("member/wal"),
         index,
         term,
-        &request,
+        request.encode_to_vec().into(),
     );
 }
 
@@ -123,7 +133,7 @@ fn start_cluster(programs: &[Program; 3], flags: &[&str]) -> Cluster {
 const RINGD: Program = Program::Ringd;
 
 #[test]
-fn diverged_member_fails_the_initial_check() {
+fn diverged_member_that_may_not_be_repaired_fails_the_initial_check() {
     let mut cluster = start_cluster(
         &[RINGD, Program::Reference, RINGD],
         &["--feature-gates=InitialCorruptCheck=true"],
@@ -137,6 +147,7 @@ fn diverged_member_fails_the_initial_check() {
         cluster.members[member].restart();
     }
     diverge(&mut cluster, 0);
+    cluster.members[2].set_overrides(&["--self-repair-limit=0".into()]);
     cluster.members[2].spawn().expect("a process");
     let problem = cluster.members[2].wait_until_healthy().expect_err("it must not serve");
     assert!(problem.contains("exit status: 1"), "{problem}");
@@ -158,10 +169,11 @@ fn initial_check_works_when_members_start_together() {
         cluster.members[member].kill();
     }
     crate::names::spawn_all(&mut cluster);
-    let problem = cluster.members[2].wait_until_healthy().expect_err("it must not serve");
-    assert!(problem.contains("exit status: 1"), "{problem}");
+    block_on(crate::repair::expect_repaired(&mut cluster, 2, 1));
     assert!(cluster.members[2].log().contains("found data inconsistency with peers"));
-    cluster.wait();
+    for member in &cluster.members[..2] {
+        assert_eq!(crate::repair::metric(member, "ringd_repairs_total"), Some(0));
+    }
     block_on(write(&cluster, 0, "key", "value")).expect("the other members still serve");
 }
 
@@ -249,9 +261,7 @@ fn consistent_members_raise_no_alarm() {
             for round in 0..6 {
                 let mut revision = 0;
                 for key in ["a", "b", "c"] {
-                    let written = write(&cluster, leader, key, &format!("{round}"))
-                        .await
-                        .expect("a write");
+                    let written = write(&cluster, leader, key, format!("{round}")).await.expect("a write");
                     revision = written.header.expect("a header").revision;
                 }
                 let revision = revision - round % 2;

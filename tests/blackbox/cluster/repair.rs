@@ -1,5 +1,6 @@
 //! A member with corrupt files repairs itself from its peers, while the others take writes.
 
+mod medium;
 mod random;
 
 use crate::support::cluster::Cluster;
@@ -63,7 +64,7 @@ fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
     file.sync_all().expect("a sync");
 }
 
-fn corrupt_wal(server: &Server) {
+pub fn corrupt_wal(server: &Server) {
     overwrite(
         wal_files(server, ".wal").last().expect("a segment"),
         100_000,
@@ -71,7 +72,7 @@ fn corrupt_wal(server: &Server) {
     );
 }
 
-fn metric(server: &Server, name: &str) -> Option<u64> {
+pub fn metric(server: &Server, name: &str) -> Option<u64> {
     let metrics = server.http_body("/metrics").ok()?;
     (metrics.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
@@ -87,7 +88,7 @@ fn is_ready(server: &Server) -> bool {
 }
 
 /// Waits until the member has had `count` repairs and serves the same data as the others, without an alarm.
-async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
+pub async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
     let server = &cluster.members[member];
     let is_repaired = async || metric(server, "ringd_repairs_total") == Some(count) && is_ready(server);
     wait::until_async("the member is repaired", is_repaired).await;

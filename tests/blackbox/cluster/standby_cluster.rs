@@ -6,4 +6,5 @@ mod members;
 mod prefixes;
 mod refusals;
 mod replicate;
+mod states;
 mod switchover;

@@ -46,6 +46,12 @@ pub fn compare_value(key: usize) -> pb::TxnRequest {
 /// Flips one bit in the value of `key`, once a checkpoint has written it.
 pub async fn flip_bit(server: &Server, key: usize) {
     let path = server.data_directory().join("member/snap/db.ringd");
+    flip_bit_at(&path, offset_of_value(server, key).await);
+}
+
+/// An offset within the value of `key` in the page file, once a checkpoint has written it.
+pub async fn offset_of_value(server: &Server, key: usize) -> u64 {
+    let path = server.data_directory().join("member/snap/db.ringd");
     let value = incompressible(key, VALUE_BYTES);
     let mut offset = None;
     wait::until_async("the value is in the page file", async || {
@@ -55,7 +61,7 @@ pub async fn flip_bit(server: &Server, key: usize) {
         offset.is_some()
     })
     .await;
-    flip_bit_at(&path, offset.expect("it was found") as u64);
+    offset.expect("it was found") as u64
 }
 
 /// Flips one bit of a file.

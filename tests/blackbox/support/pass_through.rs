@@ -39,6 +39,8 @@ struct FuseInodeTable {
     unsynced: BTreeSet<INodeNo>,
     sync_time: Duration,
     opened: u64,
+    /// The file, offset and error number of a bad sector.
+    bad_sector: Option<(INodeNo, u64, i32)>,
 }
 
 impl PassThroughFuseMount {
@@ -81,6 +83,12 @@ impl PassThroughFuseMount {
     /// Makes every later sync take at least this long.
     pub fn delay_syncs(&self, time: Duration) {
         lock(&self.table).sync_time = time;
+    }
+
+    /// Fails every read of the byte at `offset` of this file with `errno`, in place of any earlier bad sector.
+    pub fn fail_reads(&self, file: &Path, offset: u64, errno: i32) {
+        let inode = INodeNo(fs::metadata(file).expect("a file").ino());
+        lock(&self.table).bad_sector = Some((inode, offset, errno));
     }
 
     /// Answers no request until the result is dropped, like a file system whose server hangs.
@@ -157,6 +165,7 @@ impl FuseHandler {
         fs::remove_file(path)?;
         let mut table = lock(&self.table);
         table.unsynced.remove(&inode);
+        table.bad_sector.take_if(|(bad, ..)| *bad == inode);
         table.paths.remove(&inode);
         Ok(())
     }
@@ -307,7 +316,7 @@ impl Filesystem for FuseHandler {
     fn read(
         &self,
         _: &Request,
-        _inode: INodeNo,
+        inode: INodeNo,
         handle: FileHandle,
         offset: u64,
         size: u32,
@@ -315,6 +324,11 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let is_read =
+            |(bad, at, _): &(INodeNo, u64, i32)| *bad == inode && (offset..offset + u64::from(size)).contains(at);
+        if let Some((.., errno)) = lock(&self.table).bad_sector.filter(is_read) {
+            return reply.error(io::Error::from_raw_os_error(errno).into());
+        }
         let (file, mut bytes) = (self.opened(handle), vec![0; size as usize]);
         match file.read_at(&mut bytes, offset) {
             Ok(read) => reply.data(&bytes[..read]),

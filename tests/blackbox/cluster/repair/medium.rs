@@ -1,0 +1,70 @@
+//! Damage that is not a wrong checksum found by a client's read: errors of the medium, and kubeadm's initial check.
+
+use super::{RINGD, connect, expect_repaired, page_file, start, wal_files};
+use crate::support::cluster::Cluster;
+use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, compare_value, fill, flip_bit, offset_of_value};
+use crate::support::pass_through::PassThroughFuseMount;
+use crate::support::{block_on, etcd};
+
+#[test]
+fn damaged_value_is_repaired_despite_the_initial_check() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]).await;
+        cluster.settle().await;
+        cluster.members[1].stop();
+        flip_bit(&cluster.members[1], KEY_ON_DISK).await;
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 1).await;
+    });
+}
+
+/// Each error is met by another reader: a client's, apply, and startup in each file.
+#[test]
+fn every_error_of_the_medium_begins_a_repair() {
+    let Some(mount) = PassThroughFuseMount::mount() else {
+        return;
+    };
+    let mut cluster = Cluster::unstarted(&[RINGD; 3], &[]);
+    for member in &mut cluster.members {
+        member.set_arguments(&["--cores=1", SMALL_BUDGET, "--self-repair-limit=4"]);
+    }
+    std::os::unix::fs::symlink(mount.path(), cluster.members[1].data_directory()).expect("a link");
+    cluster.bootstrap();
+    cluster.wait();
+    block_on(async {
+        cluster.transfer_leadership(0).await;
+        fill(&cluster.members[0]).await;
+        let file = page_file(&cluster.members[1]);
+
+        mount.fail_reads(
+            &file,
+            offset_of_value(&cluster.members[1], KEY_ON_DISK).await,
+            libc::ENODATA,
+        );
+        let hash = etcd::hash_at(&connect(&cluster.members[1]).await, 0).await;
+        hash.expect_err("the value is unreadable");
+        expect_repaired(&mut cluster, 1, 1).await;
+
+        cluster.members[1].stop();
+        mount.fail_reads(
+            &file,
+            offset_of_value(&cluster.members[1], KEY_ON_DISK).await,
+            libc::EBADMSG,
+        );
+        let compare = compare_value(KEY_ON_DISK);
+        (connect(&cluster.members[0]).await.call::<()>(etcd::TXN, &compare).await).expect("a txn");
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 2).await;
+
+        cluster.members[1].stop();
+        mount.fail_reads(&file, 0, libc::EILSEQ);
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 3).await;
+
+        cluster.members[1].kill();
+        let segment = wal_files(&cluster.members[1], ".wal").pop().expect("a segment");
+        mount.fail_reads(&segment, 0, libc::ENODATA);
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 4).await;
+    });
+}

@@ -1,0 +1,47 @@
+//! Walks the columns of the table of states that are a cluster's roles (safety rule 52).
+
+use ringd::api::method::Method;
+use ringd::mvcc::view::ClusterRole;
+use ringd_client::proto::admin::standby_change_request::Action;
+
+use super::harness::{Replicator, change, pair};
+use crate::catching_up::served;
+use crate::states::assert_offline_commands;
+use crate::support::block_on;
+use crate::support::server::{Program, Server};
+
+fn assert_column(server: &mut Server, role: ClusterRole) {
+    let served = block_on(served(server, None, 1, "2S"));
+    let refused = served.iter().filter(|method| !role.allows(method.operation()));
+    assert_eq!(Vec::from_iter(refused), [] as [&Method; 0], "{role:?}");
+    // These have valid requests, and so show that an allowed cell is served.
+    for method in [
+        Method::Range,
+        Method::Watch,
+        Method::Status,
+        Method::HashKv,
+        Method::Snapshot,
+        Method::MemberList,
+    ] {
+        assert_eq!(
+            served.contains(&method),
+            role.allows(method.operation()),
+            "{role:?} {method:?}"
+        );
+    }
+    server.stop();
+    assert_offline_commands(server, |operation| role.allows(operation), "standby");
+}
+
+#[test]
+fn rule_52_each_role_serves_only_its_calls_and_commands() {
+    let (mut source, mut copying) = pair(Program::Ringd);
+    change(&copying, Action::Follow, &source);
+    change(&source, Action::Fence, &copying);
+    assert_column(&mut copying, ClusterRole::Copying);
+    assert_column(&mut source, ClusterRole::Fenced);
+
+    let (source, mut standby) = pair(Program::Ringd);
+    drop(Replicator::synced(&source, &standby, ""));
+    assert_column(&mut standby, ClusterRole::Standby);
+}
