@@ -145,8 +145,11 @@ pub fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
     let (file, file_length) = disk.open(path, OpenMode::ReadOnly)?;
     let read = disk.read(file, 0, crate::io::buffer::ALIGNMENT);
     disk.call(Operation::Close { file })?;
-    let (buffer, length) = read?;
-    Ok(is_guard_content(&buffer[..length], file_length))
+    match read {
+        Ok((buffer, length)) => Ok(is_guard_content(&buffer[..length], file_length)),
+        Err(error) if error.is_medium_error() && is_guard_content(&[], file_length) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 /// Creates the guard file; its contents and name are durable on return.

@@ -85,7 +85,8 @@ fn corrupt_file<D: Disk>(
             true
         }
         BootError::Replica(Replica::Wal(Wal::Disk(error))) | BootError::Disk(error) => {
-            is_unreadable(error) && error.path.starts_with(&boot.wal_directory)
+            // The error names the file by its resolved path, which may not begin with `--wal-dir`.
+            is_unreadable(error) && error.path.extension().is_some_and(|extension| extension == "wal")
         }
         BootError::WalLost { .. } => {
             match wal::NewestSegmentFile::open(disk, &snap_directory(&boot.data_directory), &boot.wal_directory) {

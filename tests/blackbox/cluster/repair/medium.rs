@@ -66,5 +66,10 @@ fn every_error_of_the_medium_begins_a_repair() {
         mount.fail_reads(&segment, 0, libc::ENODATA);
         cluster.members[1].restart();
         expect_repaired(&mut cluster, 1, 4).await;
+
+        // The guard file holds no data.
+        cluster.members[1].stop();
+        mount.fail_reads(&file.with_file_name("db"), 0, libc::ENODATA);
+        cluster.members[1].restart();
     });
 }
