@@ -1,10 +1,10 @@
 //! The Lock service: a lock is a [`LockWaitQueue`], and the first entry holds it.
 
-use super::wait_queue::{LockWaitQueue, first_kv, unknown_error};
+use super::wait_queue::{LockWaitQueue, first_kv};
 use crate::api::core::Context;
 use crate::api::method::Method;
 use crate::grpc::Status;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
+use crate::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use bytes::Bytes;
 
@@ -16,23 +16,7 @@ pub(super) async fn lock(cx: &Context, request: LockRequest) -> Result<LockRespo
         let header = joined.header;
         return Ok(LockResponse { header, key });
     }
-    queue.wait(&entry).await?;
-    let own = RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    };
-    let own: RangeResponse = match queue.call(Method::Range, &own).await {
-        Ok(own) => own,
-        Err(status) => {
-            queue.leave(&entry).await;
-            return Err(status);
-        }
-    };
-    if own.kvs.is_empty() {
-        return Err(unknown_error("mutex: session is expired"));
-    }
-    queue.leave_if_canceled(&entry).await?;
-    let header = own.header;
+    let header = queue.wait(&entry).await?;
     Ok(LockResponse { header, key })
 }
 

@@ -58,7 +58,12 @@ impl<'a> LockWaitQueue<'a> {
 
     /// Makes a nested, in-process gRPC call with the caller's identity.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
-        self.client.unary(method.path(), request).await.map_err(as_client_error)
+        let is_stopping = || self.cx.connections.with(|core, _| core.is_stopping());
+        match self.client.unary(method.path(), request).await {
+            // A stop also shows as a change of leader or a timeout.
+            Err(status) if status.code == Code::Unavailable && is_stopping() => Err(error::stopped()),
+            result => result.map_err(as_client_error),
+        }
     }
 
     /// Returns the lease `id`, or grants a new lease if `id` is 0.
@@ -105,15 +110,6 @@ impl<'a> LockWaitQueue<'a> {
         }
     }
 
-    /// Leaves the wait queue if the call was canceled, since the client would otherwise hold the lock without knowing.
-    pub async fn leave_if_canceled(&self, entry: &LockWaiterKey) -> Result<(), Status> {
-        let checked = self.check_caller();
-        if checked.is_err() {
-            self.leave(entry).await;
-        }
-        checked
-    }
-
     async fn create_or_find(&self, lease: i64, value: Bytes) -> Result<(LockWaiterKey, TxnResponse), Status> {
         let sign = if lease < 0 { "-" } else { "" };
         let key = Bytes::from([&self.name[..], format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
@@ -141,13 +137,27 @@ impl<'a> LockWaitQueue<'a> {
         Ok((LockWaiterKey { key, revision, lease }, response))
     }
 
-    /// Waits until `entry` is at the front of the wait queue. On failure, including cancellation, the entry is removed.
-    pub async fn wait(&self, entry: &LockWaiterKey) -> Result<(), Status> {
-        let waited = self.wait_for_turn(entry).await.and_then(|()| self.check_caller());
-        if waited.is_err() {
-            self.leave(entry).await;
+    /// Waits until `entry` is at the front of the wait queue, and returns the header of the read that found it there.
+    /// On failure the entry is removed. That includes cancellation, since the client would hold the lock unknowingly.
+    pub async fn wait(&self, entry: &LockWaiterKey) -> Result<Option<ResponseHeader>, Status> {
+        let waited = async {
+            self.wait_for_turn(entry).await?;
+            let own = RangeRequest {
+                key: entry.key.clone(),
+                ..Default::default()
+            };
+            let own: RangeResponse = self.call(Method::Range, &own).await?;
+            self.check_caller().map(|()| own)
+        };
+        match waited.await {
+            // A key that was deleted and created again is at the back of the queue, and belongs to another call.
+            Ok(own) if own.kvs.iter().any(|kv| kv.create_revision == entry.revision) => Ok(own.header),
+            Ok(_) => Err(unknown_error("mutex: session is expired")),
+            Err(status) => {
+                self.leave(entry).await;
+                Err(status)
+            }
         }
-        waited
     }
 
     async fn wait_for_turn(&self, entry: &LockWaiterKey) -> Result<(), Status> {
@@ -297,8 +307,10 @@ pub fn unknown_error(text: &'static str) -> Status {
     Status::new(Code::Unknown, text)
 }
 
+/// The status of a nested call as etcd reports it. A stopping etcd closes the connection instead, which its clients see
+/// as Unavailable and retry elsewhere, so that status keeps its code.
 fn as_client_error(status: Status) -> Status {
-    match status.message.starts_with("etcdserver: ") {
+    match status.message.starts_with("etcdserver: ") && status != error::stopped() {
         true => Status::new(Code::Unknown, status.message),
         false => status,
     }

@@ -58,4 +58,5 @@ mod tls_handshakes;
 mod tls_rotation;
 mod unread_scans;
 mod users;
+mod waiting_calls;
 mod watches;
