@@ -15,7 +15,7 @@ pub struct Config {
     pub stream_window: u32,
     /// Flow control receive window of the connection, in bytes, 65 535 to 2^31 - 1.
     pub connection_window: u32,
-    /// The stall timeout: a stream whose response makes no progress for this long is reset.
+    /// The stall timeout: a stream whose response makes no progress for this long is reset, unless it is endless.
     pub stall: Duration,
     pub keepalive: Keepalive,
 }

@@ -81,8 +81,8 @@ pub(crate) struct Stream {
     pub id: u32,
     /// Whether the peer may still send.
     pub remote_open: bool,
-    /// Whether a shutdown need not wait for the rest of the response.
-    pub is_expendable: bool,
+    /// Whether the response lasts until the client cancels it.
+    pub is_endless: bool,
     pub local: SendState,
     /// Whether the stream is in the connection's round-robin queue of streams that can send.
     pub is_ready: bool,
@@ -104,7 +104,7 @@ impl Stream {
         Self {
             id,
             remote_open: true,
-            is_expendable: false,
+            is_endless: false,
             local: SendState::Idle,
             is_ready: false,
             wants_writable: false,

@@ -208,7 +208,7 @@ pub const HTTP_DIRECT_BYTES: usize = 4_096;
 pub const HTTP_DIRECT_FRAMES_BYTES: usize = 128 << 10;
 /// Streams reset by the server that are remembered, so that their late frames are ignored.
 pub const HTTP_RESET_MEMORY: usize = 256;
-/// A response without progress for this long is reset, in seconds.
+/// A response without progress for this long is reset, in seconds. Endless calls, such as watches, are exempt.
 pub const HTTP_STALL_SECONDS: u64 = 30;
 /// How long a graceful shutdown waits for the client after the first GOAWAY, in seconds.
 pub const HTTP_DRAIN_SECONDS: u64 = 5;
@@ -297,6 +297,8 @@ pub const JSON_LEVELS: usize = 1000;
 pub const JSON_VALUES: usize = 10_000;
 /// How long a streamed message waits for memory to be sent as one HTTP/1.1 chunk. After that it is sent in several.
 pub const JSON_BUFFER_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
+/// Such messages may keep this part (1/N) of the memory for reads while their clients are stalled. One may take more.
+pub const JSON_STALLED_BUFFERS_PART: usize = 2;
 /// Bytes of an invalid JSON value that are quoted in the error message.
 pub const JSON_SHOWN_BYTES: usize = 128;
 
@@ -318,6 +320,10 @@ pub const NET_FLUSH_BYTES: usize = 1 << 20;
 pub const NET_WAKE: usize = 64;
 /// While response memory is over budget, connections that are stalled for this long are closed.
 pub const NET_SHED_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
+/// Stalled watchers and other endless calls must in the long run leave this part (1/N) of the response memory free.
+pub const NET_UNSTALLED_PART: usize = 4;
+/// While responses take more than this part (1/N) of their memory, unsynced watches get short messages.
+pub const NET_SHORT_MESSAGES_PART: usize = 8;
 /// Buffered bytes per serve core that count as a burst. After a burst, free memory is returned to the OS.
 pub const NET_BURST_BYTES: usize = 16 << 20;
 /// Bytes received by a serve core after which free memory is returned to the OS: even cancelled calls allocate.

@@ -7,6 +7,8 @@ pub const WATCH_BATCH_RECORDS: usize = 2048;
 pub const WATCH_BATCH_EVENTS: usize = 4096;
 /// Maximum bytes of encoded events in a batch, each event counted once.
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
+/// Replaces [`WATCH_BATCH_BYTES`] for unsynced watches while unread responses take much memory.
+pub const WATCH_SHORT_BATCH_BYTES: usize = 48 << 10;
 /// A batch of watch events with `prev_kv` ends at 1/N of [`WATCH_BATCH_BYTES`], counting both encodings of an event
 /// (with and without `prev_kv`), so that it stays in the CPU cache.
 pub const WATCH_BATCH_PREVIOUS_PART: usize = 2;

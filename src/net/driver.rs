@@ -7,6 +7,7 @@ use super::memory::ClientBufferUsage;
 use super::options::AcceptedProtocols;
 use super::plain::NonGrpcRequestEvent;
 use super::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
+use super::stalled;
 use super::table::Net;
 use crate::grpc::{self, Code, Event, Status};
 use crate::http::{self, SniffedProtocol, http1};
@@ -366,7 +367,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             let connection = &mut self.net.connections[slot];
             let stalled = connection
                 .writing
-                .is_some_and(|writing| now >= writing.progressed + stall);
+                .is_some_and(|writing| now >= writing.progressed + stall)
+                && !connection.protocol.has_endless();
             let silent = matches!(connection.protocol, ConnectionProtocol::Unknown(_))
                 && now >= connection.opened + Duration::from_secs(limits::HTTP_PREFACE_SECONDS);
             // Under memory pressure, drop stalled partial requests to free memory for other clients.
@@ -376,15 +378,21 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 self.disconnect(slot);
                 continue;
             }
-            // An HTTP/1.1 write in flight is making progress, or the stall check above would have closed the
-            // connection.
+            // An HTTP/1.1 write in flight has passed the stall check above.
             let is_writing =
                 connection.writing.is_some() && matches!(connection.protocol, ConnectionProtocol::Http1(_));
             if !is_writing && connection.protocol.on_timer(now) {
                 self.net.mark(slot);
             }
         }
-        self.shed(now);
+        for (slot, bytes) in stalled::to_close(&mut self.net, now) {
+            tracing::warn!(
+                peer = ?self.net.connections[slot].info.address,
+                bytes,
+                "closed connection to a client that is not reading: responses exceed their share of --memory-budget"
+            );
+            self.disconnect(slot);
+        }
         self.net.memory.give_back(now, self.net.statistics.received_bytes);
         self.net.lingering.retain(|(until, stream)| {
             let stays = now < *until;
@@ -562,39 +570,6 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             }
         }
         woken
-    }
-
-    /// Load shedding: while unsent responses exceed their memory limit, closes stalled connections, longest first.
-    fn shed(&mut self, now: Duration) {
-        if !self.net.memory.is_overfull() {
-            return;
-        }
-        let mut candidates: Vec<(Duration, usize)> = Vec::new();
-        for (slot, connection) in &mut self.net.connections {
-            let writing = connection.writing.map(|writing| writing.progressed);
-            let stalled = match &mut connection.protocol {
-                ConnectionProtocol::Grpc(grpc) => grpc.http().stalled_since(),
-                _ => None,
-            };
-            let since = writing.into_iter().chain(stalled).min();
-            if let Some(since) =
-                since.filter(|since| connection.counted.responses > 0 && now >= *since + limits::NET_SHED_AFTER)
-            {
-                candidates.push((since, slot));
-            }
-        }
-        candidates.sort_unstable();
-        for (_, slot) in candidates {
-            if !self.net.memory.is_overfull() {
-                return;
-            }
-            tracing::warn!(
-                peer = ?self.net.connections[slot].info.address,
-                bytes = self.net.connections[slot].counted.responses,
-                "closed connection to a client that is not reading: responses exceed their share of --memory-budget"
-            );
-            self.disconnect(slot);
-        }
     }
 }
 

@@ -10,6 +10,7 @@ use super::handler::RequestHandler;
 use super::ids::{Call, OriginatingClientRequest};
 use super::local_calls::InProcessResponsePart;
 use super::local_events as events;
+use super::memory::ResponseMemoryPermit;
 use crate::grpc::Status;
 use crate::http::HeaderList;
 use crate::reactor::serve::Notify;
@@ -77,6 +78,11 @@ impl<H: RequestHandler> InProcessGrpcCall<H> {
     /// Returns the next event if one is queued.
     pub fn try_next(&mut self) -> Option<InProcessResponsePart> {
         self.connections.with(|_, net| net.take_event(self.call))
+    }
+
+    /// Counts the part that was taken last as response memory of the call's client, as if it were still queued.
+    pub fn reserve_taken(&self, bytes: usize) -> ResponseMemoryPermit {
+        self.connections.with(|_, net| net.reserve_taken(self.call, bytes))
     }
 
     /// Waits until the call may have a new response event, or may accept messages again.

@@ -1,7 +1,7 @@
 //! The table of in-process gRPC calls. Responses are queued in memory until the calling task consumes them, with the
 //! same backpressure limit as the queue of an HTTP/2 stream.
 
-use super::ids::{Call, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
+use super::ids::{Call, ConnectionKey, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
 use crate::grpc::Status;
 use crate::http::SendError;
@@ -44,6 +44,8 @@ pub(super) struct InProcessCallState {
     events: VecDeque<InProcessResponsePart>,
     /// Total length of the queued response parts.
     bytes: usize,
+    /// The bytes that the calling task has reserved for the part that it took last.
+    pub(super) taken: usize,
     is_finished: bool,
     /// The request handler has paused the call and accepts no messages.
     pub(super) is_paused: bool,
@@ -86,6 +88,7 @@ impl InProcessGrpcCalls {
             deadline,
             events: VecDeque::new(),
             bytes: 0,
+            taken: 0,
             is_finished: false,
             is_paused: false,
             is_unary: false,
@@ -101,6 +104,12 @@ impl InProcessGrpcCalls {
     pub(super) fn remove(&mut self, id: InProcessCallId) -> Option<InProcessCallState> {
         self.get(id)?;
         Some(self.calls.remove(id.slot as usize))
+    }
+
+    /// The response memory that each call holds, with the connection of its client.
+    pub(super) fn held_bytes(&self) -> impl Iterator<Item = (ConnectionKey, usize)> {
+        let calls = self.calls.iter();
+        calls.map(|(_, local)| (local.parent.connection(), local.bytes + local.taken))
     }
 
     /// The calls that have not completed.
@@ -184,6 +193,7 @@ impl InProcessCallState {
     }
 
     pub(super) fn take(&mut self) -> Option<InProcessResponsePart> {
+        self.taken = 0;
         let event = self.events.pop_front()?;
         if let InProcessResponsePart::Part(part) = &event {
             self.bytes -= part.len();

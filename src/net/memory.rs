@@ -9,8 +9,8 @@
 //! * Below half of the share, any call with an open flow control window may produce.
 //! * Above half, only calls whose clients consume the output immediately may produce. New calls on a connection with a
 //!   long queue are refused only from here on, and only if many of its responses are complete and unsent.
-//! * When the share is used up, no call produces, connections with a full socket are not read, and the connections that
-//!   have been stalled the longest are closed.
+//! * When the share is used up, no call produces, connections with a full socket are not read, and
+//!   [stalled connections](super::stalled) are closed.
 //!
 //! So clients that do not read cost the other clients at most half of the share, and the server at most all of it.
 //!
@@ -105,9 +105,9 @@ impl ConnectionMemoryBudget {
         self.used.responses >= self.responses_max
     }
 
-    /// Whether unsent responses exceed their memory limit.
-    pub(super) fn is_overfull(&self) -> bool {
-        self.used.responses > self.responses_max
+    /// The response memory that is used or reserved.
+    pub(super) fn committed(&self) -> usize {
+        self.used.responses + self.reserved.get()
     }
 
     /// Whether partially received requests exceed their memory limit.
@@ -123,7 +123,7 @@ impl ConnectionMemoryBudget {
     /// Whether a call with an open flow control window may produce output. `flows` returns whether its client consumes
     /// output immediately.
     pub(super) fn admits(&self, flows: impl FnOnce() -> bool) -> bool {
-        let used = self.used.responses + self.reserved.get();
+        let used = self.committed();
         used < self.responses_max / 2 || used < self.responses_max && flows()
     }
 

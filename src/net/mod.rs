@@ -27,6 +27,7 @@ mod plain;
 mod protocol;
 mod shutdown;
 mod sink;
+mod stalled;
 mod table;
 
 pub use client::{InProcessGrpcClient, InProcessGrpcStream};

@@ -93,6 +93,26 @@ impl ConnectionProtocol {
         }
     }
 
+    /// Whether the connection carries an endless response, such as a watch.
+    pub(super) fn has_endless(&mut self) -> bool {
+        match self {
+            ConnectionProtocol::Unknown(_) => false,
+            ConnectionProtocol::Grpc(grpc) => grpc.http().has_endless(),
+            ConnectionProtocol::Http1(http1) => http1.connection.is_endless(),
+        }
+    }
+
+    /// Whether every call that is in flight is endless.
+    pub(super) fn has_only_endless(&mut self) -> bool {
+        match self {
+            ConnectionProtocol::Unknown(_) => true,
+            ConnectionProtocol::Grpc(grpc) => grpc.http().has_only_endless(),
+            ConnectionProtocol::Http1(http1) => {
+                http1.connection.is_endless() || http1.response == Http1ResponseState::None
+            }
+        }
+    }
+
     pub(super) fn wants_read(&mut self) -> bool {
         match self {
             ConnectionProtocol::Unknown(_) => true,

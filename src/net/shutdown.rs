@@ -8,14 +8,12 @@ use crate::limits::SHUTDOWN_SILENT_CLIENT;
 use std::net::Shutdown;
 use std::time::Duration;
 
-/// Whether a connection with an expendable call has for a while had no other call, and sent nothing.
+/// Whether a connection whose endless call the shutdown has ended has for a while had no other call, and sent nothing.
 fn is_given_up(connection: &mut Connection, now: Duration) -> bool {
     let Some(since) = &mut connection.expendable_since else {
         return false;
     };
-    if let ConnectionProtocol::Grpc(grpc) = &mut connection.protocol
-        && !grpc.http().is_expendable()
-    {
+    if !connection.protocol.has_only_endless() {
         *since = now;
     }
     let progressed = connection.writing.map_or(*since, |writing| writing.progressed);

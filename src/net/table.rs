@@ -3,7 +3,7 @@
 mod exchanges;
 
 use super::connection::Connection;
-use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator};
+use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator, OriginatingClientRequest, RequestId};
 use super::local_calls::{self, InProcessCallState, InProcessGrpcCalls};
 use super::memory::{ClientBufferUsage, ConnectionMemoryBudget, ResponseMemoryPermit};
 use super::options::ConnectionOptions;
@@ -292,16 +292,34 @@ impl Net {
         }
     }
 
-    /// Marks a call that the shutdown ends and that its client resumes elsewhere, such as a watch. The shutdown does
-    /// not wait for a client that has stopped reading it.
-    pub fn set_expendable(&mut self, call: Call) {
+    /// Marks a call that lasts until its client cancels it, such as a watch. Its producer must stop while it has no
+    /// capacity. The client may then read nothing for any time, within the [memory limits](super::stalled).
+    pub fn set_endless(&mut self, call: Call) {
         let Some(slot) = self.find(call.connection) else { return };
-        let now = self.now();
-        let connection = &mut self.connections[slot];
-        connection.expendable_since = Some(now);
-        if let (ConnectionProtocol::Grpc(grpc), GrpcCallLocator::Stream(id)) = (&mut connection.protocol, call.id) {
-            grpc.http().set_expendable(id);
+        let request = match (call.id, self.local(call).map(|local| local.parent)) {
+            (GrpcCallLocator::Stream(id), _) => RequestId::Stream(id),
+            (_, Some(OriginatingClientRequest::Exchange(exchange))) => exchange.request,
+            // A nested call has no client of its own.
+            _ => return,
+        };
+        match (&mut self.connections[slot].protocol, request) {
+            (ConnectionProtocol::Grpc(grpc), RequestId::Stream(id)) => grpc.http().set_endless(id),
+            (ConnectionProtocol::Http1(http1), RequestId::Number(_)) => http1.connection.set_endless(),
+            _ => {}
         }
+    }
+
+    /// Marks an endless call that the shutdown ends, and that its client resumes elsewhere. The shutdown does not wait
+    /// for a client that has stopped reading it.
+    pub fn set_expendable(&mut self, call: Call) {
+        if let Some(slot) = self.find(call.connection) {
+            self.connections[slot].expendable_since = Some(self.now);
+        }
+    }
+
+    /// Whether responses take so much memory that producers should keep their messages short.
+    pub fn prefers_short_messages(&self) -> bool {
+        self.memory.committed() > self.memory.limits().responses / limits::NET_SHORT_MESSAGES_PART
     }
 
     /// The bytes buffered for all clients: received but not dispatched, queued, or waiting to be sent.
@@ -348,11 +366,6 @@ impl Net {
             return None;
         }
         Some(self.memory.reserve(bytes))
-    }
-
-    /// Reserves `bytes` unconditionally, for response data that the caller already buffers.
-    pub fn force_reserve(&self, bytes: usize) -> ResponseMemoryPermit {
-        self.memory.reserve(bytes)
     }
 
     /// Adds a connection.
@@ -449,6 +462,16 @@ impl Net {
             self.memory.wait(call);
         }
         Some(event)
+    }
+
+    /// Reserves memory for a response part that the task of an in-process call has taken, and is passing on.
+    pub(super) fn reserve_taken(&mut self, call: Call, bytes: usize) -> ResponseMemoryPermit {
+        if let GrpcCallLocator::Local(id) = call.id
+            && let Some(local) = self.locals.get_mut(id)
+        {
+            local.taken = bytes;
+        }
+        self.memory.reserve(bytes)
     }
 
     /// Runs a send operation on a call, and updates the memory accounting.

@@ -9,8 +9,8 @@
 //! scans; further ones wait in their `scan_queue`.
 
 use super::scan_queue::ScanTickets;
-use crate::limits::SNAPSHOT_CACHE_BYTES;
 use crate::limits::backup::{BACKUP_CACHE_PART, SCAN_VALUES_BYTES, SCANS_RUNNING_MAX};
+use crate::limits::{JSON_STALLED_BUFFERS_PART, SNAPSHOT_CACHE_BYTES};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -24,6 +24,8 @@ pub struct ReadMemoryBudget {
 struct ReadMemoryBudgetState {
     max: usize,
     used: AtomicUsize,
+    /// The part of `used` that is kept for clients that have stopped reading.
+    stalled: AtomicUsize,
     /// Whether a read is currently overdrawing the budget.
     exceeded: AtomicBool,
     /// By [`ScanKind`].
@@ -66,6 +68,19 @@ pub struct ReadMemoryReservation {
     exceeds: bool,
 }
 
+/// Counts a reservation among those of stalled clients, until it is dropped.
+#[derive(Debug)]
+pub struct StalledReservation {
+    shared: Arc<ReadMemoryBudgetState>,
+    bytes: usize,
+}
+
+impl Drop for StalledReservation {
+    fn drop(&mut self) {
+        self.shared.stalled.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 impl ReadMemoryBudget {
     /// Creates a read memory budget of `max` bytes.
     pub fn new(max: usize) -> ReadMemoryBudget {
@@ -74,6 +89,7 @@ impl ReadMemoryBudget {
             shared: Arc::new(ReadMemoryBudgetState {
                 max,
                 used: AtomicUsize::new(0),
+                stalled: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
                 scans: [ScanTickets::new(running_max), ScanTickets::new(running_max)],
             }),
@@ -134,6 +150,15 @@ impl ReadMemoryReservation {
         }
         self.bytes += bytes;
         MemoryReserveResult::Granted
+    }
+
+    /// Asks to keep this reservation for a client that has stopped reading. `None` if such clients keep too much.
+    pub fn keep_stalled(&self) -> Option<StalledReservation> {
+        let (shared, bytes) = (self.shared.clone(), self.bytes);
+        let fits = |kept: usize| kept == 0 || kept + bytes <= shared.max / JSON_STALLED_BUFFERS_PART;
+        let add = |kept: usize| fits(kept).then_some(kept + bytes);
+        let added = shared.stalled.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        added.is_ok().then(|| StalledReservation { shared, bytes })
     }
 
     /// Shrinks this memory reservation to `bytes`.

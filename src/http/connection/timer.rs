@@ -69,23 +69,24 @@ impl Connection {
         waits.map(|(_, stream)| stream.progressed).chain(output).min()
     }
 
-    /// Resets stalled streams, and closes the connection if the peer reads nothing at all.
+    /// Resets stalled streams, and closes the connection if the peer reads nothing at all. Endless streams wait.
     fn expire(&mut self, now: Duration) {
         let stall = self.config.stall;
         if self.stalled_since().is_none_or(|since| now < since + stall) {
             return;
         }
-        if !self.output.is_empty() && now >= self.output_since + stall {
+        if !self.output.is_empty() && now >= self.output_since + stall && !self.has_endless() {
             return self.end(CloseReason::Stalled);
         }
         let expired: Vec<_> = self
             .streams
             .iter_mut()
+            .filter(|(_, stream)| !stream.is_endless)
             .filter(|(_, stream)| (stream.queued > 0 || stream.wants_writable) && now >= stream.progressed + stall)
             .map(|(key, stream)| (key, stream.remote_open))
             .collect();
         for (stream, is_bidirectional) in expired {
-            // etcd's Go client resumes a stream's watches after INTERNAL_ERROR, but ends them all after CANCEL.
+            // A client that is still sending would take CANCEL for its own cancellation, and not resume the stream.
             let code = match is_bidirectional {
                 true => ErrorCode::INTERNAL_ERROR,
                 false => ErrorCode::CANCEL,
@@ -110,16 +111,22 @@ impl Connection {
         frame::write_ping(output, 0, &DRAIN_PING);
     }
 
-    /// Marks a stream whose remaining output a shutdown need not wait for.
-    pub fn set_expendable(&mut self, stream: StreamKey) {
+    /// Marks a stream whose response lasts until the client cancels it. The stall timeout applies neither to it nor to
+    /// its connection, so the driver must bound their memory.
+    pub fn set_endless(&mut self, stream: StreamKey) {
         if let Some(stream) = self.streams.get_mut(stream) {
-            stream.is_expendable = true;
+            stream.is_endless = true;
         }
     }
 
-    /// Whether every open stream is marked so.
-    pub fn is_expendable(&mut self) -> bool {
-        self.streams.iter_mut().all(|(_, stream)| stream.is_expendable)
+    /// Whether any open stream is endless.
+    pub fn has_endless(&mut self) -> bool {
+        self.streams.iter_mut().any(|(_, stream)| stream.is_endless)
+    }
+
+    /// Whether every open stream is endless.
+    pub fn has_only_endless(&mut self) -> bool {
+        self.streams.iter_mut().all(|(_, stream)| stream.is_endless)
     }
 
     pub(super) fn on_ping_ack(&mut self, payload: &[u8; 8]) {

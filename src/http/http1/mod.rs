@@ -84,6 +84,8 @@ pub struct Connection {
     keep_alive: bool,
     /// The connection was upgraded to another protocol, so input is no longer parsed here.
     is_switched: bool,
+    /// The current response lasts until the client disconnects.
+    is_endless: bool,
     pipeline: PipelineState,
     /// Bytes of the chunk begun by [`Connection::begin_chunk`] that are still to come.
     chunk_left: usize,
@@ -107,6 +109,7 @@ impl Connection {
             is_http10: false,
             keep_alive: true,
             is_switched: false,
+            is_endless: false,
             pipeline: PipelineState::Paused,
             chunk_left: 0,
             closed: false,
@@ -391,6 +394,7 @@ impl Connection {
             ResponseState::Idle
         };
         self.head_since = self.now;
+        self.is_endless = false;
         self.pipeline = PipelineState::Paused;
         if !self.keep_alive {
             self.end();
@@ -451,6 +455,17 @@ impl Connection {
         self.response == ResponseState::Idle && self.body.is_none() && self.output.is_empty()
     }
 
+    /// Marks the current response as one that lasts until the client disconnects. The stall timeout does not apply to
+    /// it, so the driver must bound its memory.
+    pub fn set_endless(&mut self) {
+        self.is_endless = true;
+    }
+
+    /// Whether an endless response is in progress.
+    pub fn is_endless(&self) -> bool {
+        self.is_endless && !self.closed
+    }
+
     /// Closes the connection after the current request.
     pub fn shutdown(&mut self) {
         self.keep_alive = false;
@@ -467,7 +482,7 @@ impl Connection {
             && !self.input.is_empty()
             && now >= self.head_since + Duration::from_secs(HTTP1_HEAD_SECONDS);
         let is_unread = !self.output.is_empty() && now >= self.output_since + Duration::from_secs(HTTP_STALL_SECONDS);
-        if is_slow || is_unread {
+        if is_slow || is_unread && !self.is_endless {
             self.end();
         }
         if self.is_paused() && !self.is_switched && now >= self.head_since + HTTP1_PIPELINE_PAUSE {

@@ -508,6 +508,11 @@ impl WatchEventBatch {
             || self.expected_bytes > 0 && total >= self.bounds.bytes / part
     }
 
+    /// Sets the size at which this batch and later ones end.
+    pub fn set_bytes_max(&mut self, bytes: usize) {
+        self.bounds.bytes = bytes;
+    }
+
     /// Whether the batch has few records. If it is full nevertheless, they are large.
     pub fn has_few_records(&self) -> bool {
         self.records <= limits::WATCH_LARGE_BATCH_RECORDS

@@ -69,6 +69,12 @@ pub trait WatchResponseSink {
         false
     }
 
+    /// Whether unread responses take much memory. A client that stops reading keeps the rest of one message buffered,
+    /// so unsynced watches then get short ones.
+    fn prefers_short_messages(&self) -> bool {
+        false
+    }
+
     /// Sends a watch response. Responses to requests, one per request, are sent even if the stream is full, so no
     /// requests may be read from a full stream.
     fn send(&mut self, stream: StreamId, message: Message<'_>);

@@ -147,7 +147,12 @@ impl Net {
         let connection = &mut self.connections[slot];
         let has_capacity = match (&mut connection.protocol, exchange.request) {
             (ConnectionProtocol::Grpc(grpc), RequestId::Stream(id)) => {
-                !grpc.http().is_open(id) || grpc.capacity(id) > 0
+                let has_capacity = !grpc.http().is_open(id) || grpc.capacity(id) > 0;
+                if !has_capacity {
+                    // From now on the stream counts as stalled, even if its queue is empty.
+                    grpc.http().notify_writable(id);
+                }
+                has_capacity
             }
             _ => connection.memory_usage().responses < limits::HTTP_OUTPUT_BYTES,
         };

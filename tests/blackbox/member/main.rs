@@ -48,6 +48,7 @@ mod small_budget;
 mod soak;
 mod spans;
 mod stalled_disk;
+mod stalled_watchers;
 mod start_failures;
 mod stored_formats;
 mod stored_reads;

@@ -122,13 +122,22 @@ impl Channel {
 
     /// Connects with TLS.
     pub async fn connect_with_tls(address: &str, client: &Arc<ClientConfig>) -> io::Result<Self> {
+        Self::connect_with_tls_and_window(address, client, STREAM_WINDOW).await
+    }
+
+    /// Connects with TLS, and with this flow-control window for a stream.
+    pub async fn connect_with_tls_and_window(
+        address: &str,
+        client: &Arc<ClientConfig>,
+        window: u32,
+    ) -> io::Result<Self> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let host = socket.peer_addr()?.ip();
         let connector = TlsConnector::from(client.clone());
         let http2 = connector.with_alpn(vec![b"h2".to_vec()]);
         let socket = http2.connect(ServerName::from(host), socket).await?;
-        Self::over(socket, format!("https://{address}"), STREAM_WINDOW, CONNECTION_WINDOW).await
+        Self::over(socket, format!("https://{address}"), window, CONNECTION_WINDOW).await
     }
 
     async fn over(

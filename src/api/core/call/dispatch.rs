@@ -170,6 +170,9 @@ impl RequestHandler for ApiCore {
                     ..CallState::new(call, method, now, credentials)
                 });
                 self.metrics.count_started(method);
+                if method.is_endless() {
+                    net.set_endless(call);
+                }
                 if method == Method::Watch {
                     self.watches.open(caller, now, &self.metrics);
                 }

@@ -83,6 +83,10 @@ impl WatchResponseSink for GrpcWatchSink<'_> {
             .is_some_and(|caller| self.net.is_flushing(caller.call))
     }
 
+    fn prefers_short_messages(&self) -> bool {
+        self.net.prefers_short_messages()
+    }
+
     fn send(&mut self, stream: StreamId, message: Message<'_>) {
         let Some(caller) = self.caller(stream) else { return };
         let length = message.length();

@@ -12,13 +12,13 @@ use crate::api::http::response::{AllowedOrigin, Response, respond, start};
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
 use crate::grpc::{Code, Status};
 use crate::http::http1::ResponseError;
-use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
+use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, HTTP_STALL_SECONDS, JSON_BUFFER_WAIT};
 use crate::net::{Connections, HttpExchangeId, InProcessGrpcCall, InProcessResponsePart};
 use crate::proto::json::ProtoToJsonWriter;
 use crate::proto::schema::Schema;
 use crate::reactor::serve;
 use bytes::Bytes;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The JSON around each message of a stream.
 const LINE_START: &str = "{\"result\":";
@@ -49,8 +49,6 @@ pub(super) trait JsonSink {
     /// The buffer of JSON text that has not been sent yet.
     fn out(&mut self) -> &mut String;
 
-    fn connections(&self) -> &Connections<ApiCore>;
-
     /// Sends the buffered JSON text, and waits until the client has read enough of it.
     async fn send_part(&mut self) -> Result<(), StreamError>;
 
@@ -77,7 +75,7 @@ pub(super) trait JsonSink {
             };
             left = left.saturating_sub(part.len());
             // While waiting for the client, this response part counts against the memory budget as if still queued.
-            let _held = self.connections().with(|_, net| net.force_reserve(part.len()));
+            let _held = call.reserve_taken(part.len());
             for piece in part.chunks(API_PART_BYTES) {
                 writer.feed(piece, self.out());
                 if self.out().len() >= API_PART_BYTES {
@@ -171,20 +169,44 @@ impl HttpResponseWriter {
         while message.len() < length {
             message.extend_from_slice(&next_part(call).await?);
         }
-        if is_long {
-            let mut total = 0;
-            let count = async |text: &str| {
-                total += text.len();
-                serve::yield_now().await;
-                Ok(())
-            };
-            write_line(schema, &message, count).await?;
-            self.begin()?;
-            self.connections
-                .with(|_, net| net.begin_response_chunk(self.exchange, total))?;
+        if !is_long {
+            return write_line(schema, &message, async |text| self.send(text).await).await;
         }
+        let mut total = 0;
+        let count = async |text: &str| {
+            total += text.len();
+            serve::yield_now().await;
+            Ok(())
+        };
+        write_line(schema, &message, count).await?;
+        self.begin()?;
+        self.connections
+            .with(|_, net| net.begin_response_chunk(self.exchange, total))?;
         // From here on only the connection can fail, so the HTTP chunk cannot be left incomplete.
-        write_line(schema, &message, async |text| self.send(text).await).await
+        write_line(schema, &message, async |text| {
+            self.send_buffered(text, &mut grant).await
+        })
+        .await
+    }
+
+    /// Sends a part of a message that `grant` buffers. Watches have no stall timeout, so this gives up on a stalled
+    /// client if such clients would otherwise keep the memory from reads.
+    async fn send_buffered(&self, text: &str, grant: &mut ReadMemoryReservation) -> Result<(), StreamError> {
+        self.connections
+            .with(|_, net| net.send_response_part(self.exchange, text.as_bytes()))?;
+        let (stall, mut kept) = (Duration::from_secs(HTTP_STALL_SECONDS), None);
+        while (serve::timeout(stall, drained(&self.connections, self.exchange)).await).is_none() {
+            grant.end_overdraft();
+            kept = kept.or_else(|| grant.keep_stalled());
+            if kept.is_none() {
+                tracing::warn!(
+                    "closed connection to a JSON client that is not reading: buffered messages exceed their share of \
+                     --memory-budget"
+                );
+                return Err(StreamError::Aborted);
+            }
+        }
+        Ok(())
     }
 
     fn begin(&mut self) -> Result<(), ResponseError> {
@@ -232,10 +254,6 @@ impl HttpResponseWriter {
 impl JsonSink for HttpResponseWriter {
     fn out(&mut self) -> &mut String {
         &mut self.out
-    }
-
-    fn connections(&self) -> &Connections<ApiCore> {
-        &self.connections
     }
 
     async fn send_part(&mut self) -> Result<(), StreamError> {

@@ -341,10 +341,6 @@ impl JsonSink for UpgradedConnection {
         &mut self.out
     }
 
-    fn connections(&self) -> &Connections<ApiCore> {
-        &self.connections
-    }
-
     async fn send_part(&mut self) -> Result<(), StreamError> {
         self.send_text(false).await
     }

@@ -1,7 +1,7 @@
 //! Event delivery: sends new events to the synced watches, lets unsynced ones catch up, and reports progress.
 
 use crate::flow::Flow;
-use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SLICE_BYTES};
+use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SHORT_BATCH_BYTES, WATCH_SLICE_BYTES};
 use crate::mvcc::view::View;
 use crate::mvcc::watch::batch::{EventBatchProgress, EventBatchStage, EventCollectionInputs, WatchEventBatch};
 use crate::mvcc::watch::hub::{SameRevisionWatches, WatchHub};
@@ -206,6 +206,10 @@ impl WatchHub {
                 .spare
                 .take()
                 .unwrap_or_else(|| WatchEventBatch::new(next, self.bounds));
+            batch.set_bytes_max(match context.sink.prefers_short_messages() {
+                true => self.bounds.bytes.min(WATCH_SHORT_BATCH_BYTES),
+                false => self.bounds.bytes,
+            });
             batch.restart(next, until, self.next_serial);
             return Some((group, batch));
         }
