@@ -12,6 +12,7 @@ mod catching_up;
 mod client;
 mod cluster_faults;
 mod cluster_features;
+mod combined;
 mod compacted;
 mod compaction_hashes;
 mod conversion;

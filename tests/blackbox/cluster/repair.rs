@@ -1,7 +1,7 @@
 //! A member with corrupt files repairs itself from its peers, while the others take writes.
 
 mod medium;
-mod random;
+pub mod random;
 
 use crate::support::cluster::Cluster;
 use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, fill, flip_bit};

@@ -67,7 +67,7 @@ async fn write(addresses: Vec<String>, writer: usize, targets: &Targets, slowest
 }
 
 /// Flips a bit, zeroes a sector or copies a block, at a place of the page file or the WAL that is not empty.
-fn corrupt(server: &Server, random: &mut SeededRng) -> Option<String> {
+pub fn corrupt(server: &Server, random: &mut SeededRng) -> Option<String> {
     let segments = wal_files(server, ".wal");
     let path = match random.below(4) {
         0 | 1 => page_file(server),
@@ -92,7 +92,7 @@ fn corrupt(server: &Server, random: &mut SeededRng) -> Option<String> {
 }
 
 /// Waits for a whole pass of the scrubber that finds nothing.
-async fn await_clean_pass(server: &Server) {
+pub async fn await_clean_pass(server: &Server) {
     let mut unchanged: Option<(String, f64)> = None;
     let is_clean = async || {
         let metrics = server.http_body("/metrics").ok().filter(|_| is_ready(server));
