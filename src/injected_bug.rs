@@ -28,6 +28,10 @@ pub enum ServerBug {
     SendsBeforePersist,
     /// A follower that finds the leader's process gone starts an election without a pre-vote.
     SkipsPreVote,
+    /// A vote takes two syncs in a row, and the election timeout runs meanwhile.
+    SlowVotes,
+    /// A leader hands over after a WAL write of an election timeout, however slow its followers are.
+    HandsOverEarly,
     /// A leader counts the receipts of a follower with a stalled disk as acknowledgements.
     CountsReceipts,
     /// A member passes on, and a leader appends, proposals that are bound to another term.

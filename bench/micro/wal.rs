@@ -51,7 +51,7 @@ impl WalFixture {
             rest: MemoryDisk::new(),
             written: Vec::new(),
         };
-        let options = Options::new(0x5eed, 0..3);
+        let options = Options::new(0x5eed, 0..ringd::wal::TOKENS);
         let writer = create(&mut disk, Path::new("/wal"), Metadata::default(), options).expect("a new log");
         WalFixture {
             disk,

@@ -12,6 +12,7 @@ mod catch_up;
 mod conf_changes;
 mod elections;
 mod lost_log;
+mod slow_votes;
 mod stalled_disk;
 pub mod status;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_MESSAGES_MAX, RAFT_ME
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
+use slow_votes::VoteGrace;
 use std::collections::VecDeque;
 
 /// The quorum size for `voters` voters.
@@ -112,6 +114,7 @@ pub struct Node {
     voted: (u64, u64),
     /// The number of the last `Ready` that changed them.
     voted_in: u64,
+    vote_grace: VoteGrace,
     /// Whether the cluster feature `failover` is in use.
     uses_failover: bool,
     is_disk_stalled: bool,
@@ -161,6 +164,7 @@ impl Node {
             deferred_changes: VecDeque::new(),
             voted,
             voted_in: 0,
+            vote_grace: VoteGrace::default(),
             uses_failover: false,
             is_disk_stalled: false,
             held_acknowledgement: None,
@@ -185,7 +189,7 @@ impl Node {
         let raft = &self.raw.raft;
         let would_campaign =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        if would_campaign && !self.is_log_complete() {
+        if self.waits_for_votes(would_campaign) || would_campaign && !self.is_log_complete() {
             return;
         }
         let successor = self.successor();
@@ -422,6 +426,7 @@ impl Node {
         let voted = (self.raw.raft.term, self.raw.raft.vote);
         if std::mem::replace(&mut self.voted, voted) != voted {
             self.voted_in = ready.number();
+            self.on_vote_changed();
         }
         let oldest = self.unpersisted.front().map_or(ready.number(), |batch| batch.number);
         let term_is_persisted = self.voted_in < oldest;

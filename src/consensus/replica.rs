@@ -3,7 +3,7 @@
 //!
 //! Sans-IO: driven by `pump` and `completed` over any `Disk`. It guarantees:
 //!
-//! * Batches become durable in raft's order.
+//! * Batches become durable in raft's order, and are reported once the term file has their term too (safety rule 40).
 //! * `next_committed` returns an entry only once it is committed, and durable locally unless the disk is stalled.
 //! * A new commit index alone causes no write. It is written with the next batch, or by `save_commit` before a
 //!   checkpoint (safety rule 5).
@@ -31,16 +31,18 @@ pub struct Replica {
     identity: Identity,
     node: Node,
     wal: wal::Writer,
-    /// The WAL ticket of each batch that is not yet reported to raft as persisted.
-    waiting: VecDeque<wal::AppendDurabilityTicket>,
+    /// The WAL ticket and the term of each batch that is not yet reported to raft as persisted.
+    waiting: VecDeque<(wal::AppendDurabilityTicket, u64)>,
     /// A hard state that need not be durable yet and is written with the next WAL batch.
     lazy_state: Option<HardState>,
     /// When the in-flight WAL write was submitted.
     writing_since: Option<Duration>,
     /// Whether the in-flight WAL write was logged as slow.
     is_slow: bool,
-    /// When a WAL batch last became durable, or none was waiting.
+    /// When the WAL last completed an operation that batches wait for, or none was waiting.
     progressed_at: Duration,
+    /// Whether it has completed one since the last `pump`.
+    has_progressed: bool,
     group_commits: WalGroupCommitStats,
     reader: WalReader,
     recovery_bytes: usize,
@@ -107,6 +109,7 @@ impl Replica {
                 writing_since: None,
                 is_slow: false,
                 progressed_at: Duration::ZERO,
+                has_progressed: false,
                 group_commits: WalGroupCommitStats::default(),
                 reader: WalReader::new(options.read_token),
                 recovery_bytes,
@@ -166,7 +169,7 @@ impl Replica {
     /// Writes raft's batches to the WAL and reports the durable ones back, until neither can make progress.
     pub fn pump<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         self.time_writes(now);
-        if self.waiting.is_empty() {
+        if std::mem::take(&mut self.has_progressed) || self.waiting.is_empty() {
             self.progressed_at = now;
         }
         loop {
@@ -175,9 +178,11 @@ impl Replica {
             }
             self.wal.submit(disk, now);
             self.time_writes(now);
-            let durable = self.wal.durable();
             let before = self.waiting.len();
-            while self.waiting.front().is_some_and(|ticket| *ticket <= durable) {
+            while let Some(&(ticket, term)) = self.waiting.front()
+                && ticket <= self.wal.durable()
+                && self.wal.has_recorded_term(term)
+            {
                 self.waiting.pop_front();
                 self.progressed_at = now;
                 self.node.persisted();
@@ -215,8 +220,8 @@ impl Replica {
             .map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 
-    /// How long batches have waited without any becoming durable, because the disk is stalled or has no space for the
-    /// next segment.
+    /// How long batches have waited without the WAL completing anything for them, because the disk is stalled or has
+    /// no space for the next segment.
     pub fn stalled_for(&self, now: Duration) -> Duration {
         match self.waiting.is_empty() {
             true => Duration::ZERO,
@@ -235,13 +240,13 @@ impl Replica {
         }
         if batch.entries.is_empty() && !batch.must_sync {
             // This batch need not be durable, but raft expects its batches reported in order.
-            self.waiting
-                .push_back(self.waiting.back().copied().unwrap_or(self.wal.durable()));
-            return;
+            let ticket = self.waiting.back().map_or(self.wal.durable(), |(ticket, _)| *ticket);
+            return self.waiting.push_back((ticket, self.node.term()));
         }
         let entries = batch.entries.into_iter().map(to_wal);
         let state = self.lazy_state.take().map(|state| wal_state(&state));
-        self.waiting.push_back(self.wal.append(entries, state.as_ref()));
+        let ticket = self.wal.append(entries, state.as_ref());
+        self.waiting.push_back((ticket, self.node.term()));
     }
 
     /// Appends the deferred commit index, if any, to the WAL. Returns the sync ticket that completes once it is
@@ -287,6 +292,7 @@ impl Replica {
 
     /// Handles the completion of a WAL operation. An error is fatal.
     pub fn completed(&mut self, token: u64, result: Result<DiskOpOutcome, DiskError>) -> Result<(), ReplicaError> {
+        self.has_progressed |= self.wal.is_log_operation(token);
         if self.reader.owns(token) {
             self.reader.completed(&mut self.node, result);
         } else if let Some(batch) = self.wal.completed(token, result)? {
@@ -516,6 +522,35 @@ mod tests {
         assert!(ticket > before);
         settle(&mut replica, &mut disk);
         assert!(replica.wal().durable() >= ticket);
+    }
+
+    /// The WAL has the term already, as after a crash between its batch and the term file's sync.
+    #[test]
+    fn rule_40_nothing_is_reported_as_persisted_before_the_term_file_has_its_term() {
+        let mut disk = FaultyDisk::new(1);
+        make_directories(&mut disk);
+        let (mut replica, _) = start(&mut disk, &AppliedState::default());
+        let (member, directory) = (Path::new("/data/member"), Path::new("/data/member/wal"));
+        let tracker = wal::NewestSegmentFile::open(&mut disk, member, directory).unwrap();
+        replica.wal().track(tracker);
+        replica.node().propose(vec!["a".into()]);
+        // The term file's operations complete last.
+        let (mut completions, term_token) = (Vec::new(), wal::TOKENS - 1);
+        while committed(&mut replica).is_empty() {
+            replica.pump(&mut disk, Duration::ZERO);
+            if disk.in_flight() > 0 {
+                disk.wait(&mut completions);
+            }
+            completions.sort_by_key(|completion| std::cmp::Reverse(completion.token));
+            let is_last = disk.in_flight() == 0;
+            if let Some(completion) = completions.pop_if(|completion| is_last || completion.token != term_token) {
+                replica.completed(completion.token, completion.result).unwrap();
+            }
+        }
+        for seed in 0..16 {
+            let stored = wal::StoredTerm::read(&mut disk.after_power_cut(seed), directory).unwrap();
+            assert_eq!(stored.map(|stored| stored.term), Some(replica.node().term()));
+        }
     }
 
     #[test]

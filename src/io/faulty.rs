@@ -78,6 +78,7 @@ pub struct FaultyDisk {
     in_flight: Vec<InFlightDiskOp>,
     now_us: u64,
     delay_us: Range<u64>,
+    sync_delay_us: u64,
     faults: Vec<DiskFaultRule>,
     syncs_lie: bool,
     barriers_lie: bool,
@@ -96,6 +97,7 @@ impl FaultyDisk {
             in_flight: Vec::new(),
             now_us: 0,
             delay_us: 0..1,
+            sync_delay_us: 0,
             faults: Vec::new(),
             syncs_lie: false,
             barriers_lie: false,
@@ -109,6 +111,11 @@ impl FaultyDisk {
     pub fn set_delay_us(&mut self, delay_us: Range<u64>) {
         assert!(!delay_us.is_empty());
         self.delay_us = delay_us;
+    }
+
+    /// Sets how much longer than other operations future syncs and durable writes take.
+    pub fn set_sync_delay_us(&mut self, sync_delay_us: u64) {
+        self.sync_delay_us = sync_delay_us;
     }
 
     /// Moves the clock, never backwards.
@@ -530,10 +537,16 @@ impl Disk for FaultyDisk {
             self.violations.push(self.event(token, &operation));
         }
         let span = self.delay_us.end - self.delay_us.start;
+        let sync_us = match operation {
+            Operation::Write { durable: true, .. } | Operation::Sync { .. } | Operation::SyncDirectory { .. } => {
+                self.sync_delay_us
+            }
+            _ => 0,
+        };
         self.in_flight.push(InFlightDiskOp {
             token,
             operation,
-            due_us: self.now_us + self.delay_us.start + self.random.below(span),
+            due_us: self.now_us + self.delay_us.start + self.random.below(span) + sync_us,
             order: self.random.bits(),
             covered: self.medium.now(),
         });

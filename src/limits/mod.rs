@@ -555,6 +555,12 @@ pub const LEADER_LOSS_TURN: std::time::Duration = std::time::Duration::from_mill
 /// How long such a voter grants pre-votes before it follows that leader again, and how long any member may be without a
 /// leader before it refuses the calls that require one.
 pub const LEADER_LOSS_WINDOW: std::time::Duration = std::time::Duration::from_millis(200);
+/// The most election timeouts that a member adds to its own while it waits for votes from slow disks.
+pub const VOTE_GRACE_ELECTIONS_MAX: usize = 3;
+/// The syncs in a row that a change of leader takes: the candidate's vote, the voters', and the new leader's entry.
+pub const HANDOVER_SYNCS: u32 = 3;
+/// The most election timeouts that a leader with a stalled WAL assumes each of those syncs to take.
+pub const HANDOVER_SYNC_ELECTIONS_MAX: u32 = 2;
 /// Ticks for which a follower waits for the leader to turn on the cluster features, before it proposes them itself.
 pub const FEATURE_REPAIR_TICKS: u32 = 30;
 /// Entries that a member with a stalled WAL write receives and applies beyond its last durable one.

@@ -68,7 +68,7 @@ pub struct Options {
 }
 
 /// How many disk request IDs (tokens) a WAL writer needs.
-pub const TOKENS: u64 = 3;
+pub const TOKENS: u64 = 4;
 
 impl Options {
     /// The default options, given a random `mark_key` and the writer's I/O request IDs.

@@ -1,11 +1,13 @@
 //! A second copy of the member's IDs and term, in the name of an empty file beside the segments (safety rule 40).
 //!
-//! It is durable before the WAL batch that has the term. A member whose WAL is corrupt thus knows the last term in
-//! which it can have voted or acknowledged anything. The name ends with `.tmp`, so that older releases, which would let
-//! the copy go out of date, delete it at startup.
+//! It is durable before the member sends a vote or an acknowledgement of that term. A member whose WAL is corrupt thus
+//! knows the last term in which it can have promised anything. It is written while the WAL batch with that term is, so
+//! that a vote takes the time of one sync. The name ends with `.tmp`, so that older releases, which would let the copy
+//! go out of date, delete it at startup.
 
+use super::name_file::NameFile;
 use super::record::Metadata;
-use crate::io::disk::{Disk, DiskError};
+use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::path::Path;
 
 const PREFIX: &str = "term-";
@@ -50,5 +52,74 @@ impl StoredTerm {
             can_be_spared: number()? == 1,
         };
         (stored.file_name() == name).then_some(stored)
+    }
+}
+
+/// Keeps the term file up to date, one disk operation at a time.
+#[derive(Debug)]
+pub(super) struct TermFileWriter {
+    file: NameFile,
+    /// The file's content once the latest update completes.
+    wanted: Option<StoredTerm>,
+    /// No crash leaves a file with a lower term.
+    durable_term: u64,
+    is_in_flight: bool,
+    pub can_be_spared: bool,
+}
+
+impl TermFileWriter {
+    /// Continues from the file that startup has found in the WAL's `directory`, which recovery syncs.
+    pub fn new(directory: &Path, found: Option<StoredTerm>) -> TermFileWriter {
+        TermFileWriter {
+            file: NameFile::new(directory, found.map(StoredTerm::file_name), true),
+            wanted: found,
+            durable_term: found.map_or(0, |found| found.term),
+            is_in_flight: false,
+            can_be_spared: found.is_some_and(|found| found.can_be_spared),
+        }
+    }
+
+    pub fn durable_term(&self) -> u64 {
+        self.durable_term
+    }
+
+    pub fn is_updating(&self) -> bool {
+        self.file.is_updating()
+    }
+
+    pub fn is_in_flight(&self) -> bool {
+        self.is_in_flight
+    }
+
+    /// The next disk operation that records `term`, which the caller must submit.
+    pub fn next_operation(&mut self, metadata: Metadata, term: u64) -> Option<Operation> {
+        if self.is_in_flight {
+            return None;
+        }
+        let wanted = StoredTerm {
+            metadata,
+            term,
+            can_be_spared: self.can_be_spared,
+        };
+        if !self.file.is_updating() && self.wanted.replace(wanted) != Some(wanted) {
+            // The file is ahead of the WAL if a crash has interrupted the batch with its term.
+            self.durable_term = self.durable_term.min(term);
+            self.file.set(wanted.file_name());
+        }
+        let operation = self.file.next_operation();
+        self.is_in_flight = operation.is_some();
+        operation
+    }
+
+    /// Handles the completion of the operation from `next_operation`.
+    pub fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), DiskError> {
+        self.is_in_flight = false;
+        if let Some(error) = self.file.completed(result)? {
+            tracing::warn!(%error, "failed to save a copy of the term; a corrupt WAL could not be repaired");
+        }
+        if let Some(wanted) = self.wanted.filter(|_| !self.file.is_updating()) {
+            self.durable_term = wanted.term;
+        }
+        Ok(())
     }
 }

@@ -13,7 +13,7 @@ use super::frame::BatchMarkerSecret;
 use super::name_file::NameFile;
 use super::record::{Metadata, RecordKind};
 use super::segment::{ActiveSegment, SegmentName, scan};
-use super::term_file::StoredTerm;
+use super::term_file::{StoredTerm, TermFileWriter};
 use crate::io::buffer::ALIGNMENT;
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
 use std::convert::Infallible;
@@ -158,9 +158,7 @@ pub struct NewestSegmentFile {
     file: NameFile,
     /// The segment that the file names once the latest update completes.
     tracked: Option<NewestSegmentMarkerName>,
-    term_file: NameFile,
-    term: Option<StoredTerm>,
-    can_be_spared: bool,
+    pub(super) term_file: TermFileWriter,
 }
 
 impl NewestSegmentFile {
@@ -179,14 +177,8 @@ impl NewestSegmentFile {
         Ok(NewestSegmentFile {
             file: NameFile::new(directory, tracked.map(NewestSegmentMarkerName::file_name), false),
             tracked,
-            term_file: NameFile::new(wal, term.map(StoredTerm::file_name), true),
-            term,
-            can_be_spared: term.is_some_and(|term| term.can_be_spared),
+            term_file: TermFileWriter::new(wal, term),
         })
-    }
-
-    pub(super) fn set_can_be_spared(&mut self, can_be_spared: bool) {
-        self.can_be_spared = can_be_spared;
     }
 
     /// The number of the segment that a file among `names` tracks; 0 if none does.
@@ -194,42 +186,24 @@ impl NewestSegmentFile {
         NewestSegmentMarkerName::among(names).map_or(0, |tracked| tracked.segment.sequence)
     }
 
-    /// The next disk operation that records `active` as the newest WAL segment, or the highest queued `term`. It has to
-    /// complete before a batch may be written to `active`, whose own name is already durable.
-    pub(super) fn next_operation(
-        &mut self,
-        active: &ActiveSegment,
-        metadata: Metadata,
-        term: u64,
-    ) -> Option<Operation> {
-        let term = StoredTerm {
-            metadata,
-            term,
-            can_be_spared: self.can_be_spared,
-        };
-        if !self.file.is_updating() && !self.term_file.is_updating() {
-            let newest = active.key.map(|key| NewestSegmentMarkerName::new(active.name, key));
-            if let Some(newest) = newest.filter(|_| newest != self.tracked) {
-                self.tracked = Some(newest);
-                self.file.set(newest.file_name());
-            } else if self.term.replace(term) != Some(term) {
-                self.term_file.set(term.file_name());
-            }
+    /// The next disk operation that records `active` as the newest WAL segment. It has to complete before a batch may
+    /// be written to `active`, whose own name is already durable.
+    pub(super) fn next_operation(&mut self, active: &ActiveSegment) -> Option<Operation> {
+        let newest = active.key.map(|key| NewestSegmentMarkerName::new(active.name, key));
+        if let Some(newest) = newest.filter(|_| newest != self.tracked && !self.file.is_updating()) {
+            self.tracked = Some(newest);
+            self.file.set(newest.file_name());
         }
-        self.file.next_operation().or_else(|| self.term_file.next_operation())
+        self.file.next_operation()
     }
 
     /// Handles the completion of the operation from `next_operation`.
     pub(super) fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
-        if self.file.is_updating() {
-            if let Some(error) = self.file.completed(result)? {
-                tracing::warn!(
-                    %error,
-                    "failed to save which WAL segment is the newest; startup would not detect the loss of that segment"
-                );
-            }
-        } else if let Some(error) = self.term_file.completed(result)? {
-            tracing::warn!(%error, "failed to save a copy of the term; a corrupt WAL could not be repaired");
+        if let Some(error) = self.file.completed(result)? {
+            tracing::warn!(
+                %error,
+                "failed to save which WAL segment is the newest; startup would not detect the loss of that segment"
+            );
         }
         Ok(())
     }

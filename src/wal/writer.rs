@@ -23,7 +23,9 @@ use super::readback::{AsyncWalEntryReader, EntryOffsetIndex};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::recycle::SegmentRecycling;
 use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
+use super::term_file::TermFileWriter;
 use super::{Error, NewestSegmentFile, Options, TOKENS};
+use crate::injected_bug::is_injected;
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
@@ -71,7 +73,7 @@ struct QueuedRecord {
     ticket: Option<AppendDurabilityTicket>,
 }
 
-/// The WAL writer's in-flight operation, apart from preallocating, closing and removing segments.
+/// The WAL writer's in-flight operation, apart from the term file, and preallocating, closing and removing segments.
 enum WalWriterIoState {
     Idle,
     Batch {
@@ -91,7 +93,7 @@ enum WalWriterIoState {
         job: Box<SegmentRecycling>,
         submitted: bool,
     },
-    /// An update of the file that records the newest WAL segment, or of the term file.
+    /// An update of the file that records the newest WAL segment.
     Tracking,
     Failed,
 }
@@ -198,7 +200,17 @@ impl Writer {
     pub fn set_can_be_spared(&mut self, can_be_spared: bool) {
         self.tracker
             .iter_mut()
-            .for_each(|tracker| tracker.set_can_be_spared(can_be_spared));
+            .for_each(|tracker| tracker.term_file.can_be_spared = can_be_spared);
+    }
+
+    fn term_file(&self) -> Option<&TermFileWriter> {
+        self.tracker.as_ref().map(|tracker| &tracker.term_file)
+    }
+
+    /// Whether a repair after any crash would know that this member has reached `term`, or be refused. Until then,
+    /// nothing of that term may be promised to a peer, even if its append is durable (safety rule 40).
+    pub fn has_recorded_term(&self, term: u64) -> bool {
+        self.term_file().is_none_or(|file| file.durable_term() >= term)
     }
 
     /// Makes `buffer` the one that batches are written from. A batch that does not fit gets a new buffer.
@@ -276,7 +288,14 @@ impl Writer {
         if self.has_failed() {
             return;
         }
-        self.pump_log(disk);
+        if let Some(tracker) = &mut self.tracker
+            && let Some(operation) = tracker.term_file.next_operation(self.metadata, self.term)
+        {
+            disk.submit(self.options.tokens.start + 3, operation);
+        }
+        if !is_injected!(SlowVotes) || self.has_recorded_term(self.term) {
+            self.pump_log(disk);
+        }
         self.preallocator.pump(disk, now);
         self.housekeeping.pump(disk, now);
     }
@@ -284,6 +303,11 @@ impl Writer {
     /// Whether a completion with this token is the writer's.
     pub fn owns(&self, token: u64) -> bool {
         (self.options.tokens.start..self.options.tokens.start + TOKENS).contains(&token)
+    }
+
+    /// Whether the operation with this token is a batch, or a step that batches wait for, such as a rotation's.
+    pub fn is_log_operation(&self, token: u64) -> bool {
+        token == self.options.tokens.start
     }
 
     /// Handles the completion of one of the writer's operations.
@@ -302,6 +326,9 @@ impl Writer {
                     self.preallocator.on_space_freed();
                 }
                 result.map(|()| None)
+            }
+            3 if let Some(tracker) = &mut self.tracker => {
+                (tracker.term_file.completed(result).map(|()| None)).map_err(Error::from)
             }
             _ => unreachable!("token {token} is not the writer's"),
         };
@@ -329,15 +356,18 @@ impl Writer {
         matches!(self.current, WalWriterIoState::Failed)
     }
 
-    /// Whether all appended records are durable.
+    /// Whether all appended records are durable, and the term file is.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && matches!(self.current, WalWriterIoState::Idle | WalWriterIoState::Failed)
+        let is_updating = self.term_file().is_some_and(TermFileWriter::is_updating);
+        self.queue.is_empty() && (matches!(self.current, WalWriterIoState::Idle) && !is_updating || self.has_failed())
     }
 
     /// The number of operations in flight.
     pub fn in_flight(&self) -> usize {
         let log = !matches!(self.current, WalWriterIoState::Idle | WalWriterIoState::Failed);
-        usize::from(log) + usize::from(self.preallocator.in_flight()) + usize::from(self.housekeeping.in_flight())
+        let term = self.term_file().is_some_and(TermFileWriter::is_in_flight);
+        let all = [log, term, self.preallocator.in_flight(), self.housekeeping.in_flight()];
+        all.into_iter().map(usize::from).sum()
     }
 
     /// The WAL directory.
@@ -462,7 +492,7 @@ impl Writer {
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
         if let (WalWriterIoState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
-            && let Some(operation) = tracker.next_operation(&self.active, self.metadata, self.term)
+            && let Some(operation) = tracker.next_operation(&self.active)
         {
             self.current = WalWriterIoState::Tracking;
             return disk.submit(self.options.tokens.start, operation);

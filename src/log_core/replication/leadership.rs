@@ -1,11 +1,13 @@
 //! Tracks the current leader and performs leadership transfers.
 
 use super::connectivity::ConnectedPeers;
+use super::follower_latency::FollowerLatency;
 use super::leader_change::LeaderChangeEvidence;
 use crate::config::membership::LearnerRole;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::Replica;
-use crate::limits::CORRUPT_ALARM_RETRY_ELECTIONS;
+use crate::injected_bug::is_injected;
+use crate::limits::{CORRUPT_ALARM_RETRY_ELECTIONS, HANDOVER_SYNC_ELECTIONS_MAX, HANDOVER_SYNCS};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
@@ -39,6 +41,7 @@ pub struct Leadership {
     /// Whether this member is the leader and has applied an entry of its own term.
     is_established_leader: bool,
     transfer: Option<LeadershipTransfer>,
+    follower_latency: FollowerLatency,
     /// Since when apply has been waiting for a checkpoint that lacks disk space.
     cannot_apply_since: Option<Duration>,
     /// The transferee of the last attempt to hand over because of corruption, and when the next attempt may start.
@@ -61,6 +64,7 @@ impl Leadership {
             evidence: LeaderChangeEvidence::default(),
             is_established_leader: false,
             transfer: None,
+            follower_latency: FollowerLatency::default(),
             cannot_apply_since: None,
             corruption_transfer: (0, Duration::ZERO),
             shutdown_deadline: None,
@@ -212,11 +216,20 @@ impl Leadership {
     }
 
     /// Transfers leadership if this leader's WAL is stalled while a quorum of followers has persisted more. Heartbeats
-    /// do not wait for the disk, so no follower would notice, yet this leader can't complete any write.
-    pub fn transfer_if_wal_stalled(&self, replica: &mut Replica, now: Duration) {
+    /// do not wait for the disk, so no follower would notice. Call it at every tick.
+    ///
+    /// No write completes during a change of leader, so the stall must exceed the election timeout by the time that the
+    /// change would take on the followers' disks. A leader that is merely slower than slow followers stays.
+    pub fn transfer_if_wal_stalled(&mut self, replica: &mut Replica, now: Duration) {
         let waited = replica.stalled_for(now);
         let node = replica.node();
-        if waited < self.election_timeout || !node.is_leader() || node.transferee().is_some() {
+        let sync = (self.follower_latency.sample(node, now)).min(HANDOVER_SYNC_ELECTIONS_MAX * self.election_timeout);
+        let syncs = if is_injected!(HandsOverEarly) {
+            0
+        } else {
+            HANDOVER_SYNCS
+        };
+        if waited < self.election_timeout + syncs * sync || !node.is_leader() || node.transferee().is_some() {
             return;
         }
         let (persisted, voters) = (node.persisted_index(), node.conf_state().voters.len());

@@ -3,6 +3,7 @@
 pub mod bound_proposals;
 pub mod connectivity;
 pub mod divergence;
+mod follower_latency;
 pub mod incoming;
 pub mod leader_change;
 pub mod leader_loss;

@@ -31,7 +31,7 @@ const SEGMENT: u64 = 32 << 10;
 fn options() -> Options {
     Options {
         segment_bytes: SEGMENT,
-        ..Options::new(0x5eed, 100..103)
+        ..Options::new(0x5eed, 100..100 + super::TOKENS)
     }
 }
 

@@ -158,6 +158,22 @@ fn full_data_disk_or_removed_tracker_file_does_not_stop_the_wal() {
 }
 
 #[test]
+fn rule_40_term_is_recorded_within_one_sync_and_not_reported_before() {
+    const SYNC_US: u64 = 500_000;
+    let mut harness = tracked(1);
+    harness.settle();
+    harness.disk.set_sync_delay_us(SYNC_US);
+    let began_us = harness.disk.now();
+    harness.writer.append([], Some(&state(2, 0)));
+    while !harness.writer.is_idle() {
+        assert!(!harness.writer.has_recorded_term(2) || harness.disk.now() >= began_us + SYNC_US);
+        harness.step().unwrap();
+    }
+    assert!(harness.writer.has_recorded_term(2));
+    assert!(harness.disk.now() < began_us + 2 * SYNC_US);
+}
+
+#[test]
 fn rule_40_term_file_has_each_durable_term_after_any_power_cut() {
     let mut harness = tracked(1);
     for term in 2..5 {

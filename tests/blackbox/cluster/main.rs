@@ -53,6 +53,7 @@ mod repair;
 mod replace;
 mod replace_endpoints;
 mod restarts;
+mod slow_elections;
 mod snapshots;
 mod standby_cluster;
 mod states;

@@ -25,7 +25,7 @@ const METADATA: Metadata = Metadata {
 fn options() -> Options {
     Options {
         segment_bytes: SEGMENT,
-        ..Options::new(0x0123_4567_89ab_cdef, 0..3)
+        ..Options::new(0x0123_4567_89ab_cdef, 0..ringd::wal::TOKENS)
     }
 }
 

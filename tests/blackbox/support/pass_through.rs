@@ -38,6 +38,7 @@ struct FuseInodeTable {
     open: HashMap<u64, Arc<File>>,
     unsynced: BTreeSet<INodeNo>,
     sync_time: Duration,
+    directory_sync_time: Duration,
     opened: u64,
     /// The file, offset and error number of a bad sector.
     bad_sector: Option<(INodeNo, u64, i32)>,
@@ -80,7 +81,7 @@ impl PassThroughFuseMount {
         self.mounted.path()
     }
 
-    /// Makes every later sync take at least this long.
+    /// Makes every later sync of a file take at least this long.
     pub fn delay_syncs(&self, time: Duration) {
         lock(&self.table).sync_time = time;
     }
@@ -89,6 +90,11 @@ impl PassThroughFuseMount {
     pub fn fail_reads(&self, file: &Path, offset: u64, errno: i32) {
         let inode = INodeNo(fs::metadata(file).expect("a file").ino());
         lock(&self.table).bad_sector = Some((inode, offset, errno));
+    }
+
+    /// The same for directories.
+    pub fn delay_directory_syncs(&self, time: Duration) {
+        lock(&self.table).directory_sync_time = time;
     }
 
     /// Answers no request until the result is dropped, like a file system whose server hangs.
@@ -187,6 +193,17 @@ fn reply_empty(result: io::Result<()>, reply: ReplyEmpty) {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(error.into()),
     }
+}
+
+/// Replies from another thread if it must wait, so that other requests are served meanwhile.
+fn reply_after(time: Duration, reply: ReplyEmpty) {
+    if time.is_zero() {
+        return reply.ok();
+    }
+    thread::spawn(move || {
+        thread::sleep(time);
+        reply.ok();
+    });
 }
 
 fn reply_entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
@@ -358,19 +375,11 @@ impl Filesystem for FuseHandler {
     fn fsync(&self, _: &Request, inode: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let mut table = lock(&self.table);
         table.unsynced.remove(&inode);
-        let time = table.sync_time;
-        if time.is_zero() {
-            return reply.ok();
-        }
-        // Reply from another thread, so that other requests are served meanwhile.
-        thread::spawn(move || {
-            thread::sleep(time);
-            reply.ok();
-        });
+        reply_after(table.sync_time, reply);
     }
 
     fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        reply.ok();
+        reply_after(lock(&self.table).directory_sync_time, reply);
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

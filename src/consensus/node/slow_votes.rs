@@ -1,0 +1,49 @@
+//! Gives an election the time that its syncs need.
+//!
+//! A candidate syncs its vote, and then each voter does. If the election timeout ended meanwhile, every election would
+//! be abandoned just before its votes arrive. So while a member knows no leader:
+//!
+//! * Its clock stops during its own vote's sync. etcd's does too, since one goroutine syncs and ticks.
+//! * It waits that long again before it campaigns, since the others' disks are probably like its own.
+//! * It waits an election timeout longer for each earlier vote that brought no leader, in case they are slower.
+//!
+//! This only delays campaigns, and a first election on fast disks not at all.
+
+use super::Node;
+use crate::injected_bug::is_injected;
+use crate::limits::VOTE_GRACE_ELECTIONS_MAX;
+
+/// The extension of a member's election timeout.
+#[derive(Default)]
+pub(super) struct VoteGrace {
+    ticks: usize,
+    /// The votes that this member has cast since it last knew a leader.
+    votes: usize,
+}
+
+impl Node {
+    /// Call this when the term or the vote has changed.
+    pub(super) fn on_vote_changed(&mut self) {
+        if self.raw.raft.vote != 0 {
+            let grace = &mut self.vote_grace;
+            grace.ticks = grace.votes.min(VOTE_GRACE_ELECTIONS_MAX) * self.election_ticks;
+            grace.votes += 1;
+        }
+    }
+
+    /// Takes a tick, and returns whether raft must not see it. `would_campaign` is whether it ends the timeout.
+    pub(super) fn waits_for_votes(&mut self, would_campaign: bool) -> bool {
+        if self.leader() != 0 || is_injected!(SlowVotes) {
+            self.vote_grace = VoteGrace::default();
+            return false;
+        }
+        let is_syncing = (self.unpersisted.front()).is_some_and(|oldest| oldest.number <= self.voted_in);
+        let ticks = &mut self.vote_grace.ticks;
+        *ticks = match (is_syncing, would_campaign) {
+            (true, _) => (*ticks + 1).min(VOTE_GRACE_ELECTIONS_MAX * self.election_ticks),
+            (false, true) if *ticks > 0 => *ticks - 1,
+            (false, _) => return false,
+        };
+        true
+    }
+}
