@@ -1,6 +1,6 @@
 //! A watcher that reads nothing keeps its place until a compaction overtakes it, and holds bounded memory.
 
-use crate::large_writes::assert_within_budget;
+use crate::large_writes::{assert_within_budget, delete_all};
 use crate::support::certificates::{CertificateAuthority, TlsFiles};
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server, ports::ReservedPort};
@@ -285,4 +285,35 @@ fn stalled_watchers_hold_bounded_memory_and_block_neither_readers_nor_compaction
         assert_eq!(last.compact_revision, revision);
     }
     assert_within_budget(&server);
+}
+
+/// Neither server has used up a share, so nothing is closed before the stall timeout.
+#[test]
+fn only_the_watchers_that_keep_too_much_memory_are_closed_after_the_stall_timeout() {
+    let start = |budget| Server::start(Program::Ringd, &["--unsafe-no-fsync", "--cores=1", budget]);
+    let closed = |server: &Server| server.log().matches("client that is not reading").count();
+
+    // Two of these events fit in three quarters of the share for responses.
+    let (responses, clients) = (start("--memory-budget=64MiB"), runtime());
+    let streams = [(); 3].map(|()| clients.block_on(grpc_watch(&responses, WINDOWS[0], &create("key", 0))));
+    call::<()>(&responses, etcd::PUT, &etcd::put("key", vec![b'v'; 1_300_000]));
+
+    // One buffered copy of this revision fits in a quarter of the share for reads.
+    let reads = start("--memory-budget=256MiB");
+    let deletion = create("key/", fill(&reads, "key/", 100_000) + 1);
+    let posts = [(); 2].map(|()| Watcher::json(&reads, &deletion));
+    call::<()>(&reads, etcd::DELETE_RANGE, &delete_all(false));
+
+    wait::until("a watcher of each is closed", || {
+        closed(&responses) > 0 && closed(&reads) > 0
+    });
+    let has_event = |mut stream: Stream| clients.block_on(stream.next_raw()).is_ok();
+    assert_eq!(streams.map(has_event).iter().filter(|has| **has).count(), 2);
+    let is_complete = |post| {
+        let Watcher::Json(reader) = post else { unreachable!() };
+        let mut lines = reader.lines().map_while(Result::ok);
+        lines.any(|line| line.contains("\"events\"") && line.ends_with("}]}}"))
+    };
+    assert_eq!(posts.map(is_complete).iter().filter(|is| **is).count(), 1);
+    assert_eq!((closed(&responses), closed(&reads)), (1, 1));
 }
