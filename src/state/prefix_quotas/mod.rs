@@ -4,14 +4,17 @@
 //! stored. It is counted from the index, which knows the length of each live value, when a quota is set and at startup,
 //! and then follows every write.
 //!
-//! `admission` decides on writes and `allowance` on a key's growth, `stored` reads and writes the rows of a checkpoint,
-//! and `report` lists the usage.
+//! `index` finds the quotas of a key, `admission` decides on writes and `allowance` on a key's growth, `stored` reads
+//! and writes the rows of a checkpoint, and `report` lists the usage.
 
 mod admission;
 mod allowance;
+mod index;
 mod pattern;
 mod report;
 mod stored;
+#[cfg(test)]
+mod tests;
 
 pub(super) use admission::PlannedWrite;
 pub use admission::{QuotaExceeded, QuotaLimit};
@@ -24,6 +27,7 @@ use crate::mvcc::revision::Revision;
 use crate::proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, LeaseCheckpointRequest};
 use crate::proto::keys::printable;
 use crate::proto::ringdpb::Quota;
+use index::PatternIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The log entry that sets a quota, or deletes it if it has no limit. Without a quota it only names `supporters`.
@@ -74,8 +78,6 @@ struct TrackedQuota {
     /// 0 for no limit.
     max_bytes: u64,
     max_keys: u64,
-    /// The position of the nearest earlier quota whose head is a prefix of this one's.
-    parent: Option<usize>,
     /// Only prefixes with live keys are present, so there are never more of them than keys.
     usage: BTreeMap<Box<[u8]>, Usage>,
     /// The writes that this quota has refused since the state was loaded. Not replicated.
@@ -88,7 +90,6 @@ impl TrackedQuota {
             pattern,
             max_bytes: quota.max_bytes,
             max_keys: quota.max_keys,
-            parent: None,
             usage: BTreeMap::new(),
             refusals: 0,
         }
@@ -143,6 +144,7 @@ pub(crate) struct QuotaCount {
 pub struct PrefixQuotas {
     /// Ordered by head and then by prefix.
     quotas: Vec<TrackedQuota>,
+    index: PatternIndex,
     /// The memory of the quotas' usage tables.
     usage_bytes: usize,
     /// How much of its allowance a key has used, by the revision of its live version.
@@ -174,22 +176,6 @@ impl PrefixQuotas {
         self.quotas.binary_search_by(order)
     }
 
-    /// The first position to try for `key`. Every head that is a prefix of the key is also one of this quota's head,
-    /// so its parents are the only other candidates.
-    fn nearest(&self, key: &[u8]) -> Option<usize> {
-        let after = self.quotas.partition_point(|quota| quota.pattern.head() <= key);
-        after.checked_sub(1)
-    }
-
-    fn link_parents(&mut self) {
-        for position in 0..self.quotas.len() {
-            let head = self.quotas[position].pattern.head();
-            let mut candidates = std::iter::successors(position.checked_sub(1), |at| self.quotas[*at].parent);
-            let parent = candidates.find(|at| head.starts_with(self.quotas[*at].pattern.head()));
-            self.quotas[position].parent = parent;
-        }
-    }
-
     /// Whether a match of a `*` has a quota of its own, which then takes the place of `quota`.
     fn is_overridden(&self, quota: &TrackedQuota, prefix: &[u8]) -> bool {
         quota.pattern.has_wildcard() && self.find(prefix, prefix).is_ok()
@@ -197,7 +183,7 @@ impl PrefixQuotas {
 
     /// The positions of the quotas that limit `key`, each with its matching prefix.
     fn limiting<'k>(&self, key: &'k [u8]) -> impl Iterator<Item = (usize, &'k [u8])> {
-        let candidates = std::iter::successors(self.nearest(key), |at| self.quotas[*at].parent);
+        let candidates = self.index.matching(key).into_iter();
         let matches = candidates.filter_map(|at| Some((at, self.quotas[at].pattern.matching(key)?)));
         matches.filter(|(at, prefix)| !self.is_overridden(&self.quotas[*at], prefix))
     }
@@ -214,8 +200,8 @@ impl PrefixQuotas {
             Err(_) if self.quotas.len() >= QUOTAS_MAX => return Err(QuotaChangeError::TooMany),
             Err(position) => {
                 let next = pattern.head().to_vec();
+                self.index.insert(position, &pattern);
                 self.quotas.insert(position, TrackedQuota::new(pattern, quota));
-                self.link_parents();
                 Some(QuotaCount { position, next })
             }
         };
@@ -243,7 +229,7 @@ impl PrefixQuotas {
         let position = position.map_err(|_| QuotaChangeError::NotFound(printable(pattern.text())))?;
         let usage = self.quotas.remove(position).usage;
         self.usage_bytes -= usage.keys().map(|prefix| tracking_bytes(prefix)).sum::<usize>();
-        self.link_parents();
+        self.index = PatternIndex::of(self.quotas.iter().map(|quota| &quota.pattern));
         self.has_changed = true;
         if self.is_empty() {
             self.ended_at = index;
@@ -257,10 +243,8 @@ impl PrefixQuotas {
     }
 
     fn count(&mut self, key: &[u8], old: Option<usize>, new: Option<usize>) {
-        let mut next = self.nearest(key);
-        while let Some(position) = next {
+        for position in self.index.matching(key) {
             self.quotas[position].count(key, old, new, &mut self.usage_bytes);
-            next = self.quotas[position].parent;
         }
     }
 

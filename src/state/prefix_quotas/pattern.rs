@@ -54,6 +54,7 @@ impl Pattern {
 
     /// The prefix of `key` that matches. All keys with that prefix have the same match.
     pub fn matching<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        count_step();
         let mut rest = key.strip_prefix(self.head())?;
         for literal in self.text[self.head..].split(|byte| *byte == b'*').skip(1) {
             let segment = rest.iter().position(|byte| *byte == b'/')?;
@@ -61,6 +62,19 @@ impl Pattern {
         }
         Some(&key[..key.len() - rest.len()])
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The patterns that this thread has tried, and the index levels that it has searched.
+    pub(super) static STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Lets tests compare the work of matching without a clock.
+#[inline]
+pub(super) fn count_step() {
+    #[cfg(test)]
+    STEPS.set(STEPS.get() + 1);
 }
 
 #[cfg(test)]

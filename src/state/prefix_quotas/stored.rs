@@ -66,15 +66,17 @@ impl PrefixQuotas {
         if self.is_empty() {
             self.forget_growth();
         }
-        let outermost = self.quotas.iter().filter(|quota| quota.parent.is_none());
-        for head in Vec::from_iter(outermost.map(|quota| quota.pattern.head().to_vec())) {
-            let mut next = Some(head.clone());
-            while let Some(start) = next.filter(|start| start.starts_with(&head)) {
-                next = keys.walk_value_lengths(&start, QUOTA_COUNT_KEYS, |key, length| {
-                    if key.starts_with(&head) {
-                        self.count(key, None, Some(length));
-                    }
-                });
+        let heads = Vec::from_iter(self.quotas.iter().map(|quota| quota.pattern.head().to_vec()));
+        // The first key that is not counted yet. A step goes beyond its head, and counts for the later quotas too.
+        let mut next = Vec::new();
+        for head in heads {
+            next = next.max(head.clone());
+            while next.starts_with(&head) {
+                let count = |key: &[u8], length| self.count(key, None, Some(length));
+                match keys.walk_value_lengths(&next, QUOTA_COUNT_KEYS, count) {
+                    Some(key) => next = key,
+                    None => return,
+                }
             }
         }
     }
