@@ -70,8 +70,7 @@ impl MemoryLimits {
         let needed = (with_margin * BUDGET_PARTS / INDEX_PARTS).div_ceil(1 << 20);
         Some(format!(
             "the key index takes {index} bytes, but its share of --memory-budget is {}: puts and lease grants are \
-             refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact \
-             at a revision after the deletion",
+             refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact",
             self.index_max
         ))
     }
@@ -103,6 +102,8 @@ pub struct MemoryUse {
     pub proposals: usize,
     /// Bytes of the key index and the leases.
     pub index: usize,
+    /// The part of `index` that counts against its limit.
+    pub index_charged: usize,
     /// The log core's two page caches: for the key-values that apply and compaction read, and for checkpoints.
     pub cache: CacheUsage,
     /// The shared page cache (resident set), which all threads read.

@@ -204,7 +204,7 @@ impl State {
     }
 
     /// Rejects requests that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
-    fn check_alarms(&self, request: &InternalRaftRequest) -> Result<(), StateError> {
+    pub(super) fn check_alarms(&self, request: &InternalRaftRequest) -> Result<(), StateError> {
         let writes = request.put.is_some() || request.lease_grant.is_some() || request.txn.is_some();
         let others = request.range.is_some()
             || request.delete_range.is_some()
@@ -223,7 +223,7 @@ impl State {
     }
 
     /// Checks the permissions of the user who proposed the request.
-    fn check_permission(&self, request: &InternalRaftRequest) -> Result<(), AuthError> {
+    pub(super) fn check_permission(&self, request: &InternalRaftRequest) -> Result<(), AuthError> {
         let Some(permissions) = self.accounts.permissions() else {
             return Ok(());
         };

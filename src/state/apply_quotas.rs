@@ -53,18 +53,23 @@ impl State {
         if self.quotas.is_empty() {
             return Ok(steps);
         }
-        let writes = steps.iter().filter_map(|step| match step {
-            TxnStep::Put { request, inherited } => Some(PlannedWrite::Put {
-                key: &request.key,
-                value: value_of(request, inherited.as_ref()),
-            }),
-            TxnStep::Delete(request) => Some(PlannedWrite::Delete {
-                key: &request.key,
-                range_end: &request.range_end,
-            }),
-            _ => None,
-        });
+        let writes = planned_writes(&steps);
         self.quotas.admit_txn(self.index.tree(), writes).map_err(Box::new)?;
         Ok(steps)
     }
+}
+
+/// The puts and deletes among the steps of a transaction.
+pub(super) fn planned_writes(steps: &[TxnStep]) -> impl Iterator<Item = PlannedWrite<'_>> {
+    steps.iter().filter_map(|step| match step {
+        TxnStep::Put { request, inherited } => Some(PlannedWrite::Put {
+            key: &request.key,
+            value: value_of(request, inherited.as_ref()),
+        }),
+        TxnStep::Delete(request) => Some(PlannedWrite::Delete {
+            key: &request.key,
+            range_end: &request.range_end,
+        }),
+        _ => None,
+    })
 }

@@ -26,6 +26,7 @@ pub mod delta;
 pub mod entry;
 pub mod error;
 pub mod features;
+mod forecast;
 pub mod hash;
 pub mod identity;
 mod intervals;

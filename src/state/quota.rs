@@ -1,8 +1,9 @@
 //! The quota cost of a request: etcd's estimate of how much it adds to the database.
 //!
-//! The API compares size plus cost with the quota and raises the alarm. The state machine only sees the alarm, so
+//! The log core compares size plus cost with the quota and raises the alarm. The state machine only sees the alarm, so
 //! members stay consistent even if their file sizes differ.
 
+use crate::auth;
 use crate::proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
 
 /// The quota cost of a lease, in bytes.
@@ -21,6 +22,12 @@ pub fn entry_bytes(request: &InternalRaftRequest) -> usize {
             append.map_or(0, |append| append.changes.len())
         }
     }
+}
+
+/// Whether an entry that succeeds stores its content in another form than MVCC records.
+pub fn stores_metadata(request: &InternalRaftRequest) -> bool {
+    let append = request.standby.as_ref().and_then(|standby| standby.append.as_ref());
+    request.lease_grant.is_some() || append.is_some_and(|append| append.is_partial) || auth::is_change(request)
 }
 
 /// The quota cost of a put, in bytes.

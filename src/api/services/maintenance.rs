@@ -50,7 +50,7 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
     errors.extend(status.alarms.iter().map(alarm_text));
     match status.membership.own.space.lacks.filter(|_| status.is_learner) {
         Some(lacks) => errors.push(format!("this learner is out of space: {}", lacks.cause())),
-        None => errors.extend(status.memory.limits.index_overflow(status.memory.index)),
+        None => errors.extend(status.memory.limits.index_overflow(status.memory.index_charged)),
     }
     let (version, db_size_quota) = cx
         .connections

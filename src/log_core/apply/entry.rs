@@ -15,7 +15,7 @@ use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use crate::proto::etcdserverpb::InternalRaftRequest;
 use crate::state::outcome::Outcome;
 use crate::state::prefetch::likely_key;
-use crate::state::{self, ApplyProgress, State, legacy};
+use crate::state::{self, ApplyProgress, State, legacy, quota};
 use crate::wal::AppendDurabilityTicket;
 use prost::Message;
 use raft::eraftpb::EntryType;
@@ -163,7 +163,9 @@ impl EntryApplier {
             EntryApplyStage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
         // An entry can be longer than the MVCC records that it writes, or far shorter, as with `ignore_value` puts.
-        current.record_bytes += state.window().appended_bytes() - written;
+        let appended = state.window().appended_bytes() - written;
+        checkpoints.count_growth(appended);
+        current.record_bytes += appended;
         let unstored = current.record_bytes.max(current.entry.length as u64);
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));
         match progress {
@@ -179,6 +181,9 @@ impl EntryApplier {
             }
             ApplyProgress::Done(outcome) => {
                 let current = self.current.take().expect("an entry is being applied");
+                if outcome.result.is_ok() && quota::stores_metadata(&current.entry.request) {
+                    checkpoints.count_growth(current.entry.length as u64);
+                }
                 Ok(Some((current.entry, outcome)))
             }
         }

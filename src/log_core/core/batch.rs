@@ -130,7 +130,7 @@ impl LogCore {
                 Ok(false)
             }
             EntryType::EntryNormal => {
-                self.begin_request(entry, position, waiter, now)?;
+                self.begin_request(entry, position, waiter)?;
                 Ok(true)
             }
             EntryType::EntryConfChange => {
@@ -150,7 +150,6 @@ impl LogCore {
         entry: Entry,
         position: EntryIndexAndTerm,
         waiter: Option<Waiter>,
-        now: Duration,
     ) -> Result<(), FatalError> {
         let length = entry.data.len();
         let mut request = self.applier.empty_request();
@@ -177,9 +176,7 @@ impl LogCore {
         }
         let quota_bytes = quota::entry_bytes(&request);
         if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
-            // The proposing member may have a larger backend quota. Every member applies the entry, and a voter that
-            // is over its own quota raises the NOSPACE alarm.
-            self.has_space(quota_bytes, now);
+            self.space.begin_write(quota_bytes, &self.state);
         }
         if let Some(alarm) = &request.alarm {
             let (is_own, member_id) = (self.proposals.is_internal_id(id), self.member_id());
@@ -204,6 +201,7 @@ impl LogCore {
             // Otherwise the next startup would need the peer's value again.
             self.checkpoints.request_checkpoint(&self.state);
         }
+        self.check_applied_write(request, &outcome, now);
         if let Some(written) = &request.lease_checkpoint {
             for (id, waiter) in self.leases.take_written(written) {
                 self.renew(waiter, id, now);

@@ -317,6 +317,7 @@ impl LogCore {
             entries: self.replica.node_ref().entry_bytes(),
             proposals: self.proposals.bytes(),
             index: space::index_bytes(&self.state),
+            index_charged: space::charged_index_bytes(&self.state, &self.checkpoints.memory()),
             cache: store.cache_usage() + self.loader.cache_usage(),
             resident: store.resident_usage(),
             dictionaries: store.dictionary_usage(),

@@ -15,6 +15,7 @@ mod divergence;
 mod feature_gate;
 mod features;
 mod inbox;
+mod nospace;
 mod quotas;
 mod repair;
 mod rewrite;

@@ -6,8 +6,7 @@ use crate::injected_bug::is_injected;
 use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::proposals::ClientProposal;
-use crate::log_core::storage::space::{self, WriteSpaceVerdict};
-use crate::proto::etcdserverpb::AlarmType;
+use crate::log_core::storage::space;
 use crate::state_table::Operation;
 use std::time::Duration;
 
@@ -71,28 +70,12 @@ impl LogCore {
     fn propose(&mut self, proposal: ClientProposal, now: Duration) {
         let is_backlog_full = self.checkpoints.is_out_of_space()
             && self.replica.node_ref().entry_bytes() > self.checkpoints.memory().full_disk_admission_max();
-        if proposal.quota_bytes > 0 && !self.has_space(proposal.quota_bytes, now)
+        if proposal.quota_bytes > 0 && !self.has_space(&proposal.payload, proposal.quota_bytes, now)
             || is_backlog_full && !space::is_remedy(&proposal.payload)
         {
             return self.replies.fail(proposal.waiter, RequestDropReason::NoSpace);
         }
         self.proposals.add(proposal);
-    }
-
-    /// Whether disk, quota and memory budget allow the write. Raises NOSPACE if the quota or the budget is exhausted,
-    /// but only on a voter: the alarm stops all writes, and no write depends on a learner or a member that is joining.
-    pub(super) fn has_space(&mut self, quota_bytes: usize, now: Duration) -> bool {
-        let node = self.replica.node_ref();
-        if !node.conf_state().voters.contains(&node.id()) {
-            return self.space.report(&self.state, &self.checkpoints).lacks.is_none();
-        }
-        let (log, state) = (self.replica.wal(), &self.state);
-        let admission = self.space.admit_write(quota_bytes, log, state, &self.checkpoints, now);
-        if admission == WriteSpaceVerdict::Exhausted {
-            let alarm = space::alarm(AlarmType::Nospace, self.member_id());
-            self.proposals.add_internal(alarm, now);
-        }
-        admission == WriteSpaceVerdict::Accepted
     }
 
     pub(super) fn set_watch_pressure(&mut self, core: usize, pressure: WatchPressure) {

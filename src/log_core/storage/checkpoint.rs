@@ -110,6 +110,9 @@ pub struct CheckpointScheduler {
     /// Bytes applied since the last checkpoint started, and bytes in the checkpoint that is not durable yet.
     dirty_bytes: u64,
     cut_bytes: u64,
+    /// How much of each goes into the page file. An entry that apply refuses takes memory, but no quota.
+    dirty_growth: u64,
+    cut_growth: u64,
     /// Since when apply has been blocked waiting for a checkpoint.
     apply_blocked_since: Option<Duration>,
     /// Whether an early checkpoint was requested, to send a snapshot or because the member is idle.
@@ -166,6 +169,8 @@ impl CheckpointScheduler {
             quota_bytes: options.quota_bytes.unwrap_or(u64::MAX),
             dirty_bytes: 0,
             cut_bytes: 0,
+            dirty_growth: 0,
+            cut_growth: 0,
             apply_blocked_since: None,
             is_wanted: false,
             is_commit_needed: false,
@@ -228,7 +233,12 @@ impl CheckpointScheduler {
 
     /// The size of the page file plus the bytes waiting to be stored in it.
     pub fn size(&self) -> u64 {
-        self.store.size() + self.unstored_bytes()
+        self.store.size() + self.dirty_growth + self.cut_growth
+    }
+
+    /// Counts bytes that apply has added to the state.
+    pub fn count_growth(&mut self, bytes: u64) {
+        self.dirty_growth += bytes;
     }
 
     /// Whether the last checkpoint aborted for lack of space.
@@ -308,6 +318,7 @@ impl CheckpointScheduler {
         let ticket = replica.save_commit();
         let membership = conf_state::encode(replica.node_ref().conf_state(), replica.identity());
         self.cut_bytes = std::mem::take(&mut self.dirty_bytes);
+        self.cut_growth = std::mem::take(&mut self.dirty_growth);
         let mut changes = state.take_changes();
         // Keep only uncheckpointed events, so that the memory of older events can be reused during the checkpoint.
         changes.window = changes.window.since(self.store.root().fields().revision + 1);
@@ -463,7 +474,7 @@ impl CheckpointScheduler {
     fn committed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         let since = [self.committing_since.take(), self.apply_blocked_since.take()];
         let took = since.into_iter().flatten().map(|since| now.saturating_sub(since)).sum();
-        self.cut_bytes = 0;
+        (self.cut_bytes, self.cut_growth) = (0, 0);
         self.uncommitted = None;
         (self.background_shrink).committed(self.store.size(), self.store.size_in_use());
         if self.compression.committed() {
@@ -545,6 +556,7 @@ impl CheckpointScheduler {
 
     fn aborted(&mut self, reason: CheckpointAbortReason, now: Duration) -> CheckpointEvent {
         self.dirty_bytes += std::mem::take(&mut self.cut_bytes);
+        self.dirty_growth += std::mem::take(&mut self.cut_growth);
         self.running = None;
         self.next_waiters.append(&mut self.running_waiters);
         self.deletions.aborted();

@@ -2,7 +2,7 @@
 //! the NOSPACE alarm, and tells checkpoints when to reclaim space.
 
 use super::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
-use crate::limits::overload::UNBLOCKING_PUT_BYTES_MAX;
+use crate::limits::overload::{KEPT_TOMBSTONES_INDEX_MARGIN, UNBLOCKING_PUT_BYTES_MAX};
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
 use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
 use crate::log_core::memory::MemoryLimits;
@@ -13,6 +13,7 @@ use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use crate::proto::interval::RangeEnd;
 use crate::state::entry::decode_entry;
+use crate::state::outcome::Outcome;
 use crate::state::{State, quota};
 use crate::wal;
 use bytes::Bytes;
@@ -27,6 +28,13 @@ pub enum WriteSpaceVerdict {
     Refused,
     /// There is no space, and the caller must raise NOSPACE.
     Exhausted,
+}
+
+/// The state before a write that apply has begun.
+#[derive(Clone, Copy, Debug)]
+pub struct AppliedWrite {
+    previous_revision: i64,
+    was_index_full: bool,
 }
 
 /// The member's space limits and current shortages.
@@ -49,6 +57,7 @@ pub struct StorageSpaceTracker {
     shortage: Option<String>,
     /// What this member lacked when it last logged that as a learner.
     logged_lack: Option<SpaceShortage>,
+    applying: Option<AppliedWrite>,
 }
 
 impl StorageSpaceTracker {
@@ -65,12 +74,17 @@ impl StorageSpaceTracker {
             pages_are_full: false,
             shortage: None,
             logged_lack: None,
+            applying: None,
         }
     }
 
-    /// Checks that disk, quota and memory budget have space for `quota_bytes` more.
+    /// Checks that disk, quota and memory budget have space for the entry `payload`, which costs at most `quota_bytes`.
+    ///
+    /// Nothing is reserved, so it does not matter how the proposal ends. A write that would store nothing raises no
+    /// alarm, and goes on to get its own result unless the member is full already.
     pub fn admit_write(
         &mut self,
+        payload: &Bytes,
         quota_bytes: usize,
         wal: &wal::Writer,
         state: &State,
@@ -80,29 +94,94 @@ impl StorageSpaceTracker {
         if (wal.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
             return WriteSpaceVerdict::Refused;
         }
-        let (size, index) = (size(state, checkpoints), index_bytes(state));
-        let over_quota = |quota: u64| size + quota_bytes as u64 >= quota;
-        self.has_refused = true;
-        let reason = if self.quota_bytes.is_some_and(over_quota) {
-            if self.is_reclaiming_space(state, checkpoints) {
-                return WriteSpaceVerdict::Refused;
+        let is_index_full = self.is_index_full(state) && !unblocks_compaction(quota_bytes, state);
+        let lack = |bytes| self.lack(bytes, is_index_full, state, checkpoints);
+        let lacks = lack(quota_bytes);
+        if lacks.is_some() && !state.alarms().is_raised(AlarmType::Nospace) {
+            match forecast_bytes(payload, state) {
+                // If the forecast is unknown or wrong, the next check finds the member full.
+                bytes if lack(bytes.unwrap_or(0)).is_none() => return WriteSpaceVerdict::Accepted,
+                Some(0) => return WriteSpaceVerdict::Refused,
+                _ => {}
             }
-            "message exceeded backend quota".to_string()
-        } else if let Some(overflow) = self.memory.index_overflow(index)
-            && !unblocks_compaction(quota_bytes, state)
-        {
-            overflow
-        } else {
+        }
+        self.conclude(lacks, state, checkpoints, now)
+    }
+
+    /// Notes that apply begins an entry which costs at most `quota_bytes`.
+    pub fn begin_write(&mut self, quota_bytes: usize, state: &State) {
+        self.applying = Some(AppliedWrite {
+            previous_revision: state.readable().revision,
+            was_index_full: self.is_index_full(state) && !unblocks_compaction(quota_bytes, state),
+        });
+    }
+
+    /// Ends the entry of [`Self::begin_write`]. Returns it only if it has stored something.
+    pub fn take_stored_write(&mut self, request: &InternalRaftRequest, outcome: &Outcome) -> Option<AppliedWrite> {
+        let write = self.applying.take()?;
+        let has_stored = outcome.revision > write.previous_revision || quota::stores_metadata(request);
+        (outcome.result.is_ok() && has_stored).then_some(write)
+    }
+
+    /// Checks whether quota and memory budget had space for a write that apply has stored.
+    pub fn check_stored_write(
+        &mut self,
+        write: AppliedWrite,
+        wal: &wal::Writer,
+        state: &State,
+        checkpoints: &CheckpointScheduler,
+        now: Duration,
+    ) -> WriteSpaceVerdict {
+        if wal.no_space() || self.pages_are_full {
+            return WriteSpaceVerdict::Refused;
+        }
+        let lacks = self.lack(0, write.was_index_full, state, checkpoints);
+        self.conclude(lacks, state, checkpoints, now)
+    }
+
+    fn is_index_full(&self, state: &State) -> bool {
+        charged_index_bytes(state, &self.memory) >= self.memory.index_max
+    }
+
+    /// What keeps the member from storing `bytes` more.
+    fn lack(
+        &self,
+        bytes: usize,
+        is_index_full: bool,
+        state: &State,
+        checkpoints: &CheckpointScheduler,
+    ) -> Option<SpaceShortage> {
+        match self.quota_bytes {
+            Some(quota) if size(state, checkpoints) + bytes as u64 >= quota => Some(SpaceShortage::Quota),
+            _ => is_index_full.then_some(SpaceShortage::Index),
+        }
+    }
+
+    /// Records what the member `lacks` for a write that needs space, and decides whether NOSPACE must be raised.
+    fn conclude(
+        &mut self,
+        lacks: Option<SpaceShortage>,
+        state: &State,
+        checkpoints: &CheckpointScheduler,
+        now: Duration,
+    ) -> WriteSpaceVerdict {
+        self.has_refused = lacks.is_some();
+        let Some(lacks) = lacks else {
             self.disarmed &= checkpoints.is_reclaiming_space(state);
-            self.has_refused = false;
             return WriteSpaceVerdict::Accepted;
         };
+        if lacks == SpaceShortage::Quota && self.is_reclaiming_space(state, checkpoints) {
+            return WriteSpaceVerdict::Refused;
+        }
         self.was_exhausted = true;
         let is_proposed = self.alarm_proposed.is_some_and(|until| until > now);
         if is_proposed || state.alarms().is_raised(AlarmType::Nospace) {
             return WriteSpaceVerdict::Refused;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
+        let (size, index) = (size(state, checkpoints), charged_index_bytes(state, &self.memory));
+        let reason = (self.memory.index_overflow(index)).filter(|_| lacks == SpaceShortage::Index);
+        let reason = reason.as_deref().unwrap_or("message exceeded backend quota");
         let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
         tracing::warn!(
             quota,
@@ -124,7 +203,8 @@ impl StorageSpaceTracker {
             index_bytes_max: Some(self.memory.index_max as u64),
         };
         let disk = self.shortage.is_some().then_some(SpaceShortage::Disk);
-        report.lacks = disk.or(report.exceeded_by(size(state, checkpoints), index_bytes(state) as u64));
+        let index = charged_index_bytes(state, &self.memory) as u64;
+        report.lacks = disk.or(report.exceeded_by(size(state, checkpoints), index));
         report
     }
 
@@ -167,10 +247,11 @@ impl StorageSpaceTracker {
         if !self.was_exhausted || self.alarm_proposed.is_some_and(|until| until > now) {
             return None;
         }
+        let index_max = self.memory.index_max;
         let has_space = self
             .quota_bytes
             .is_none_or(|quota| size(state, checkpoints) < quota - quota / CHECKPOINT_QUOTA_MARGIN)
-            && index_bytes(state) < self.memory.index_max - self.memory.index_max / CHECKPOINT_QUOTA_MARGIN as usize;
+            && charged_index_bytes(state, &self.memory) < index_max - index_max / CHECKPOINT_QUOTA_MARGIN as usize;
         if !has_space || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
             return None;
         }
@@ -282,8 +363,11 @@ impl StorageSpaceTracker {
 }
 
 /// The database size as the quota counts it: the page file, uncheckpointed changes and the index.
+///
+/// A compaction keeps the tombstones of its own revision, and under NOSPACE there may be no later one. As in etcd, they
+/// count only with their records: their index entries are as large as those of the deleted keys were.
 fn size(state: &State, checkpoints: &CheckpointScheduler) -> u64 {
-    checkpoints.size() + state.keys().bytes() as u64
+    checkpoints.size() + (state.keys().bytes() - state.keys().kept_tombstone_bytes()) as u64
 }
 
 /// The database size as the quota counts it, with and without the page file's free pages.
@@ -295,13 +379,37 @@ pub fn sizes(state: &State, checkpoints: &CheckpointScheduler) -> (u64, u64) {
 /// What a learner that sent `report` lacks, or will lack once it has applied all that this member has.
 pub fn expected_lack(report: &SpaceReport, state: &State, checkpoints: &CheckpointScheduler) -> Option<SpaceShortage> {
     let (_, size_in_use) = sizes(state, checkpoints);
-    let expected = report.exceeded_by(size_in_use, index_bytes(state) as u64);
+    let index_max = report.index_bytes_max.map_or(usize::MAX, |max| max as usize);
+    let index = index_bytes(state) - exempt_index_bytes(state, index_max);
+    let expected = report.exceeded_by(size_in_use, index as u64);
     (report.lacks).or(expected.filter(|_| report.applied_index < state.applied_index()))
 }
 
 /// The memory used by keys, their revisions and leases.
 pub fn index_bytes(state: &State) -> usize {
     state.keys().bytes() + state.lessor().len() * LEASE_BYTES + state.quotas().bytes() + state.standby().bytes()
+}
+
+/// The part of [`index_bytes`] that counts against the index's share of the memory budget.
+pub fn charged_index_bytes(state: &State, memory: &MemoryLimits) -> usize {
+    index_bytes(state) - exempt_index_bytes(state, memory.index_max)
+}
+
+/// How much of the tombstones that the last compaction kept does not count against a share of `index_max` bytes. They
+/// take real memory, so it is only enough for writes to resume; the next compaction then removes them.
+fn exempt_index_bytes(state: &State, index_max: usize) -> usize {
+    let (kept, margin) = (
+        state.keys().kept_tombstone_bytes(),
+        index_max / KEPT_TOMBSTONES_INDEX_MARGIN,
+    );
+    kept - kept.saturating_sub(margin).min(index_max - margin)
+}
+
+/// See [`State::forecast_bytes`].
+fn forecast_bytes(payload: &Bytes, state: &State) -> Option<usize> {
+    let mut request = InternalRaftRequest::default();
+    decode_entry(payload, &mut request).ok()?;
+    state.forecast_bytes(&request)
 }
 
 /// Whether the request is a small put into a store that holds only the tombstones of its compact revision. Only a
@@ -332,7 +440,7 @@ pub fn log_write_blockers(state: &State, memory: &MemoryLimits) {
             "alarm raised before this startup is still active; fix its cause, then run `etcdctl alarm disarm`"
         );
     }
-    if let Some(overflow) = memory.index_overflow(index_bytes(state)) {
+    if let Some(overflow) = memory.index_overflow(charged_index_bytes(state, memory)) {
         tracing::warn!("{overflow}");
     }
 }

@@ -35,7 +35,9 @@ pub struct KeyIndexTree {
     garbage: Vec<RetiredAllocation>,
     entry_cache: IndexEntryCache,
     bytes: usize,
+    nodes: usize,
     keys: usize,
+    kept_tombstones: KeptTombstones,
     live_key_bytes: usize,
     revisions: usize,
     last: Revision,
@@ -55,6 +57,34 @@ struct NodeSplit {
 /// The memory cost of an allocation of `size` bytes, including the allocator's overhead.
 fn cost(size: usize) -> usize {
     (size + size_of::<usize>()).next_multiple_of(16)
+}
+
+/// The keys of which only a tombstone is left, and the memory of their entries and lists.
+#[derive(Default)]
+struct KeptTombstones {
+    keys: usize,
+    bytes: usize,
+}
+
+impl KeptTombstones {
+    /// Counts an entry if it has only a tombstone, or with `is_added` false takes that back.
+    ///
+    /// # Safety
+    /// The entry belongs to a key of the writer's tree, and is not retired.
+    unsafe fn count(&mut self, entry: Entry, is_added: bool) {
+        // SAFETY: the caller guarantees that the entry and its list are alive.
+        let bytes = unsafe {
+            let revisions = entry.revisions();
+            if revisions.len() > 1 || !revisions.revision(0).1 {
+                return;
+            }
+            cost(entry.size()) + cost(entry.list().size())
+        };
+        (self.keys, self.bytes) = match is_added {
+            true => (self.keys + 1, self.bytes + bytes),
+            false => (self.keys - 1, self.bytes - bytes),
+        };
+    }
 }
 
 /// The most unused slots in a pruned revision list. More would keep a compaction from freeing memory.
@@ -78,7 +108,9 @@ impl KeyIndexTree {
             garbage: Vec::new(),
             entry_cache: IndexEntryCache::new(),
             bytes: NODE_COST,
+            nodes: 1,
             keys: 0,
+            kept_tombstones: KeptTombstones::default(),
             live_key_bytes: 0,
             revisions: 0,
             last: Revision::ZERO,
@@ -88,6 +120,15 @@ impl KeyIndexTree {
     /// Memory usage in bytes, including allocator overhead but not garbage that waits to be freed.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The part of [`KeyIndexTree::bytes`] for the keys of which a compaction has kept only the tombstone, with their
+    /// share of the nodes.
+    pub fn kept_tombstone_bytes(&self) -> usize {
+        match self.kept_tombstones.keys {
+            0 => 0,
+            keys => self.kept_tombstones.bytes + self.nodes * keys / self.keys * NODE_COST,
+        }
     }
 
     /// Keys in the tree, deleted ones that a compaction has not removed yet included.
@@ -342,6 +383,8 @@ impl KeyIndexTree {
         }
         removed.extend((0..obsolete).map(|index| revisions.revision(index)));
         self.revisions -= obsolete;
+        // SAFETY: the entry is not retired yet.
+        unsafe { self.kept_tombstones.count(entry, false) };
         let replacement = if obsolete == revisions.len() {
             self.remove(key);
             None
@@ -355,6 +398,8 @@ impl KeyIndexTree {
             let copy = Entry::new(key, kept);
             // SAFETY: the copy is new, and the entry is not retired yet.
             unsafe { copy.set_value_length(entry.value_length()) };
+            // SAFETY: the copy is new.
+            unsafe { self.kept_tombstones.count(copy, true) };
             self.account_entry(copy);
             self.account_list(kept);
             let (leaf, at) = self.writable_leaf(key, None);
@@ -379,6 +424,9 @@ impl KeyIndexTree {
         self.revisions += 1;
         // SAFETY: the entry is in the writer's tree, and this is the only thread that appends.
         unsafe {
+            if self.kept_tombstones.keys > 0 {
+                self.kept_tombstones.count(entry, false);
+            }
             let list = entry.list();
             if list.push(revision, tombstone, lease) {
                 return;
@@ -417,6 +465,8 @@ impl KeyIndexTree {
         let entry = Entry::new(key, list);
         self.account_list(list);
         self.account_entry(entry);
+        // SAFETY: the entry is new.
+        unsafe { self.kept_tombstones.count(entry, true) };
         self.keys += 1;
         self.revisions += 1;
         entry
@@ -597,17 +647,20 @@ impl KeyIndexTree {
             kind: published.kind.clone(),
         };
         self.bytes += NODE_COST;
+        self.nodes += 1;
         self.retire_node(node);
         Box::into_raw(Box::new(copy))
     }
 
     fn alloc_leaf(&mut self, leaf: LeafTreeNode) -> *mut IndexTreeNode {
         self.bytes += NODE_COST;
+        self.nodes += 1;
         IndexTreeNode::leaf(self.batch, leaf)
     }
 
     fn alloc_inner(&mut self, inner: InnerTreeNode) -> *mut IndexTreeNode {
         self.bytes += NODE_COST;
+        self.nodes += 1;
         IndexTreeNode::inner(self.batch, inner)
     }
 
@@ -631,6 +684,7 @@ impl KeyIndexTree {
 
     fn retire_node(&mut self, node: *mut IndexTreeNode) {
         self.bytes -= NODE_COST;
+        self.nodes -= 1;
         self.retire(RetiredAllocation::Node(node));
     }
 

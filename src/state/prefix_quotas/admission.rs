@@ -74,21 +74,18 @@ impl PrefixQuotas {
         keys: &KeyIndexTree,
         writes: impl Iterator<Item = PlannedWrite<'a>>,
     ) -> Result<(), QuotaExceeded> {
-        let (mut puts, mut deletes) = (BTreeMap::new(), Vec::new());
-        for write in writes {
-            match write {
-                PlannedWrite::Put { key, value } => drop(puts.insert(key, value)),
-                PlannedWrite::Delete { key, range_end } => {
-                    // etcd's validation lets some transactions delete a key that they have put.
-                    let end = RangeEnd::from_request(range_end);
-                    while let Some((&put, _)) = puts.range(key..).next().filter(|(put, _)| end.contains(key, put)) {
-                        puts.remove(put);
-                    }
-                    deletes.push((key, range_end));
-                }
-            }
-        }
-        self.admit(keys, &Vec::from_iter(puts), &deletes)
+        let (puts, deletes) = net_writes(writes);
+        self.admit(keys, &puts, &deletes)
+    }
+
+    /// Whether [`PrefixQuotas::admit_txn`] would accept the writes.
+    pub(in crate::state) fn has_space_for<'a>(
+        &self,
+        keys: &KeyIndexTree,
+        writes: impl Iterator<Item = PlannedWrite<'a>>,
+    ) -> bool {
+        let (puts, deletes) = net_writes(writes);
+        self.first_excess(keys, &puts, &deletes).is_none()
     }
 
     fn admit(&mut self, keys: &KeyIndexTree, puts: &[Put<'_>], deletes: &[Delete<'_>]) -> Result<(), QuotaExceeded> {
@@ -148,6 +145,25 @@ impl PrefixQuotas {
         }
         effect
     }
+}
+
+/// The puts that outlast their transaction, sorted by key, and its deletes.
+fn net_writes<'a>(writes: impl Iterator<Item = PlannedWrite<'a>>) -> (Vec<Put<'a>>, Vec<Delete<'a>>) {
+    let (mut puts, mut deletes) = (BTreeMap::new(), Vec::new());
+    for write in writes {
+        match write {
+            PlannedWrite::Put { key, value } => drop(puts.insert(key, value)),
+            PlannedWrite::Delete { key, range_end } => {
+                // etcd's validation lets some transactions delete a key that they have put.
+                let end = RangeEnd::from_request(range_end);
+                while let Some((&put, _)) = puts.range(key..).next().filter(|(put, _)| end.contains(key, put)) {
+                    puts.remove(put);
+                }
+                deletes.push((key, range_end));
+            }
+        }
+    }
+    (Vec::from_iter(puts), deletes)
 }
 
 /// Visits each live key under `prefix` that the deletes cover, once, while `visit` returns true. Only live keys count

@@ -59,8 +59,21 @@ impl Member {
         }
     }
 
-    /// Applies a request, fetching the stored key-values that it needs, and publishes the new read snapshot.
+    /// Applies a request, and checks that the forecast was right about whether it stores anything.
     pub fn apply_raw(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
+        let (forecast, next) = (self.state.forecast_bytes(request), self.state.readable().revision + 1);
+        let outcome = self.fetch_and_apply(request);
+        if let Some(bytes) = forecast.filter(|_| request.standby.is_none()) {
+            let window = self.state.window().view();
+            let has_put = window.scan(Revision::new(next, 0)).any(|record| !record.tombstone);
+            let has_lease = matches!(outcome.result, Ok(outcome::ApplyResponse::LeaseGrant { .. }));
+            assert_eq!(bytes > 0, has_put || has_lease, "{request:?}: {outcome:?}");
+        }
+        outcome
+    }
+
+    /// Applies a request, fetching the stored key-values that it needs, and publishes the new read snapshot.
+    fn fetch_and_apply(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
         self.index += 1;
         let needs = self.state.required_records(request);
         let mut fetched = HashMap::new();

@@ -39,6 +39,7 @@ mod members;
 mod metrics;
 mod names;
 mod native_snapshots;
+mod nospace;
 mod peer_revocation;
 mod peer_transport;
 mod peers;

@@ -159,7 +159,8 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         assert_eq!(harness.core.state().keys().keys(), KEYS + 1);
         assert_eq!(harness.core.space.are_pages_full(), is_disk_full);
         assert!(small_put(&mut harness));
-        assert!(!small_put(&mut harness), "one revision is enough");
+        // The tombstones never take the index's whole share, but on a full disk one revision must be enough.
+        assert_eq!(small_put(&mut harness), !is_disk_full);
         harness.compact().unwrap().result.unwrap();
         harness.pass(crate::limits::flow::LOAD_INTERVAL);
         assert_eq!(harness.core.state().keys().keys(), 1);

@@ -36,7 +36,7 @@ impl CheckpointScheduler {
                 return true;
             }
             StorageSpaceShortage::Quota
-                if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_bytes) =>
+                if now >= self.last_at + self.quota_pause() && self.has_garbage(state, self.dirty_growth) =>
             {
                 return true;
             }

@@ -87,6 +87,8 @@ pub fn check_invariants(tree: &KeyIndexTree) {
     assert_eq!(totals.live_key_bytes, tree.live_key_bytes());
     assert_eq!(totals.revisions, tree.revisions());
     assert_eq!(totals.bytes, tree.bytes(), "byte accounting");
+    let node_share = totals.nodes * totals.kept_tombstones / totals.keys.max(1) * size_of::<IndexTreeNode>();
+    assert_eq!(totals.kept_tombstone_bytes + node_share, tree.kept_tombstone_bytes());
 }
 
 #[derive(Default)]
@@ -95,6 +97,9 @@ struct IndexSizeTotals {
     live_key_bytes: usize,
     revisions: usize,
     bytes: usize,
+    nodes: usize,
+    kept_tombstones: usize,
+    kept_tombstone_bytes: usize,
 }
 
 fn cost(size: usize) -> usize {
@@ -110,6 +115,7 @@ fn node(
     totals: &mut IndexSizeTotals,
 ) -> usize {
     totals.bytes += size_of::<IndexTreeNode>();
+    totals.nodes += 1;
     assert!(node_.changed() <= last_main);
     match &node_.kind {
         NodeKind::Leaf(leaf) => {
@@ -129,7 +135,12 @@ fn node(
                 totals.keys += 1;
                 totals.revisions += revisions.len();
                 // SAFETY: the tree is borrowed, so its entries and lists are alive.
-                totals.bytes += unsafe { cost(entry.size()) + cost(list.size()) };
+                let bytes = unsafe { cost(entry.size()) + cost(list.size()) };
+                totals.bytes += bytes;
+                if revisions.len() == 1 && !leaf.is_live(at) {
+                    totals.kept_tombstones += 1;
+                    totals.kept_tombstone_bytes += bytes;
+                }
             }
             assert_eq!(
                 leaf.live_between(0, 64),

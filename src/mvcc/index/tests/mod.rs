@@ -2,6 +2,7 @@
 
 mod check;
 mod concurrent;
+mod kept_tombstones;
 mod model;
 mod properties;
 mod rules;

@@ -128,6 +128,8 @@ impl IndexBatchLoader<'_> {
         if revisions.newest().is_some() {
             self.tree.live_key_bytes -= key.len();
         }
+        // SAFETY: the entry is not retired yet.
+        unsafe { self.tree.kept_tombstones.count(entry, false) };
         self.tree.remove(key);
         self.tree.retire_key_entry(entry, None);
         self.tree.retire_list(list);

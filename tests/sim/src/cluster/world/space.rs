@@ -28,7 +28,7 @@ impl KeyIndexSizeSample {
         let core = member.core.as_ref().expect("the member is up");
         let needs_space = |request: &Request| matches!(request, Request::Propose { quota_bytes: 1.., .. });
         KeyIndexSizeSample {
-            index_bytes: core.memory().index,
+            index_bytes: core.memory().index_charged,
             applied: core.state().applied_index(),
             has_write: member.requests.iter().any(needs_space),
             has_alarm: core.state().alarms().is_raised_for(AlarmType::Nospace, member.id),
@@ -140,7 +140,7 @@ impl SimulatedCluster {
     fn has_reclaimed_space(&mut self) -> bool {
         let is_settled = |id: &u64| {
             self.members[id].core.as_ref().is_some_and(|core| {
-                let must_disarm = self.alarms.owns_alarm(*id) && self.alarms.has_margin(core.memory().index);
+                let must_disarm = self.alarms.owns_alarm(*id) && self.alarms.has_margin(core.memory().index_charged);
                 core.state().compaction_target().is_none() && !must_disarm
             })
         };

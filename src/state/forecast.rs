@@ -1,0 +1,81 @@
+//! Predicts what a write would store if it were the next entry, so that one which apply refuses raises no alarm.
+//!
+//! Nothing replicated depends on the result: other entries may come first, and only apply decides.
+
+use crate::mvcc::revision::Revision;
+use crate::mvcc::window::EventWindowSnapshot;
+use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
+use crate::state::apply_quotas::planned_writes;
+use crate::state::compare::TxnRangeCompareEvaluator;
+use crate::state::error::StateError;
+use crate::state::lease::MAX_TTL_S;
+use crate::state::plan::{TxnStep, value_of};
+use crate::state::prefix_quotas::PlannedWrite;
+use crate::state::read::Records;
+use crate::state::{State, quota};
+
+struct RecentRecords(EventWindowSnapshot);
+
+impl Records for RecentRecords {
+    fn record(&self, revision: Revision) -> Option<&[u8]> {
+        self.0.get(revision).map(|record| record.stored())
+    }
+
+    fn owned_record(&self, revision: Revision) -> Option<bytes::Bytes> {
+        self.0.stored_bytes(revision)
+    }
+}
+
+impl State {
+    /// The quota cost of what `request` would store: 0 if it is refused, or takes a branch without puts. `None` if that
+    /// depends on a value on the disk or on a range of keys, which only apply may wait for.
+    pub fn forecast_bytes(&self, request: &InternalRaftRequest) -> Option<usize> {
+        match self.forecast(request) {
+            Ok(bytes) => bytes,
+            Err(StateError::MissingRecord(_)) => None,
+            Err(_) => Some(0),
+        }
+    }
+
+    fn forecast(&self, request: &InternalRaftRequest) -> Result<Option<usize>, StateError> {
+        if self.standby.is_active() {
+            self.standby.admit(request, &self.lessor)?;
+        }
+        self.check_alarms(request)?;
+        self.check_permission(request)?;
+        let is_stored = if let Some(put) = &request.put {
+            let (records, comparing) = (RecentRecords(self.window.view()), TxnRangeCompareEvaluator::default());
+            let inherited = self.planner(&records, &comparing, |planner| planner.check_put(put))?;
+            let (key, value) = (&put.key[..], &value_of(put, inherited.as_ref())[..]);
+            (self.quotas).has_space_for(self.keys(), std::iter::once(PlannedWrite::Put { key, value }))
+        } else if let Some(txn) = &request.txn {
+            return self.forecast_txn(txn);
+        } else if let Some(grant) = &request.lease_grant {
+            grant.id != 0 && grant.ttl <= MAX_TTL_S && !self.lessor.contains(grant.id)
+        } else if let Some(append) = request.standby.as_ref().and_then(|standby| standby.append.as_ref()) {
+            if let Some(permissions) = self.accounts.permissions() {
+                permissions.proposer(request).may_administer()?;
+            }
+            let state = self.standby.state();
+            let source = state.source.as_ref().filter(|_| state.epoch == append.epoch);
+            source.is_some_and(|source| append.sequence > source.sequence)
+        } else {
+            false
+        };
+        Ok(Some(if is_stored { quota::entry_bytes(request) } else { 0 }))
+    }
+
+    fn forecast_txn(&self, txn: &TxnRequest) -> Result<Option<usize>, StateError> {
+        let (records, comparing) = (RecentRecords(self.window.view()), TxnRangeCompareEvaluator::new(txn));
+        if !comparing.is_done() {
+            return Ok(None);
+        }
+        let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
+        let bytes = steps.iter().map(|step| match step {
+            TxnStep::Put { request, .. } => quota::put_bytes(request),
+            _ => 0,
+        });
+        let is_stored = self.quotas.has_space_for(self.keys(), planned_writes(&steps));
+        Ok(Some(if is_stored { bytes.sum() } else { 0 }))
+    }
+}
