@@ -110,6 +110,7 @@ impl WatchFixture {
             compact_revision: -1,
             applied_index: 0,
             sole_voter: true,
+            has_alarm: false,
             term: 1,
             window: self.window.view(),
             pages: Root::empty(Default::default()),

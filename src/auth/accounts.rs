@@ -516,6 +516,18 @@ fn is_auth_request(request: &InternalRaftRequest) -> bool {
         || is_change(request)
 }
 
+/// Fails with the error of [`Accounts::apply`] if that is certain to deny `request` to `principal`.
+pub fn check_request(principal: Principal<'_>, request: &InternalRaftRequest) -> Result<(), AuthError> {
+    let is_open = !is_auth_request(request) || request.auth_status.is_some() || request.authenticate.is_some();
+    let gets_self = (request.auth_user_get.as_ref()).is_some_and(|get| get.name == principal.name);
+    // Only apply knows which roles a user has.
+    let may_have_role = request.auth_role_get.is_some() && principal.account().is_some();
+    match is_open || gets_self || may_have_role {
+        true => Ok(()),
+        false => principal.may_administer(),
+    }
+}
+
 /// Whether a request changes users or roles, or switches authentication on or off.
 pub fn is_change(request: &InternalRaftRequest) -> bool {
     request.auth_enable.is_some()

@@ -11,7 +11,7 @@ mod permissions;
 mod search_tree;
 mod tokens;
 
-pub use accounts::{AccountChange, Accounts, AuthResponse, is_change, name_too_long, validate_set};
+pub use accounts::{AccountChange, Accounts, AuthResponse, check_request, is_change, name_too_long, validate_set};
 pub use error::AuthError;
 pub use permissions::{Permissions, Principal, User};
 pub use tokens::Tokens;

@@ -1,12 +1,13 @@
 //! Backpressure on the clients of one serve core, whose writes wait for the log core or are in flight.
 //!
 //! Above a limit, the core stops reading from the connections of the flows that have the most. That costs nothing and
-//! fails no request. While the log is slow it would also delay everything else on those connections until their clients
-//! time out, so the writes are refused instead.
+//! fails no request. While the log is slow it also delays everything else on those connections, cancellations included,
+//! so the limit is higher then. Only if the log stays slow for a whole request timeout is the excess refused: it is no
+//! burst that could be worked off, and would wait in the sockets until its clients have given up.
 
 use super::policy::Flow;
-use crate::limits::API_WAITING_BYTES;
-use crate::limits::flow::{CALL_COST_BYTES, SLOW_LOG_LATENCY};
+use crate::limits::flow::{CALL_COST_BYTES, SLOW_LOG_LATENCY, URGENT_FLOW_BYTES};
+use crate::limits::{API_WAITING_BYTES, HTTP_CONNECTION_WINDOW};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
@@ -25,6 +26,29 @@ pub enum Backpressure {
 pub struct WriteLimits {
     pub count: usize,
     pub bytes: usize,
+    /// The request timeout.
+    pub timeout: Duration,
+}
+
+/// What an incomplete proposal takes of its serve core's limits.
+#[derive(Clone, Copy, Debug)]
+pub struct BacklogShare {
+    pub flow: Flow,
+    pub bytes: usize,
+    /// Whether it bypasses the log core's queue.
+    pub is_urgent: bool,
+}
+
+impl BacklogShare {
+    /// The share of a proposal that waits for its turn.
+    pub fn queued(flow: Flow, bytes: usize) -> BacklogShare {
+        let is_urgent = false;
+        BacklogShare { flow, bytes, is_urgent }
+    }
+
+    fn cost(self) -> u64 {
+        CALL_COST_BYTES + self.bytes as u64
+    }
 }
 
 /// The incomplete writes of one serve core. `C` identifies a connection.
@@ -32,6 +56,7 @@ pub struct WriteBacklog<C> {
     limits: WriteLimits,
     count: usize,
     bytes: usize,
+    urgent_cost: u64,
     /// The cost of each flow's writes.
     costs: FxHashMap<Flow, u64>,
     /// The sum of those flows' weights.
@@ -50,6 +75,7 @@ impl<C> WriteBacklog<C> {
             limits,
             count: 0,
             bytes: 0,
+            urgent_cost: 0,
             costs: FxHashMap::default(),
             weights: 0,
             paused: FxHashMap::default(),
@@ -58,14 +84,13 @@ impl<C> WriteBacklog<C> {
         }
     }
 
-    /// Decides on a new write of `bytes`. Unless it is refused, the caller adds it.
-    pub fn check(&mut self, flow: Flow, bytes: usize, connection: C, now: Duration) -> Backpressure {
-        if !self.is_over_share(flow, bytes) {
+    /// Decides on a new write of `bytes`. Unless it is refused, the caller adds it. With `reads_ahead`, the rest of the
+    /// connection's input is needed, as it is while the log is slow.
+    pub fn check(&mut self, flow: Flow, bytes: usize, connection: C, reads_ahead: bool, now: Duration) -> Backpressure {
+        if !self.is_over_share(flow, bytes) || (reads_ahead || self.is_slow(now)) && self.may_read_ahead() {
             return Backpressure::Accept;
         }
-        // Each paused connection adds one write. The rest of the hard limit is left to the other flows.
-        let bytes_max = (16 * self.limits.bytes).clamp(API_WAITING_BYTES / 8, API_WAITING_BYTES / 8 * 7);
-        if self.is_slow(now) || self.bytes >= bytes_max {
+        if self.is_overloaded(now) || self.bytes >= self.bytes_max() {
             return Backpressure::Refuse;
         }
         let (connections, last_bytes) = self.paused.entry(flow).or_default();
@@ -74,17 +99,46 @@ impl<C> WriteBacklog<C> {
         Backpressure::Pause
     }
 
+    /// Whether a proposal may bypass the log core's queue: its flow has little else, and all such proposals together
+    /// stay well within the space that the queue leaves free.
+    pub fn may_be_urgent(&self, flow: Flow, bytes: usize) -> bool {
+        let cost = BacklogShare::queued(flow, bytes).cost();
+        let limit = (self.limits.bytes as u64).min(self.limits.count as u64 * CALL_COST_BYTES) / 4;
+        self.costs.get(&flow).unwrap_or(&0) + cost <= URGENT_FLOW_BYTES && self.urgent_cost + cost <= limit
+    }
+
     /// Calls `resume` for the paused connections that are to be read again.
     pub fn resume(&mut self, now: Duration, mut resume: impl FnMut(C)) {
-        let is_slow = self.is_slow(now);
-        if !self.paused.is_empty() && (std::mem::take(&mut self.has_shrunk) || is_slow) {
+        if self.paused.is_empty() {
+            return;
+        }
+        let resumes_all = self.is_overloaded(now) || self.is_slow(now) && self.may_read_ahead();
+        if std::mem::take(&mut self.has_shrunk) || resumes_all {
             let mut paused = std::mem::take(&mut self.paused);
-            let resumed = paused.extract_if(|flow, (_, bytes)| is_slow || !self.is_over_share(*flow, *bytes));
+            let resumed = paused.extract_if(|flow, (_, bytes)| resumes_all || !self.is_over_share(*flow, *bytes));
             resumed
                 .flat_map(|(_, (connections, _))| connections)
                 .for_each(&mut resume);
             self.paused = paused;
         }
+    }
+
+    /// Whether large requests are to be left in their sockets, because they would soon be refused. Pausing a connection
+    /// after each write is not enough if there are many connections.
+    pub fn is_nearly_full(&self, now: Duration) -> bool {
+        self.bytes >= self.bytes_max() / 4 * 3 && !self.is_overloaded(now)
+    }
+
+    /// The size at which heavy flows are refused, since each paused connection adds one write. The rest of the hard
+    /// limit is left to the other flows.
+    fn bytes_max(&self) -> usize {
+        (16 * self.limits.bytes).clamp(API_WAITING_BYTES / 8, API_WAITING_BYTES / 8 * 7)
+    }
+
+    /// Whether the higher limit is not reached. It has space for all that one connection can have sent.
+    fn may_read_ahead(&self) -> bool {
+        let bytes = (self.bytes_max() / 2).max(self.limits.bytes + HTTP_CONNECTION_WINDOW as usize);
+        self.count < 2 * self.limits.count && self.bytes < bytes
     }
 
     /// Whether the limit is reached, and one more write would give a flow at least half of its share.
@@ -99,34 +153,45 @@ impl<C> WriteBacklog<C> {
         now >= self.fast_at + SLOW_LOG_LATENCY
     }
 
+    fn is_overloaded(&self, now: Duration) -> bool {
+        now >= self.fast_at + self.limits.timeout
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn add(&mut self, flow: Flow, bytes: usize, now: Duration) {
+    pub fn add(&mut self, share: BacklogShare, now: Duration) {
         if self.count == 0 {
             self.fast_at = now;
         }
-        let cost = self.costs.entry(flow).or_default();
-        self.weights += u64::from(*cost == 0) * u64::from(flow.weight);
-        *cost += CALL_COST_BYTES + bytes as u64;
+        let cost = self.costs.entry(share.flow).or_default();
+        self.weights += u64::from(*cost == 0) * u64::from(share.flow.weight);
+        *cost += share.cost();
+        self.urgent_cost += u64::from(share.is_urgent) * share.cost();
         self.count += 1;
-        self.bytes += bytes;
+        self.bytes += share.bytes;
     }
 
     /// Records the end of a write that was added at `since`.
-    pub fn remove(&mut self, flow: Flow, bytes: usize, since: Duration, now: Duration) {
-        let cost = self.costs.get_mut(&flow).expect("the write was added");
-        *cost -= CALL_COST_BYTES + bytes as u64;
-        if *cost == 0 {
-            self.costs.remove(&flow);
-            self.weights -= u64::from(flow.weight);
-        }
-        self.has_shrunk = true;
-        self.count -= 1;
-        self.bytes -= bytes;
+    pub fn remove(&mut self, share: BacklogShare, since: Duration, now: Duration) {
+        self.release(share);
         if now < since + SLOW_LOG_LATENCY {
             self.fast_at = now;
         }
+    }
+
+    /// Like [`Self::remove`], for a write that has not reached the log, and so says nothing about its speed.
+    pub fn release(&mut self, share: BacklogShare) {
+        let cost = self.costs.get_mut(&share.flow).expect("the write was added");
+        *cost -= share.cost();
+        if *cost == 0 {
+            self.costs.remove(&share.flow);
+            self.weights -= u64::from(share.flow.weight);
+        }
+        self.has_shrunk = true;
+        self.urgent_cost -= u64::from(share.is_urgent) * share.cost();
+        self.count -= 1;
+        self.bytes -= share.bytes;
     }
 }

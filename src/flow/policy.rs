@@ -15,6 +15,14 @@ pub struct Flow {
     pub weight: u32,
 }
 
+impl Flow {
+    /// The flow of this one's calls of one kind, for calls that name no key.
+    pub fn of_kind(self, kind: u64) -> Flow {
+        let id = rustc_hash::FxBuildHasher.hash_one((self.id, kind));
+        Flow { id, ..self }
+    }
+}
+
 /// The flow of work that no single client has caused.
 impl Default for Flow {
     fn default() -> Flow {
@@ -27,12 +35,13 @@ impl Default for Flow {
 pub struct FlowPolicy {
     config: FlowConfig,
     /// For each rate limit, the time in nanoseconds up to which its rate has been used (a generic cell rate algorithm).
-    used_until: Vec<AtomicU64>,
+    /// Requests with a key and those without have one each, so that a user at the limit can still revoke a lease.
+    used_until: Vec<[AtomicU64; 2]>,
 }
 
 impl FlowPolicy {
     pub fn new(config: FlowConfig) -> FlowPolicy {
-        let used_until = config.rate_limits.iter().map(|_| AtomicU64::new(0)).collect();
+        let used_until = config.rate_limits.iter().map(|_| Default::default()).collect();
         FlowPolicy { config, used_until }
     }
 
@@ -63,10 +72,20 @@ impl FlowPolicy {
     /// Counts a request of `bytes` against every rate limit that matches it. Returns false, and counts nothing, if one
     /// of them is used up.
     pub fn admit(&self, user: &str, key: &[u8], bytes: usize, now: Duration) -> bool {
-        let limits = self.config.rate_limits.iter().zip(&self.used_until);
+        self.admit_matching(user, Some(key), bytes, now)
+    }
+
+    /// Like [`Self::admit`], for a proposal that names no key. Only its user's limit applies.
+    pub fn admit_keyless(&self, user: &str, bytes: usize, now: Duration) -> bool {
+        self.admit_matching(user, None, bytes, now)
+    }
+
+    fn admit_matching(&self, user: &str, key: Option<&[u8]>, bytes: usize, now: Duration) -> bool {
+        let used_until = self.used_until.iter().map(|both| &both[usize::from(key.is_none())]);
+        let limits = self.config.rate_limits.iter().zip(used_until);
         let matching = limits.filter(|((selector, _), _)| match selector {
             FlowSelector::User(name) => name == user,
-            FlowSelector::Prefix(prefix) => key.starts_with(prefix.as_bytes()),
+            FlowSelector::Prefix(prefix) => key.is_some_and(|key| key.starts_with(prefix.as_bytes())),
         });
         let (now_ns, limit_ns) = (now.as_nanos() as u64, (now + RATE_LIMIT_BURST).as_nanos() as u64);
         if (matching.clone()).any(|(_, until)| until.load(Ordering::Relaxed) >= limit_ns) {

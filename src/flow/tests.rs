@@ -10,6 +10,11 @@ use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+const LIMITS: WriteLimits = WriteLimits {
+    count: 100,
+    bytes: 1 << 20,
+    timeout: Duration::from_secs(7),
+};
 
 fn flow(id: u64) -> Flow {
     Flow { id, weight: 1 }
@@ -278,21 +283,27 @@ fn throttle_follows_its_signals_and_never_stops_writes() {
 }
 
 #[test]
-fn writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_window() {
+fn only_writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_window() {
     let mut log = FloodedLog::new(100 * SECOND);
-    for _ in 0..4 {
-        log.run(3);
-    }
+    log.run(3);
     assert_eq!(log.scheduler.poll(), None);
-    log.scheduler.update(
-        Signals {
-            leader: 2,
-            ..log.signals
-        },
-        log.now,
-    );
+    // The three that wait arrived within the first second, and have five.
+    log.scheduler.update(log.signals, 4900 * MS);
+    assert!(log.scheduler.take_late().is_empty(), "they can still finish");
+
+    log.now = 6 * SECOND;
+    log.signals.leader = 2;
+    log.scheduler.update(log.signals, log.now);
     assert!((0..3).all(|_| matches!(log.scheduler.poll(), Some(Verdict::Refuse(_)))));
     assert!(matches!(log.arrive(flow(1)), Some(Verdict::Admit(_))));
+}
+
+#[test]
+fn silent_log_takes_two_wal_batches_whatever_the_window_has_learned() {
+    let mut log = FloodedLog::new(100 * SECOND);
+    log.run(1000);
+    let (admitted, cost) = (log.in_flight.len() as u64, CALL_COST_BYTES + 10_000);
+    assert_eq!(admitted, WINDOW_SILENCE_BYTES_MAX.div_ceil(cost));
 }
 
 #[test]
@@ -320,39 +331,55 @@ fn background_jobs_share_one_budget_that_follows_the_load() {
 }
 
 #[test]
-fn backpressure_pauses_only_heavy_flows_and_refuses_them_while_the_log_is_slow() {
-    let mut backlog = WriteBacklog::new(WriteLimits {
-        count: 100,
-        bytes: 1 << 20,
-    });
+fn backpressure_pauses_only_heavy_flows_and_refuses_them_only_if_the_log_stays_slow() {
+    let mut backlog = WriteBacklog::new(LIMITS);
     let resumed = |backlog: &mut WriteBacklog<char>, now| {
         let mut resumed = String::new();
         backlog.resume(now, |connection| resumed.push(connection));
         resumed
     };
-    (0..100).for_each(|_| backlog.add(flow(1), 10, SECOND));
-    assert_eq!(backlog.check(flow(1), 10, 'a', SECOND), Backpressure::Pause);
-    assert_eq!(backlog.check(flow(2), 10, 'b', SECOND), Backpressure::Accept);
+    (0..100).for_each(|_| backlog.add(BacklogShare::queued(flow(1), 10), SECOND));
+    assert_eq!(backlog.check(flow(1), 10, 'a', false, SECOND), Backpressure::Pause);
+    assert_eq!(backlog.check(flow(2), 10, 'b', false, SECOND), Backpressure::Accept);
     assert_eq!(resumed(&mut backlog, SECOND), "");
-    backlog.remove(flow(1), 10, SECOND, SECOND);
+    backlog.remove(BacklogShare::queued(flow(1), 10), SECOND, SECOND);
     assert_eq!(resumed(&mut backlog, SECOND), "a");
 
-    backlog.add(flow(1), 10, SECOND);
-    assert_eq!(backlog.check(flow(1), 10, 'a', SECOND), Backpressure::Pause);
+    backlog.add(BacklogShare::queued(flow(1), 10), SECOND);
+    assert_eq!(backlog.check(flow(1), 10, 'a', false, SECOND), Backpressure::Pause);
     let later = SECOND + SLOW_LOG_LATENCY;
     assert_eq!(resumed(&mut backlog, later), "a");
-    assert_eq!(backlog.check(flow(1), 10, 'a', later), Backpressure::Refuse);
-    assert_eq!(backlog.check(flow(2), 10, 'b', later), Backpressure::Accept);
+    assert_eq!(backlog.check(flow(1), 10, 'a', false, later), Backpressure::Accept);
+    (0..100).for_each(|_| backlog.add(BacklogShare::queued(flow(1), 10), later));
+    assert_eq!(backlog.check(flow(1), 10, 'a', false, later), Backpressure::Pause);
+    assert_eq!(resumed(&mut backlog, later), "");
+
+    let later = SECOND + LIMITS.timeout;
+    assert_eq!(resumed(&mut backlog, later), "a");
+    assert_eq!(backlog.check(flow(1), 10, 'a', false, later), Backpressure::Refuse);
+    assert_eq!(backlog.check(flow(2), 10, 'b', false, later), Backpressure::Accept);
+}
+
+#[test]
+fn urgency_is_bounded_for_each_flow_and_for_all() {
+    let mut backlog = WriteBacklog::<()>::new(WriteLimits { count: 400, ..LIMITS });
+    let mut add_urgent = |flow| {
+        let (bytes, is_urgent) = (0, true);
+        let fits = |_: &usize| {
+            let fits = backlog.may_be_urgent(flow, bytes);
+            fits.then(|| backlog.add(BacklogShare { flow, bytes, is_urgent }, SECOND))
+                .is_some()
+        };
+        (0..1000).take_while(fits).count()
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(|id| add_urgent(flow(id))), [32, 32, 32, 4, 0]);
 }
 
 #[test]
 fn a_flow_for_each_write_does_not_evade_backpressure() {
-    let mut backlog = WriteBacklog::new(WriteLimits {
-        count: 100,
-        bytes: 1 << 20,
-    });
-    (0..100).for_each(|id| backlog.add(flow(id), 10, SECOND));
-    assert_eq!(backlog.check(flow(100), 10, (), SECOND), Backpressure::Pause);
+    let mut backlog = WriteBacklog::new(LIMITS);
+    (0..100).for_each(|id| backlog.add(BacklogShare::queued(flow(id), 10), SECOND));
+    assert_eq!(backlog.check(flow(100), 10, (), false, SECOND), Backpressure::Pause);
 }
 
 #[test]
@@ -367,14 +394,16 @@ fn lost_writes_do_not_hold_the_window() {
 #[test]
 fn backpressure_follows_weights_and_refuses_far_above_its_limit() {
     let (light, heavy) = (flow(1), Flow { id: 2, weight: 10 });
-    let mut backlog = WriteBacklog::new(WriteLimits {
-        count: 100,
-        bytes: 1 << 20,
+    let mut backlog = WriteBacklog::new(LIMITS);
+    (0..100).for_each(|number| {
+        backlog.add(
+            BacklogShare::queued(if number < 30 { heavy } else { light }, 10),
+            SECOND,
+        )
     });
-    (0..100).for_each(|number| backlog.add(if number < 30 { heavy } else { light }, 10, SECOND));
-    assert_eq!(backlog.check(heavy, 10, (), SECOND), Backpressure::Accept);
-    assert_eq!(backlog.check(light, 10, (), SECOND), Backpressure::Pause);
-    backlog.add(light, 16 << 20, SECOND);
-    assert_eq!(backlog.check(light, 10, (), SECOND), Backpressure::Refuse);
-    assert_eq!(backlog.check(heavy, 10, (), SECOND), Backpressure::Accept);
+    assert_eq!(backlog.check(heavy, 10, (), false, SECOND), Backpressure::Accept);
+    assert_eq!(backlog.check(light, 10, (), false, SECOND), Backpressure::Pause);
+    backlog.add(BacklogShare::queued(light, 16 << 20), SECOND);
+    assert_eq!(backlog.check(light, 10, (), false, SECOND), Backpressure::Refuse);
+    assert_eq!(backlog.check(heavy, 10, (), false, SECOND), Backpressure::Accept);
 }

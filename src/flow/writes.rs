@@ -7,7 +7,10 @@ use super::throttle::{WatchPressure, WriteThrottle};
 use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
 use crate::limits::PROPOSALS_PENDING_MAX;
-use crate::limits::flow::{CALL_COST_BYTES, THROTTLE_POLL, WINDOW_HOLD_TIME, WRITE_QUEUE_BYTES_MAX};
+use crate::limits::flow::{
+    CALL_COST_BYTES, THROTTLE_POLL, WINDOW_HOLD_TIME, WINDOW_POLL, WINDOW_SILENCE, WINDOW_SILENCE_BYTES_MAX,
+    WINDOW_SILENCE_BYTES_PER_SECOND, WRITE_FINISH_TIME, WRITE_QUEUE_BYTES_MAX,
+};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
@@ -49,17 +52,30 @@ impl<T> PendingWrite<T> {
         CALL_COST_BYTES + self.bytes as u64
     }
 
+    /// Whether it has used three quarters of its time, and the rest is too short for a log of this latency.
     fn is_too_late(&self, latency: Duration, now: Duration) -> bool {
-        is_too_late(self.since, self.deadline.saturating_sub(latency), now)
+        let left = self.deadline.saturating_sub(now);
+        left < latency + WRITE_FINISH_TIME && is_too_late(self.since, self.deadline, now)
     }
+}
+
+/// A write that was admitted.
+struct AdmittedWrite {
+    cost: u64,
+    /// Whether its cost still counts against the window.
+    holds_window: bool,
+    admitted_at: Duration,
+    wait: Wait,
 }
 
 /// The writes of one member's clients that wait or are in flight.
 pub struct WriteScheduler<T> {
     queue: FairQueue<PendingWrite<T>>,
     queued_cost: u64,
-    /// The cost of each write in flight, the time of its admission, and its wait.
-    in_flight: FxHashMap<WriteId, (u64, Duration, Wait)>,
+    in_flight: FxHashMap<WriteId, AdmittedWrite>,
+    in_flight_cost: u64,
+    /// When the log last completed a write, or had none.
+    progressed_at: Duration,
     window: WriteWindow,
     throttle: WriteThrottle,
     /// The reason for which the queue was last blocked.
@@ -75,6 +91,8 @@ impl<T> Default for WriteScheduler<T> {
             queue: FairQueue::default(),
             queued_cost: 0,
             in_flight: FxHashMap::default(),
+            in_flight_cost: 0,
+            progressed_at: Duration::ZERO,
             window: WriteWindow::default(),
             throttle: WriteThrottle::default(),
             reason: WaitReason::Wal,
@@ -97,6 +115,7 @@ impl<T> WriteScheduler<T> {
         if signals.leader != 0 && std::mem::replace(&mut self.leader, signals.leader) != signals.leader {
             self.window = WriteWindow::default();
             self.in_flight.clear();
+            self.in_flight_cost = 0;
         }
     }
 
@@ -106,7 +125,9 @@ impl<T> WriteScheduler<T> {
         let is_light = !self.queue.contains(flow);
         let is_below = |used: u64, limit: u64| used < limit + u64::from(is_light) * limit / 2;
         let is_open = has_capacity && self.throttle.reason().is_none();
-        if is_open && is_light && is_below(self.window.in_flight, self.window.size) {
+        let fits =
+            || is_below(self.window.in_flight, self.window.size) || is_below(self.in_flight_cost, self.silence_bytes());
+        if is_open && is_light && fits() {
             self.throttle.admitted(write.cost());
             return Some(self.admit(write.since, write));
         }
@@ -121,7 +142,7 @@ impl<T> WriteScheduler<T> {
 
     /// The next queued write that has stopped waiting.
     pub fn poll(&mut self) -> Option<Verdict<T>> {
-        if self.window.in_flight >= self.window.size {
+        if !self.is_window_open() {
             self.reason = WaitReason::Wal;
             return None;
         }
@@ -145,33 +166,60 @@ impl<T> WriteScheduler<T> {
         Some(self.admit(now, write))
     }
 
+    fn is_window_open(&self) -> bool {
+        self.window.in_flight < self.window.size || self.in_flight_cost < self.silence_bytes()
+    }
+
+    /// What the log may have in flight whatever the window has learned, because it completes nothing. The window learns
+    /// only from completions, and would meanwhile let each slow sync carry a single write.
+    pub fn silence_bytes(&self) -> u64 {
+        let silence = self.now.saturating_sub(self.progressed_at + WINDOW_SILENCE);
+        if silence.is_zero() || self.in_flight_cost == 0 {
+            return 0;
+        }
+        ((silence.as_secs_f64() * WINDOW_SILENCE_BYTES_PER_SECOND) as u64).min(WINDOW_SILENCE_BYTES_MAX)
+    }
+
     fn admit(&mut self, now: Duration, write: PendingWrite<T>) -> Verdict<T> {
         let wait = Wait {
             time: now.saturating_sub(write.since),
             reason: self.reason,
         };
-        self.window.admitted(write.cost());
-        self.in_flight.insert(write.id, (write.cost(), now, wait));
+        let cost = write.cost();
+        if self.in_flight_cost == 0 {
+            self.progressed_at = now;
+        }
+        self.window.admitted(cost);
+        self.in_flight_cost += cost;
+        let admitted = AdmittedWrite {
+            cost,
+            holds_window: true,
+            admitted_at: now,
+            wait,
+        };
+        self.in_flight.insert(write.id, admitted);
         Verdict::Admit(write.write)
     }
 
     /// Records the end of a request, and returns its wait if it is a write that was admitted here.
     pub fn completed(&mut self, id: WriteId, is_applied: bool) -> Option<Wait> {
-        let (cost, admitted_at, wait) = self.in_flight.remove(&id)?;
-        self.window.in_flight -= cost;
+        let write = self.in_flight.remove(&id)?;
+        self.in_flight_cost -= write.cost;
+        self.window.in_flight -= u64::from(write.holds_window) * write.cost;
         if is_applied {
-            self.window.measure(admitted_at, self.now);
+            self.progressed_at = self.now;
+            self.window.measure(write.admitted_at, self.now);
         }
-        Some(wait)
+        Some(write.wait)
     }
 
     /// Removes the queued writes that would hardly complete in time, to be refused. Call it periodically.
     pub fn take_late(&mut self) -> Vec<T> {
         let (latency, now) = (self.window.expected_latency(), self.now);
         // A write that was lost, or that a snapshot contains, ends only when it times out. It must not hold the window.
-        for (cost, admitted_at, _) in self.in_flight.values_mut() {
-            if now >= *admitted_at + WINDOW_HOLD_TIME.max(2 * latency) {
-                self.window.in_flight -= std::mem::take(cost);
+        for write in self.in_flight.values_mut() {
+            if now >= write.admitted_at + WINDOW_HOLD_TIME.max(2 * latency) && std::mem::take(&mut write.holds_window) {
+                self.window.in_flight -= write.cost;
             }
         }
         self.take_if(|write| write.is_too_late(latency, now))
@@ -191,7 +239,14 @@ impl<T> WriteScheduler<T> {
 
     /// When to poll again, if no completion will cause that.
     pub fn deadline(&self) -> Option<Duration> {
-        (!self.queue.is_empty() && self.window.in_flight < self.window.size).then(|| self.now + THROTTLE_POLL)
+        let interval = || {
+            if self.is_window_open() {
+                THROTTLE_POLL
+            } else {
+                WINDOW_POLL
+            }
+        };
+        (!self.queue.is_empty()).then(|| self.now + interval())
     }
 
     /// The number of writes that wait, and their cost in bytes.

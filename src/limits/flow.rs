@@ -14,6 +14,15 @@ pub const WINDOW_QUEUE_DELAY: Duration = Duration::from_millis(10);
 pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
 /// A write in flight counts against the window for this long, unless the log is known to be slower.
 pub const WINDOW_HOLD_TIME: Duration = Duration::from_millis(300);
+/// Once the log has completed nothing for this long, it waits for a sync, which takes as long for many writes as for
+/// one. The window then opens at this rate, until it holds the WAL batch in flight and the next one.
+pub const WINDOW_SILENCE: Duration = Duration::from_millis(50);
+pub const WINDOW_SILENCE_BYTES_PER_SECOND: f64 = (16 << 20) as f64;
+pub const WINDOW_SILENCE_BYTES_MAX: u64 = 2 * super::WAL_SLOW_BATCH_BYTES_MAX as u64;
+/// How often writes that wait for a full window are looked at.
+pub const WINDOW_POLL: Duration = Duration::from_millis(20);
+/// A queued write needs this long to complete, besides the log's latency.
+pub const WRITE_FINISH_TIME: Duration = Duration::from_millis(50);
 /// How often a full window shrinks to a quarter, to measure the base latency again.
 pub const WINDOW_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The cost of the writes that wait for the window, above which flows that have some there are refused more.
@@ -37,6 +46,24 @@ pub const WRITES_IN_FLIGHT_MAX: usize = 3072;
 pub const WRITES_PER_CORE_MIN: usize = 1024;
 /// The log is slow if for this long no write has completed within this time. Clients typically time out after 5 s.
 pub const SLOW_LOG_LATENCY: Duration = Duration::from_secs(2);
+/// The cost of a flow's incomplete proposals up to which those that are not writes of keys bypass the queue.
+pub const URGENT_FLOW_BYTES: u64 = 32 << 10;
+
+/// A partly received request of this size is an upload, which waits in its socket while a serve core is nearly full of
+/// incomplete writes. The parts that were read before may add up to the maximum.
+pub const UPLOAD_BYTES_MIN: usize = 32 << 10;
+pub const DEFERRED_UPLOADS_BYTES_MAX: usize = 16 << 20;
+/// Deferred uploads resume one at a time, but wait no longer than this for the previous one to end.
+pub const UPLOAD_TURN_TIME: Duration = Duration::from_millis(200);
+
+/// Input that was left unread for this long is stale: cancellations may follow its requests. An idle serve core still
+/// runs once per `NET_TICK`.
+pub const STALE_INPUT_AGE: Duration = super::NET_TICK.saturating_add(Duration::from_millis(100));
+/// For this long after a serve core has stalled, all input counts as stale, also that of connections not yet accepted.
+pub const STALE_INPUT_TIME: Duration = Duration::from_secs(1);
+/// Proposals from stale input are held until this many loop iterations in a row have had no input, within a maximum.
+pub const STALE_INPUT_QUIET_TURNS: u32 = 3;
+pub const STALE_INPUT_TURNS_MAX: u32 = 256;
 
 /// A serve core handles its connections' input for this long before it sends responses and polls again.
 pub const TURN_INPUT_TIME: Duration = Duration::from_micros(500);

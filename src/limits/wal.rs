@@ -4,6 +4,9 @@
 pub const WAL_SEGMENT_BYTES: u64 = 64_000_000;
 /// A batch collects pending entries up to this size. A larger entry is a batch of its own.
 pub const WAL_BATCH_BYTES_MAX: usize = 1 << 20;
+/// The same after a write that has taken this long, because the sync is then what limits the rate.
+pub const WAL_SLOW_BATCH_BYTES_MAX: usize = 3 << 20;
+pub const WAL_SLOW_WRITE_TIME: std::time::Duration = std::time::Duration::from_millis(100);
 /// How far a torn batch can extend past the tear, given etcd's default request size limit. Startup zeroes this many
 /// bytes after the end of the WAL, or more if requests may be larger.
 pub const WAL_TORN_BYTES_MAX: usize = 4 << 20;
@@ -39,6 +42,6 @@ pub const WAL_SEGMENT_READ_BYTES_MAX: u64 = 1 << 30;
 
 const _: () = assert!(WAL_SEGMENT_BYTES.is_multiple_of(4096));
 const _: () = assert!(WAL_PIECE_BYTES.is_multiple_of(4096) && WAL_READ_BYTES.is_multiple_of(4096));
-const _: () = assert!(WAL_BATCH_BYTES_MAX as u64 * 4 < WAL_SEGMENT_BYTES);
+const _: () = assert!(WAL_SLOW_BATCH_BYTES_MAX as u64 * 4 < WAL_SEGMENT_BYTES);
 const _: () = assert!(WAL_BATCH_BYTES_MAX <= WAL_SPARE_BUFFER_BYTES_MAX);
-const _: () = assert!(WAL_BATCH_BYTES_MAX < WAL_TORN_BYTES_MAX);
+const _: () = assert!(WAL_BATCH_BYTES_MAX < WAL_SLOW_BATCH_BYTES_MAX && WAL_SLOW_BATCH_BYTES_MAX < WAL_TORN_BYTES_MAX);

@@ -51,6 +51,8 @@ pub struct View {
     pub term: u64,
     /// Whether this member is the only voter, in which case a linearizable read needs no ReadIndex.
     pub sole_voter: bool,
+    /// Whether an alarm is raised, whose error takes precedence over that of a denied write.
+    pub has_alarm: bool,
     /// The event window, which holds the newest part of the history.
     pub window: EventWindowSnapshot,
     /// The history up to the last checkpoint, in the page file. Overlaps the event window.

@@ -54,6 +54,9 @@ pub(super) struct Connection {
     pub(super) is_input_backlog: bool,
     /// Backpressure: events are deferred until the handler calls `Net::resume_reading`.
     pub(super) paused: bool,
+    /// Backpressure: the rest of a large request is left in the socket until `Net::resume_upload`. The handler accounts
+    /// for the part that was read.
+    pub(super) is_upload_deferred: bool,
     /// Wakes the connection's read task when it may read from the socket again.
     pub(super) resume: Rc<Notify>,
     /// If a shutdown has ended one of its streams: since when it has had no other call.
@@ -85,7 +88,10 @@ impl Connection {
             ConnectionProtocol::Unknown(bytes) => (0, bytes.len()),
             ConnectionProtocol::Grpc(grpc) => {
                 let unfinished = grpc.unfinished_bytes() + self.plain.unfinished_bytes();
-                (grpc.unsent_bytes(), unfinished)
+                (
+                    grpc.unsent_bytes(),
+                    if self.is_upload_deferred { 0 } else { unfinished },
+                )
             }
             ConnectionProtocol::Http1(http1) => http1.held_bytes(),
         };

@@ -86,7 +86,22 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             tracing::warn!("closed HTTP connection: request bodies exceed their share of --memory-budget");
             return self.disconnect(slot);
         }
+        self.defer_upload(slot);
         self.hand_off(slot);
+    }
+
+    /// Stops reading a large gRPC request for which the handler has no space yet.
+    fn defer_upload(&mut self, slot: usize) {
+        let connection = &self.net.connections[slot];
+        let bytes = connection.counted.requests;
+        if bytes >= limits::flow::UPLOAD_BYTES_MIN
+            && !connection.has_backlog
+            && matches!(connection.protocol, ConnectionProtocol::Grpc(_))
+            && (self.handler).defers_upload(self.net.key_of(slot), bytes, self.net.now())
+        {
+            self.net.connections[slot].is_upload_deferred = true;
+            self.net.recount(slot);
+        }
     }
 
     fn begin_http1(&mut self, slot: usize, now: Duration) {
@@ -328,7 +343,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     pub(super) fn wants_read(&mut self, slot: usize) -> bool {
         let is_full = self.net.memory.is_full();
         let connection = &mut self.net.connections[slot];
-        !connection.has_backlog && connection.protocol.wants_read() && !(is_full && connection.writing.is_some())
+        let is_deferred = connection.has_backlog || connection.is_upload_deferred;
+        !is_deferred && connection.protocol.wants_read() && !(is_full && connection.writing.is_some())
     }
 
     /// Handles a lost socket: cancels every call and removes the connection.

@@ -1,6 +1,6 @@
 //! The interface between client connections and the services that respond to their requests.
 
-use super::ids::{Call, ClientInfo, HttpExchangeId};
+use super::ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId};
 use super::table::Net;
 use crate::grpc::{Request, Status};
 use crate::http::http1;
@@ -74,6 +74,12 @@ pub trait RequestHandler: 'static {
     fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
         let (_, _) = (connection, request);
         stream.shutdown(Shutdown::Both);
+    }
+
+    /// Whether to stop reading a connection that has sent `bytes` of large gRPC requests, until [`Net::resume_upload`].
+    fn defers_upload(&mut self, connection: ConnectionKey, bytes: usize, now: Duration) -> bool {
+        let (_, _, _) = (connection, bytes, now);
+        false
     }
 
     /// The client of a plain HTTP request has disconnected. No response can be sent; drop the request's state.

@@ -113,6 +113,16 @@ impl Net {
         self.connections[self.find(connection)?].stream.local_address()
     }
 
+    /// A lower bound on how long a connection's input has waited to be read. It costs a system call.
+    pub fn input_age(&self, connection: ConnectionKey) -> Duration {
+        (self.find(connection)).map_or(Duration::ZERO, |slot| self.connections[slot].stream.input_age())
+    }
+
+    /// The bytes of a connection's partly received requests.
+    pub fn upload_bytes(&self, connection: ConnectionKey) -> usize {
+        (self.find(connection)).map_or(0, |slot| self.connections[slot].counted.requests)
+    }
+
     /// Returns the memory usage of all connections, and its limits.
     pub fn memory(&self) -> (ClientBufferUsage, ClientBufferUsage) {
         (self.memory.used, self.memory.limits())
@@ -254,6 +264,16 @@ impl Net {
         }
     }
 
+    /// Reads on where [`defers_upload`](super::RequestHandler::defers_upload) has stopped.
+    pub fn resume_upload(&mut self, connection: ConnectionKey) {
+        let Some(slot) = self.find(connection) else { return };
+        self.connections[slot].is_upload_deferred = false;
+        // The client has not stalled.
+        self.connections[slot].received = self.now;
+        self.connections[slot].resume.notify();
+        self.recount(slot);
+    }
+
     /// Resumes a paused connection.
     pub fn resume_reading(&mut self, connection: ConnectionKey) {
         let Some(slot) = self.find(connection) else { return };
@@ -391,6 +411,7 @@ impl Net {
             has_backlog: false,
             is_input_backlog: false,
             paused: false,
+            is_upload_deferred: false,
             resume: resume.clone(),
             expendable_since: None,
         });

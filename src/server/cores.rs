@@ -447,6 +447,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
     let (config, budget, cores) = (server.config, &server.budget, server.roles.serve.len());
     let identity = member.identity;
     let prefixes = &config.diagnostics.metrics_prefixes;
+    let request_timeout = Duration::from_secs(5) + 2 * config.election_timeout;
     ApiServerSettings {
         identity: api::Identity {
             cluster_id: identity.cluster_id,
@@ -461,7 +462,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         slow_request_threshold: config.expected_duration,
         version: ETCD_VERSION,
         version_hold: server.version_hold.clone(),
-        request_timeout: Duration::from_secs(5) + 2 * config.election_timeout,
+        request_timeout,
         progress_interval: config.progress_interval,
         eager_progress: config.watch_eager_progress,
         flows: Arc::new(FlowPolicy::new(config.flow.clone())),
@@ -481,6 +482,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         write_limits: WriteLimits {
             count: (WRITES_IN_FLIGHT_MAX / cores).max(WRITES_PER_CORE_MIN),
             bytes: budget.log_core.pending_max / 2 / cores,
+            timeout: request_timeout,
         },
         // Reads may temporarily hold twice their limit, so the limit is half of their memory budget share.
         read_memory: ReadMemoryBudget::new(budget.reads / 2),

@@ -25,6 +25,11 @@ impl Alarms {
             .is_some()
     }
 
+    /// Whether an alarm that stops writes is raised.
+    pub fn is_any_raised(&self) -> bool {
+        self.is_raised(AlarmType::Nospace) || self.is_raised(AlarmType::Corrupt)
+    }
+
     /// Whether a member has this alarm raised.
     pub fn is_raised_for(&self, alarm: AlarmType, member: u64) -> bool {
         self.raised.contains(&(alarm as i32, member))

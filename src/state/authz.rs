@@ -32,22 +32,28 @@ pub fn check_range(principal: Principal<'_>, range: &RangeRequest) -> AuthzResul
     principal.may_read(&range.key, &range.range_end)
 }
 
-/// Checks the principal's permissions for a read-only transaction.
-pub fn check_read_txn(principal: Principal<'_>, txn: &TxnRequest) -> AuthzResult {
-    check_txn(principal, txn, &|put| principal.may_write(&put.key, b""))
+/// Checks the principal's permissions for the keys of a transaction. For a read-only one, that is all.
+pub fn check_txn_keys(principal: Principal<'_>, txn: &TxnRequest) -> AuthzResult {
+    check_txn(principal, txn, &|put| check_put_key(principal, put))
 }
 
 fn check_put(principal: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> AuthzResult {
-    principal.may_write(&put.key, b"")?;
+    check_put_key(principal, put)?;
     // Attaching a key to a lease requires permission to revoke that lease.
-    may_write_lease(principal, put.lease, lessor)?;
+    may_write_lease(principal, put.lease, lessor)
+}
+
+/// Checks the principal's permissions for the key of a put, but not for its lease.
+pub fn check_put_key(principal: Principal<'_>, put: &PutRequest) -> AuthzResult {
+    principal.may_write(&put.key, b"")?;
     match put.prev_kv {
         true => principal.may_read(&put.key, b""),
         false => Ok(()),
     }
 }
 
-fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> AuthzResult {
+/// Checks the principal's permissions for a deletion.
+pub fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> AuthzResult {
     principal.may_write(&delete.key, &delete.range_end)?;
     match delete.prev_kv {
         true => principal.may_read(&delete.key, &delete.range_end),

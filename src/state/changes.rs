@@ -274,6 +274,7 @@ impl StateRestorer {
         let window = EventWindow::new(revision);
         let view = View {
             sole_voter: false,
+            has_alarm: self.alarms.is_any_raised(),
             revision,
             compact_revision: compaction.compact_revision(),
             marker: self.marker,

@@ -267,6 +267,7 @@ impl State {
             applied_index: self.applied_index,
             term,
             sole_voter,
+            has_alarm: self.alarms.is_any_raised(),
             window: self.window.view(),
             pages,
             permissions: self.accounts.permissions().cloned(),

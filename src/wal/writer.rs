@@ -28,7 +28,7 @@ use super::{Error, NewestSegmentFile, Options, TOKENS};
 use crate::injected_bug::is_injected;
 use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
-use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SPARE_BUFFER_BYTES_MAX};
+use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SLOW_BATCH_BYTES_MAX, WAL_SLOW_WRITE_TIME, WAL_SPARE_BUFFER_BYTES_MAX};
 use retire::Retirement;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -114,6 +114,9 @@ pub struct Writer {
     segments: VecDeque<SegmentName>,
     active: ActiveSegment,
     current: WalWriterIoState,
+    /// When the last batch was submitted, and whether it was seen in flight for long.
+    batch_began_at: Duration,
+    is_slow: bool,
     queue: VecDeque<QueuedRecord>,
     queued_bytes: usize,
     /// The ticket of the newest append, and that of the newest durable append.
@@ -169,6 +172,8 @@ impl Writer {
             segments: segments.into(),
             active,
             current: WalWriterIoState::Idle,
+            batch_began_at: Duration::ZERO,
+            is_slow: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             last_ticket: AppendDurabilityTicket(0),
@@ -287,6 +292,10 @@ impl Writer {
     pub fn submit<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         if self.has_failed() {
             return;
+        }
+        match self.current {
+            WalWriterIoState::Batch { .. } => self.is_slow = now >= self.batch_began_at + WAL_SLOW_WRITE_TIME,
+            _ => self.batch_began_at = now,
         }
         if let Some(tracker) = &mut self.tracker
             && let Some(operation) = tracker.term_file.next_operation(self.metadata, self.term)
@@ -531,9 +540,13 @@ impl Writer {
     /// older release could take an unknown record in the last batch for a torn write, and discard the entries after it.
     fn next_batch(&self) -> (usize, usize) {
         let (mut count, mut bytes) = (0, MARK_BYTES_MAX);
+        let bytes_max = match self.is_slow && self.fits(WAL_SLOW_BATCH_BYTES_MAX + 2 * ALIGNMENT) {
+            true => WAL_SLOW_BATCH_BYTES_MAX,
+            false => WAL_BATCH_BYTES_MAX,
+        };
         for item in &self.queue {
             let more = item.payload.bytes_max();
-            if count > 0 && bytes + more > WAL_BATCH_BYTES_MAX {
+            if count > 0 && bytes + more > bytes_max {
                 break;
             }
             (count, bytes) = (count + 1, bytes + more);

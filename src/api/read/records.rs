@@ -398,6 +398,7 @@ mod tests {
             applied_index: 1,
             term: 1,
             sole_voter: true,
+            has_alarm: false,
             window: EventWindow::new(2).view(),
             pages: store.root().clone(),
         }

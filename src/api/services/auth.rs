@@ -2,6 +2,7 @@
 
 use crate::api::core::Context;
 use crate::api::error;
+use crate::api::method::Permission;
 use crate::api::peers::versions;
 use crate::auth::{AuthError, AuthResponse};
 use crate::grpc::{Code, Status};
@@ -65,8 +66,12 @@ async fn run_password_job<T: Send + 'static>(
     computed.ok_or_else(error::timed_out)
 }
 
-/// The hash of a new password.
+/// The hash of a new password. A caller who may not set one takes no worker's time from logins.
 async fn hash(cx: &Context, password: String) -> Result<String, Status> {
+    if cx.authorize(Permission::Root).is_err() {
+        cx.confirm_permission().await?;
+        cx.authorize(Permission::Root)?;
+    }
     let passwords = cx.connections.with(|core, _| core.authenticator.passwords());
     let hash = run_password_job(cx, move || passwords.hash(&password)).await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))

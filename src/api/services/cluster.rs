@@ -99,7 +99,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         Err(error) => return Err(member_error_status(error)),
     }
     let request = rpc::ChangeMembers { id, change, reachable };
-    let mut result = cx.query(request.clone()).await?;
+    let mut result = cx.change_members(request.clone()).await?;
     if let (Err(MemberChangeError::NotLeader), Some(id)) = (&result, promoted) {
         let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
         result = ForwardedRequest::begin(&cx.connections)?

@@ -17,7 +17,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::wire::EncodedResponseHeader;
 use crate::state::delta::GuardedPut;
 use crate::state::outcome::{ApplyResponse, PutOutcome};
-use crate::state::{quota, validate};
+use crate::state::{authz, quota, validate};
 use bytes::Bytes;
 
 /// Protobuf field numbers of `InternalRaftRequest`.
@@ -47,6 +47,7 @@ pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         field: PUT,
         message: &message,
         quota_bytes: quota::put_bytes(&request),
+        denial: core.find_denial(caller, |user| authz::check_put_key(user, &request)),
         guarded_put: None,
     };
     core.propose(net, caller, &proposal, |_, _| WriteRequest::Put)
@@ -59,6 +60,7 @@ pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, me
         field: DELETE_RANGE,
         message: &message,
         quota_bytes: 0,
+        denial: core.find_denial(caller, |user| authz::check_delete(user, &request)),
         guarded_put: None,
     };
     core.propose(net, caller, &proposal, |_, _| WriteRequest::Delete)
@@ -88,6 +90,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         field: TXN,
         message: &message,
         quota_bytes: quota::txn_bytes(&request),
+        denial: core.find_denial(caller, |user| authz::check_txn_keys(user, &request)),
         guarded_put: match core.settings.raft_status.uses_deltas() {
             true => GuardedPut::find_compressible(&request, &message),
             false => None,

@@ -112,7 +112,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
         return;
     };
     let outcome = match waiter {
-        Waiter::Write { caller, flow, payload } => match rpc::response::<Propose>(reply) {
+        Waiter::Write { caller, payload } => match rpc::response::<Propose>(reply) {
             Ok(applied) => {
                 let AppliedProposal { apply_time, wait, .. } = applied;
                 core.add_wait(caller, wait);
@@ -122,7 +122,7 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
                 core.observers.applied(caller, &applied.outcome);
                 return kv::applied(core, net, caller, payload, applied);
             }
-            Err(reason) => Err((Waiter::Write { caller, flow, payload }, reason)),
+            Err(reason) => Err((Waiter::Write { caller, payload }, reason)),
         },
         Waiter::KeepAlive { caller, nth, id } => match rpc::response::<Renew>(reply) {
             Ok(renewed) => return lease::renewed_by_log_core(core, net, caller, (nth, id), renewed),

@@ -3,6 +3,7 @@
 use super::LogCore;
 use crate::flow::{BackgroundBudget, Flow, PendingWrite, Signals, Verdict, WatchPressure};
 use crate::injected_bug::is_injected;
+use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::proposals::ClientProposal;
@@ -11,13 +12,13 @@ use crate::state_table::Operation;
 use std::time::Duration;
 
 impl LogCore {
-    /// Proposes a client's request: at once if it has no flow, or else when it is its turn.
+    /// Proposes a client's request: at once if it is urgent, or else when it is its turn.
     pub(super) fn schedule(&mut self, proposal: ClientProposal, flow: Option<Flow>, now: Duration) {
         let flow = match flow {
             _ if !self.may(Operation::Propose) => {
                 return self.replies.fail(proposal.waiter, RequestDropReason::Stopping);
             }
-            None if self.proposals.is_full(proposal.payload.len()) => {
+            None if self.proposals.is_full_for_urgent(proposal.payload.len()) => {
                 return self.follow(Verdict::Refuse(proposal), now);
             }
             None => return self.propose(proposal, now),
@@ -54,14 +55,20 @@ impl LogCore {
     }
 
     /// Whether a scheduled write may be proposed. The limit is half of that at which backpressure begins, so
-    /// that even with a small budget there is a queue to reorder.
+    /// that even with a small budget there is a queue to reorder. It rises while the log waits for a slow sync. A
+    /// quarter of the space is always left to urgent proposals.
     fn has_proposal_capacity(&self) -> bool {
-        !self.proposals.is_full(self.checkpoints.memory().pending_max / 4 * 3)
+        let quarter = self.checkpoints.memory().pending_max / 4;
+        let limit = (self.writes.silence_bytes() as usize).clamp(quarter, 3 * quarter);
+        self.proposals.bytes() <= limit && self.proposals.count() < PROPOSALS_PENDING_MAX / 4 * 3
     }
 
     fn follow(&mut self, verdict: Verdict<ClientProposal>, now: Duration) {
         match verdict {
-            Verdict::Admit(proposal) => self.propose(proposal, now),
+            Verdict::Admit(proposal) => {
+                self.proposals.allow_excess(proposal.payload.len());
+                self.propose(proposal, now)
+            }
             Verdict::Refuse(proposal) => self.replies.fail(proposal.waiter, RequestDropReason::TooManyRequests),
         }
     }

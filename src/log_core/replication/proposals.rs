@@ -47,6 +47,8 @@ pub struct Proposals {
     timeout: Duration,
     /// The most proposal bytes that may wait to be applied.
     bytes_max: usize,
+    /// See [`Self::allow_excess`].
+    excess_bytes: usize,
     /// Whether clients' proposals are bound to a term, and proposed again after it (`bound_proposals`).
     binds: bool,
     /// Whether proposals are submitted as delta entries, if they have one.
@@ -72,6 +74,7 @@ impl Proposals {
             next_id: options.first_id,
             timeout: options.proposal_timeout(),
             bytes_max: options.memory.pending_max,
+            excess_bytes: 0,
             binds: false,
             uses_deltas: false,
             next_sequence: 0,
@@ -91,10 +94,16 @@ impl Proposals {
         self.queued_bytes + self.in_flight.bytes()
     }
 
-    /// Whether a new proposal of `length` bytes must be refused (backpressure).
-    pub fn is_full(&self, length: usize) -> bool {
+    /// Whether a proposal of `length` bytes that bypasses flow control must be refused.
+    pub fn is_full_for_urgent(&self, length: usize) -> bool {
         let bytes = self.bytes();
-        self.count() >= PROPOSALS_PENDING_MAX || (bytes > 0 && bytes + length > self.bytes_max)
+        self.count() >= PROPOSALS_PENDING_MAX || (bytes > 0 && bytes + length > self.bytes_max + self.excess_bytes)
+    }
+
+    /// Records the size of a write that flow control has admitted. It admits any size while it is below its limit, so
+    /// that write may have taken the space for urgent proposals too.
+    pub fn allow_excess(&mut self, bytes: usize) {
+        self.excess_bytes = bytes;
     }
 
     /// When a proposal times out, here or at its client.

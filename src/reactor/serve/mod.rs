@@ -84,6 +84,11 @@ pub fn waited() -> Duration {
     executor::try_with(|core| core.tasks.running.get().waited).unwrap_or_default()
 }
 
+/// Whether a connection's input waits for its turn.
+pub fn has_input() -> bool {
+    executor::with(|core| core.tasks.due(TaskRunQueueKind::Input) > 0)
+}
+
 /// Sets the budget that [`pace`] charges on this thread.
 pub fn set_background_budget(budget: BackgroundBudget) {
     executor::with(|core| core.background.replace(budget));

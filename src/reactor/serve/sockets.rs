@@ -4,6 +4,7 @@ use crate::limits;
 use bytes::BytesMut;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
 /// Receives the available bytes into `buffer`. Returns 0 at end of stream.
 pub(super) fn receive_from(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
@@ -29,6 +30,24 @@ pub(super) fn peek_from(socket: &OwnedFd) -> io::Result<Option<u8>> {
     // SAFETY: the pointer is to one byte, which outlives the call.
     let length = retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), (&raw mut byte).cast(), 1, flags) })?;
     Ok((length == 1).then_some(byte))
+}
+
+/// The time since the kernel last received data on a TCP socket; `None` for other sockets.
+pub(super) fn time_since_input(socket: &OwnedFd) -> Option<Duration> {
+    // SAFETY: `tcp_info` consists of integers, for which zero is valid.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let (start, mut length) = ((&raw mut info).cast(), size_of::<libc::tcp_info>() as libc::socklen_t);
+    // SAFETY: the pointer and the length describe `info`, which outlives the call.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            start,
+            &raw mut length,
+        )
+    };
+    (result == 0).then(|| Duration::from_millis(info.tcpi_last_data_recv.into()))
 }
 
 /// Sends as much of `parts` as the socket accepts in one system call.

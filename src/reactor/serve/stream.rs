@@ -2,7 +2,7 @@
 
 use super::race::first_ok;
 use super::session::TlsSession;
-use super::sockets::{peek_from, receive_into_capacity, send_to};
+use super::sockets::{peek_from, receive_into_capacity, send_to, time_since_input};
 use super::waits::ready;
 use super::{timeout, yield_now};
 use crate::config::values::NetAddress;
@@ -98,6 +98,11 @@ impl SocketStream {
     /// The local address; `None` for a Unix socket or a connection that is gone.
     pub fn local_address(&self) -> Option<SocketAddr> {
         SockRef::from(&*self.socket).local_addr().ok()?.as_socket()
+    }
+
+    /// A lower bound on how long ago everything arrived that was received so far.
+    pub fn input_age(&self) -> Duration {
+        time_since_input(&self.socket).unwrap_or_default()
     }
 
     /// Waits for data and returns at most `limits::RECEIVE_BYTES`. Returns no bytes at end of stream.

@@ -137,9 +137,8 @@ async fn force_checkpoint(server: &Server) {
             .find_map(|line| line.strip_prefix(name).map(str::to_string))
     };
     let before = commits();
-    // With syncs of more than a second the write window admits one such put at a time, so a longer burst times out.
-    for _ in 0..8 {
-        assert_eq!(put_concurrently(server, 2, 200_000).await, 2);
+    for _ in 0..2 {
+        assert_eq!(put_concurrently(server, 8, 200_000).await, 8);
     }
     wait::until_async("a checkpoint", async || commits() != before).await;
 }

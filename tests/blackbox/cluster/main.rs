@@ -66,3 +66,4 @@ mod users;
 mod v2_entries;
 mod version_hold;
 mod versions;
+mod waiting_writes;

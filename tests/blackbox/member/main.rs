@@ -44,6 +44,7 @@ mod settings;
 mod shutdown;
 mod slow_compaction;
 mod slow_readers;
+mod slow_syncs;
 mod small_budget;
 mod soak;
 mod spans;

@@ -1,5 +1,5 @@
-//! Load shedding with a slow WAL: excess writes are rejected, and all other requests are served, even on the same
-//! connection.
+//! Load shedding with a WAL that stays slow: excess writes are rejected, and all other requests are served, even
+//! on the same connection.
 
 use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
@@ -9,10 +9,10 @@ use ringd::proto::etcdserverpb as pb;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Puts that the flooding client always has in flight.
-const IN_FLIGHT: usize = ringd::limits::flow::WRITES_IN_FLIGHT_MAX + 500;
+/// Puts that the flooding client always has in flight: more than the member holds for a slow log.
+const IN_FLIGHT: usize = 2 * ringd::limits::flow::WRITES_IN_FLIGHT_MAX + 500;
 /// A slow WAL sync, relative to the usual client timeout of five seconds.
-const SYNC: Duration = Duration::from_millis(1500);
+const SYNC: Duration = Duration::from_millis(2100);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESOURCE_EXHAUSTED: i32 = 8;
 

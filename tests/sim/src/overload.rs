@@ -12,7 +12,7 @@ use crate::memory::MemoryBudgetChecker;
 use crate::report::SimulationFailure;
 use crate::startup::SimulatedClock;
 use prost::Message;
-use ringd::flow::{Backpressure, Flow, WatchPressure, WriteBacklog, WriteLimits};
+use ringd::flow::{BacklogShare, Backpressure, Flow, WatchPressure, WriteBacklog, WriteLimits};
 use ringd::io::disk::Disk;
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::medium::SeededRng;
@@ -125,6 +125,7 @@ impl OverloadRun {
         let limits = WriteLimits {
             count: 1024,
             bytes: budget.log_core.pending_max / 2 / cores,
+            timeout: REPLY_TIME_MAX,
         };
         let flows = [SINGLE, LIGHT].into_iter().chain([FLOOD; FLOOD_CONNECTIONS]);
         let connection = |(number, flow)| Connection {
@@ -285,7 +286,7 @@ impl OverloadRun {
         }
         .encode_to_vec();
         let bytes = payload.len();
-        let verdict = self.cores[core].check(flow, bytes, number, now);
+        let verdict = self.cores[core].check(flow, bytes, number, false, now);
         if index == LIGHT && verdict != Backpressure::Accept && self.elapsed() < WATCHES_LAG {
             return Err(format!("fairness: the light flow got {verdict:?}"));
         }
@@ -294,7 +295,7 @@ impl OverloadRun {
         self.stats.pauses += u64::from(is_paused);
         self.connections[number].due_at = (!is_paused).then(|| now + LIGHT_INTERVAL * u32::from(is_waiting));
         if verdict != Backpressure::Refuse {
-            self.cores[core].add(flow, bytes, now);
+            self.cores[core].add(BacklogShare::queued(flow, bytes), now);
             self.in_flight.insert(
                 token,
                 InFlightWrite {
@@ -327,7 +328,7 @@ impl OverloadRun {
             .remove(&token)
             .ok_or_else(|| format!("a second reply to write {token}"))?;
         let (now, Connection { flow: index, core, .. }) = (self.now(), &self.connections[write.connection]);
-        self.cores[*core].remove(write.flow, write.bytes, write.since, now);
+        self.cores[*core].remove(BacklogShare::queued(write.flow, write.bytes), write.since, now);
         let is_measured = (SETTLED..WATCHES_LAG).contains(&self.elapsed());
         let latency = now - write.since;
         let Reply::Applied { wait, .. } = reply else {

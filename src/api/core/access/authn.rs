@@ -215,7 +215,7 @@ impl<'a> CallAuth<'a> {
             let principal = self.principal(permissions).map_err(error::auth)?;
             let permitted = match target {
                 KeyReadingRequest::Range(range) => authz::check_range(principal, range),
-                KeyReadingRequest::Txn(txn) => authz::check_read_txn(principal, txn),
+                KeyReadingRequest::Txn(txn) => authz::check_txn_keys(principal, txn),
             };
             permitted.map_err(error::auth)?;
         }

@@ -43,7 +43,25 @@ impl ApiCore {
             }
         }
         let now = net.instant().saturating_duration_since(self.settings.log_core_epoch);
-        if self.settings.flows.admit(state.known_user(), key, bytes, now) {
+        self.refuse_unless(self.settings.flows.admit(state.known_user(), key, bytes, now))
+    }
+
+    /// Like [`Self::check_rate`], for a proposal that names no key.
+    pub(in crate::api::core) fn check_keyless_rate(
+        &self,
+        net: &Net,
+        caller: Caller,
+        bytes: usize,
+    ) -> Result<(), Status> {
+        let Some(state) = self.calls.get(caller).filter(|_| self.settings.flows.has_rate_limits()) else {
+            return Ok(());
+        };
+        let now = net.instant().saturating_duration_since(self.settings.log_core_epoch);
+        self.refuse_unless(self.settings.flows.admit_keyless(state.known_user(), bytes, now))
+    }
+
+    fn refuse_unless(&self, is_within_rate: bool) -> Result<(), Status> {
+        if is_within_rate {
             return Ok(());
         }
         self.metrics.rate_limited.add(1);

@@ -11,7 +11,8 @@ use super::caller::Caller;
 use crate::api::core::ApiCore;
 use crate::api::core::access::authn::request_header_for;
 use crate::api::core::access::confirm::confirm_permission;
-use crate::api::core::log::submit::{long_query, propose, query, read_index};
+use crate::api::core::log::propose::{ProposalTicket, Proposer, confirm_holding, propose};
+use crate::api::core::log::submit::{long_query, query, read_index};
 use crate::api::core::log::waiter::TaskRequestKind;
 use crate::api::core::observers::slow_log::RaftWaitProgress;
 use crate::api::core::reads::store::MvccStoreHandle;
@@ -20,7 +21,7 @@ use crate::api::method::{Method, Permission};
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation, ScanKind};
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::api::read::scan_queue::ScanPermit;
-use crate::auth::Permissions;
+use crate::auth::{self, Permissions};
 use crate::flow::is_too_late;
 use crate::grpc::Status;
 use crate::limits::{
@@ -44,7 +45,6 @@ use prost::Message;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use std::time::Instant;
 
 /// An async task's handle to its gRPC call and to the API state of the thread that serves it.
@@ -336,7 +336,7 @@ impl Context {
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
-        self.confirm_permission().await?;
+        confirm_holding(&self.connections, self.caller, request.encoded_len()).await?;
         self.propose_confirmed(request, quota_bytes).await
     }
 
@@ -357,8 +357,19 @@ impl Context {
                 None => core.auth(self.caller).request_header(id),
             }
         })?;
-        let deadline = (self.connections).with(|core, net| core.deadline_for_log_core(net, self.caller));
-        self.propose_with(header, request, quota_bytes, deadline).await
+        self.propose_with(Proposer::Call(self.caller), header, request, quota_bytes)
+            .await
+    }
+
+    /// Proposes a membership change, after [`Self::confirm_permission`], and waits until it is applied.
+    pub(in crate::api) async fn change_members(
+        &self,
+        change: rpc::ChangeMembers,
+    ) -> Result<<rpc::ChangeMembers as RaftLoopRequest>::Response, Status> {
+        let bytes =
+            (self.connections).with(|core, _| core.calls.get(self.caller).map_or(0, |call| call.request_length));
+        let proposer = Proposer::Call(self.caller);
+        propose(&self.connections, proposer, (TaskRequestKind::Query, bytes), |_| change).await
     }
 
     /// Proposes a request on behalf of the named user. Works even after the task's gRPC call has closed.
@@ -367,20 +378,26 @@ impl Context {
             let id = core.log.next_request_id();
             request_header_for(core.reads.index.pin().view(), id, name)
         });
-        self.propose_with(header, request, 0, None).await.map(drop)
+        self.propose_with(Proposer::Cleanup(name), header, request, 0)
+            .await
+            .map(drop)
     }
 
     async fn propose_with(
         &self,
+        proposer: Proposer<'_>,
         header: RequestHeader,
         mut request: InternalRaftRequest,
         quota_bytes: usize,
-        deadline: Option<Duration>,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let id = header.id;
         request.header = Some(header);
         if request.encoded_len() > self.connections.with(|core, _| core.settings.max_request_bytes) {
             return Err(error::too_large());
+        }
+        // The view is current, so a request that apply would deny needs no log entry.
+        if let Some(permissions) = self.permissions() {
+            auth::check_request(permissions.proposer(&request), &request).map_err(error::auth)?;
         }
         let compact_revision = || self.connections.with(|core, _| core.reads.compact_revision());
         let kind = match request.compaction {
@@ -390,16 +407,16 @@ impl Context {
             }
             _ => TaskRequestKind::Proposal,
         };
-        let payload = request.encode_to_vec().into();
-        // Of these requests, only lease grants come in floods. The others must pass even when writes are throttled.
-        let flow = (request.lease_grant).map(|_| self.connections.with(|core, _| core.flow_of(self.caller)));
-        let proposal = rpc::Propose {
+        let payload = Bytes::from(request.encode_to_vec());
+        drop(request);
+        let bytes = payload.len();
+        let proposal = |ticket: &ProposalTicket| rpc::Propose {
             delta: None,
             id,
             payload,
             quota_bytes,
-            deadline,
-            flow,
+            deadline: Some(ticket.deadline),
+            flow: ticket.flow(),
         };
         let AppliedProposal {
             outcome,
@@ -407,7 +424,7 @@ impl Context {
             apply_time,
             wait,
             ..
-        } = propose(&self.connections, proposal, kind).await?;
+        } = propose(&self.connections, proposer, (kind, bytes), proposal).await?;
         let header = self.connections.with(|core, net| {
             let at = net.now();
             core.add_wait(self.caller, wait);

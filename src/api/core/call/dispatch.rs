@@ -17,7 +17,7 @@ use crate::grpc::{Code, Metadata, Request as GrpcRequest, Status};
 use crate::http::http1;
 use crate::limits::REPLACED_STORE_GRACE;
 use crate::log_core::mailbox::messages::Request;
-use crate::net::{Call, ClientInfo, HttpExchangeId, Net, RequestHandler};
+use crate::net::{Call, ClientInfo, ConnectionKey, HttpExchangeId, Net, RequestHandler};
 use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::health::HealthCheckRequest;
@@ -48,6 +48,7 @@ pub struct AcceptedCallHeaders {
     address: Option<SocketAddr>,
     span_context: Option<Box<SpanContext>>,
     credentials: Rc<Credentials>,
+    parent: Option<Caller>,
 }
 
 /// The gRPC metadata keys that etcd reads. Only the first value of each key is used.
@@ -133,14 +134,14 @@ impl RequestHandler for ApiCore {
             address: peer.address,
             span_context: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
             credentials,
+            parent: None,
         })
     }
 
     fn inherit(&self, head: &mut ParsedHeaders, call: Call, tag: u64) {
-        if let (ParsedHeaders::Known(AcceptedCallHeaders { credentials, .. }), Some(parent)) =
-            (head, self.calls.get(Caller { call, tag }))
-        {
-            *credentials = parent.credentials.clone();
+        let parent = Caller { call, tag };
+        if let (ParsedHeaders::Known(head), Some(state)) = (head, self.calls.get(parent)) {
+            (head.credentials, head.parent) = (state.credentials.clone(), Some(parent));
         }
     }
 
@@ -154,19 +155,22 @@ impl RequestHandler for ApiCore {
                 address,
                 mut span_context,
                 credentials,
+                parent,
             }) if self.accepts(method) => {
                 let now = net.now();
                 if let Some(span_context) = &mut span_context {
                     span_context.address = net.local_address(call.connection);
                 }
+                let deadline = timeout.map(|timeout| self.deadline_after(net, call.connection, timeout));
                 let caller = self.calls.insert(CallState {
-                    deadline: timeout.map(|timeout| now.saturating_add(timeout)),
+                    deadline,
                     has_version,
                     is_go_client,
                     wants_leader,
                     address,
                     certificate: net.peer(call.connection).and_then(|peer| peer.common_name.clone()),
                     span_context,
+                    parent,
                     ..CallState::new(call, method, now, credentials)
                 });
                 self.metrics.count_started(method);
@@ -325,6 +329,10 @@ impl RequestHandler for ApiCore {
         services.http(self, net, exchange, &request, &body);
     }
 
+    fn defers_upload(&mut self, connection: ConnectionKey, bytes: usize, now: Duration) -> bool {
+        self.try_defer_upload(connection, bytes, now)
+    }
+
     fn turn_end(&mut self, net: &mut Net) {
         let services = self.services;
         services.turn_end(self, net);
@@ -339,10 +347,10 @@ impl RequestHandler for ApiCore {
             self.log.post(Request::Subscribe(subscription));
         }
         self.send_hints();
+        self.send_proposals(net);
         self.log.flush();
-        self.log
-            .writes
-            .resume(net.now(), |connection| net.resume_reading(connection));
+        self.resume_writers(net);
+        self.resume_uploads(net);
     }
 
     fn shutting_down(&mut self, net: &mut Net) {

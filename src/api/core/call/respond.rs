@@ -66,6 +66,9 @@ impl ApiCore {
 
     /// Releases a call's state, and its watches if it is a watch stream.
     pub(in crate::api::core) fn complete(&mut self, net: &Net, caller: Caller, result: Result<usize, &Status>) {
+        if result.is_err() {
+            self.withdraw(caller);
+        }
         if self.observers.is_active() {
             self.observe_completion(caller, net.now(), result);
         }

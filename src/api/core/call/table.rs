@@ -55,6 +55,10 @@ pub(in crate::api) struct CallState {
     pub method: Method,
     /// The flow of the latest request message.
     pub(in crate::api::core) flow: Flow,
+    /// The call of a lock or an election that has made this one.
+    pub(in crate::api::core) parent: Option<Caller>,
+    /// The token of the latest proposal that the log core has got for this call, or for one that it has made.
+    pub(in crate::api::core) proposal: Option<u64>,
     pub request: RequestState,
     /// Lease keep-alive requests that have no response yet.
     pub keep_alives: KeepAlives,
@@ -100,6 +104,8 @@ impl CallState {
             method,
             request: RequestState::Awaiting,
             flow: Flow::default(),
+            parent: None,
+            proposal: None,
             keep_alives: KeepAlives::default(),
             paused: false,
             times: CallTimestamps::new(now),

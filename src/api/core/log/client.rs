@@ -1,11 +1,14 @@
 //! The client through which a serve core uses the log core. It sends requests, matches replies to their waiters, and
 //! bounds what is in flight.
 
+use super::outbox::ProposalOutbox;
 use super::read_index::ReadIndexQueue;
+use super::uploads::DeferredUploads;
 use super::waiter::Waiter;
 use crate::api::core::ApiServerSettings;
 use crate::api::error;
-use crate::flow::{WatchPressure, WriteBacklog};
+use crate::auth::AuthError;
+use crate::flow::{BacklogShare, WatchPressure, WriteBacklog};
 use crate::grpc::Status;
 use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, API_WAITING, API_WAITING_BYTES};
@@ -37,6 +40,14 @@ pub(in crate::api) struct Proposal<'a> {
     pub quota_bytes: usize,
     /// The position in `message` of a put to make a delta entry for.
     pub guarded_put: Option<GuardedPut>,
+    pub denial: Option<Denial>,
+}
+
+/// A write that this member's users and roles do not permit.
+#[derive(Clone, Copy)]
+pub(in crate::api) struct Denial {
+    pub(super) error: AuthError,
+    pub(super) auth_revision: u64,
 }
 
 /// A request to the log core that has no reply yet.
@@ -45,8 +56,8 @@ struct PendingRaftRequest {
     generation: u32,
     waiter: Waiter,
     since: Duration,
-    /// The size of a client's write; 0 for other requests.
-    bytes: usize,
+    /// `None` unless it is a proposal.
+    share: Option<BacklogShare>,
 }
 
 /// Sends one serve core's requests to the log core, and tracks them until their replies arrive.
@@ -60,6 +71,8 @@ pub(in crate::api) struct LogClient {
     timeout: Duration,
 
     pub(in crate::api::core) writes: WriteBacklog<ConnectionKey>,
+    pub(super) outbox: ProposalOutbox,
+    pub(super) uploads: DeferredUploads,
     pub(in crate::api::core) read_index: ReadIndexQueue,
 
     member_id: u64,
@@ -83,6 +96,8 @@ impl LogClient {
             generation: 0,
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
             writes: WriteBacklog::new(settings.write_limits),
+            outbox: ProposalOutbox::default(),
+            uploads: DeferredUploads::default(),
             read_index: ReadIndexQueue::default(),
             member_id: settings.identity.member_id,
             last_id: settings.first_request_id.wrapping_add((core as u64) << 40),
@@ -126,28 +141,22 @@ impl LogClient {
     /// falls behind.
     pub(in crate::api::core) fn has_capacity(&self, bytes: usize) -> bool {
         let used = self.writes.bytes();
-        (used == 0 || used + bytes <= API_WAITING_BYTES) && self.in_flight.len() < API_WAITING
+        (used == 0 || bytes == 0 || used + bytes <= API_WAITING_BYTES) && self.in_flight.len() < API_WAITING
     }
 
-    /// Sends the request that `request` builds from a token. The reply with that token goes to `waiter`.
-    pub(in crate::api::core) fn send(
-        &mut self,
-        now: Duration,
-        waiter: Waiter,
-        bytes: usize,
-        request: impl FnOnce(u64) -> Request,
-    ) {
+    /// Returns the token for a new request. The reply with that token goes to `waiter`.
+    pub(super) fn register(&mut self, now: Duration, waiter: Waiter, share: Option<BacklogShare>) -> u64 {
         self.generation = self.generation.wrapping_add(1);
-        if let Waiter::Write { flow, .. } = &waiter {
-            self.writes.add(*flow, bytes, now);
+        if let Some(share) = share {
+            self.writes.add(share, now);
         }
         let key = self.in_flight.insert(PendingRaftRequest {
             generation: self.generation,
             waiter,
             since: now,
-            bytes,
+            share,
         });
-        self.post(request((u64::from(self.generation) << 32) | key as u64));
+        (u64::from(self.generation) << 32) | key as u64
     }
 
     /// Reports a change of the watches' lag. It replaces a report that still waits, so that they cannot pile up.
@@ -189,9 +198,22 @@ impl LogClient {
 
     /// Takes the call or task that waits for the reply with this token; `None` if the request has timed out.
     pub(in crate::api::core) fn take(&mut self, token: u64, now: Duration) -> Option<Waiter> {
-        let key = token as u32 as usize;
-        let request = self.in_flight.get(key)?;
-        (u64::from(request.generation) == token >> 32).then(|| self.remove(key, now))
+        self.is_in_flight(token)
+            .then(|| self.remove(token as u32 as usize, now))
+    }
+
+    /// Like [`Self::take`], for a proposal that was never sent.
+    pub(super) fn take_unsent(&mut self, token: u64) -> Option<Waiter> {
+        let key = self.is_in_flight(token).then_some(token as u32 as usize)?;
+        let request = self.in_flight.remove(key)?;
+        self.writes.release(request.share.expect("a proposal has a share"));
+        Some(request.waiter)
+    }
+
+    /// Whether the request with this token has neither got its reply nor timed out.
+    pub(super) fn is_in_flight(&self, token: u64) -> bool {
+        let request = self.in_flight.get(token as u32 as usize);
+        request.is_some_and(|request| u64::from(request.generation) == token >> 32)
     }
 
     /// The table keys of all requests in flight to the log core.
@@ -210,10 +232,10 @@ impl LogClient {
     /// Removes an in-flight request, and returns the call or task that waits for its reply.
     pub(in crate::api::core) fn remove(&mut self, key: usize, now: Duration) -> Waiter {
         let PendingRaftRequest {
-            waiter, since, bytes, ..
+            waiter, since, share, ..
         } = self.in_flight.remove(key).expect("the key of a request in flight");
-        if let Waiter::Write { flow, .. } = &waiter {
-            self.writes.remove(*flow, bytes, since, now);
+        if let Some(share) = share {
+            self.writes.remove(share, since, now);
         }
         waiter
     }

@@ -2,7 +2,10 @@
 
 pub(super) mod client;
 pub(super) mod deltas;
+mod outbox;
+pub(super) mod propose;
 pub(super) mod read_index;
 pub(super) mod renewers;
 pub(super) mod submit;
+mod uploads;
 pub(super) mod waiter;

@@ -1,18 +1,14 @@
-//! Submits requests to the log core on behalf of calls and tasks, and fails them if they are rejected or time out.
+//! Submits queries to the log core on behalf of calls and tasks, and fails requests that are rejected or time out.
 
-use super::client::Proposal;
-use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter, WriteRequest};
+use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter};
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
-use crate::flow::{Backpressure, Flow};
+use crate::flow::Flow;
 use crate::grpc::Status;
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, RaftLoopRequest};
+use crate::log_core::mailbox::rpc::{self, RaftLoopRequest};
 use crate::net::{Connections, Net};
-use bytes::Bytes;
-use std::ops::Range;
-use std::time::Duration;
 
 /// Sends a query to the log core and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
@@ -25,15 +21,6 @@ pub(in crate::api::core) async fn long_query<Q: RaftLoopRequest>(
     question: Q,
 ) -> Result<Q::Response, Status> {
     round_trip(connections, question, TaskRequestKind::LongQuery).await
-}
-
-/// Proposes an entry and waits until it is applied.
-pub(in crate::api::core) async fn propose(
-    connections: &Connections<ApiCore>,
-    proposal: Propose,
-    kind: TaskRequestKind,
-) -> Result<AppliedProposal, Status> {
-    round_trip(connections, proposal, kind).await
 }
 
 async fn round_trip<Q: RaftLoopRequest>(
@@ -63,72 +50,16 @@ pub async fn read_index(connections: &Connections<ApiCore>) -> Result<(), Status
 impl ApiCore {
     /// Sends the log core a request whose reply goes to `waiter`, or fails the waiter if too many are in flight.
     pub(in crate::api) fn send_request(&mut self, net: &mut Net, waiter: Waiter, request: impl FnOnce(u64) -> Request) {
-        self.send_sized(net, waiter, 0, request);
-    }
-
-    fn send_sized(&mut self, net: &mut Net, waiter: Waiter, bytes: usize, request: impl FnOnce(u64) -> Request) {
-        match self.log.has_capacity(bytes) {
-            true => self.log.send(net.now(), waiter, bytes, request),
-            false => self.fail_waiter(net, waiter, &error::dropped(RequestDropReason::TooManyRequests)),
+        if !self.log.has_capacity(0) {
+            return self.fail_waiter(net, waiter, &error::dropped(RequestDropReason::TooManyRequests));
         }
-    }
-
-    /// Proposes a client's write. `payload` gets the log entry and the request's range in it, and returns what the
-    /// response needs. Keeping the received bytes instead would prevent the reuse of their buffer.
-    pub(in crate::api) fn propose(
-        &mut self,
-        net: &mut Net,
-        caller: Caller,
-        proposal: &Proposal<'_>,
-        payload: impl FnOnce(&Bytes, Range<usize>) -> WriteRequest,
-    ) -> Result<(), Status> {
-        let flow = self.flow_of(caller);
-        match self
-            .log
-            .writes
-            .check(flow, proposal.message.len(), caller.call.connection, net.now())
-        {
-            Backpressure::Accept => {}
-            Backpressure::Pause => {
-                self.metrics.pauses.add(1);
-                net.pause_reading(caller.call.connection);
-            }
-            Backpressure::Refuse => return Err(error::dropped(RequestDropReason::TooManyRequests)),
-        }
-        let id = self.log.next_request_id();
-        let header = self.auth(caller).request_header(id)?;
-        let entry = self.log.encode_entry(&header, proposal)?;
-        let (length, quota_bytes) = (entry.len(), proposal.quota_bytes);
-        let start = length - proposal.message.len();
-        let delta =
-            (proposal.guarded_put.as_ref()).and_then(|put| self.encode_delta(caller, &entry, &put.shifted(start)));
-        let payload = payload(&entry, start..length);
-        let deadline = self.deadline_for_log_core(net, caller);
-        let request = |token| {
-            Propose {
-                id,
-                flow: Some(flow),
-                payload: entry,
-                delta,
-                quota_bytes,
-                deadline,
-            }
-            .request(token)
-        };
-        self.send_sized(net, Waiter::Write { caller, flow, payload }, length, request);
-        Ok(())
+        let token = self.log.register(net.now(), waiter, None);
+        self.log.post(request(token));
     }
 
     /// The flow of a call.
     pub(in crate::api::core) fn flow_of(&self, caller: Caller) -> Flow {
         self.calls.get(caller).map(|state| state.flow).unwrap_or_default()
-    }
-
-    /// The deadline of a call on the log core's clock.
-    pub(in crate::api::core) fn deadline_for_log_core(&self, net: &Net, caller: Caller) -> Option<Duration> {
-        let left = self.calls.get(caller)?.deadline?.saturating_sub(net.now());
-        let now = net.instant().saturating_duration_since(self.settings.log_core_epoch);
-        now.checked_add(left)
     }
 
     /// Queues a linearizable read for the next ReadIndex round.

@@ -1,7 +1,6 @@
 //! The recipients of the log core's replies. Hot-path calls have their own `Waiter` variants and need no async task.
 
 use crate::api::core::call::caller::Caller;
-use crate::flow::Flow;
 use crate::grpc::Status;
 use crate::log_core::mailbox::messages::Reply;
 use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
@@ -14,11 +13,7 @@ use std::rc::Rc;
 /// The recipient of a reply from the log core.
 pub(in crate::api) enum Waiter {
     /// A put, deletion or transaction.
-    Write {
-        caller: Caller,
-        flow: Flow,
-        payload: WriteRequest,
-    },
+    Write { caller: Caller, payload: WriteRequest },
     /// Keep-alive number `nth` of a stream, for the lease `id`.
     KeepAlive { caller: Caller, nth: u64, id: i64 },
     /// The reads of one ReadIndex round, in order of arrival.

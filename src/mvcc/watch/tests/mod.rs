@@ -123,6 +123,7 @@ impl TestStore {
             applied_index: 0,
             term: 3,
             sole_voter: true,
+            has_alarm: false,
             window: self.window.view(),
             pages: self.pages.root().clone(),
         }

@@ -1,0 +1,147 @@
+//! Holds a serve core's proposals until it has read the cancellations that are already behind them.
+//!
+//! Usually that is the end of the loop iteration. But input that has waited in a socket, because the process was frozen
+//! or the connection paused, may have been canceled many reads later. Its deadlines are not enough: `grpc-timeout` is
+//! relative, and only the arrival of the last byte is known. So proposals from such stale input are held until the
+//! sockets are drained.
+
+use crate::api::core::ApiCore;
+use crate::api::core::call::caller::Caller;
+use crate::api::error;
+use crate::limits::flow::{STALE_INPUT_AGE, STALE_INPUT_QUIET_TURNS, STALE_INPUT_TIME, STALE_INPUT_TURNS_MAX};
+use crate::log_core::mailbox::messages::Request;
+use crate::net::{ConnectionKey, Connections, Net};
+use crate::reactor::serve;
+use rustc_hash::FxHashMap;
+use std::time::Duration;
+
+/// A proposal that the log core does not have yet.
+pub(super) struct UnsentProposal {
+    /// The client's call, whose end withdraws the proposal.
+    pub origin: Caller,
+    pub token: u64,
+    pub request: Request,
+}
+
+/// The unsent proposals of one serve core. They count as requests in flight, which bounds them.
+#[derive(Default)]
+pub(super) struct ProposalOutbox {
+    /// Those to send at the end of this loop iteration.
+    fresh: Vec<UnsentProposal>,
+    /// Those from stale input.
+    held: Vec<UnsentProposal>,
+    is_draining: bool,
+    /// When this serve core was last seen running.
+    ran_at: Duration,
+    /// Until when all input is stale. Input stays stale while proposals are held, so that none overtakes those.
+    stale_until: Option<Duration>,
+    /// Since when each connection is paused, and until when the input of those that were paused for long is stale.
+    paused_at: FxHashMap<ConnectionKey, Duration>,
+    stale_connections: FxHashMap<ConnectionKey, Duration>,
+}
+
+impl ProposalOutbox {
+    /// Whether what is being read from `connection` may have waited for long.
+    pub fn is_stale(&mut self, connection: ConnectionKey, now: Duration) -> bool {
+        self.detect_stall(now);
+        self.stale_until.is_some()
+            || !self.stale_connections.is_empty() && self.stale_connections.contains_key(&connection)
+    }
+
+    fn detect_stall(&mut self, now: Duration) {
+        if now > std::mem::replace(&mut self.ran_at, now) + STALE_INPUT_AGE {
+            self.stale_until = Some(now + STALE_INPUT_TIME);
+        }
+    }
+
+    fn expire_staleness(&mut self, now: Duration) {
+        self.stale_until.take_if(|until| *until <= now);
+        if !self.stale_connections.is_empty() {
+            self.stale_connections.retain(|_, until| now < *until);
+        }
+    }
+
+    pub fn push(&mut self, proposal: UnsentProposal, now: Duration) {
+        match self.is_stale(proposal.origin.call.connection, now) {
+            true => self.held.push(proposal),
+            false => self.fresh.push(proposal),
+        }
+    }
+
+    pub fn paused(&mut self, connection: ConnectionKey, now: Duration) {
+        self.paused_at.entry(connection).or_insert(now);
+    }
+
+    pub fn resumed(&mut self, connection: ConnectionKey, now: Duration) {
+        if (self.paused_at.remove(&connection)).is_some_and(|since| now > since + STALE_INPUT_AGE) {
+            self.stale_connections.insert(connection, now + STALE_INPUT_AGE);
+        }
+    }
+}
+
+impl ApiCore {
+    /// The deadline of a call that starts now. In stale input, part of its `timeout` has passed in the socket.
+    pub(in crate::api::core) fn deadline_after(
+        &mut self,
+        net: &Net,
+        connection: ConnectionKey,
+        timeout: Duration,
+    ) -> Duration {
+        let waited = match self.log.outbox.is_stale(connection, net.now()) {
+            true => net.input_age(connection),
+            false => Duration::ZERO,
+        };
+        net.now().saturating_add(timeout.saturating_sub(waited))
+    }
+
+    /// Sends the proposals of this loop iteration to the log core, and arranges the same for the held ones.
+    pub(in crate::api::core) fn send_proposals(&mut self, net: &mut Net) {
+        let mut fresh = std::mem::take(&mut self.log.outbox.fresh);
+        fresh.drain(..).for_each(|proposal| self.send_proposal(net, proposal));
+        let (outbox, now) = (&mut self.log.outbox, net.now());
+        outbox.fresh = fresh;
+        outbox.detect_stall(now);
+        if outbox.held.is_empty() {
+            outbox.expire_staleness(now);
+        } else if !std::mem::replace(&mut outbox.is_draining, true) {
+            match self.connections() {
+                Some(connections) => serve::spawn(send_after_draining(connections)),
+                None => self.send_held(net),
+            }
+        }
+    }
+
+    fn send_held(&mut self, net: &mut Net) {
+        self.log.outbox.is_draining = false;
+        self.log.outbox.expire_staleness(net.now());
+        for proposal in std::mem::take(&mut self.log.outbox.held) {
+            self.send_proposal(net, proposal);
+        }
+    }
+
+    fn send_proposal(&mut self, net: &mut Net, UnsentProposal { origin, token, request }: UnsentProposal) {
+        // A call of the JSON gateway outlives its client until the next timer tick.
+        let is_abandoned = origin.is_in_process() && origin.is_abandoned(net);
+        if let Some(state) = self.calls.get_mut(origin).filter(|_| !is_abandoned) {
+            state.proposal = Some(token);
+            self.log.post(request);
+        } else if let Some(waiter) = self.log.take_unsent(token) {
+            self.fail_waiter(net, waiter, &error::canceled());
+        }
+    }
+}
+
+/// Sends the held proposals once the serve core has run out of input, or has read as much as a socket can hold.
+async fn send_after_draining(connections: Connections<ApiCore>) {
+    let (mut received, mut quiet_turns) = (0, 0);
+    for _ in 0..STALE_INPUT_TURNS_MAX {
+        serve::next_turn().await;
+        let total = connections.with(|_, net| net.statistics().received_bytes);
+        let is_quiet = std::mem::replace(&mut received, total) == total && !serve::has_input();
+        quiet_turns = if is_quiet { quiet_turns + 1 } else { 0 };
+        if quiet_turns == STALE_INPUT_QUIET_TURNS {
+            break;
+        }
+    }
+    connections.with(|core, net| core.send_held(net));
+}

@@ -1,0 +1,257 @@
+//! The one way from a client's call into the log.
+//!
+//! Whatever its method, a proposal passes the backpressure on its flow, gets a deadline, and is tied to the call, whose
+//! end withdraws it. Writes of keys come here directly, and everything else from a task.
+
+use super::client::{Denial, Proposal};
+use super::outbox::UnsentProposal;
+use super::waiter::{Oneshot, TaskRequestKind, Waiter, WriteRequest};
+use crate::api::core::ApiCore;
+use crate::api::core::access::confirm::confirm_permission;
+use crate::api::core::call::caller::Caller;
+use crate::api::error;
+use crate::api::method::Method;
+use crate::auth::{AuthError, Principal};
+use crate::flow::{BacklogShare, Backpressure, Flow};
+use crate::grpc::Status;
+use crate::limits::flow::URGENT_FLOW_BYTES;
+use crate::log_core::mailbox::messages::{Request, RequestDropReason};
+use crate::log_core::mailbox::rpc::{self, Propose, RaftLoopRequest};
+use crate::net::{Connections, Net};
+use crate::reactor::serve;
+use bytes::Bytes;
+use std::ops::Range;
+use std::time::Duration;
+
+/// On whose behalf a task proposes.
+#[derive(Clone, Copy)]
+pub(in crate::api::core) enum Proposer<'a> {
+    Call(Caller),
+    /// A user whose canceled lock or campaign has left a key behind. Nothing withdraws its deletion.
+    Cleanup(&'a str),
+}
+
+/// The terms on which a proposal goes to the log core.
+#[derive(Clone, Copy)]
+pub(in crate::api::core) struct ProposalTicket {
+    /// The client's call. For a lock or an election, that is not the call that proposes.
+    origin: Option<Caller>,
+    share: BacklogShare,
+    /// On the log core's clock.
+    pub deadline: Duration,
+}
+
+impl ProposalTicket {
+    /// The flow whose turn the proposal waits for.
+    pub fn flow(&self) -> Option<Flow> {
+        (!self.share.is_urgent).then_some(self.share.flow)
+    }
+}
+
+/// Sends the log core the proposal of `bytes` that `build` makes, and waits for the reply.
+pub(in crate::api::core) async fn propose<Q: RaftLoopRequest>(
+    connections: &Connections<ApiCore>,
+    proposer: Proposer<'_>,
+    (kind, bytes): (TaskRequestKind, usize),
+    build: impl FnOnce(&ProposalTicket) -> Q,
+) -> Result<Q::Response, Status> {
+    let result = Oneshot::new();
+    connections.with(|core, net| {
+        let ticket = core.admit_keyless(net, proposer, bytes)?;
+        let result = result.clone();
+        core.submit(net, &ticket, Waiter::Task { result, kind }, build(&ticket));
+        Ok::<_, Status>(())
+    })?;
+    rpc::response::<Q>(result.wait().await?).map_err(error::dropped)
+}
+
+/// Confirms the permission of a call that holds a request of `bytes` meanwhile. Without a leader that takes long, so a
+/// large request is subject to backpressure already.
+pub(in crate::api::core) async fn confirm_holding(
+    connections: &Connections<ApiCore>,
+    caller: Caller,
+    bytes: usize,
+) -> Result<(), Status> {
+    let share = connections.with(|core, net| {
+        if bytes as u64 <= URGENT_FLOW_BYTES || !core.reads.is_multi_voter() {
+            return Ok(None);
+        }
+        let share = core.admit(net, caller, core.flow_of(caller), bytes)?.share;
+        core.log.writes.add(share, net.now());
+        Ok::<_, Status>(Some(share))
+    })?;
+    let confirmed = confirm_permission(connections, caller).await;
+    if let Some(share) = share {
+        connections.with(|core, _| core.log.writes.release(share));
+    }
+    confirmed
+}
+
+impl ApiCore {
+    /// Proposes a client's write. `payload` gets the log entry and the request's range in it, and returns what the
+    /// response needs. Keeping the received bytes instead would prevent the reuse of their buffer.
+    pub(in crate::api) fn propose(
+        &mut self,
+        net: &mut Net,
+        caller: Caller,
+        proposal: &Proposal<'_>,
+        payload: impl FnOnce(&Bytes, Range<usize>) -> WriteRequest,
+    ) -> Result<(), Status> {
+        let id = self.log.next_request_id();
+        let header = self.auth(caller).request_header(id)?;
+        let entry = self.log.encode_entry(&header, proposal)?;
+        let start = entry.len() - proposal.message.len();
+        let payload = payload(&entry, start..entry.len());
+        let mut request = Propose {
+            id,
+            payload: entry,
+            delta: None,
+            quota_bytes: proposal.quota_bytes,
+            deadline: None,
+            flow: None,
+        };
+        if let Some(denial) = proposal.denial {
+            return self.deny(caller, denial, request, payload);
+        }
+        if let Some(put) = &proposal.guarded_put {
+            request.delta = self.encode_delta(caller, &request.payload, &put.shifted(start));
+        }
+        self.submit_write(net, caller, request, payload)
+    }
+
+    fn submit_write(
+        &mut self,
+        net: &mut Net,
+        caller: Caller,
+        mut request: Propose,
+        payload: WriteRequest,
+    ) -> Result<(), Status> {
+        let ticket = self.admit(net, caller, self.flow_of(caller), request.payload.len())?;
+        (request.flow, request.deadline) = (ticket.flow(), Some(ticket.deadline));
+        self.submit(net, &ticket, Waiter::Write { caller, payload }, request);
+        Ok(())
+    }
+
+    /// The error that apply would give a write if this member is up to date, as far as `check` can tell.
+    pub(in crate::api) fn find_denial(
+        &self,
+        caller: Caller,
+        check: impl FnOnce(Principal<'_>) -> Result<(), AuthError>,
+    ) -> Option<Denial> {
+        let pinned = self.reads.index.pin();
+        let permissions = pinned
+            .view()
+            .permissions
+            .as_ref()
+            .filter(|_| !pinned.view().has_alarm)?;
+        let error = check(self.auth(caller).principal(permissions).ok()?).err()?;
+        let auth_revision = permissions.revision();
+        Some(Denial { error, auth_revision })
+    }
+
+    /// Fails a denied write without a log entry, once a ReadIndex round has shown that users and roles are current. If
+    /// they were not, the entry is proposed as it is, and apply gives etcd's response.
+    fn deny(&mut self, caller: Caller, denial: Denial, request: Propose, payload: WriteRequest) -> Result<(), Status> {
+        if !self.reads.is_multi_voter() {
+            return Err(error::auth(denial.error));
+        }
+        let connections = self.connections().ok_or_else(error::stopped)?;
+        serve::spawn(async move {
+            let confirmed = confirm_holding(&connections, caller, request.payload.len()).await;
+            connections.with(|core, net| {
+                let current = core.find_denial(caller, |_| Err(denial.error));
+                let result = confirmed.and_then(|()| match current {
+                    Some(current) if current.auth_revision == denial.auth_revision => Err(error::auth(denial.error)),
+                    _ => core.submit_write(net, caller, request, payload),
+                });
+                core.fail_if(net, caller, result);
+            });
+        });
+        Ok(())
+    }
+
+    /// Admits a proposal that is no write of keys. Its flow is that of its user's calls of its method.
+    fn admit_keyless(&mut self, net: &mut Net, proposer: Proposer<'_>, bytes: usize) -> Result<ProposalTicket, Status> {
+        let (user_flow, method, caller) = match proposer {
+            Proposer::Cleanup(user) => (self.settings.flows.classify(user, b""), Method::Unlock, None),
+            Proposer::Call(caller) => {
+                self.check_keyless_rate(net, caller, bytes)?;
+                let state = self.calls.get(caller).ok_or_else(error::canceled)?;
+                (state.flow, state.method, Some(caller))
+            }
+        };
+        let flow = user_flow.of_kind(method as u64);
+        // These two add data, as writes do. The others must pass even when writes are throttled.
+        let adds_data = matches!(method, Method::LeaseGrant | Method::StandbyAppend);
+        let is_urgent = !adds_data && self.log.writes.may_be_urgent(flow, bytes);
+        let share = BacklogShare { flow, bytes, is_urgent };
+        match caller {
+            Some(caller) if !is_urgent => self.admit(net, caller, flow, bytes),
+            _ => self.ticket(net, caller, share),
+        }
+    }
+
+    /// Applies backpressure to a proposal that waits for its turn.
+    fn admit(&mut self, net: &mut Net, caller: Caller, flow: Flow, bytes: usize) -> Result<ProposalTicket, Status> {
+        let ticket = self.ticket(net, Some(caller), BacklogShare::queued(flow, bytes))?;
+        let (connection, now) = (caller.call.connection, net.now());
+        let is_stale = self.log.outbox.is_stale(connection, now);
+        match self.log.writes.check(flow, bytes, connection, is_stale, now) {
+            Backpressure::Accept => {}
+            Backpressure::Pause => {
+                self.metrics.pauses.add(1);
+                self.log.outbox.paused(connection, now);
+                net.pause_reading(connection);
+            }
+            Backpressure::Refuse => return Err(error::dropped(RequestDropReason::TooManyRequests)),
+        }
+        Ok(ticket)
+    }
+
+    /// Fails if the client has gone, or a hard limit is reached.
+    fn ticket(&self, net: &Net, caller: Option<Caller>, share: BacklogShare) -> Result<ProposalTicket, Status> {
+        let (mut origin, mut left) = (caller, self.settings.request_timeout);
+        if let Some(caller) = caller {
+            let mut state = self.calls.get(caller).ok_or_else(error::canceled)?;
+            if let Some(parent) = state.parent {
+                (origin, state) = (Some(parent), self.calls.get(parent).ok_or_else(error::canceled)?);
+            }
+            left = state.deadline.map_or(left, |at| left.min(at.saturating_sub(net.now())));
+        }
+        if !self.log.has_capacity(if share.is_urgent { 0 } else { share.bytes }) {
+            return Err(error::dropped(RequestDropReason::TooManyRequests));
+        }
+        let deadline = net.instant().saturating_duration_since(self.settings.log_core_epoch) + left;
+        Ok(ProposalTicket {
+            origin,
+            share,
+            deadline,
+        })
+    }
+
+    fn submit(&mut self, net: &Net, ticket: &ProposalTicket, waiter: Waiter, proposal: impl RaftLoopRequest) {
+        let token = self.log.register(net.now(), waiter, Some(ticket.share));
+        let request = proposal.request(token);
+        match ticket.origin {
+            Some(origin) => (self.log.outbox).push(UnsentProposal { origin, token, request }, net.now()),
+            None => self.log.post(request),
+        }
+    }
+
+    /// Withdraws the proposal of a call that is ending without a response. Its waiter still gets the outcome.
+    pub(in crate::api::core) fn withdraw(&mut self, caller: Caller) {
+        let token = self.calls.get(caller).and_then(|state| state.proposal);
+        if let Some(token) = token.filter(|token| self.log.is_in_flight(*token)) {
+            self.log.post(Request::Withdraw { token });
+        }
+    }
+
+    /// Reads the connections again whose flows are back below their limit.
+    pub(in crate::api::core) fn resume_writers(&mut self, net: &mut Net) {
+        let (log, now) = (&mut self.log, net.now());
+        log.writes.resume(now, |connection| {
+            log.outbox.resumed(connection, now);
+            net.resume_reading(connection);
+        });
+    }
+}

@@ -1,0 +1,240 @@
+//! Writes that wait while a member is frozen: those whose clients have given up never take effect later, and the others
+//! complete.
+
+use std::{io::Write, net::TcpStream, time::Duration};
+
+use futures::future::join_all;
+use prost::Message;
+use ringd::proto::{etcdserverpb as pb, v3lockpb::LockRequest};
+use tokio::time::{sleep, timeout};
+
+use super::cluster_features::await_failover;
+use crate::support::{
+    block_on,
+    cluster::Cluster,
+    etcd::{self, PUT, RANGE, get_prefix, put},
+    frames::{self, DATA, END_STREAM, RST_STREAM, RawConnection},
+    grpc::{self, Channel, Status},
+    server::Program,
+    users::{self, AuthTokenClient},
+    wait,
+};
+
+const LEADER: usize = 0;
+const FOLLOWER: usize = 1;
+const LEASE: i64 = 7;
+const WRITERS: usize = 96;
+const VALUE_BYTES: usize = 500_000;
+
+async fn start(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], flags);
+    cluster.bootstrap();
+    cluster.wait();
+    await_failover(&cluster, &[0, 1, 2], true);
+    cluster.transfer_leadership(LEADER).await;
+    cluster
+}
+
+async fn connect(cluster: &Cluster, member: usize) -> Channel {
+    let channel = Channel::connect(&cluster.members[member].address()).await;
+    channel.expect("a connection")
+}
+
+/// The frames of a unary call.
+fn call_frames(stream: u32, path: &str, request: &impl Message) -> Vec<u8> {
+    let fields: [(&[u8], &[u8]); 5] = [
+        (b":method", b"POST"),
+        (b":scheme", b"http"),
+        (b":path", path.as_bytes()),
+        (b":authority", b"member"),
+        (b"content-type", b"application/grpc"),
+    ];
+    let data = frames::frame(DATA, END_STREAM, stream, &grpc::frame(&request.encode_to_vec()));
+    [frames::header_frames(stream, &fields, false), data].concat()
+}
+
+fn cancel_frame(stream: u32) -> Vec<u8> {
+    frames::frame(RST_STREAM, 0, stream, &8u32.to_be_bytes())
+}
+
+async fn write_through(channel: &Channel) {
+    let write = async || channel.call::<pb::PutResponse>(PUT, &put("newer", "")).await;
+    wait::until_async("a put succeeds", write).await;
+}
+
+/// Checks that nothing that was given up has taken effect, once `member` has had every chance to propose it.
+async fn assert_nothing_abandoned_is_applied(cluster: &Cluster, member: usize) {
+    let channel = connect(cluster, member).await;
+    write_through(&channel).await;
+    sleep(Duration::from_secs(1)).await;
+    write_through(&channel).await;
+    let found: pb::RangeResponse = channel.call(RANGE, &get_prefix("old/")).await.expect("a read");
+    assert_eq!(
+        Vec::from_iter(found.kvs.iter().map(|kv| &kv.key)),
+        Vec::<&bytes::Bytes>::new()
+    );
+    let request = pb::LeaseTimeToLiveRequest { id: LEASE, keys: false };
+    let lease: pb::LeaseTimeToLiveResponse = channel.call(etcd::LEASE_TIME_TO_LIVE, &request).await.expect("a TTL");
+    assert!(lease.ttl > 0, "the lease is revoked");
+}
+
+async fn grant_lease(channel: &Channel) {
+    let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 600 };
+    let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
+}
+
+#[test]
+fn writes_given_up_in_the_sockets_of_a_frozen_leader_are_never_proposed() {
+    block_on(async {
+        let cluster = start(&[]).await;
+        let (address, channel) = (cluster.members[LEADER].address(), connect(&cluster, LEADER).await);
+        grant_lease(&channel).await;
+        let patient = connect(&cluster, LEADER).await;
+        write_through(&patient).await;
+        let raw = || RawConnection::connect(&address).expect("a connection");
+        let (mut reset, mut closed) = (raw(), raw());
+        cluster.members[LEADER].signal("STOP");
+
+        // This client never cancels: only its timeout says that it has given up.
+        let request = put("old/silent", "").encode_to_vec().into();
+        let silent = tokio::spawn(async move { patient.unary(PUT, request, &[("grpc-timeout", "200m")]).await.status });
+        let request = put("old/expired", "").encode_to_vec().into();
+        let expiring = channel.unary(PUT, request, &[("grpc-timeout", "500m")]);
+        assert!(timeout(Duration::from_millis(500), expiring).await.is_err());
+        // The cancellations are more than one read behind the first requests.
+        let streams = || (1..16).step_by(2);
+        let puts = streams().map(|stream| call_frames(stream, PUT, &put(format!("old/reset/{stream}"), [0; 10_000])));
+        let revoke = call_frames(17, etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE });
+        let frames = puts.chain([revoke]).chain(streams().chain([17]).map(cancel_frame));
+        reset.send(&frames.collect::<Vec<_>>().concat()).expect("a write");
+        closed
+            .send(&call_frames(1, PUT, &put("old/closed", "")))
+            .expect("a write");
+        drop(closed);
+        // The key is `old/json`.
+        let body = r#"{"key":"b2xkL2pzb24="}"#;
+        let json = format!(
+            "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        TcpStream::connect(&address)
+            .and_then(|mut socket| socket.write_all(json.as_bytes()))
+            .expect("a write");
+
+        write_through(&connect(&cluster, FOLLOWER).await).await;
+        cluster.members[LEADER].signal("CONT");
+        assert_nothing_abandoned_is_applied(&cluster, LEADER).await;
+        assert_ne!(silent.await.expect("a status"), Status::ok());
+    });
+}
+
+#[test]
+fn writes_given_up_at_a_follower_are_not_proposed_to_the_next_leader() {
+    block_on(async {
+        let cluster = start(&[]).await;
+        let channel = connect(&cluster, FOLLOWER).await;
+        grant_lease(&channel).await;
+        let mut raw = RawConnection::connect(&cluster.members[FOLLOWER].address()).expect("a connection");
+        // Without a quorum, there is no next leader before the clients have given up.
+        [LEADER, 2]
+            .iter()
+            .for_each(|member| cluster.members[*member].signal("STOP"));
+        let lock = LockRequest {
+            name: "old/lock".into(),
+            lease: LEASE,
+        };
+        let calls = [
+            call_frames(1, PUT, &put("old/reset", "")),
+            call_frames(3, etcd::LOCK, &lock),
+            call_frames(5, etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE }),
+        ];
+        raw.send(&calls.concat()).expect("a write");
+        let request = put("old/expired", "").encode_to_vec().into();
+        assert_ne!(
+            channel.unary(PUT, request, &[("grpc-timeout", "300m")]).await.status,
+            Status::ok()
+        );
+        raw.send(&[1, 3, 5].map(cancel_frame).concat()).expect("a write");
+        let canceled = r#"grpc_server_handled_total{grpc_code="Canceled""#;
+        wait::until("the calls are canceled", || cluster.sum_series(FOLLOWER, canceled) >= 3);
+
+        cluster.members[2].signal("CONT");
+        assert_nothing_abandoned_is_applied(&cluster, FOLLOWER).await;
+        let found: pb::RangeResponse = channel.call(RANGE, &etcd::get("newer")).await.expect("a read");
+        assert_eq!(found.kvs[0].create_revision, 2, "the lock was taken and released");
+        cluster.members[LEADER].signal("CONT");
+    });
+}
+
+#[test]
+fn large_puts_at_a_follower_with_a_small_budget_wait_for_the_next_leader() {
+    block_on(async {
+        // The long election timeout keeps the puts from timing out on a loaded machine.
+        let cluster = start(&["--memory-budget=64MiB", "--cores=1", "--election-timeout=5000"]).await;
+        let channels = join_all((0..WRITERS).map(|_| connect(&cluster, FOLLOWER))).await;
+        let resident = || cluster.members[FOLLOWER].usage().resident_bytes;
+        let before = resident();
+        // Without a quorum, there is no next leader before all puts wait.
+        [LEADER, 2]
+            .iter()
+            .for_each(|member| cluster.members[*member].signal("STOP"));
+        // One upload at a time, since this budget has little memory for partly received requests.
+        let handled = || {
+            ["grpc_server_msg_received_total", "ringd_flow_pauses_total"]
+                .map(|series| cluster.sum_series(FOLLOWER, series))
+        };
+        let mut puts = Vec::new();
+        for (number, channel) in channels.into_iter().enumerate() {
+            let (put, earlier) = (put(format!("key/{number}"), vec![0; VALUE_BYTES]), handled());
+            puts.push(tokio::spawn(async move {
+                channel.call::<pb::PutResponse>(PUT, &put).await.err()
+            }));
+            sleep(Duration::from_millis(10)).await;
+            wait::until_async("the put is received or deferred", async || handled() != earlier).await;
+        }
+        let growth = resident().saturating_sub(before) as usize;
+        cluster.members[2].signal("CONT");
+        let results = join_all(puts).await.into_iter();
+        let failures: Vec<Status> = results.filter_map(|result| result.expect("no panic")).collect();
+        cluster.members[LEADER].signal("CONT");
+        assert_eq!(failures, []);
+        println!("the waiting puts took {} MiB", growth >> 20);
+        assert!(growth < WRITERS * VALUE_BYTES * 3 / 4, "the follower holds all puts");
+    });
+}
+
+#[test]
+fn denied_writes_get_no_log_entry() {
+    block_on(async {
+        let cluster = start(&["--bcrypt-cost=4"]).await;
+        let channel = connect(&cluster, FOLLOWER).await;
+        let root = users::enable(&channel).await;
+        let _: pb::AuthUserAddResponse =
+            (root.call(&channel, etcd::USER_ADD, &users::user("ann", "ann")).await).expect("a user");
+        let ann = AuthTokenClient::login(&channel, "ann", "ann").await.expect("a login");
+        let raft_index = async || {
+            let status = root.call::<pb::StatusResponse>(&channel, etcd::STATUS, &pb::StatusRequest {});
+            status.await.expect("a status").raft_index
+        };
+        let before = raft_index().await;
+        let txn = pb::TxnRequest {
+            success: vec![etcd::operation(pb::request_op::Request::RequestPut(put("key", "")))],
+            ..Default::default()
+        };
+        for (method, request) in [
+            (PUT, put("key", "").encode_to_vec()),
+            (etcd::DELETE_RANGE, etcd::delete("key").encode_to_vec()),
+            (etcd::TXN, txn.encode_to_vec()),
+            (etcd::USER_ADD, users::user("bob", "bob").encode_to_vec()),
+            (etcd::ROLE_LIST, Vec::new()),
+            (etcd::AUTH_DISABLE, Vec::new()),
+        ] {
+            let anonymous = AuthTokenClient::default();
+            for (user, expected) in [(&anonymous, "user name is empty"), (&ann, "permission denied")] {
+                let status = user.call_raw(&channel, method, request.clone().into()).await.status;
+                assert_eq!(status.message, format!("etcdserver: {expected}"), "{method}");
+            }
+        }
+        assert_eq!(raft_index().await, before);
+    });
+}
