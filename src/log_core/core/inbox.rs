@@ -26,26 +26,7 @@ impl LogCore {
     /// Handles a request from the serve core with index `core`.
     pub fn handle(&mut self, core: usize, request: Request, now: Duration) {
         match request {
-            Request::Propose {
-                token,
-                id,
-                payload,
-                delta,
-                quota_bytes,
-                deadline,
-                flow,
-            } => {
-                let proposal = ClientProposal {
-                    waiter: Waiter { core, token },
-                    id,
-                    payload,
-                    delta,
-                    quota_bytes,
-                    since: now,
-                    deadline,
-                };
-                self.schedule(proposal, flow, now)
-            }
+            Request::Propose { .. } => self.handle_proposal(core, request, now),
             Request::Withdraw { token } => self.withdraw(Waiter { core, token }),
             Request::WatchPressure(pressure) => self.set_watch_pressure(core, pressure),
             Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
@@ -102,6 +83,31 @@ impl LogCore {
             // The request only wakes this thread; its next loop iteration checks whether readers block compaction.
             Request::CompactionHashed => {}
         }
+    }
+
+    fn handle_proposal(&mut self, core: usize, request: Request, now: Duration) {
+        let Request::Propose {
+            token,
+            id,
+            payload,
+            delta,
+            quota_bytes,
+            deadline,
+            flow,
+        } = request
+        else {
+            unreachable!("{request:?} is no proposal")
+        };
+        let proposal = ClientProposal {
+            waiter: Waiter { core, token },
+            id,
+            payload,
+            delta,
+            quota_bytes,
+            since: now,
+            deadline,
+        };
+        self.schedule(proposal, flow, now)
     }
 
     fn reply_with_status(&mut self, core: usize, token: u64, now: Duration) {
