@@ -189,6 +189,11 @@ fn write_is_recorded_with_its_revision_although_the_client_hung_up() {
             for _ in 0..10 {
                 tokio::task::yield_now().await;
             }
+            // A write whose reset is read with it is never proposed. A round trip to the log core lets it get there.
+            if number % 2 == 1 {
+                let status = channel.call(etcd::STATUS, &pb::StatusRequest {}).await;
+                let _: pb::StatusResponse = status.expect("a status");
+            }
             call.cancel();
         }
         let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("last", "v")).await.expect("a put");
