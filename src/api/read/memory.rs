@@ -158,7 +158,8 @@ impl ReadMemoryReservation {
         let fits = |kept: usize| kept == 0 || kept + bytes <= shared.max / JSON_STALLED_BUFFERS_PART;
         let add = |kept: usize| fits(kept).then_some(kept + bytes);
         let added = shared.stalled.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        added.is_ok().then(|| StalledReservation { shared, bytes })
+        added.ok()?;
+        Some(StalledReservation { shared, bytes })
     }
 
     /// Shrinks this memory reservation to `bytes`.

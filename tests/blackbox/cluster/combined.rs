@@ -86,6 +86,7 @@ impl CombinedCluster {
     fn delay_syncs(&self, milliseconds: [u64; 3]) {
         for (disk, time) in self.disks.iter().zip(milliseconds.map(Duration::from_millis)) {
             disk.delay_syncs(time);
+            disk.delay_directory_syncs(time);
         }
     }
 
@@ -265,12 +266,6 @@ fn all_features_together_lose_no_write_and_need_no_operator_under_random_faults(
         drop(ending);
         clients.join().expect("no client fails")
     });
-    block_on(async {
-        verify(
-            &futures::future::join_all(addresses.iter().map(&connect)).await,
-            objects,
-        )
-        .await
-    });
+    block_on(async { verify(&futures::future::join_all(addresses.iter().map(connect)).await, objects).await });
     combined.assert_none_has_exited();
 }
