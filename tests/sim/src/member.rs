@@ -22,6 +22,10 @@ const DATA: &str = "/data";
 pub const CLUSTER_ID: u64 = 0xc;
 pub const MEMBER_ID: u64 = 0x7;
 
+pub fn data_directory() -> PathBuf {
+    DATA.into()
+}
+
 pub fn page_file() -> PathBuf {
     PathBuf::from(DATA).join("member").join("snap").join(PAGE_FILE)
 }

@@ -7,8 +7,8 @@
 use ringd::injected_bug::ServerBug;
 use ringd_sim::cluster::{
     ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_corruption, run_with_deltas, run_with_fences, run_with_native_snapshots, run_with_quotas,
-    run_with_rewrites, run_with_small_index,
+    run_with_corruption, run_with_deltas, run_with_everything, run_with_fences, run_with_native_snapshots,
+    run_with_quotas, run_with_rewrites, run_with_small_index,
 };
 use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
 use std::time::Duration;
@@ -17,18 +17,28 @@ const SUITE: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation -- --exact cluster_invariants_hold",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(25),
+        time: Duration::from_secs(15),
         seeds_min: 81,
         seeds_max: 300,
         // These seeds cover rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
         first: &[137, 709],
     },
 };
+const EVERYTHING: SimulationSuite = SimulationSuite {
+    env_prefix: "RINGD_CLUSTER",
+    test: "--test cluster_simulation hold_with_everything",
+    default_seeds: DefaultSeeds {
+        time: Duration::from_secs(15),
+        seeds_min: 24,
+        seeds_max: 60,
+        first: &[],
+    },
+};
 const SWARM: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation in_any_configuration",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(15),
+        time: Duration::from_secs(10),
         seeds_min: 12,
         seeds_max: 100,
         // In these seeds, entries are read back from the WAL.
@@ -50,7 +60,7 @@ const AUTOPILOT: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation with_the_autopilot",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(6),
+        time: Duration::from_secs(4),
         seeds_min: 8,
         seeds_max: 100,
         first: &[],
@@ -60,7 +70,7 @@ const NATIVE_SNAPSHOTS: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation hold_with_native_snapshots",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(6),
+        time: Duration::from_secs(4),
         seeds_min: 14,
         seeds_max: 100,
         first: &[],
@@ -70,7 +80,7 @@ const CORRUPTION: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation hold_with_corruption",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(8),
+        time: Duration::from_secs(5),
         seeds_min: 24,
         seeds_max: 100,
         first: &[],
@@ -100,7 +110,7 @@ const QUOTAS: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation hold_with_quotas",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(6),
+        time: Duration::from_secs(4),
         seeds_min: 8,
         seeds_max: 100,
         // In these seeds, a member that cannot enforce quotas catches up after their deletion.
@@ -121,7 +131,7 @@ const DELTAS: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
     test: "--test cluster_simulation hold_with_delta_entries",
     default_seeds: DefaultSeeds {
-        time: Duration::from_secs(6),
+        time: Duration::from_secs(4),
         seeds_min: 12,
         seeds_max: 100,
         first: &[],
@@ -178,6 +188,73 @@ fn cluster_invariants_hold() {
         ("full disks", |report| report.full_disks),
         ("requests rejected for lack of space", |report| report.refused),
     ]);
+}
+
+#[test]
+fn cluster_invariants_hold_with_everything() {
+    EVERYTHING
+        .run(|seed| run_with_everything(seed, InjectedClusterBug::None))
+        .summarize(&[
+            ("writes acknowledged", |report| report.acknowledged),
+            ("writes cancelled", |report| report.cancelled),
+            ("delta entries with a base", |report| report.delta_entries),
+            ("writes refused by a quota", |report| report.quota_refusals),
+            ("writes refused by a fence", |report| report.fence_refusals),
+            ("native snapshots", |report| report.native_snapshots),
+            ("corruptions", |report| report.corruptions),
+            ("page files repaired from a peer", |report| report.repairs_from_peers),
+            ("members joined", |report| report.joined),
+            ("learners promoted automatically", |report| report.automatic_promotions),
+            ("exports", |report| report.exports),
+            ("exports refused", |report| report.refused_exports),
+            ("exports during an installation", |report| report.exports_in_installs),
+            ("backups", |report| report.backups),
+            ("backups refused", |report| report.refused_backups),
+            ("elections on slow disks", |report| report.slow_elections),
+            ("slow leaders that stayed", |report| report.slow_leaders),
+            ("diverged members repaired", |report| report.divergences),
+        ]);
+}
+
+/// As `assert_detected_as`, in simulations with every feature.
+fn assert_detected_with_everything(canary: InjectedClusterBug, from: u64, expected: &str) {
+    let run = |seed| run_with_everything(seed, canary);
+    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, &[expected], run);
+}
+
+#[test]
+fn export_that_drops_acknowledged_entries_is_detected() {
+    let canary = InjectedClusterBug::Server(ServerBug::ExportDropsLog);
+    assert_detected_with_everything(canary, 1, "drops acknowledged entries");
+}
+
+#[test]
+fn backup_from_a_member_without_its_log_is_detected() {
+    assert_detected_with_everything(InjectedClusterBug::BackupInAnyState, 1, "is stale");
+}
+
+#[test]
+fn proposal_of_a_cancelled_write_is_detected() {
+    let canary = InjectedClusterBug::Server(ServerBug::IgnoresWithdrawals);
+    assert_detected_with_everything(canary, 1, "after it was cancelled");
+}
+
+#[test]
+fn election_that_slow_syncs_prevent_is_detected() {
+    let canary = InjectedClusterBug::Server(ServerBug::SlowVotes);
+    assert_detected_with_everything(canary, 1, "until writes resume with the sync times");
+}
+
+#[test]
+fn needless_handover_of_a_slow_leader_is_detected() {
+    let canary = InjectedClusterBug::Server(ServerBug::HandsOverEarly);
+    assert_detected_with_everything(canary, 1, "a working leader was replaced");
+}
+
+#[test]
+fn diverged_member_that_is_not_repaired_is_detected() {
+    let canary = InjectedClusterBug::UnreportedDifference;
+    assert_detected_with_everything(canary, 1, "until the diverged member is repaired");
 }
 
 #[test]

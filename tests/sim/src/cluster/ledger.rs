@@ -26,6 +26,8 @@ struct AppliedEntry {
     data: Bytes,
     /// The most that the entry adds to the key index, in bytes.
     index_growth_max: usize,
+    /// The store's revision before the entry.
+    revision_before: i64,
 }
 
 /// An entry's effect on a lease.
@@ -64,6 +66,8 @@ pub struct AppliedLog {
     /// Delta entries with a base, and those of them whose compare failed.
     pub delta_entries: u64,
     pub failed_deltas: u64,
+    /// The requests in those entries.
+    delta_requests: BTreeSet<u64>,
     /// How often two members have applied an entry in different forms.
     pub expanded_deltas: u64,
 }
@@ -89,9 +93,25 @@ impl AppliedLog {
         self.entries.len() as u64
     }
 
+    /// The term of an applied entry.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        Some(self.entries.get((index as usize).checked_sub(1)?)?.term)
+    }
+
+    /// The store's revision after an applied entry.
+    pub fn revision_at(&self, index: u64) -> i64 {
+        let next = self.entries.get(index as usize);
+        next.map_or(self.model.revision(), |next| next.revision_before)
+    }
+
     /// A request's expected response; `None` until some member has applied it.
     pub fn answer(&self, id: u64) -> Option<&ExpectedResponse> {
         self.answers.get(&id)
+    }
+
+    /// Whether a request was first applied as a delta entry with a base.
+    pub fn was_delta(&self, id: u64) -> bool {
+        self.delta_requests.contains(&id)
     }
 
     /// The client request with this ID.
@@ -205,6 +225,7 @@ impl AppliedLog {
             kind: entry.entry_type,
             data: entry.data.clone(),
             index_growth_max: 0,
+            revision_before: self.model.revision(),
         });
         if entry.entry_type != 0 || entry.data.is_empty() {
             return Ok(None);
@@ -213,6 +234,7 @@ impl AppliedLog {
         if let Some(delta) = DeltaEntry::parse(&entry.data).filter(|delta| delta.base_revision != 0) {
             let live = self.model.alive_at(&String::from_utf8_lossy(delta.key()), i64::MAX);
             self.delta_entries += 1;
+            self.delta_requests.insert(request_id(&request));
             self.failed_deltas += u64::from(live.is_none_or(|live| live.revision.main != delta.base_revision));
         }
         self.entries[index as usize - 1].index_growth_max = self.op(request_id(&request)).map_or(0, index_growth_max);

@@ -23,7 +23,7 @@ use ringd::log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
 use ringd::pages::{CompressionOptions, PageStore};
-use ringd::peers::messages::{RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent};
+use ringd::peers::messages::{RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent, VersionQuery};
 use ringd::peers::snapshot_receiver::INSTALLING_FILE;
 use ringd::state::backend::EtcdDbExporter;
 use ringd::state::features::FeatureSet;
@@ -82,10 +82,16 @@ pub struct Member {
     pub is_disk_failing: bool,
     /// Whether the member's files may be corrupt, or it is being repaired.
     pub is_tainted: bool,
+    /// Whether the member has another value for a key than the others.
+    pub is_diverged: bool,
     /// The WALs that startups have replaced.
     pub replaced_wals: u64,
     /// For the injected bug `ForgottenTerm`.
     pub forgets_term: bool,
+    /// The time that a sync adds to a disk operation, except during startup.
+    sync_us: u64,
+    /// The last committed entry that the member has ever had in its durable log. Tracked only for exports and backups.
+    pub acknowledged: u64,
     /// The memory checker, present only if the seed also selects the configuration (a swarm run).
     pub memory: Option<MemoryBudgetChecker>,
 }
@@ -97,6 +103,8 @@ pub struct LoopIterationOutput {
     /// Snapshots to send: the raft message, the export of its checkpoint, and the followers that could send it.
     pub snapshots: Vec<(Message, EtcdDbExporter, Vec<u64>)>,
     pub repairs: Vec<RepairRequest>,
+    /// Requests for the values of a key, each with the peer to ask.
+    pub queries: Vec<(u64, VersionQuery)>,
     /// The fatal condition that stopped the log core, if any.
     pub end: Option<FatalError>,
 }
@@ -134,6 +142,7 @@ pub struct ClusterConfig {
     /// Whether WAL segments are so small that the member retains some for lagging members, because replaying them takes
     /// fewer bytes than a snapshot.
     pub has_small_segments: bool,
+    pub small_segment_bytes: u64,
     /// `--strict-reconfig-check`.
     pub strict_reconfiguration: bool,
     pub pre_vote: bool,
@@ -145,6 +154,8 @@ pub struct ClusterConfig {
     pub has_native_snapshots: bool,
     /// Whether files are corrupted, and members repair them.
     pub has_corruption: bool,
+    /// Whether a member gets another value for a key, and repairs itself.
+    pub has_divergence: bool,
     /// The bug that is injected to test the watch checks.
     pub watch_canary: report::InjectedBug,
     /// The configuration that the seed selects in a swarm run. It overrides `catchup_entries` and the other sizes.
@@ -187,7 +198,7 @@ impl Member {
         boot.replica.pre_vote = plan.pre_vote;
         boot.replica.catchup_entries = plan.catchup_entries;
         if plan.has_small_segments {
-            boot.replica.wal.segment_bytes = 8 << 10;
+            boot.replica.wal.segment_bytes = plan.small_segment_bytes;
         }
         boot.options.catchup_entries = plan.catchup_entries;
         boot.options.strict_reconfiguration = plan.strict_reconfiguration;
@@ -205,7 +216,7 @@ impl Member {
             boot.options.features = FeatureSet::NONE;
         }
         boot.options.quota_bytes = None;
-        boot.repair.allowance = plan.has_corruption.then(RepairAllowance::default);
+        boot.repair.allowance = (plan.has_corruption || plan.has_divergence).then(RepairAllowance::default);
         let readers = boot.readers.clone();
         Member {
             id,
@@ -233,8 +244,11 @@ impl Member {
             decision: None,
             is_disk_failing: false,
             is_tainted: false,
+            is_diverged: false,
             replaced_wals: 0,
             forgets_term: false,
+            sync_us: 0,
+            acknowledged: 0,
             memory: plan.swarm.as_ref().map(SeedDerivedConfig::memory_checker),
         }
     }
@@ -254,6 +268,23 @@ impl Member {
         crate::deltas::draw_flag(&mut self.boot.options, random);
     }
 
+    pub fn sync_us(&self) -> u64 {
+        self.sync_us
+    }
+
+    /// Sets the time that each later sync takes, also after a restart.
+    pub fn set_sync_us(&mut self, sync_us: u64) {
+        self.sync_us = sync_us;
+        self.disk.set_sync_delay_us(sync_us);
+    }
+
+    /// Makes the disk fast: startup waits for it at every step, and could otherwise outlast the simulation.
+    fn speed_up_disk(&mut self, true_us: u64) {
+        self.disk.set_now(true_us);
+        self.disk.set_delay_us(10..200);
+        self.disk.set_sync_delay_us(0);
+    }
+
     pub fn compression(&self) -> CompressionOptions {
         self.boot.pages.compression
     }
@@ -269,6 +300,7 @@ impl Member {
         self.is_disk_failing = false;
         let mut core = self.try_start(true_us)?;
         core.seed_election_timeouts(timeouts);
+        self.disk.set_sync_delay_us(self.sync_us);
         self.wake_us = self.disk.now();
         self.started_us = self.clock.at(self.wake_us);
         (self.applied, self.scanned, self.revision) = (0, 0, 0);
@@ -296,13 +328,13 @@ impl Member {
         });
         (self.is_receiving, self.decision) = (false, None);
         self.lifetimes += 1;
-        self.disk.set_now(true_us);
-        self.disk.set_delay_us(10..200);
+        self.speed_up_disk(true_us);
         self.boot.prepare_restart(was_repairing);
         let now = self.now(true_us);
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))?;
         core.inherit(handoff);
         core.seed_election_timeouts(timeouts);
+        self.disk.set_sync_delay_us(self.sync_us);
         self.wake_us = self.disk.now();
         self.reads.forget();
         self.watchers.follow_store();
@@ -313,9 +345,7 @@ impl Member {
     fn try_start(&mut self, true_us: u64) -> Result<LogCore, BootError> {
         assert!(self.core.is_none() && !self.is_gone);
         self.lifetimes += 1;
-        self.disk.set_now(true_us);
-        // Make the disk fast: startup waits for it at every step, and could otherwise outlast the simulation.
-        self.disk.set_delay_us(10..200);
+        self.speed_up_disk(true_us);
         self.boot.options.first_id = (self.id << 48) + (self.lifetimes << 32);
         self.boot.repair = RepairOptions {
             allowance: self.boot.repair.allowance,
@@ -358,6 +388,7 @@ impl Member {
     /// Exits the process, and prepares the directory for the repair that its next startup continues.
     pub fn exit_for_repair(&mut self, restart: RepairRestart) -> Result<(), BootError> {
         self.exit_cleanly();
+        self.disk.set_sync_delay_us(0);
         let metadata = Metadata {
             node_id: self.id,
             cluster_id: CLUSTER_ID,
@@ -461,6 +492,7 @@ impl Member {
         };
         let mut replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         let (mut messages, mut snapshots, mut repairs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut queries = Vec::new();
         for command in core.take_to_peers() {
             match command {
                 TransportCommand::Messages(some) => messages.extend(some),
@@ -472,8 +504,8 @@ impl Member {
                 } => snapshots.push((*message, EtcdDbExporter::new(root, removed), followers)),
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
                 TransportCommand::Repair(request) => repairs.push(request),
+                TransportCommand::FetchVersions { to, query } => queries.push((to, query)),
                 TransportCommand::Checkpoint(_)
-                | TransportCommand::FetchVersions { .. }
                 | TransportCommand::Members { .. }
                 | TransportCommand::ProgressHints { .. } => {}
             }
@@ -493,6 +525,7 @@ impl Member {
             messages,
             snapshots,
             repairs,
+            queries,
             end,
         }
     }

@@ -11,6 +11,7 @@
 //! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks
 //! detect it.
 //!
+//! [`run_with_everything`] draws every feature and fault independently. The other runs each provoke one of them.
 //! Runs with the autopilot also give the members membership flags (`roles`), and check each of its actions (`audit`).
 
 mod alarms;
@@ -28,8 +29,8 @@ pub use super::report::SimulationFailure;
 use ringd::injected_bug::ServerBug;
 use world::SimulatedCluster;
 pub use world::{
-    run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_fences,
-    run_with_native_snapshots, run_with_quotas, run_with_rewrites, run_with_small_index,
+    run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_everything,
+    run_with_fences, run_with_native_snapshots, run_with_quotas, run_with_rewrites, run_with_small_index,
 };
 
 /// A deliberately injected bug that the checks must detect.
@@ -81,6 +82,10 @@ pub enum InjectedClusterBug {
     RepairDropsLog,
     /// Injected bug: the scrubber confirms its findings against the files as they were at the start of its pass.
     StaleScrubTargets,
+    /// Injected bug: a member without a leader gives a backup, whatever it has lost.
+    BackupInAnyState,
+    /// Injected bug: a member does not learn from a peer's request that their values differ.
+    UnreportedDifference,
 }
 
 impl InjectedClusterBug {
@@ -223,6 +228,21 @@ pub struct ClusterRunStats {
     pub recycled_segments: u64,
     /// Crashes during or right after a retirement or a recycling.
     pub crashes_in_rewrites: u64,
+    /// Writes whose client gave up, or whose deadline passed, before their response.
+    pub cancelled: u64,
+    /// Exports and backups that were made and verified, and that were refused.
+    pub exports: u64,
+    pub refused_exports: u64,
+    pub backups: u64,
+    pub refused_backups: u64,
+    /// Exports that were attempted during the installation of a snapshot.
+    pub exports_in_installs: u64,
+    /// Elections that needed a vote from a member whose syncs take half the election timeout or more.
+    pub slow_elections: u64,
+    /// Periods in which a leader stayed although a sync took it more than an election timeout.
+    pub slow_leaders: u64,
+    /// Members that had another value for a key, and were repaired.
+    pub divergences: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

@@ -2,16 +2,22 @@
 
 pub(super) mod admin;
 pub(super) mod autopilot;
+mod backups;
+mod cancellations;
 pub(super) mod clients;
 mod corruption;
 mod deltas;
+mod divergence;
+mod exports;
 mod failover;
 mod fences;
 pub(super) mod finish;
+mod mix;
 mod native;
 pub(super) mod nemesis;
 mod quotas;
 mod rewrites;
+mod slow_disks;
 pub(super) mod snapshots;
 mod space;
 
@@ -30,6 +36,7 @@ use crate::observe::check_lagging_member;
 use crate::report;
 use crate::swarm::SeedDerivedConfig;
 use clients::Client;
+use mix::{FeatureMix, MixedFaults};
 use nemesis::FaultSchedule;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
@@ -91,6 +98,7 @@ pub struct SimulatedCluster {
     next_fence_change_us: Option<u64>,
     /// By member, the progress of its scrubs and rewrites; `None` in a run that provokes none.
     rewrites: Option<BTreeMap<u64, RewriteObserver>>,
+    mixed: MixedFaults,
     pub(super) report: ClusterRunStats,
 }
 
@@ -110,11 +118,27 @@ enum Scenario {
     Rewrites,
     /// One fault at a time.
     Failovers,
+    /// Random faults, with any combination of features.
+    Everything(FeatureMix),
 }
 
 impl Scenario {
     fn may_start_alone(self) -> bool {
-        !matches!(self, Scenario::Failovers | Scenario::Corruption | Scenario::Rewrites)
+        match self {
+            Scenario::Everything(mix) => !mix.has_corruption,
+            _ => !matches!(self, Scenario::Failovers | Scenario::Corruption | Scenario::Rewrites),
+        }
+    }
+
+    fn has_autopilot(self) -> bool {
+        matches!(
+            self,
+            Scenario::Autopilot
+                | Scenario::Everything(FeatureMix {
+                    has_autopilot: true,
+                    ..
+                })
+        )
     }
 
     fn adjust(self, plan: &mut ClusterConfig, seed: u64) {
@@ -124,6 +148,7 @@ impl Scenario {
             Scenario::Deltas => (plan.profile, plan.older_member) = (plan.profile.with_guarded_puts(), 0),
             Scenario::Corruption => plan.provoke_repairs(seed),
             Scenario::Rewrites => (plan.has_corruption, plan.has_small_segments) = (true, true),
+            Scenario::Everything(mix) => mix.adjust(plan),
             Scenario::RandomFaults | Scenario::Autopilot => {}
         }
     }
@@ -132,6 +157,14 @@ impl Scenario {
 /// Runs a seed with small values and files.
 pub fn run(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
     run_world(seed, SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults))
+}
+
+/// Runs a seed that draws every feature and every kind of fault independently.
+pub fn run_with_everything(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
+    let mix = FeatureMix::draw(seed).aimed_at(canary);
+    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Everything(mix));
+    world.mix_in(mix, seed);
+    run_world(seed, world)
 }
 
 /// Runs a seed that also selects the memory budget and request sizes.
@@ -272,6 +305,7 @@ impl SimulatedCluster {
             catchup_entries: [5, 5, 50, 1_000_000][random.below(4) as usize],
             checkpoint_at: [2 << 10, 16 << 10, 256 << 10, 32 << 20][random.below(4) as usize],
             has_small_segments: seed.is_multiple_of(3),
+            small_segment_bytes: 8 << 10,
             strict_reconfiguration: random.coin(),
             pre_vote: random.below(5) > 0,
             // Member 4 is a founder of five, or the first to join three.
@@ -279,6 +313,7 @@ impl SimulatedCluster {
             switches_deltas: false,
             has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
             has_corruption: false,
+            has_divergence: false,
             watch_canary,
             swarm,
             roles: None,
@@ -288,7 +323,7 @@ impl SimulatedCluster {
         let is_alone = seed % 8 == 5 && scenario.may_start_alone();
         let count = if is_alone { 1 } else { drawn };
         scenario.adjust(&mut plan, seed);
-        plan.roles = (scenario == Scenario::Autopilot).then_some(RolePlan {
+        plan.roles = scenario.has_autopilot().then_some(RolePlan {
             seed,
             initial_members: count,
             drops_learner_first: canary == InjectedClusterBug::VoterFirst,
@@ -325,6 +360,7 @@ impl SimulatedCluster {
             next_quota_change_us: None,
             next_fence_change_us: None,
             rewrites: (scenario == Scenario::Rewrites).then(BTreeMap::new),
+            mixed: MixedFaults::default(),
             report: ClusterRunStats {
                 initial_members: count,
                 ..ClusterRunStats::default()
@@ -384,6 +420,7 @@ impl SimulatedCluster {
             self.report.interrupted_starts += 1;
             let member = self.members.get_mut(&id).expect("the member exists");
             member.start_interrupted(self.now_us, &interruption);
+            self.export_after_interruption(id)?;
         }
         let timeouts = self.random.bits();
         self.report.starts += 1;
@@ -417,6 +454,9 @@ impl SimulatedCluster {
         self.check_fence(id)?;
         self.check_alarms_at_startup(id)?;
         let member = &self.members[&id];
+        if member.is_diverged {
+            return Ok(());
+        }
         let core = member.core.as_ref().expect("the member is up");
         let memory = member.memory.map_or(Ok(()), |memory| memory.check_startup(core));
         let checked = memory.and_then(|()| check_lagging_member(core, &member.disk, self.ledger.model()));
@@ -464,6 +504,7 @@ impl SimulatedCluster {
         self.clients_act()?;
         self.change_quotas();
         self.change_fence();
+        self.inject_mixed_faults()?;
         let due: Vec<u64> = self
             .members
             .values()
@@ -505,6 +546,7 @@ impl SimulatedCluster {
         let voters = self.members.len();
         let before = KeyIndexSizeSample::of(&self.members[&id]);
         self.misjudge_space(id, &before);
+        let proposals = self.sample_proposals(id);
         let member = self.members.get_mut(&id).expect("the member exists");
         let turn = member.turn(self.now_us);
         if let (Some(memory), Some(core)) = (&mut member.memory, &member.core) {
@@ -514,7 +556,10 @@ impl SimulatedCluster {
         self.observe(id)?;
         self.check_alarms(id, &before, &turn)?;
         self.check_autopilot(id)?;
+        self.check_cancellations(id, proposals, &turn.messages)?;
+        self.track_acknowledged(id);
         for reply in turn.replies {
+            self.continue_backup(id, &reply)?;
             self.on_reply(id, reply)?;
         }
         if let Some(end) = turn.end {
@@ -532,6 +577,9 @@ impl SimulatedCluster {
         turn.repairs
             .into_iter()
             .for_each(|request| self.fetch_for_repair(request));
+        for (to, query) in turn.queries {
+            self.mixed.versions.send((id, to), query, None, self.now_us);
+        }
         for message in turn.messages {
             let to = message.to;
             self.audit.on_send(&message, self.now_us);
@@ -606,7 +654,7 @@ impl SimulatedCluster {
 
     /// Simulates a member's serve core: advances its watches and reads.
     fn serve(&mut self, id: u64) -> Result<(), String> {
-        if !self.one_in(TURNS_PER_WATCH_TURN) {
+        if !self.one_in(TURNS_PER_WATCH_TURN) || self.members[&id].is_diverged {
             return Ok(());
         }
         let member = self.members.get_mut(&id).expect("the member exists");

@@ -68,6 +68,11 @@ impl Client {
         matches!(waiting.kind, RequestKind::Operation(_)).then_some((waiting.member, waiting.since_us))
     }
 
+    /// Stops waiting for the request with this token. Returns false if the client does not wait for it.
+    pub fn abandon(&mut self, token: u64) -> bool {
+        self.waiting.take_if(|waiting| waiting.token == token).is_some()
+    }
+
     /// Whether the client has no request in flight.
     pub fn is_idle(&self) -> bool {
         self.waiting.is_none()
@@ -209,13 +214,18 @@ impl SimulatedCluster {
         });
         let (payload, target) = (request.encode_to_vec().into(), &self.members[&member]);
         let has_other_base = self.canary == InjectedClusterBug::OtherDeltaBase;
+        let deadline = self
+            .mixed
+            .cancellations
+            .as_mut()
+            .and_then(|calls| calls.draw(token, target, self.now_us));
         let request = Request::Propose {
             token,
             id: token,
             delta: (target.core.as_ref()).and_then(|core| deltas::encode(core, &target.disk, &payload, has_other_base)),
             payload,
             quota_bytes: quota::entry_bytes(&request),
-            deadline: None,
+            deadline,
             flow: None,
         };
         self.history.push(RecordedOperation {
@@ -235,6 +245,10 @@ impl SimulatedCluster {
         }
         self.ledger.register(token, op);
         self.send(at, member, RequestKind::Operation(number), token, request);
+        if let (Some(waiting), Some(_)) = (&mut self.clients[at].waiting, deadline) {
+            // A write that times out may name a change of leader as the cause.
+            waiting.failover_lifetime = None;
+        }
     }
 
     fn send_read(&mut self, at: usize, member: u64) {

@@ -27,7 +27,7 @@ const BLOCK: u64 = 4096;
 const NARROW_US: u64 = 700_000;
 const HOLDERS_DOWN_US: u64 = 5_000_000;
 
-fn contents<'d>(disk: &'d FaultyDisk, path: &Path) -> Result<&'d SparseFileContents, DiskError> {
+pub(super) fn contents<'d>(disk: &'d FaultyDisk, path: &Path) -> Result<&'d SparseFileContents, DiskError> {
     let volume = disk.volume();
     let found = volume.resolve(path).and_then(|inode| volume.contents(inode));
     found.map_err(|source| DiskError {
@@ -44,7 +44,7 @@ fn read(disk: &FaultyDisk, path: &Path, range: Range<u64>) -> Result<Vec<u8>, Di
     Ok(bytes)
 }
 
-fn files_in(disk: &FaultyDisk, directory: &Path) -> Vec<PathBuf> {
+pub(super) fn files_in(disk: &FaultyDisk, directory: &Path) -> Vec<PathBuf> {
     let volume = disk.volume();
     let names = volume.resolve(directory).and_then(|inode| volume.directory(inode));
     let paths = names.into_iter().flatten().map(|(name, _)| directory.join(name));
@@ -116,15 +116,34 @@ impl SimulatedCluster {
 
     /// Whether a quorum has intact files without member `id`.
     pub(super) fn may_corrupt(&self, id: u64) -> bool {
+        if self.nemesis.membership || self.plan.roles.is_some() {
+            return self.may_corrupt_among_changing_members(id);
+        }
         let intact = (self.members.values()).filter(|member| !member.is_tainted && member.id != id);
         intact.count() >= quorum(self.members.len())
+    }
+
+    /// A change of the members could make two corrupt ones a blocking minority, so only one is. It must know that the
+    /// others can do without it, which they cannot while the autopilot replaces one of three voters.
+    fn may_corrupt_among_changing_members(&self, id: u64) -> bool {
+        let is_only = (self.members.values()).all(|member| member.id == id || !member.is_tainted || member.is_gone);
+        let voters_min = 3 + usize::from(self.plan.roles.is_some());
+        let has_spare_voter = |core: &LogCore| core.state().members().voters().count() >= voters_min;
+        let cores = self.members.values().filter_map(|member| member.core.as_ref());
+        let newest = cores.max_by_key(|core| core.state().applied_index());
+        let own = self.members[&id].core.as_ref();
+        is_only && [own, newest].into_iter().all(|core| core.is_some_and(has_spare_voter))
     }
 
     /// Lets the leader's next entries reach a bare quorum.
     fn narrow_replication(&mut self) {
         let Some(leader) = self.leading().pop() else { return };
-        let others: Vec<u64> = self.members.keys().copied().filter(|id| *id != leader).collect();
-        let (holders, lagging) = others.split_at(quorum(self.members.len()) - 1);
+        let core = self.members[&leader].core.as_ref().expect("it leads");
+        let voters = core.state().members().voters().map(|voter| voter.id);
+        let others: Vec<u64> = voters
+            .filter(|id| *id != leader && self.members.contains_key(id))
+            .collect();
+        let (holders, lagging) = others.split_at(quorum(others.len() + 1) - 1);
         lagging.iter().for_each(|id| self.network.cut(leader, *id));
         self.nemesis.cut_until_us = self.now_us + NARROW_US;
         self.nemesis.only_holders = Some([holders, &[leader]].concat());
@@ -229,7 +248,7 @@ impl SimulatedCluster {
             // Under load some always are, and they matter only while the member may crash.
             let has_unread_segments = self.now_us < self.nemesis.ends_us && segments(member).len() > read.len();
             let has_unread_files = member.is_receiving || has_unread_segments;
-            member.is_tainted = !findings.is_empty() || is_recovering || has_unread_files;
+            member.is_tainted = !findings.is_empty() || is_recovering || has_unread_files || member.is_diverged;
             self.report.scrubber_findings += findings.len() as u64;
             member.requests.extend(findings);
             member.wake(self.now_us);
@@ -258,7 +277,7 @@ impl SimulatedCluster {
         let id = request.member_id;
         let is_native = |other: u64| self.plan.has_native_snapshots && !self.members[&other].features().is_empty();
         let mut sources: Vec<u64> = (self.members.keys().copied())
-            .filter(|other| *other != id && is_native(*other))
+            .filter(|other| *other != id && is_native(*other) && !self.members[other].is_gone)
             .collect();
         sources.sort_by_key(|source| *source == request.leader);
         let member = &self.members[&id];
@@ -300,6 +319,6 @@ fn segments(member: &Member) -> Vec<PathBuf> {
     files
 }
 
-fn segment_name(path: &Path) -> Option<SegmentName> {
+pub(super) fn segment_name(path: &Path) -> Option<SegmentName> {
     SegmentName::parse(path.file_name()?.to_str()?)
 }

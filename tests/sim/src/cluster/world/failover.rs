@@ -87,7 +87,11 @@ impl SimulatedCluster {
         self.finish()
     }
 
-    fn run_until(&mut self, until_us: u64, check: impl Fn(&mut Self) -> Result<(), String>) -> Result<(), String> {
+    pub(super) fn run_until(
+        &mut self,
+        until_us: u64,
+        check: impl Fn(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
         while self.now_us < until_us {
             self.step()?;
             self.heal_due_faults()?;

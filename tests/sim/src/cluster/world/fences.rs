@@ -17,12 +17,14 @@ impl SimulatedCluster {
         }
         self.next_fence_change_us = Some(self.now_us + self.random.below(INTERVAL_MAX_US));
         let action = match self.ledger.model().fence.is_some() {
-            true if !self.is_load_running || !self.one_in(4) => Action::Unfence,
-            _ if !self.is_load_running => return,
+            true if self.is_winding_down() || !self.one_in(4) => Action::Unfence,
+            _ if self.is_winding_down() => return,
             _ => Action::Fence,
         };
         let prefix = PREFIXES[self.random.below(PREFIXES.len() as u64) as usize];
-        let Some(id) = self.pick_member() else { return };
+        let Some(id) = self.pick_member().filter(|id| *id != self.plan.older_member) else {
+            return;
+        };
         let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
         let Some(core) = &mut member.core else { return };

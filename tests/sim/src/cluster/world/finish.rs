@@ -14,13 +14,19 @@ const EXPIRY_TIMEOUT_US: u64 = 40_000_000;
 impl SimulatedCluster {
     pub(in crate::cluster) fn finish(&mut self) -> Result<(), String> {
         self.stop_faults()?;
+        self.recover_on_slow_disks()?;
         let until = self.now_us + LOAD_AFTER_FAULTS_US;
         self.wait("writes succeed again", |world| {
             world.now_us >= until && world.has_recovered()
         })?;
         self.wait("all members are repaired", |world| {
-            world.members.values().all(|member| !member.is_tainted)
+            world
+                .members
+                .values()
+                .all(|member| !member.is_tainted || member.is_gone)
         })?;
+        self.fail_over_on_slow_disks()?;
+        self.diverge_a_member()?;
         self.is_load_running = false;
         self.await_autopilot()?;
         self.wait("the fence is removed", |world| world.ledger.model().fence.is_none())?;
@@ -36,12 +42,17 @@ impl SimulatedCluster {
         linearizability::check(&self.history, self.ledger.model())
     }
 
-    pub(super) fn wait(
+    pub(super) fn wait(&mut self, what: &str, done: impl FnMut(&mut SimulatedCluster) -> bool) -> Result<(), String> {
+        self.wait_within(RECOVERY_TIMEOUT_US, what, done)
+    }
+
+    pub(super) fn wait_within(
         &mut self,
+        limit_us: u64,
         what: &str,
         mut done: impl FnMut(&mut SimulatedCluster) -> bool,
     ) -> Result<(), String> {
-        let until = self.now_us + RECOVERY_TIMEOUT_US;
+        let until = self.now_us + limit_us;
         let acknowledged = self.report.acknowledged;
         while !done(self) {
             if self.now_us > until {

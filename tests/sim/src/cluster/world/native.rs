@@ -127,7 +127,7 @@ impl SimulatedCluster {
         member.map(|member| member.lifetimes)
     }
 
-    fn can_talk(&self, one: u64, other: u64) -> bool {
+    pub(super) fn can_talk(&self, one: u64, other: u64) -> bool {
         let is_awake = |id| self.members.get(&id).is_some_and(|member| member.is_awake(self.now_us));
         is_awake(one) && is_awake(other) && self.network.connects(one, other) && self.network.connects(other, one)
     }

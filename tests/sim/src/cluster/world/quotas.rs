@@ -20,8 +20,8 @@ impl SimulatedCluster {
         let set = self.ledger.model().quotas().limits.keys().next().cloned();
         let has_older = self.current().contains(&self.plan.older_member);
         let (prefix, max_bytes, max_keys) = match set {
-            Some(prefix) if has_older && !self.is_load_running => (prefix, 0, 0),
-            _ if !self.is_load_running => return,
+            Some(prefix) if has_older && self.is_winding_down() => (prefix, 0, 0),
+            _ if self.is_winding_down() => return,
             Some(prefix) if self.one_in(3) => (prefix, 0, 0),
             _ => {
                 let prefix = PREFIXES[self.random.below(PREFIXES.len() as u64) as usize];

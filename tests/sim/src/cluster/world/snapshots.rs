@@ -145,7 +145,7 @@ impl SnapshotTransfer {
     }
 
     /// The next part of the snapshot; `None` at the end.
-    fn part(&mut self, disk: Option<&FaultyDisk>) -> Result<Option<Vec<u8>>, String> {
+    pub(super) fn part(&mut self, disk: Option<&FaultyDisk>) -> Result<Option<Vec<u8>>, String> {
         let (export, cache) = match &mut self.body {
             SnapshotSourceBytes::Copy(bytes) if bytes.is_empty() => return Ok(None),
             SnapshotSourceBytes::Copy(bytes) => return Ok(Some(std::mem::take(bytes))),
@@ -239,7 +239,11 @@ impl SimulatedCluster {
             SnapshotSendState::Sending(incoming) => self.send_part(&mut transfer, incoming)?,
             SnapshotSendState::Received(incoming) => self.import(&mut transfer, incoming),
             SnapshotSendState::AwaitingDecision => self.poll_decision(&transfer),
-            SnapshotSendState::Staging => self.stage_snapshot(&transfer),
+            SnapshotSendState::Staging => {
+                let next = self.stage_snapshot(&transfer);
+                self.export_during_install(to)?;
+                next
+            }
             SnapshotSendState::Responding(received) => self.respond_to_sender(&transfer, received),
         };
         if let SnapshotStepResult::At(time, stage) = next {
