@@ -2,7 +2,7 @@
 
 use super::position::EntryIndexAndTerm;
 use crate::io::corruption::WAL_REMEDY;
-use crate::io::disk::Disk;
+use crate::io::disk::{Disk, DiskError};
 use crate::wal;
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
@@ -176,7 +176,8 @@ pub struct ReplicaOptions {
     pub read_token: u64,
 }
 
-/// Blocks until the WAL is durable up to the sync ticket `ticket`.
+/// Blocks until the WAL is durable up to the sync ticket `ticket`. Fails if that needs a segment for which the disk has
+/// no space: nothing frees any during startup.
 pub(super) fn make_durable<D: Disk>(
     disk: &mut D,
     wal: &mut wal::Writer,
@@ -185,6 +186,13 @@ pub(super) fn make_durable<D: Disk>(
     let mut completions = Vec::new();
     while wal.durable() < ticket {
         wal.submit(disk, Duration::ZERO);
+        if wal.is_blocked() && wal.in_flight() == 0 {
+            return Err(ReplicaError::Wal(wal::Error::Disk(DiskError {
+                operation: "allocate",
+                path: wal.directory().to_path_buf(),
+                source: std::io::Error::from_raw_os_error(libc::ENOSPC),
+            })));
+        }
         disk.wait(&mut completions);
         for completion in completions.drain(..) {
             wal.completed(completion.token, completion.result)?;
