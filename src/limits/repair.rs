@@ -26,6 +26,9 @@ pub const KEPT_FILES_MAX: usize = 5;
 pub const STARTUP_REPAIRS_MAX: usize = 3;
 /// How long apply waits for a peer's base before the member considers a snapshot instead.
 pub const BASE_WAIT_ELECTIONS: u32 = 1;
+/// How long after a dispute about a base a member takes no snapshot from its leader. A diverged member needs less to
+/// find that out, and to stop sending any.
+pub const DISPUTE_SNAPSHOT_PAUSE_ELECTIONS: u32 = 3;
 /// The timeout of a request for a peer's versions of a key, which may be two large values.
 pub const KEY_VERSIONS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most such requests that a member serves at a time. Each peer sends one at a time.

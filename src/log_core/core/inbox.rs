@@ -430,6 +430,8 @@ impl LogCore {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);
             Ok(SnapshotInstallDecision::AlreadyApplied)
+        } else if !repairs && self.divergence.distrusts_snapshots(now) {
+            Err("members disagree about a key-value, and the snapshot may have the wrong one".to_string())
         } else {
             let admitted = admit(&received.message, node, members);
             admitted

@@ -8,7 +8,7 @@
 
 use crate::consensus::node::quorum;
 use crate::io::crc::crc32c;
-use crate::limits::repair::BASE_WAIT_ELECTIONS;
+use crate::limits::repair::{BASE_WAIT_ELECTIONS, DISPUTE_SNAPSHOT_PAUSE_ELECTIONS};
 use crate::peers::messages::{VersionQuery, VersionReply};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +65,7 @@ pub struct Divergence {
     tick: Duration,
     election_timeout: Duration,
     inquiry: Option<Inquiry>,
+    takes_snapshots_at: Duration,
 }
 
 impl Divergence {
@@ -74,6 +75,7 @@ impl Divergence {
             tick,
             election_timeout,
             inquiry: None,
+            takes_snapshots_at: Duration::ZERO,
         }
     }
 
@@ -90,8 +92,15 @@ impl Divergence {
         self.blocked_index().is_some()
     }
 
+    /// Whether a snapshot may come from the diverged member, which would then have a quorum on its side. A member that
+    /// waits for a base falls behind, so that is just when its leader sends one.
+    pub fn distrusts_snapshots(&self, now: Duration) -> bool {
+        self.blocks_apply() || now < self.takes_snapshots_at
+    }
+
     /// Begins an inquiry in place of any other. `blocked` is the entry that cannot be expanded, if there is one.
     pub fn begin(&mut self, query: VersionQuery, blocked: Option<u64>, now: Duration) {
+        self.takes_snapshots_at = now + DISPUTE_SNAPSHOT_PAUSE_ELECTIONS * self.election_timeout;
         self.inquiry = Some(Inquiry {
             query,
             blocked: blocked.map(|index| BlockedEntry { index, since: now }),
