@@ -195,6 +195,13 @@ impl Replica {
         }
     }
 
+    /// The newest WAL append that is durable, and that raft knows to be. A checkpoint must not get ahead of that, since
+    /// it releases entries that raft has yet to read.
+    pub fn persisted_ticket(&self) -> wal::AppendDurabilityTicket {
+        let reported = (self.waiting.front()).map_or(u64::MAX, |(ticket, _)| ticket.0.saturating_sub(1));
+        self.wal.durable().min(wal::AppendDurabilityTicket(reported))
+    }
+
     /// Measures WAL writes and logs slow ones.
     fn time_writes(&mut self, now: Duration) {
         let waited = self.writing_for(now);

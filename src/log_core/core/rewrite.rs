@@ -146,7 +146,7 @@ impl LogCore {
         if wal.is_blocked() && self.state.applied_index() <= self.replica.node_ref().persisted_index() {
             return AppendDurabilityTicket(u64::MAX);
         }
-        wal.durable()
+        self.replica.persisted_ticket()
     }
 
     /// The snapshot record of the newest checkpoint; `None` before the first.
