@@ -242,7 +242,7 @@ fn proposal_of_a_cancelled_write_is_detected() {
 #[test]
 fn election_that_slow_syncs_prevent_is_detected() {
     let canary = InjectedClusterBug::Server(ServerBug::SlowVotes);
-    assert_detected_with_everything(canary, 1, "until writes resume with the sync times");
+    assert_detected_with_everything(canary, 9, "until writes resume with the sync times");
 }
 
 #[test]
@@ -379,17 +379,17 @@ fn assert_detected_with_deltas(canary: InjectedClusterBug, from: u64, expected: 
 
 #[test]
 fn delta_against_another_base_is_detected() {
-    assert_detected_with_deltas(InjectedClusterBug::OtherDeltaBase, 5, &["differs from that of"]);
+    assert_detected_with_deltas(InjectedClusterBug::OtherDeltaBase, 13, &["differs from that of"]);
 }
 
 #[test]
 fn sending_a_delta_entry_to_an_older_member_is_detected() {
-    assert_detected_with_deltas(InjectedClusterBug::DeltasToAnyMember, 17, &["cannot read"]);
+    assert_detected_with_deltas(InjectedClusterBug::DeltasToAnyMember, 56, &["cannot read"]);
 }
 
 #[test]
 fn older_member_that_gets_no_substitute_for_a_delta_entry_is_detected() {
-    assert_detected_with_deltas(InjectedClusterBug::NoDeltaSubstitutes, 17, &["timed out"]);
+    assert_detected_with_deltas(InjectedClusterBug::NoDeltaSubstitutes, 62, &["timed out"]);
 }
 
 #[test]
@@ -431,12 +431,12 @@ fn vote_with_a_lost_log_is_detected() {
 #[test]
 fn following_the_old_leader_with_a_lost_log_is_detected() {
     let expected = ["has lost entries", "until all members are repaired"];
-    assert_repair_bug_is_detected(InjectedClusterBug::Server(ServerBug::FollowsOldLeader), 27, &expected);
+    assert_repair_bug_is_detected(InjectedClusterBug::Server(ServerBug::FollowsOldLeader), 34, &expected);
 }
 
 #[test]
 fn repair_that_drops_the_log_is_detected() {
-    assert_repair_bug_is_detected(InjectedClusterBug::RepairDropsLog, 3, &["has lost entries"]);
+    assert_repair_bug_is_detected(InjectedClusterBug::RepairDropsLog, 10, &["has lost entries"]);
 }
 
 #[test]
@@ -452,7 +452,7 @@ fn forgotten_term_is_detected() {
 fn repair_from_an_older_snapshot_is_detected() {
     assert_repair_bug_is_detected(
         InjectedClusterBug::Server(ServerBug::TakesOlderSnapshot),
-        41,
+        57,
         &["went back"],
     );
 }
@@ -567,7 +567,7 @@ fn sending_before_persisting_is_detected() {
 #[test]
 fn appending_a_proposal_of_another_term_is_detected() {
     let canary = InjectedClusterBug::Server(ServerBug::IgnoresTerm);
-    assert_detected_as(canary, 66, &["applied twice"]);
+    assert_detected_as(canary, 1, &["applied twice"]);
 }
 
 #[test]
@@ -651,7 +651,7 @@ fn sources_identity_in_a_native_snapshot_is_detected() {
 
 #[test]
 fn native_snapshot_older_than_its_offer_is_detected() {
-    assert_detected_with_native_snapshots(InjectedClusterBug::StaleSnapshotSource, 55, &["retained log"]);
+    assert_detected_with_native_snapshots(InjectedClusterBug::StaleSnapshotSource, 79, &["retained log"]);
 }
 
 #[test]

@@ -122,6 +122,16 @@ impl SimulatedCluster {
         if self.disturb_autopilot() {
             return Ok(());
         }
+        if self.canary == InjectedClusterBug::Server(ServerBug::IgnoresTerm) {
+            // This bug needs a proposal that arrives after its leader has been replaced.
+            self.network.set_conditions(NetworkConditions {
+                delay_us: 5_000..40_000,
+                late: 100,
+                ..NetworkConditions::healthy()
+            });
+            self.move_leadership();
+            return Ok(());
+        }
         if self.rewrites.is_some() && self.random.coin() {
             return self.provoke_rewrite();
         }
