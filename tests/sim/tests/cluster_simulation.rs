@@ -29,7 +29,7 @@ const EVERYTHING: SimulationSuite = SimulationSuite {
     test: "--test cluster_simulation hold_with_everything",
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(15),
-        seeds_min: 24,
+        seeds_min: 60,
         seeds_max: 60,
         first: &[],
     },

@@ -166,7 +166,7 @@ impl SimulatedCluster {
             match world.leaders.len() == terms && world.leading() == [leader] {
                 true => Ok(()),
                 false => Err(format!(
-                    "a working leader was replaced: its syncs take {leader_us} µs, and its followers' {followers_us} µs"
+                    "a working leader was replaced: its syncs take {leader_us} µs, the others' {followers_us} µs"
                 )),
             }
         })?;
