@@ -4,35 +4,8 @@ use super::revision::Revision;
 use super::window::EventWindowSnapshot;
 use crate::auth::Permissions;
 use crate::pages::Root;
+use crate::state_table::ClusterRole;
 use std::sync::Arc;
-
-/// The role of a cluster, which decides the requests that it serves.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ClusterRole {
-    /// Reads and writes, apart from the writes to fenced prefixes.
-    #[default]
-    Open,
-    /// Nothing: it is a standby cluster whose initial copy is incomplete.
-    Copying,
-    /// Reads of what it has copied from its source.
-    Standby,
-    /// Reads of its state when it was fenced.
-    Fenced,
-}
-
-impl ClusterRole {
-    pub const ALL: [ClusterRole; 4] = [Self::Open, Self::Copying, Self::Standby, Self::Fenced];
-
-    /// The role's name in logs and metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            ClusterRole::Open => "open",
-            ClusterRole::Copying => "copying",
-            ClusterRole::Standby => "standby",
-            ClusterRole::Fenced => "fenced",
-        }
-    }
-}
 
 /// An immutable snapshot of the store. Each clone pins its in-memory event blocks and its page store pages.
 #[derive(Clone, Debug)]

@@ -2,7 +2,6 @@
 
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::view::ClusterRole;
 use crate::proto::depth::decode;
 use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest, InternalStandbyRequest};
 use crate::proto::ringdpb::standby_change_request::Action;
@@ -12,6 +11,7 @@ use crate::state::error::StateError;
 use crate::state::features::StoredFeature;
 use crate::state::run::replicated::PendingChanges;
 use crate::state::standby::{ChangesCheck, StandbyError, covers, normalize_prefixes};
+use crate::state_table::ClusterRole;
 use std::time::Duration;
 
 impl State {

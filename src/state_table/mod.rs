@@ -3,12 +3,12 @@
 //! Each row has a cell for every state and role, so neither a state nor an operation compiles without its cells.
 //! `docs/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
 
+mod roles;
 mod states;
 #[cfg(test)]
 mod tests;
 
-use crate::mvcc::view::ClusterRole;
-
+pub use roles::ClusterRole;
 pub use states::{MemberState, MemberStates};
 
 /// A cell of the table, from the most to the least permissive.

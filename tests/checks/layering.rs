@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "pages",
     "bbolt",
     "auth",
+    "state_table",
     "mvcc",
     "state",
     "http",

@@ -2,8 +2,7 @@
 
 use ringd::conversion::SnapAndWalDirs;
 use ringd::log_core::boot::directory::{PAGE_FILE, snap_directory, stored_states};
-use ringd::mvcc::view::ClusterRole;
-use ringd::state_table::{MemberState, Operation};
+use ringd::state_table::{ClusterRole, MemberState, Operation};
 use std::error::Error;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};

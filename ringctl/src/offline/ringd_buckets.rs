@@ -6,13 +6,13 @@ use ringd::mvcc::marker::PendingMarker;
 use ringd::mvcc::record::KeyValueView;
 use ringd::mvcc::revision::Revision;
 use ringd::mvcc::usage::KeyVersionSizes;
-use ringd::mvcc::view::ClusterRole;
 use ringd::pages::{
     KeyVersionScan, MetadataTreeScan, PageStore, RecordId, StateMachineMetadata, TreeId, TreeScanProgress,
 };
 use ringd::state::CheckpointChanges;
 use ringd::state::backend::{EtcdDbExportError, decode_marker, fixed_rows, names};
 use ringd::state::standby::stored_role;
+use ringd::state_table::ClusterRole;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;

@@ -147,8 +147,8 @@ impl LogCore {
         Ok(entry.map(|entry| Entry { data, ..entry }))
     }
 
-    /// Expands the next committed entry with a peer's base, or with the value that it has written there. Returns whether
-    /// one of them fits the entry's checksum.
+    /// Expands the next committed entry with a peer's base, or with the value that it has written there. Returns
+    /// whether one of them fits the entry's checksum.
     pub(super) fn expand_from_peer(&mut self, index: u64, base: Option<&[u8]>, value: Option<&[u8]>) -> bool {
         let next = self.replica.node_ref().committed().next();
         let Some(delta) = (next.filter(|next| next.index == index)).and_then(|next| DeltaEntry::parse(&next.data))

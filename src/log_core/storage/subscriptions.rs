@@ -6,7 +6,8 @@
 use crate::limits::{WATCH_FILTERED_RECORDS_MAX, WATCH_SKIPPED_BYTES_MAX};
 use crate::log_core::mailbox::messages::StoreUpdateSubscription;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::view::{ClusterRole, View};
+use crate::mvcc::view::View;
+use crate::state_table::ClusterRole;
 
 /// Which store updates wake each serve core, and which have been announced.
 pub struct StoreUpdateSubscribers {

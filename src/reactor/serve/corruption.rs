@@ -3,11 +3,9 @@
 //! A reader reports at the point where it describes the corruption, so the report does not depend on what becomes of
 //! the error, or on whether any call needed the page. One task of each serve core forwards the reports to the log core.
 
-use super::files::PageFileReader;
 use super::notify::Notify;
 use crate::io::corruption::Damage;
 use std::cell::Cell;
-use std::fmt::Display;
 use std::rc::Rc;
 
 /// Holds only one report: any one of them begins a repair, and any but that of a failed read raises the alarm.
@@ -21,18 +19,7 @@ thread_local! {
     static PENDING: Rc<PendingReport> = Rc::default();
 }
 
-/// Reports that `file` is corrupt. Returns the description, which names the file.
-pub fn report_corruption(file: &PageFileReader, problem: &dyn Display) -> String {
-    let description = format!("page file {}: {problem}", file.path().display());
-    report(file, Damage::Corrupt, description.clone());
-    description
-}
-
-pub(super) fn report(file: &PageFileReader, damage: Damage, description: String) {
-    // A read may finish on the file that a repair has just replaced.
-    if file.is_replaced() {
-        return;
-    }
+pub(super) fn report(damage: Damage, description: String) {
     PENDING.with(|pending| {
         let earlier = pending.report.take().filter(|_| damage == Damage::Unreadable);
         pending.report.set(earlier.or(Some((damage, description))));

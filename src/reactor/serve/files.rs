@@ -10,6 +10,7 @@ use crate::reactor::disk::{IoProgress, OpenFile, after_read, open, read_at};
 use crate::reactor::stall;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -77,8 +78,15 @@ impl PageFileReader {
         &self.file.path
     }
 
+    fn report(&self, damage: Damage, description: String) {
+        // A read may finish on the file that a repair has just replaced.
+        if !self.is_replaced() {
+            corruption::report(damage, description);
+        }
+    }
+
     /// Whether another file has taken this one's path. Blocks briefly.
-    pub(super) fn is_replaced(&self) -> bool {
+    fn is_replaced(&self) -> bool {
         let (own, named) = (self.file.file.metadata(), self.file.path.metadata());
         matches!((own, named), (Ok(own), Ok(named)) if own.ino() != named.ino())
     }
@@ -88,7 +96,7 @@ impl PageFileReader {
     pub async fn read(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
         let result = self.read_unreported(offset, length).await;
         if let Some(error) = result.as_ref().err().filter(|error| error.is_medium_error()) {
-            corruption::report(self, Damage::Unreadable, format!("{error}, at byte offset {offset}"));
+            self.report(Damage::Unreadable, format!("{error}, at byte offset {offset}"));
         }
         result
     }
@@ -137,6 +145,13 @@ impl PageFileReader {
             source,
         }
     }
+}
+
+/// Reports that `file` is corrupt. Returns the description, which names the file.
+pub fn report_corruption(file: &PageFileReader, problem: &dyn Display) -> String {
+    let description = format!("page file {}: {problem}", file.path().display());
+    file.report(Damage::Corrupt, description.clone());
+    description
 }
 
 /// A permit for one in-flight read, released on drop.

@@ -25,10 +25,10 @@ mod timers;
 mod waits;
 
 pub use self::core::{ReactorThreadOptions, ServeCore};
-pub use self::corruption::{next_corruption, report_corruption};
+pub use self::corruption::next_corruption;
 pub use self::doorbell_waiter::DoorbellWaiter;
 pub use self::either::{Either, either};
-pub use self::files::{PageFile, PageFileReader};
+pub use self::files::{PageFile, PageFileReader, report_corruption};
 pub use self::handshake::{accept_tls, connect_tls, watch_revocations};
 pub use self::notify::Notify;
 pub use self::stream::SocketStream;

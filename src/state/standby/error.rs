@@ -1,6 +1,6 @@
 //! The errors of standby clusters and fences.
 
-use crate::mvcc::view::ClusterRole;
+use crate::state_table::ClusterRole;
 
 /// Why a cluster refused a request because of its role, or a request that concerns the role. Clients match on the
 /// first five texts.

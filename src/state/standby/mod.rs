@@ -20,9 +20,9 @@ pub use stored::{decode_standby, stored_role};
 use crate::io::crc::crc32c_append;
 use crate::limits::standby::{STANDBY_CHANGES_BYTES_MAX, STANDBY_PARTS_MAX, STANDBY_PREFIXES_MAX};
 use crate::mvcc::record::KeyValueView;
-use crate::mvcc::view::ClusterRole;
 use crate::proto::etcdserverpb::{InternalRaftRequest, InternalStandbyRequest, LeaseCheckpointRequest};
 use crate::proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource, StandbyState};
+use crate::state_table::ClusterRole;
 use bytes::Bytes;
 
 /// The log entry of a change. Without a change it only names `supporters`.

@@ -2,10 +2,10 @@
 
 use super::StandbyTracker;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
-use crate::mvcc::view::ClusterRole;
 use crate::proto::depth::decode;
 use crate::proto::ringdpb::StandbyState;
 use crate::state::backend::names::{STANDBY, STANDBY_ENDED, STANDBY_PART};
+use crate::state_table::ClusterRole;
 use bytes::Bytes;
 use prost::Message;
 

@@ -7,7 +7,6 @@ use crate::auth::AuthError;
 use crate::limits::standby::{STANDBY_NUMBER_MAX, STANDBY_UNKNOWN_LEASE_TTL_S};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::view::ClusterRole;
 use crate::proto::authpb::User;
 use crate::proto::etcdserverpb::{
     AuthRoleAddRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest, request_op::Request,
@@ -20,6 +19,7 @@ use crate::proto::ringdpb::{
 use crate::state::StateError;
 use crate::state::members;
 use crate::state::standby::{self, StandbyError, covers, normalize_prefixes};
+use crate::state_table::ClusterRole;
 use bytes::Bytes;
 use prost::Message;
 use rand::prelude::*;

@@ -8,8 +8,9 @@ use crate::api::read::records::PageReader;
 use crate::api::read::scan_queue::ScanQueue;
 use crate::injected_bug::is_injected;
 use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::view::{ClusterRole, View};
+use crate::mvcc::view::View;
 use crate::proto::etcdserverpb::RangeRequest;
+use crate::state_table::ClusterRole;
 use std::sync::Arc;
 
 /// The store and page cache that one serve core reads from, and its queued gets.

@@ -24,10 +24,10 @@ use crate::log_core::counters::LeaderChangeCause;
 use crate::log_core::mailbox::messages::{QuotaReport, Status};
 use crate::metrics::MetricType::{Counter, Gauge, Histogram};
 use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
-use crate::mvcc::view::ClusterRole;
 use crate::proto::etcdserverpb::AlarmType;
 use crate::proto::interval::RangeEnd;
 use crate::state::features::ClusterFeature;
+use crate::state_table::ClusterRole;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
 use std::time::{SystemTime, UNIX_EPOCH};
 

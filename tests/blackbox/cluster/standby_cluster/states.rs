@@ -1,7 +1,7 @@
 //! Walks the columns of the table of states that are a cluster's roles (safety rule 52).
 
 use ringd::api::method::Method;
-use ringd::mvcc::view::ClusterRole;
+use ringd::state_table::ClusterRole;
 use ringd_client::proto::admin::standby_change_request::Action;
 
 use super::harness::{Replicator, change, pair};
