@@ -3,9 +3,9 @@
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 
-const KEYS: i64 = 5000;
+const KEYS: u32 = 5000;
 
-fn key(number: i64) -> Vec<u8> {
+fn key(number: u32) -> Vec<u8> {
     format!("key {number:05}").into_bytes()
 }
 
