@@ -24,6 +24,8 @@ pub const KEPT_FILES_FREE_BYTES_MIN: u64 = 1 << 30;
 pub const KEPT_FILES_MAX: usize = 5;
 /// One startup repairs at most this often: the WAL's retained entries, the WAL, and the page file.
 pub const STARTUP_REPAIRS_MAX: usize = 3;
+/// Two failed reads of the log core within this time begin a repair. It is longer than the pauses between its retries.
+pub const READ_ERROR_PERIOD: Duration = Duration::from_secs(60);
 /// How long apply waits for a peer's base before the member considers a snapshot instead.
 pub const BASE_WAIT_ELECTIONS: u32 = 1;
 /// How long after a dispute about a base a member takes no snapshot from its leader. A diverged member needs less to

@@ -4,7 +4,9 @@ use super::{FatalError, LogCore, Readiness};
 use crate::injected_bug::is_injected;
 use crate::io::corruption::Damage;
 use crate::io::disk::DiskError;
-use crate::limits::repair::{HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL};
+use crate::limits::repair::{
+    HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL, READ_ERROR_PERIOD,
+};
 use crate::log_core::fatal::RepairRestart;
 use crate::log_core::options::Options;
 use crate::log_core::replication::new_term::NewTermRequests;
@@ -27,6 +29,7 @@ pub(super) struct SelfRepair {
     restart: Option<RepairRestart>,
     /// When to log next that a member with lost entries has no leader.
     report_at: Duration,
+    read_failed_at: Option<Duration>,
 }
 
 impl SelfRepair {
@@ -39,6 +42,7 @@ impl SelfRepair {
             new_term: NewTermRequests::new(options.election_timeout),
             restart: None,
             report_at: LOST_ENTRIES_REPORT_INTERVAL,
+            read_failed_at: None,
         }
     }
 
@@ -109,9 +113,10 @@ impl LogCore {
         self.repair.running = Some(Repair::new(damage, description.to_string(), phase));
     }
 
-    /// Handles a failed read of the page file by the log core.
+    /// Handles a failed read by a checkpoint or a compaction. They retry, so only a second failure begins a repair.
     pub(super) fn on_read_failed(&mut self, error: &DiskError, now: Duration) {
-        if error.is_medium_error() {
+        let is_recent = |earlier: Duration| now < earlier + READ_ERROR_PERIOD;
+        if error.is_medium_error() && self.repair.read_failed_at.replace(now).is_some_and(is_recent) {
             self.on_damage(Damage::Unreadable, &error.to_string(), now);
         }
     }

@@ -92,13 +92,20 @@ impl PageFileReader {
     }
 
     /// Reads `length` bytes at `offset`, both multiples of 4096. Also returns the number of bytes read, which is short
-    /// only at end of file. An error of the medium is also reported, which begins a repair if there are peers.
+    /// only at end of file. An error of the medium that repeats is also reported, which begins a repair.
     pub async fn read(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
-        let result = self.read_unreported(offset, length).await;
-        if let Some(error) = result.as_ref().err().filter(|error| error.is_medium_error()) {
-            self.report(Damage::Unreadable, format!("{error}, at byte offset {offset}"));
+        let mut may_retry = true;
+        loop {
+            match self.read_unreported(offset, length).await {
+                Err(error) if error.is_medium_error() => {
+                    if !std::mem::take(&mut may_retry) {
+                        self.report(Damage::Unreadable, format!("{error}, at byte offset {offset}"));
+                        return Err(error);
+                    }
+                }
+                result => return result,
+            }
         }
-        result
     }
 
     /// Like [`Self::read`], for a caller that reports errors itself.

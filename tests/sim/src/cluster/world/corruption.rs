@@ -16,6 +16,7 @@ use ringd::log_core::mailbox::scrub::ScrubTargets;
 use ringd::log_core::scrub::{ScrubStep, Scrubber};
 use ringd::peers::messages::{RepairFailure, RepairRequest, TransportEvent};
 use ringd::proto::etcdserverpb::AlarmType;
+use ringd::state_table::MemberState;
 use ringd::wal::SegmentName;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -232,6 +233,8 @@ impl SimulatedCluster {
             if !core.state().alarms().list(AlarmType::Corrupt as i32).is_empty() {
                 return Err(format!("member {} has a CORRUPT alarm", member.id));
             }
+            // Apply cannot retry a failed read.
+            member.is_tainted |= member.is_disk_failing && core.states().contains(MemberState::Halted);
             if core.is_repairing() && !member.is_tainted {
                 return Err(format!("member {} repairs intact files", member.id));
             }
