@@ -1,6 +1,7 @@
 //! `ringctl usage` for a data directory or a backup: totals the space per key prefix, as a running member does.
 
 use super::database::Database;
+use super::directory::check_states;
 use ringd::conversion::SnapAndWalDirs;
 use ringd::log_core::boot::directory::PAGE_FILE;
 use ringd::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
@@ -20,10 +21,11 @@ pub fn database_of(directory: &Path) -> Result<PathBuf, Box<dyn Error>> {
         let problem = format!("not a data directory: member/snap has neither db nor {PAGE_FILE}");
         return Err(format!("{}: {problem}", directory.display()).into());
     }
-    Ok(match directories.belongs_to_etcd()? {
-        true => directories.database(),
-        false => page_file,
-    })
+    if directories.belongs_to_etcd()? {
+        return Ok(directories.database());
+    }
+    check_states(&directory.join("member/snap"), Operation::ReadData)?;
+    Ok(page_file)
 }
 
 /// Totals the space that the keys of a database file use, waiting up to `timeout` for the file's lock.
