@@ -61,6 +61,8 @@ pub const UPLOAD_TURN_TIME: Duration = Duration::from_millis(200);
 pub const STALE_INPUT_AGE: Duration = super::NET_TICK.saturating_add(Duration::from_millis(100));
 /// For this long after a serve core has stalled, all input counts as stale, also that of connections not yet accepted.
 pub const STALE_INPUT_TIME: Duration = Duration::from_secs(1);
+/// For this long after a stall, proposals are held in any case: a round trip, and time for the client to write.
+pub const STALE_INPUT_REFILL_TIME: Duration = Duration::from_millis(200);
 /// Proposals from stale input are held until this many loop iterations in a row have had no input, within a maximum.
 pub const STALE_INPUT_QUIET_TURNS: u32 = 3;
 pub const STALE_INPUT_TURNS_MAX: u32 = 256;

@@ -3,12 +3,14 @@
 //! Usually that is the end of the loop iteration. But input that has waited in a socket, because the process was frozen
 //! or the connection paused, may have been canceled many reads later. Its deadlines are not enough: `grpc-timeout` is
 //! relative, and only the arrival of the last byte is known. So proposals from such stale input are held until the
-//! sockets are drained.
+//! sockets are drained. A socket that was full has also kept cancellations in its client, which sends them only now.
 
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
-use crate::limits::flow::{STALE_INPUT_AGE, STALE_INPUT_QUIET_TURNS, STALE_INPUT_TIME, STALE_INPUT_TURNS_MAX};
+use crate::limits::flow::{
+    STALE_INPUT_AGE, STALE_INPUT_QUIET_TURNS, STALE_INPUT_REFILL_TIME, STALE_INPUT_TIME, STALE_INPUT_TURNS_MAX,
+};
 use crate::log_core::mailbox::messages::Request;
 use crate::net::{ConnectionKey, Connections, Net};
 use crate::reactor::serve;
@@ -35,6 +37,8 @@ pub(super) struct ProposalOutbox {
     ran_at: Duration,
     /// Until when all input is stale. Input stays stale while proposals are held, so that none overtakes those.
     stale_until: Option<Duration>,
+    /// Until when the clients get to send what the stalled core's sockets had no space for.
+    refilled_at: Duration,
     /// Since when each connection is paused, and until when the input of those that were paused for long is stale.
     paused_at: FxHashMap<ConnectionKey, Duration>,
     stale_connections: FxHashMap<ConnectionKey, Duration>,
@@ -51,6 +55,7 @@ impl ProposalOutbox {
     fn detect_stall(&mut self, now: Duration) {
         if now > std::mem::replace(&mut self.ran_at, now) + STALE_INPUT_AGE {
             self.stale_until = Some(now + STALE_INPUT_TIME);
+            self.refilled_at = now + STALE_INPUT_REFILL_TIME;
         }
     }
 
@@ -133,6 +138,10 @@ impl ApiCore {
 
 /// Sends the held proposals once the serve core has run out of input, or has read as much as a socket can hold.
 async fn send_after_draining(connections: Connections<ApiCore>) {
+    let refill = connections.with(|core, net| core.log.outbox.refilled_at.saturating_sub(net.now()));
+    if !refill.is_zero() {
+        serve::sleep(refill).await;
+    }
     let (mut received, mut quiet_turns) = (0, 0);
     for _ in 0..STALE_INPUT_TURNS_MAX {
         serve::next_turn().await;
