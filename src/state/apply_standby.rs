@@ -42,7 +42,7 @@ impl State {
             self.standby.conclude_change(index);
             // Their holders could not renew the leases here, so each gets its full TTL.
             if self.lessor.is_primary() && matches!(change.action(), Action::Unfence | Action::Open | Action::Promote) {
-                self.lessor.promote(now, Duration::ZERO);
+                self.lessor.restart_ttls(now);
             }
         }
         let supporters = self.standby.is_active().then_some(&standby.supporters[..]);

@@ -389,6 +389,23 @@ impl Lessor {
         self.takeover = (count > 0).then(|| NewLeaderLeaseRefresh::new(now, extend, count, spreads));
     }
 
+    /// Gives the primary's leases their full TTL again, except those whose revocation it has proposed: that entry may
+    /// follow in the log, so no renewal must succeed.
+    pub fn restart_ttls(&mut self, now: Duration) {
+        // Only the retry of a revocation is scheduled after the expiry.
+        let revoking = self.leases.iter().filter_map(|(id, lease)| {
+            let (expiry, retry_at) = lease.expiry().zip(lease.wake_at)?;
+            (retry_at > expiry).then_some((*id, expiry, retry_at))
+        });
+        let revoking: Vec<_> = revoking.collect();
+        self.promote(now, Duration::ZERO);
+        for (id, expiry, retry_at) in revoking {
+            let lease = &mut self.leases[&id];
+            (lease.expiry, lease.wake_at) = (Some(expiry), Some(retry_at));
+            self.expiries.push(retry_at, id);
+        }
+    }
+
     /// Assigns expiries to the next batch of leases after this member became leader.
     fn take_over(&mut self) {
         let Some(mut takeover) = self.takeover.take() else {

@@ -313,3 +313,16 @@ fn a_million_leases_renew_and_expire_with_bounded_work() {
         "those of 60 and of 61 s, less the one that does not exist"
     );
 }
+
+#[test]
+fn rule_20_lease_whose_revocation_is_proposed_stays_expired_when_the_ttls_restart() {
+    let mut lessor = leader();
+    for (id, ttl_s) in [(1, 5), (2, 6)] {
+        lessor.grant(id, ttl_s, at(0)).unwrap();
+    }
+    assert_eq!(lessor.expired(at(5), 10), [1]);
+    lessor.restart_ttls(at(6));
+    assert_eq!(lessor.renew(1, at(7)), LeaseRenewalResult::AwaitRevoke);
+    assert_eq!(lessor.expired(at(11), 10), [1]);
+    assert_eq!(lessor.expired(at(12), 10), [2]);
+}
