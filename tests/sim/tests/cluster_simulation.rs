@@ -81,9 +81,10 @@ const CORRUPTION: SimulationSuite = SimulationSuite {
     test: "--test cluster_simulation hold_with_corruption",
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(5),
-        seeds_min: 24,
+        seeds_min: 25,
         seeds_max: 100,
-        first: &[],
+        // It restarts a member for a repair, which few seeds do.
+        first: &[40],
     },
 };
 const REWRITES: SimulationSuite = SimulationSuite {
@@ -132,9 +133,10 @@ const DELTAS: SimulationSuite = SimulationSuite {
     test: "--test cluster_simulation hold_with_delta_entries",
     default_seeds: DefaultSeeds {
         time: Duration::from_secs(4),
-        seeds_min: 12,
+        seeds_min: 14,
         seeds_max: 100,
-        first: &[],
+        // In these a leader expands entries for an older member.
+        first: &[19, 56],
     },
 };
 /// Every injected bug must be detected within this many seeds. Each canary starts at a seed that has detected it. When
