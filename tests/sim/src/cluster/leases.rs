@@ -40,8 +40,8 @@ pub struct LeaseLifecycleTimes {
     leases: BTreeMap<i64, Lease>,
     expiries: BTreeMap<i64, ProposedLeaseRevocation>,
     grants: u64,
-    /// When members proposed lease revocations, by request ID, and how many grants were applied by then.
-    proposed: BTreeMap<u64, (Clocks, u64)>,
+    /// When members proposed lease revocations, by request ID.
+    proposed: BTreeMap<u64, Clocks>,
     pub expired: u64,
     pub renewed: u64,
 }
@@ -89,7 +89,7 @@ impl LeaseLifecycleTimes {
 
     /// Records that a member appended a lease revocation to its log.
     pub fn proposed(&mut self, request: u64, clocks: Clocks) {
-        self.proposed.entry(request).or_insert((clocks, self.grants));
+        self.proposed.entry(request).or_insert(clocks);
     }
 
     /// Records that a client's lease revocation was applied.
@@ -104,12 +104,7 @@ impl LeaseLifecycleTimes {
         let Some(lease) = self.leases.remove(&id) else {
             return Err(format!("a member revoked lease {id}, which has no recorded grant"));
         };
-        let (proposed, grants) = (self.proposed.get(&request).cloned()).unwrap_or_else(|| (now.clone(), self.grants));
-        if lease.grant > grants {
-            // It was meant for an earlier lease. As in etcd it names only the ID, which a client has reused meanwhile.
-            self.expiries.remove(&id);
-            return Ok(());
-        }
+        let proposed = self.proposed.get(&request).unwrap_or(now).clone();
         if !passed(&lease.since, &proposed, lease.ttl_s) {
             return Err(format!(
                 "a member revoked lease {id} before its TTL of {} s: clocks were {:?} at renewal, {proposed:?} now",
