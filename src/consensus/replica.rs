@@ -416,9 +416,10 @@ mod tests {
     }
 
     fn make_directories(disk: &mut impl Disk) {
-        for path in ["/data", "/data/member"] {
-            disk.call(crate::io::disk::Operation::CreateDirectory { path: path.into() })
-                .unwrap();
+        use crate::io::disk::Operation::{CreateDirectory, SyncDirectory};
+        for (parent, path) in [("/", "/data"), ("/data", "/data/member")] {
+            disk.call(CreateDirectory { path: path.into() }).unwrap();
+            disk.call(SyncDirectory { path: parent.into() }).unwrap();
         }
     }
 
