@@ -284,6 +284,14 @@ fn summarize(
     Ok(report)
 }
 
+/// The part of a canary that the watchers inject.
+fn watch_canary(canary: InjectedClusterBug) -> report::InjectedBug {
+    match canary {
+        InjectedClusterBug::DroppedEvent => report::InjectedBug::DroppedEvent,
+        _ => report::InjectedBug::None,
+    }
+}
+
 impl SimulatedCluster {
     fn new(
         seed: u64,
@@ -296,10 +304,6 @@ impl SimulatedCluster {
         let mut profile = WorkloadProfile::draw(&mut random);
         profile.keys = profile.keys.min(30);
         profile.value_bytes_max = profile.value_bytes_max.min(3_000);
-        let watch_canary = match canary {
-            InjectedClusterBug::DroppedEvent => report::InjectedBug::DroppedEvent,
-            _ => report::InjectedBug::None,
-        };
         let mut plan = ClusterConfig {
             profile: swarm.map_or(profile, |swarm| swarm.profile),
             catchup_entries: [5, 5, 50, 1_000_000][random.below(4) as usize],
@@ -314,7 +318,7 @@ impl SimulatedCluster {
             has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
             has_corruption: false,
             has_divergence: false,
-            watch_canary,
+            watch_canary: watch_canary(canary),
             swarm,
             roles: None,
         };
