@@ -31,7 +31,7 @@ CONFIG = {
 
 def etcd_version(root: Path) -> str:
     """The etcd version that the server reports. Read from the source, since a cross-compiled binary cannot be run."""
-    source = root / "src/config/mod.rs"
+    source = root / "src/config/lib.rs"
     found = re.search(r'^pub const ETCD_VERSION: &str = "([0-9.]+)";$', source.read_text(), re.MULTILINE)
     if not found:
         raise ValueError(f"{source} does not define ETCD_VERSION")

@@ -36,8 +36,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         "reflection_v1alpha.proto",
         "ringd.proto",
     ];
-    println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(files, ["proto"])?;
+    let descriptors = protox::compile(files, ["."])?;
+    for file in &descriptors.file {
+        println!("cargo:rerun-if-changed={}", file.name());
+    }
     let directory = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(directory.join("schema.rs"), schemas(&descriptors.file)?)?;
     fs::write(directory.join("files.rs"), described_files(&descriptors.file)?)?;
@@ -198,7 +200,7 @@ fn constant(name: &str) -> String {
     name[1..].replace('.', "_").to_uppercase()
 }
 
-/// The path of a message's type below `crate::proto`.
+/// The path of a message's type below `schema`'s parent.
 fn rust_path(name: &str) -> String {
     let (package, message) = name[1..].rsplit_once('.').expect("a message is in a package");
     let module = match package {

@@ -1,46 +1,23 @@
 //! ringd: an etcd v3 server built as a thread-per-core io_uring storage server.
 //!
-//! The modules are internal and have no stable API. They are public only for this repository's tests, load generators
-//! and fuzzers. `ARCHITECTURE.md` describes them and their layering, which `tests/checks` enforces. A comment
-//! that cites "rule 5" refers to row 5 of `docs/safety.md`.
+//! This crate has the services, the peer transport and startup, and re-exports the modules of the crates below it. None
+//! of them has a stable API: they are public only for this repository's tools and tests. `ARCHITECTURE.md` describes
+//! the crates. A comment that cites "rule 5" refers to row 5 of `docs/safety.md`.
 
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
-// Fuzz builds omit the modules that no fuzzer reaches, which halves their build time.
-#![cfg_attr(fuzzing, allow(unused))]
 
-#[cfg(not(fuzzing))]
 pub mod api;
-pub mod auth;
-pub mod bbolt;
-pub mod config;
-pub mod consensus;
-#[cfg(not(fuzzing))]
-pub mod conversion;
-pub mod flow;
-pub mod grpc;
-pub mod http;
-pub mod injected_bug;
-pub mod io;
 pub mod limits;
-#[cfg(not(fuzzing))]
-pub mod log_core;
-mod metrics;
-pub mod mvcc;
-#[cfg(not(fuzzing))]
-pub mod net;
-#[allow(unsafe_code)]
-pub mod pages;
 pub mod peers;
-pub mod proto;
-#[allow(unsafe_code)]
-pub mod reactor;
-#[cfg(not(fuzzing))]
 pub mod server;
-pub mod state;
-pub mod state_table;
-pub mod tls;
-pub mod wal;
 
-#[cfg(test)]
-mod logged;
+pub use ringd_base::{injected_bug, io};
+pub use ringd_config as config;
+pub use ringd_engine::{budget, consensus, conversion, log_core, peer_protocol};
+pub use ringd_flow as flow;
+pub use ringd_proto as proto;
+pub use ringd_rpc::{grpc, http};
+pub use ringd_runtime::{net, reactor, tls};
+pub use ringd_state_machine::{auth, mvcc, state, state_table};
+pub use ringd_storage::{bbolt, pages, wal};

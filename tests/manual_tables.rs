@@ -5,8 +5,13 @@
 use ringd::api::method::Method;
 use ringd::config::feature_gates::FeatureGates;
 use ringd::config::flags::FLAGS;
-use ringd::limits;
+use ringd::limits::flow::WRITES_IN_FLIGHT_MAX;
+use ringd::limits::{API_KEEP_ALIVES, API_WAITING, CONNECTIONS_PER_CORE};
 use ringd::state_table::{ClusterRole, MemberState, MemberStates, Operation, Permit};
+use ringd_engine::limits::PIN_AGE_MAX;
+use ringd_flow::limits::PROPOSALS_PENDING_MAX;
+use ringd_rpc::limits::{HTTP_HEADER_LIST_BYTES, HTTP_STALL_SECONDS, HTTP_STREAMS};
+use ringd_runtime::limits::DESCRIPTORS_RESERVED;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -67,19 +72,16 @@ fn all_gates_are_listed_with_their_defaults() {
 fn limits_are_as_listed() {
     let rows = rows("docs/sizing.md");
     for (name, limit) in [
-        ("pending proposals", limits::PROPOSALS_PENDING_MAX),
-        ("writes in flight, all clients", limits::flow::WRITES_IN_FLIGHT_MAX),
-        ("connections per serve core", limits::CONNECTIONS_PER_CORE),
-        ("concurrent streams per connection", limits::HTTP_STREAMS),
-        ("metadata per call", limits::HTTP_HEADER_LIST_BYTES / 1024),
-        ("pending keep-alives per stream", limits::API_KEEP_ALIVES),
-        ("requests waiting for the log core, per serve core", limits::API_WAITING),
-        (
-            "a response that the client does not read",
-            limits::HTTP_STALL_SECONDS as usize,
-        ),
-        ("a long-running read", limits::PIN_AGE_MAX.as_secs() as usize / 60),
-        ("file descriptors", limits::DESCRIPTORS_RESERVED as usize),
+        ("pending proposals", PROPOSALS_PENDING_MAX),
+        ("writes in flight, all clients", WRITES_IN_FLIGHT_MAX),
+        ("connections per serve core", CONNECTIONS_PER_CORE),
+        ("concurrent streams per connection", HTTP_STREAMS),
+        ("metadata per call", HTTP_HEADER_LIST_BYTES / 1024),
+        ("pending keep-alives per stream", API_KEEP_ALIVES),
+        ("requests waiting for the log core, per serve core", API_WAITING),
+        ("a response that the client does not read", HTTP_STALL_SECONDS as usize),
+        ("a long-running read", PIN_AGE_MAX.as_secs() as usize / 60),
+        ("file descriptors", DESCRIPTORS_RESERVED as usize),
     ] {
         let row = rows.iter().find(|row| row[0] == name);
         let row = row.unwrap_or_else(|| panic!("no limit {name:?}"));

@@ -1,9 +1,9 @@
 //! A TCP connection, with TLS if `RINGD_BENCH_TLS` is set. The server's certificate is not verified.
 //! `RINGD_BENCH_CERT` and `RINGD_BENCH_KEY` name the PEM files of a client certificate, for mutual TLS.
 
-use ringd::config::security::{FilePathWithFlag, KeyPair, TlsProtocolSettings, TlsSettings, TlsVersion};
-use ringd::limits::tls::RECORD_BYTES_MAX;
-use ringd::tls::TlsContext;
+use ringd_config::security::{FilePathWithFlag, KeyPair, TlsProtocolSettings, TlsSettings, TlsVersion};
+use ringd_runtime::limits::tls::RECORD_BYTES_MAX;
+use ringd_runtime::tls::TlsContext;
 use rustls::ClientConnection;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -6,9 +6,9 @@
 //! run, so a connection is not used after one.
 
 use crate::channel::Channel;
-use ringd::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
-use ringd::http::hpack::Decoder;
-use ringd::http::{ErrorCode, HeaderList};
+use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
+use ringd_rpc::http::hpack::Decoder;
+use ringd_rpc::http::{ErrorCode, HeaderList};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use ringd::peer_protocol;
 use ringd::peers::transport;
 use ringd::proto::depth;
 use ringd::proto::json;
@@ -59,7 +60,7 @@ pub const ENTRIES: &[Entry] = &[
         pages::fuzz::stream(input);
     }),
     entry("native_messages", 1_024, transport::native::fuzz),
-    entry("peer_streams", 4_096, transport::fuzz::streams),
+    entry("peer_streams", 4_096, peer_protocol::fuzz::streams),
     entry("bbolt_file", 65_536, |input| {
         bbolt::fuzz::file(input);
         bbolt::fuzz::sealed_file(input);
@@ -68,7 +69,7 @@ pub const ENTRIES: &[Entry] = &[
     entry("backend_import", 65_536, |input| {
         backend::fuzz::import(input);
     }),
-    entry("peer_gate", 4_096, transport::fuzz::validation),
+    entry("peer_gate", 4_096, peer_protocol::fuzz::validation),
 ];
 
 /// Treats the input as the beginning of a page file, padded with zeros to cover the first 2 MiB.

@@ -3,9 +3,10 @@
 //! `docs/wal.md` describes the format, and `state::delta` compresses and expands the value.
 
 use super::wire::{put_varint, take_bytes, take_varint};
-use crate::limits::deltas::{DELTA_EXPANDED_BYTES_MAX, DELTA_TAG};
+use crate::limits::DELTA_EXPANDED_BYTES_MAX;
 use bytes::BufMut;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use ringd_base::limits::DELTA_TAG;
 use std::ops::Range;
 
 /// The most bytes of the tag, five sizes, the revision and the checksum.

@@ -1,6 +1,6 @@
 //! Helpers for displaying keys: the path prefixes of a key, and a printable form.
 
-use crate::limits::diagnostics::PREFIX_BYTES_MAX;
+use ringd_base::limits::PREFIX_BYTES_MAX;
 use std::fmt::Write;
 
 /// The prefixes of `key` that are longer than `start` bytes and end with `separator`, shortest first. A separator at

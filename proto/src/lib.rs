@@ -4,6 +4,8 @@
 //! a [`bytes::Bytes`], so a message decoded from a `Bytes` shares its memory. prost is built without its recursion
 //! limit, so requests must be decoded through `proto::depth`, which bounds their depth.
 
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
 #![allow(missing_docs, clippy::doc_lazy_continuation, clippy::large_enum_variant)]
 
 pub mod delta;
@@ -12,6 +14,7 @@ pub mod files;
 pub mod interval;
 pub mod json;
 pub mod keys;
+pub mod limits;
 pub mod otlp;
 pub mod plain;
 pub mod schema;
@@ -101,22 +104,5 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(request.encode_to_vec(), [0xa2, 0x06, 2, 0x08, 7]);
-    }
-
-    #[test]
-    fn record_encoding_matches_prost() {
-        let kv = mvccpb::KeyValue {
-            key: Bytes::from_static(b"key"),
-            create_revision: 2,
-            mod_revision: i64::MAX,
-            version: 77,
-            value: Bytes::from_static(b"value"),
-            lease: -3,
-        };
-        let bytes = kv.encode_to_vec();
-        let view = crate::mvcc::record::KeyValueView::decode(&bytes).unwrap();
-        let mut ours = Vec::new();
-        view.encode(&mut ours);
-        assert_eq!(ours, bytes);
     }
 }

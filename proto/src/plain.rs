@@ -185,8 +185,8 @@ impl FastDecodableMessage for InternalRaftRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::schema::{HasSchema, Kind, Schema};
-    use crate::proto::wire::put_varint;
+    use crate::schema::{HasSchema, Kind, Schema};
+    use crate::wire::put_varint;
     use prost::Message;
     use rand::rngs::StdRng;
     use rand::seq::IteratorRandom;

@@ -133,7 +133,7 @@ impl Deref for EncodedResponseHeader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::PutResponse;
+    use crate::etcdserverpb::PutResponse;
     use proptest::prelude::*;
     use prost::Message;
     use prost::encoding::{decode_varint, encode_varint};

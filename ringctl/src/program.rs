@@ -2,7 +2,7 @@
 
 use clap::Command;
 use clap_complete::Shell;
-use ringd::config::{CLUSTER_VERSION, ETCD_VERSION};
+use ringd_config::{CLUSTER_VERSION, ETCD_VERSION};
 use std::ffi::OsStr;
 use std::path::Path;
 

@@ -1,20 +1,20 @@
 //! Encodes responses. Apply reports its results as revisions, which are replaced by their records here.
 
 use super::read::records::Records;
-use crate::mvcc::index::KeyIndexReader;
-use crate::mvcc::record::KeyValueView;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use prost::Message;
+use ringd_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse, request_op::Request, response_op::Response,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
-use crate::state::outcome::{DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
-use crate::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
-use bytes::Bytes;
-use prost::Message;
+use ringd_proto::mvccpb::KeyValue;
+use ringd_proto::wire::{EncodedResponseHeader, put_varint, varint_length};
+use ringd_state_machine::mvcc::index::KeyIndexReader;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::outcome::{DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
+use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
 
 /// The cluster and member ids in every response header.
 #[derive(Clone, Copy, Debug)]

@@ -2,13 +2,13 @@
 //!
 //! clientv3 recognises errors by their text, so texts are etcd's to the byte.
 
-use crate::auth::AuthError;
-use crate::grpc::{Code, Status};
-use crate::log_core::mailbox::messages::RequestDropReason;
-use crate::proto::depth::DecodeError;
-use crate::state::StateError;
-use crate::state::prefix_quotas::QuotaChangeError;
-use crate::state::standby::StandbyError;
+use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use ringd_proto::depth::DecodeError;
+use ringd_rpc::grpc::{Code, Status};
+use ringd_state_machine::auth::AuthError;
+use ringd_state_machine::state::StateError;
+use ringd_state_machine::state::prefix_quotas::QuotaChangeError;
+use ringd_state_machine::state::standby::StandbyError;
 
 /// The member has not caught up with its cluster since startup. The call had no effect.
 pub fn not_ready() -> Status {

@@ -1,7 +1,7 @@
 //! The table of gRPC methods: their paths, permissions and handlers.
 
-use crate::grpc::{Request, Status};
-use crate::state_table::Operation;
+use ringd_rpc::grpc::{Request, Status};
+use ringd_state_machine::state_table::Operation;
 
 /// Passes the method table to the macro `$then`. Each line has: the `Method` variant, the service and method name of
 /// the path, the [`Permission`] required while authentication is enabled, the kind of handler, and the handler.

@@ -1,16 +1,16 @@
-//! Runs the [scrubber](crate::log_core::scrub) as background work of one serve core.
+//! Runs the [scrubber](ringd_engine::log_core::scrub) as background work of one serve core.
 
 use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, query};
-use crate::limits::scrub::{SCRUB_BYTES_PER_SECOND, SCRUB_FIRST_DELAY, SCRUB_READ_COST_MIN, SCRUB_RESTART_DELAY};
-use crate::log_core::mailbox::messages::Request;
-use crate::log_core::mailbox::rpc;
-use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
-use crate::log_core::scrub::{ScrubStep, Scrubber};
-use crate::metrics::ScrubMetrics;
-use crate::net::Connections;
-use crate::reactor::serve::{self, PageFileReader};
-use crate::state_table::Operation;
+use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_FIRST_DELAY, SCRUB_READ_COST_MIN, SCRUB_RESTART_DELAY};
+use ringd_base::metrics::ScrubMetrics;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_engine::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
+use ringd_engine::log_core::scrub::{ScrubStep, Scrubber};
+use ringd_runtime::net::Connections;
+use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_state_machine::state_table::Operation;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;

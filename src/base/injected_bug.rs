@@ -3,6 +3,7 @@
 
 /// Whether the named [`ServerBug`] is injected into the calling thread.
 #[cfg(feature = "testing")]
+#[macro_export]
 macro_rules! is_injected {
     ($bug:ident) => {
         $crate::injected_bug::injected() == Some($crate::injected_bug::ServerBug::$bug)
@@ -10,13 +11,14 @@ macro_rules! is_injected {
 }
 
 #[cfg(not(feature = "testing"))]
+#[macro_export]
 macro_rules! is_injected {
     ($bug:ident) => {
-        cfg!(feature = "testing")
+        cfg!(any())
     };
 }
 
-pub(crate) use is_injected;
+pub use is_injected;
 
 /// A broken safety rule.
 #[cfg(feature = "testing")]
@@ -88,7 +90,8 @@ pub fn inject(bug: Option<ServerBug>) {
     INJECTED.set(bug);
 }
 
+/// The bug of the calling thread.
 #[cfg(feature = "testing")]
-pub(crate) fn injected() -> Option<ServerBug> {
+pub fn injected() -> Option<ServerBug> {
     INJECTED.get()
 }

@@ -3,7 +3,7 @@
 use super::raw::RawConfig;
 use super::security::FilePathWithFlag;
 use super::{ConfigError, unsigned, values};
-use crate::limits::auth::{JWT_TTL, SIMPLE_TOKEN_TTL};
+use crate::limits::{JWT_TTL, SIMPLE_TOKEN_TTL};
 use std::path::PathBuf;
 use std::time::Duration;
 

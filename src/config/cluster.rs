@@ -284,7 +284,7 @@ pub(super) fn exists(raw: &RawConfig) -> Result<bool, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse::{CommandLineAction, read};
+    use crate::parse::{CommandLineAction, read};
 
     #[test]
     fn discovery_endpoints_parse_like_the_etcd_client() {

@@ -3,7 +3,7 @@
 use super::log::LogRotation;
 use super::raw::RawConfig;
 use super::{ConfigError, values};
-use crate::limits::diagnostics::{METRICS_PATTERNS_MAX, PREFIX_BYTES_MAX};
+use ringd_base::limits::{METRICS_PATTERNS_MAX, PREFIX_BYTES_MAX};
 use std::path::PathBuf;
 
 /// The settings of the audit log and of the per-key-prefix metrics.

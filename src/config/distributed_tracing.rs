@@ -48,7 +48,7 @@ impl DistributedTracing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse::{CommandLineAction, read};
+    use crate::parse::{CommandLineAction, read};
 
     fn tracing(flags: &[&str]) -> Result<Option<DistributedTracing>, String> {
         match read(flags, []) {

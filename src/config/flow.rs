@@ -2,8 +2,8 @@
 
 use super::raw::RawConfig;
 use super::{ConfigError, values};
-use crate::limits::diagnostics::PREFIX_BYTES_MAX;
-use crate::limits::flow::{FLOW_RULES_MAX, FLOW_WEIGHT_MAX};
+use crate::limits::{FLOW_RULES_MAX, FLOW_WEIGHT_MAX};
+use ringd_base::limits::PREFIX_BYTES_MAX;
 
 /// The requests that a weight or a rate limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,8 +98,8 @@ mod tests {
     use super::*;
 
     fn parse(argument: &str) -> Result<FlowConfig, String> {
-        let read = crate::config::parse::read([argument], Vec::new()).map_err(|error| error.to_string())?;
-        let crate::config::parse::CommandLineAction::Start(raw) = read else {
+        let read = crate::parse::read([argument], Vec::new()).map_err(|error| error.to_string())?;
+        let crate::parse::CommandLineAction::Start(raw) = read else {
             panic!("{argument}")
         };
         FlowConfig::from_raw(&raw).map_err(|error| error.to_string())

@@ -29,8 +29,8 @@ fn variable(flag: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flags::{FLAGS, FlagSupportLevel};
-    use crate::config::parse::{CommandLineAction, read};
+    use crate::flags::{FLAGS, FlagSupportLevel};
+    use crate::parse::{CommandLineAction, read};
 
     #[test]
     fn every_flag_is_listed_in_the_right_section() {

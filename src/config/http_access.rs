@@ -61,7 +61,7 @@ fn spellings(origin: &str) -> Vec<Arc<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse::{CommandLineAction, read};
+    use crate::parse::{CommandLineAction, read};
 
     fn access(flags: &[&str]) -> Result<BrowserAccessPolicy, String> {
         match read(flags, []) {

@@ -3,6 +3,9 @@
 //! Every flag of etcd 3.7 is recognized. A flag is never silently ignored if that would weaken security or change
 //! membership. Every error names the flag. This module does not depend on the rest of the server.
 
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+
 pub mod auth;
 mod checks;
 pub mod cluster;
@@ -17,6 +20,7 @@ pub mod flow;
 mod help;
 pub mod http_access;
 mod io_driver;
+pub mod limits;
 pub mod log;
 pub mod membership;
 mod names;
@@ -360,7 +364,7 @@ fn directories(raw: &RawConfig, name: &str) -> (PathBuf, PathBuf) {
 }
 
 /// Parses the value of `--memory-budget`.
-pub(crate) fn memory_budget(text: &str) -> Result<u64, ConfigError> {
+pub fn memory_budget(text: &str) -> Result<u64, ConfigError> {
     let invalid = |problem: String| ConfigError::new(format!("--memory-budget: {problem}"));
     match values::bytes(text).map_err(invalid)? {
         bytes @ 1..MEMORY_BUDGET_MIN => Err(invalid(format!(

@@ -469,7 +469,7 @@ fn ciphers(text: &str) -> Result<Vec<&'static str>, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, parse};
+    use crate::{Config, parse};
 
     fn config(arguments: &[&str]) -> Result<Config, String> {
         match parse::read(arguments, []) {

@@ -1,14 +1,15 @@
 //! Divides `--memory-budget` into shares. `docs/sizing.md` lists the shares in a table.
 
-use crate::config::{self, Config, ConfigError};
-use crate::limits::pages::DICTIONARIES_BYTES;
 use crate::limits::{
-    CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, MEMORY_BUDGET_MIN, PAGE_CACHE_BYTES_MAX,
-    PAGE_CACHE_BYTES_MIN, PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
+    CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, PAGE_CACHE_BYTES_MAX, PAGE_CACHE_BYTES_MIN,
+    PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, MemoryLimits};
-use crate::pages::CompressionOptions;
-use crate::reactor::cgroup;
+use ringd_base::cgroup;
+use ringd_config::limits::MEMORY_BUDGET_MIN;
+use ringd_config::{self as config, Config, ConfigError};
+use ringd_storage::limits::pages::DICTIONARIES_BYTES;
+use ringd_storage::pages::CompressionOptions;
 
 /// The shares of `--memory-budget`, in bytes. They add up to at most the budget, unless a share is raised to fit the
 /// largest message.

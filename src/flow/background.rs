@@ -3,7 +3,7 @@
 //! A job reports how long each of its steps took, and pauses for the time that it is given. An idle member gives none.
 //! The pauses of all jobs add up, so together they get no more than one would.
 
-use crate::limits::flow::{BACKGROUND_PAUSE_FACTOR, BACKGROUND_PAUSE_MAX, BUSY_BYTES_PER_SECOND, LOAD_INTERVAL};
+use crate::limits::{BACKGROUND_PAUSE_FACTOR, BACKGROUND_PAUSE_MAX, BUSY_BYTES_PER_SECOND, LOAD_INTERVAL};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

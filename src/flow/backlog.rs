@@ -6,8 +6,9 @@
 //! burst that could be worked off, and would wait in the sockets until its clients have given up.
 
 use super::policy::Flow;
-use crate::limits::flow::{CALL_COST_BYTES, SLOW_LOG_LATENCY, URGENT_FLOW_BYTES};
-use crate::limits::{API_WAITING_BYTES, HTTP_CONNECTION_WINDOW};
+use crate::limits::API_WAITING_BYTES;
+use crate::limits::{CALL_COST_BYTES, SLOW_LOG_LATENCY, URGENT_FLOW_BYTES};
+use ringd_base::limits::HTTP_CONNECTION_WINDOW;
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 

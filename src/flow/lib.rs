@@ -2,8 +2,12 @@
 //!
 //! The module is sans-IO. The log core and the serve cores pass it the time and their signals, and act on its results.
 
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+
 mod background;
 mod backlog;
+pub mod limits;
 mod policy;
 mod queue;
 mod throttle;

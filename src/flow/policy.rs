@@ -1,9 +1,9 @@
 //! Assigns requests to flows, and applies the operator's weights and rate limits.
 
-use crate::config::flow::{FlowConfig, FlowSelector, Rate};
-use crate::limits::diagnostics::PREFIX_BYTES_MAX;
-use crate::limits::flow::RATE_LIMIT_BURST;
-use crate::metrics::matched_prefix;
+use crate::limits::RATE_LIMIT_BURST;
+use ringd_base::limits::PREFIX_BYTES_MAX;
+use ringd_base::metrics::matched_prefix;
+use ringd_config::flow::{FlowConfig, FlowSelector, Rate};
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -2,9 +2,12 @@
 
 use super::policy::resource_prefix;
 use super::*;
-use crate::config::flow::{FlowConfig, FlowSelector, Rate};
-use crate::io::medium::SeededRng;
-use crate::limits::flow::*;
+use crate::limits::{
+    BUSY_BYTES_PER_SECOND, CALL_COST_BYTES, LOAD_INTERVAL, SLOW_LOG_LATENCY, WINDOW_QUEUE_DELAY,
+    WINDOW_SILENCE_BYTES_MAX,
+};
+use ringd_base::io::medium::SeededRng;
+use ringd_config::flow::{FlowConfig, FlowSelector, Rate};
 use std::collections::VecDeque;
 use std::time::Duration;
 

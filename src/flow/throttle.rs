@@ -5,7 +5,7 @@
 //! that the watches sustain.
 
 use super::wait::WaitReason;
-use crate::limits::flow::{
+use crate::limits::{
     THROTTLE_BYTES_PER_SECOND, THROTTLE_DELAY_MAX, THROTTLE_LEVEL_MODERATE, THROTTLE_LEVEL_SYNCED, THROTTLE_LEVEL_TIME,
     WINDOW_BYTES_MIN,
 };

@@ -4,7 +4,7 @@
 //! completes within a target latency, which is enough to keep the disk, the network and the CPU busy. As in TCP Vegas,
 //! the target is the lowest latency seen plus an allowance for queueing, and the size changes once per round trip.
 
-use crate::limits::flow::{
+use crate::limits::{
     WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_PROBE_INTERVAL, WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,
 };
 use std::time::Duration;

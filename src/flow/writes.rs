@@ -7,7 +7,7 @@ use super::throttle::{WatchPressure, WriteThrottle};
 use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
 use crate::limits::PROPOSALS_PENDING_MAX;
-use crate::limits::flow::{
+use crate::limits::{
     CALL_COST_BYTES, THROTTLE_POLL, WINDOW_HOLD_TIME, WINDOW_POLL, WINDOW_SILENCE, WINDOW_SILENCE_BYTES_MAX,
     WINDOW_SILENCE_BYTES_PER_SECOND, WRITE_FINISH_TIME, WRITE_QUEUE_BYTES_MAX,
 };

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-/// Default TTL of a simple token, counted from its last use. Same as etcd.
-pub const SIMPLE_TOKEN_TTL: Duration = Duration::from_secs(300);
-/// Default TTL of a JWT. Same as etcd.
-pub const JWT_TTL: Duration = Duration::from_secs(300);
 /// bcrypt ignores the bytes of a password beyond this length.
 pub const PASSWORD_MAX_BYTES: usize = 72;
 /// Logins that may wait for password hashing, per serve core.

@@ -7,13 +7,6 @@ pub const UNARY_REQUEST_BYTES_MAX: usize = 60 << 10;
 pub const UNARY_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of the response headers of a blocking unary call.
 pub const UNARY_HEADER_BYTES_MAX: usize = 64 << 10;
-
-/// DNS client: timeout per name server, rounds over all servers, and maximum size of a UDP response.
-pub const DNS_TIMEOUT: Duration = Duration::from_secs(5);
-pub const DNS_ATTEMPTS: u32 = 2;
-pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
-/// Maximum labels and compression pointers in one DNS name.
-pub const DNS_JUMPS_MAX: usize = 128;
 /// The backoff between attempts to reach a discovery service starts at 2 s and doubles this often. Same as etcd.
 pub const DISCOVERY_BACKOFF_DOUBLINGS: u32 = 7;
 /// How often discovery polls for members that have not registered yet.
@@ -23,22 +16,3 @@ pub const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two rounds of the initial corruption check while members are unreachable.
 pub const INITIAL_CHECK_PAUSE: Duration = Duration::from_millis(100);
-
-// Name lookups and dials.
-
-/// How long a dial or a certificate check waits for a DNS lookup.
-pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A DNS lookup that is still pending after this time gets a second, concurrent attempt.
-pub const LOOKUP_RESTART: Duration = Duration::from_secs(2);
-/// Maximum DNS lookup threads per host name, and per thread pool.
-pub const LOOKUP_THREADS_PER_NAME: usize = 4;
-pub const LOOKUP_THREADS_MAX: usize = 128;
-/// Concurrent DNS lookups for the host names in one certificate.
-pub const CERTIFICATE_LOOKUPS_MAX: usize = 32;
-/// How long startup retries resolving the names in `--initial-cluster`, and at what interval. Same as etcd.
-pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
-pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum addresses dialed for one name.
-pub const DIAL_ADDRESSES_MAX: usize = 64;
-/// Delay before the next address is dialed in parallel (Happy Eyeballs). Same as Go.
-pub const DIAL_STAGGER: Duration = Duration::from_millis(300);

@@ -2,22 +2,6 @@
 
 use std::time::Duration;
 
-/// Maximum depth and byte length of a key prefix in diagnostics. Keys below a longer prefix count for its parent.
-pub const PREFIX_DEPTH_MAX: usize = 16;
-pub const PREFIX_BYTES_MAX: usize = 128;
-
-/// Key prefixes that a scan of storage usage tracks at once.
-pub const USAGE_PREFIXES_MAX: usize = 8192;
-/// The length of a usage scan's lists of keys, and of each key in them.
-pub const USAGE_KEYS_MAX: usize = 100;
-pub const USAGE_KEY_BYTES_MAX: usize = 512;
-// A usage scan's table and response fit the memory that a scan reserves.
-const _: () = assert!(USAGE_PREFIXES_MAX * (PREFIX_BYTES_MAX + 192) <= super::backup::SCAN_VALUES_BYTES);
-
-/// Load measurements that may run at once, and the bounds of their duration.
-pub const LOAD_MEASUREMENTS_MAX: usize = 8;
-pub const LOAD_DURATION_MIN: Duration = Duration::from_millis(100);
-pub const LOAD_DURATION_MAX: Duration = Duration::from_secs(60);
 /// How often a load measurement checks whether all serve cores have reported.
 pub const LOAD_POLL: Duration = Duration::from_millis(20);
 /// Key prefixes or clients that a load measurement tracks at once, per serve core and in its response.
@@ -33,9 +17,6 @@ pub const SAMPLING_PERIOD: Duration = Duration::from_millis(200);
 /// Load accounting counts every call of this size or latency. Such calls are rare, and sampling would miss them.
 pub const UNSAMPLED_BYTES: usize = 32 << 10;
 pub const UNSAMPLED_LATENCY: Duration = Duration::from_millis(100);
-/// Maximum distinct values of the `prefix` metrics label, and maximum patterns in `--metrics-prefixes`.
-pub const METRICS_PREFIXES_MAX: usize = 256;
-pub const METRICS_PATTERNS_MAX: usize = 32;
 
 /// Audit records that wait to be written: their number per serve core, and their size over all threads.
 pub const AUDIT_MAILBOX: usize = 1 << 16;

@@ -4,33 +4,12 @@ use std::time::Duration;
 
 /// The period in which `--self-repair-limit` counts repairs.
 pub const REPAIR_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a corrupt leader tries to hand over before it fetches a snapshot anyway.
-pub const HANDOVER_ELECTIONS: u32 = 2;
-/// The pause after a failed fetch doubles up to this length.
-pub const RETRY_ELECTIONS_MAX: u32 = 4;
-/// How often a member must find that it has no healthy peer before it raises CORRUPT.
-pub const HOPELESS_ATTEMPTS: u32 = 3;
-/// The time between two requests for a new term. A leader abandons a leadership transfer after one election timeout.
-pub const NEW_TERM_RETRY_ELECTIONS: u32 = 2;
-/// How many leadership transfers a member requests before it makes the leader step down.
-pub const NEW_TERM_TRANSFERS: u32 = 2;
-/// How long a silent member may hear no leader before it concludes that the others need it for their quorum.
-pub const LEADERLESS_ELECTIONS: u32 = 4;
-/// How often a member that has lost entries logs that it has no leader.
-pub const LOST_ENTRIES_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Corrupt files are kept only if the disk has as many free bytes as they take, and at least this many.
 pub const KEPT_FILES_FREE_BYTES_MIN: u64 = 1 << 30;
 /// The most corrupt files that are kept in a directory: a WAL with the default `--max-wals`.
 pub const KEPT_FILES_MAX: usize = 5;
 /// One startup repairs at most this often: the WAL's retained entries, the WAL, and the page file.
 pub const STARTUP_REPAIRS_MAX: usize = 3;
-/// Two failed reads of the log core within this time begin a repair. It is longer than the pauses between its retries.
-pub const READ_ERROR_PERIOD: Duration = Duration::from_secs(60);
-/// How long apply waits for a peer's base before the member considers a snapshot instead.
-pub const BASE_WAIT_ELECTIONS: u32 = 1;
-/// How long after a dispute about a base a member takes no snapshot from its leader. A diverged member needs less to
-/// find that out, and to stop sending any.
-pub const DISPUTE_SNAPSHOT_PAUSE_ELECTIONS: u32 = 3;
 /// The timeout of a request for a peer's versions of a key, which may be two large values.
 pub const KEY_VERSIONS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most such requests that a member serves at a time. Each peer sends one at a time.

@@ -1,17 +1,10 @@
 //! Limits of native snapshots.
 
+use ringd_engine::limits::SNAPSHOT_CATCHUP_TIME;
 use std::time::Duration;
 
-/// Bytes of a page stream that its source produces between two yields: well under 1 ms of work.
-pub const STREAM_PART_BYTES: usize = 256 << 10;
-/// Nodes and extents that one step of a page stream's source visits at most, if it only skips them.
-pub const STREAM_STEP_ITEMS: usize = 512;
-/// Bytes of upcoming pages that the source of a page stream reads together.
-pub const STREAM_READ_BYTES: usize = 2 << 20;
 /// Concurrent disk reads of one page stream.
 pub const STREAM_READS: usize = 16;
-/// Dictionaries that a page stream may refer to: more than a share of 1 GiB holds.
-pub const STREAM_DICTIONARIES_MAX: usize = 1 << 22;
 /// Socket reads that a receiver collects for one write, however short they are.
 pub const RECEIVED_PARTS_MAX: usize = 1024;
 
@@ -49,6 +42,5 @@ pub const SKIP_BYTES_PER_SECOND: u64 = 64 << 20;
 const _: () = assert!(SOURCE_PATIENCE.as_secs() < RESUME_TIME.as_secs());
 const _: () = assert!(RESUME_TIME.as_secs() < PARTIAL_FILE_TIME.as_secs());
 // Retained entries must outlast the interruption.
-const _: () = assert!(RESUME_TIME.as_secs() < super::SNAPSHOT_CATCHUP_TIME.as_secs());
+const _: () = assert!(RESUME_TIME.as_secs() < SNAPSHOT_CATCHUP_TIME.as_secs());
 const _: () = assert!(CHECKPOINT_WAIT.as_secs() < super::transport::SNAPSHOT_IO_TIMEOUT.as_secs());
-const _: () = assert!(super::SNAPSHOT_WRITE_BYTES.is_multiple_of(super::pages::PAGE_BYTES));

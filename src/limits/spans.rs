@@ -1,6 +1,5 @@
 //! Limits for exporting distributed tracing spans.
 
-use super::client::UNARY_REQUEST_BYTES_MAX;
 use std::time::Duration;
 
 /// Tracing spans queued per serve core, and the interval at which they are exported.
@@ -19,5 +18,6 @@ pub const SPAN_STATE_BYTES_MAX: usize = 512;
 pub const SPAN_MESSAGE_BYTES_MAX: usize = 1024;
 
 // A span export request that has reached its target size must still fit one maximal span and the service names.
-const _: () =
-    assert!(SPANS_REQUEST_BYTES + SPAN_STATE_BYTES_MAX + SPAN_MESSAGE_BYTES_MAX + 1024 < UNARY_REQUEST_BYTES_MAX);
+const _: () = assert!(
+    SPANS_REQUEST_BYTES + SPAN_STATE_BYTES_MAX + SPAN_MESSAGE_BYTES_MAX + 1024 < super::client::UNARY_REQUEST_BYTES_MAX
+);

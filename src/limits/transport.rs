@@ -1,20 +1,12 @@
 //! Limits for the peer transport.
 
+use ringd_engine::limits::MESSAGE_BYTES_MAX;
+use ringd_engine::limits::RAFT_INFLIGHT_BYTES_MAX;
+use ringd_engine::limits::RAFT_MESSAGE_BYTES_MAX;
 use std::time::Duration;
 
-/// Largest message accepted from a peer by stream or pipeline. etcd accepts 512 MiB, but members send appends of about
-/// 1 MiB, or a single entry of at most the request size limit.
-pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Maximum entries per message. Exceeds the number of minimal entries that fit in a 1 MiB append.
-pub const MESSAGE_ENTRIES_MAX: usize = 1 << 18;
-/// Maximum size of a message or ReadIndex context. etcd uses 8-byte IDs and strings of up to 16 bytes.
-pub const CONTEXT_BYTES_MAX: usize = 1024;
 /// Encoded progress hints that wait for one peer's message stream; more are dropped.
 pub const PROGRESS_HINT_QUEUE_BYTES: usize = 16 << 10;
-/// Maximum members in a raft configuration.
-pub const CONFIGURATION_MEMBERS_MAX: usize = 1024;
-/// Highest accepted term or index. Far from overflow, and unreachable by counting.
-pub const POSITION_MAX: u64 = 1 << 62;
 
 /// How long a joining peer may take to learn about this member before its rejections are logged.
 pub const JOINING_PEER_GRACE: Duration = Duration::from_secs(3);
@@ -23,8 +15,6 @@ pub const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 /// Read and write timeout of a stream. Same as etcd's default.
 pub const CONNECTION_IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-const _: () = assert!(super::RAFT_MESSAGE_BYTES_MAX < MESSAGE_BYTES_MAX as u64);
-
 // Per-peer queues. On overflow the message is dropped and the peer is reported to raft as unreachable.
 
 /// Messages queued per stream. Same as etcd.
@@ -32,7 +22,7 @@ pub const STREAM_QUEUE_MESSAGES: usize = 4096;
 /// Bytes queued for the msgapp stream, shared with the raft log. A larger message is accepted if the queue is empty.
 pub const APPEND_QUEUE_BYTES: usize = 32 << 20;
 // A follower's in-flight entries must fit even when all of them are resent.
-const _: () = assert!(2 * super::RAFT_INFLIGHT_BYTES_MAX <= APPEND_QUEUE_BYTES);
+const _: () = assert!(2 * RAFT_INFLIGHT_BYTES_MAX <= APPEND_QUEUE_BYTES);
 /// Bytes queued per peer for the message stream.
 pub const MESSAGE_QUEUE_BYTES: usize = 16 << 20;
 /// Raft messages queued for a peer's rafthttp pipeline. Same as etcd.
@@ -42,7 +32,7 @@ pub const PIPELINE_QUEUE_BYTES: usize = 16 << 20;
 /// Concurrent requests of a peer's rafthttp pipeline. Same as etcd.
 pub const PIPELINE_CONNECTIONS: usize = 4;
 /// Entry bytes per append. Larger appends are split at entry boundaries.
-pub const APPEND_BYTES: usize = super::RAFT_MESSAGE_BYTES_MAX as usize;
+pub const APPEND_BYTES: usize = RAFT_MESSAGE_BYTES_MAX as usize;
 /// The output buffer of a raft stream to a peer is flushed at this size, before more messages are encoded.
 pub const STREAM_WRITE_BYTES: usize = 256 << 10;
 

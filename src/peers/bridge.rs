@@ -6,24 +6,25 @@ mod repair;
 
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
-use crate::limits::{
-    PEER_LANE, SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES,
-};
-use crate::mvcc::watch::ProgressHintMessage;
-use crate::pages::CompressionOptions;
-use crate::peers::messages::{SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent};
+use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{
     LocalFuture, NativeSnapshotHandler, PeerClient, PeerMessageSink, SnapshotBody, Transport,
 };
-use crate::reactor::mailbox::{Receiver, SendError, Sender};
-use crate::reactor::serve::{self, PageFileReader};
-use crate::state::backend::EtcdDbExporter;
-use crate::state::features::FeatureSet;
 use key_versions::KeyVersionClient;
 use native::NativeSnapshots;
 use raft::eraftpb::Message;
+use ringd_engine::limits::{SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT};
+use ringd_engine::peer_protocol::messages::{
+    SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent,
+};
+use ringd_runtime::reactor::mailbox::{Receiver, SendError, Sender};
+use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
+use ringd_state_machine::state::backend::EtcdDbExporter;
+use ringd_state_machine::state::features::FeatureSet;
+use ringd_storage::pages::CompressionOptions;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -3,8 +3,8 @@
 //! `docs/replication.md` describes it.
 
 use super::messages::{VersionQuery, VersionReply};
-use crate::proto::wire::{put_varint, take_bytes, take_varint};
 use bytes::Bytes;
+use ringd_proto::wire::{put_varint, take_bytes, take_varint};
 
 pub const PATH: &str = "/members/key-versions";
 pub const REQUEST_LINE: &str = "POST /members/key-versions";

@@ -7,8 +7,9 @@
 
 pub mod bridge;
 pub mod key_versions;
-pub mod messages;
 pub mod native;
 pub mod snapshot_receiver;
 pub mod snapshots;
 pub mod transport;
+
+pub use ringd_engine::peer_protocol::messages;

@@ -6,26 +6,17 @@
 //! files (safety rule 9 in docs/safety.md).
 
 use super::messages::{ReceivedSnapshot, SnapshotStagingResult};
-use crate::consensus::position::EntryIndexAndTerm;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
-use crate::limits::{
-    self, SNAPSHOT_REMOVE_BYTES, SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_REMOVE_PAUSES, SNAPSHOT_WRITE_BYTES,
-};
-use crate::pages;
-use crate::state::backend::{ConfState, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter};
+use crate::limits::{SNAPSHOT_REMOVE_BYTES, SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_REMOVE_PAUSES, SNAPSHOT_WRITE_BYTES};
 use raft::eraftpb::{Message, Snapshot};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_engine::consensus::position::EntryIndexAndTerm;
+use ringd_engine::log_core::boot::directory::{INSTALLING_FILE, PARTIAL_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
+use ringd_state_machine::state::backend::{ConfState, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter};
+use ringd_storage::limits::pages::OPERATIONS;
+use ringd_storage::pages;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
-
-/// A complete, durable page file built from a snapshot. Startup replaces the member's page file with it.
-pub const INSTALLING_FILE: &str = "db.ringd.installing";
-/// The page file being built from a received snapshot. Startup deletes it.
-pub const RECEIVED_FILE: &str = "db.ringd.received";
-/// The snapshot as received, in etcd's database format. Startup deletes it.
-pub const SNAPSHOT_FILE: &str = "snapshot.received";
-/// The part of a native snapshot that has arrived. Startup keeps it, so that the transfer can resume.
-pub const PARTIAL_FILE: &str = "db.ringd.partial";
 
 /// Writes one incoming snapshot to disk.
 pub struct SnapshotReceiver {
@@ -148,7 +139,7 @@ fn import_database<D: Disk>(
 ) -> Result<EtcdDbImportSummary, String> {
     let options = pages::Options {
         compression,
-        ..pages::Options::new(0..limits::pages::OPERATIONS as u64)
+        ..pages::Options::new(0..OPERATIONS as u64)
     };
     let (database, pages) = (directory.join(SNAPSHOT_FILE), directory.join(RECEIVED_FILE));
     let import = EtcdDbImporter::new(disk, &database, &pages, options);

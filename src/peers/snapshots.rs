@@ -5,21 +5,21 @@
 //! to a file, import it into a page file and sync that (`peers::snapshot_receiver`); only then is the log core notified
 //! (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the snapshot's size.
 
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::DiskError;
 use crate::limits::{
     SNAPSHOT_READ_AHEAD_MISSES_MAX, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES,
 };
-use crate::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure};
-use crate::peers::messages::{ReceivedSnapshot, SnapshotStagingResult};
 use crate::peers::snapshot_receiver::{self, SnapshotReceiver};
 use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
-use crate::reactor::Doorbell;
-use crate::reactor::disk::{DiskOptions, ThreadPoolDisk};
-use crate::reactor::serve::{self, Notify, PageFileReader};
-use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::DiskError;
+use ringd_engine::peer_protocol::messages::{ReceivedSnapshot, SnapshotStagingResult};
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_runtime::reactor::serve::{self, Notify, PageFileReader};
+use ringd_state_machine::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
+use ringd_storage::pages::{CompressionOptions, PageAddress, PageCache, ReadFailure};
 use std::cell::RefCell;
 use std::io;
 use std::path::PathBuf;

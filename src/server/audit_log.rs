@@ -6,14 +6,14 @@ use super::audit_refusals::{RefusalAllowance, RefusalOverflowFile};
 use super::log_file::LogFile;
 use crate::api::core::observers::audit::{AuditCounters, Auditor};
 use crate::api::core::observers::audit_record::AuditRecord;
-use crate::config::diagnostics::AuditConfig;
-use crate::http::date::timestamp;
 use crate::limits::diagnostics::{
     AUDIT_BATCH_BYTES, AUDIT_INTERVAL, AUDIT_MAILBOX, AUDIT_REFUSAL_BYTES_PER_SECOND, AUDIT_SHUTDOWN_TIMEOUT,
     AUDIT_WARNING_INTERVAL,
 };
-use crate::reactor::Doorbell;
-use crate::reactor::mailbox::{Receiver, mailbox};
+use ringd_config::diagnostics::AuditConfig;
+use ringd_rpc::http::date::timestamp;
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::mailbox::{Receiver, mailbox};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

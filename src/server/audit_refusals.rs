@@ -4,9 +4,9 @@
 //! get a share of the log that grows only with its other lines, and the excess goes to a file with its own rotation.
 
 use super::log_file::LogFile;
-use crate::config::diagnostics::AuditConfig;
-use crate::config::log::LogRotation;
 use crate::limits::diagnostics::{AUDIT_BYTES_PER_REFUSAL_BYTE, AUDIT_REFUSAL_BURST_BYTES};
+use ringd_config::diagnostics::AuditConfig;
+use ringd_config::log::LogRotation;
 use std::io;
 use std::path::PathBuf;
 

@@ -4,19 +4,19 @@
 //! peers: before bootstrapping, to check that it has not run before; when joining, to learn its own ID.
 
 use super::{ServerError, discovery};
-use crate::config::Config;
-use crate::config::cluster::{Discovery, has_log};
-use crate::config::urls::{NetAddress, Resolve, are_same_member, uses_tls};
-use crate::consensus::replica::Identity;
 use crate::limits::client::JOIN_TIMEOUT;
 use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT};
-use crate::reactor::lookup::dns::Resolver;
-use crate::reactor::lookup::retry_unresolved;
 use crate::server::blocking::get::get;
-use crate::state::identity::{cluster_id, member_id};
-use crate::state::members::{Member, initial_members};
-use crate::state::version;
-use crate::tls::TlsContext;
+use ringd_config::Config;
+use ringd_config::cluster::{Discovery, has_log};
+use ringd_config::urls::{NetAddress, Resolve, are_same_member, uses_tls};
+use ringd_engine::consensus::replica::Identity;
+use ringd_runtime::reactor::lookup::dns::Resolver;
+use ringd_runtime::reactor::lookup::retry_unresolved;
+use ringd_runtime::tls::TlsContext;
+use ringd_state_machine::state::identity::{cluster_id, member_id};
+use ringd_state_machine::state::members::{Member, initial_members};
+use ringd_state_machine::state::version;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -307,7 +307,7 @@ fn fetch(url: &str, security: &TlsContext, path: &str, timeout: Duration) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse;
+    use ringd_config::parse;
     use std::io::{Read, Write};
     use std::net::TcpListener;
 

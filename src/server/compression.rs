@@ -1,8 +1,8 @@
 //! The thread that compresses a checkpoint's values, so that the log core only copies the result.
 
 use crate::limits::{COMPRESS_YIELD_BYTES, COMPRESS_YIELD_TIME_MAX};
-use crate::pages::{CompressedValues, CompressionJob};
-use crate::reactor::{Doorbell, roles, time_slice};
+use ringd_runtime::reactor::{Doorbell, roles, time_slice};
+use ringd_storage::pages::{CompressedValues, CompressionJob};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -4,7 +4,6 @@ use super::MainThreadEvent;
 use super::Server;
 use super::ServerError;
 use super::audit_log::AuditLog;
-use super::budget::MemoryBudget;
 use super::log_thread::{LogCoreHandles, LogCoreMailboxes, PeerTransportMailboxes, ServeCoreMailboxes};
 use super::resources::listener_kinds;
 use super::security::TlsContexts;
@@ -20,29 +19,31 @@ use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
 use crate::api::read::memory::ReadMemoryBudget;
 use crate::api::{self, ApiCore, ApiServerSettings, PageReader};
-use crate::config::{Config, ETCD_VERSION};
-use crate::consensus::replica::Identity;
-use crate::flow::{FlowPolicy, WriteLimits};
-use crate::limits::diagnostics::LOAD_MEASUREMENTS_MAX;
 use crate::limits::flow::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
 use crate::limits::{
     CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX,
     REPLY_MAILBOX, REQUEST_MAILBOX, SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
-use crate::log_core::boot::directory::PAGE_FILE;
-use crate::log_core::mailbox::messages::{Reply, Request};
-use crate::metrics::KeyPrefixMetrics;
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::pages::CompressionOptions;
 use crate::peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
 use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::reactor::Doorbell;
-use crate::reactor::accept::ConnectionTargetCore;
-use crate::reactor::mailbox::{Receiver, Sender, mailbox};
-use crate::reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
-use crate::state::members;
-use crate::{grpc, http, net};
+use ringd_base::metrics::KeyPrefixMetrics;
+use ringd_config::{Config, ETCD_VERSION};
+use ringd_engine::budget::MemoryBudget;
+use ringd_engine::consensus::replica::Identity;
+use ringd_engine::limits::LOAD_MEASUREMENTS_MAX;
+use ringd_engine::log_core::boot::directory::PAGE_FILE;
+use ringd_engine::log_core::mailbox::messages::{Reply, Request};
+use ringd_flow::{FlowPolicy, WriteLimits};
+use ringd_rpc::{grpc, http};
+use ringd_runtime::net;
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::accept::ConnectionTargetCore;
+use ringd_runtime::reactor::mailbox::{Receiver, Sender, mailbox};
+use ringd_runtime::reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::state::members;
+use ringd_storage::pages::CompressionOptions;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -111,7 +112,7 @@ struct ServeCoreStartupInputs {
     stop: Arc<AtomicBool>,
     /// The number of serve cores that have not closed their connections for a shutdown.
     serving: Arc<AtomicUsize>,
-    accepted: mpsc::Receiver<(crate::reactor::accept::AcceptedReceiver, Doorbell)>,
+    accepted: mpsc::Receiver<(ringd_runtime::reactor::accept::AcceptedReceiver, Doorbell)>,
 }
 
 /// A serve core's queue of load measurement requests, and its handle to the audit log.
@@ -145,7 +146,7 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
         peer_urls: config.advertise_peer_urls.clone(),
         version: ETCD_VERSION,
         security: Some(security.peers.clone()),
-        features: crate::state::features::FeatureSet::supported(config.value_deltas),
+        features: ringd_state_machine::state::features::FeatureSet::supported(config.value_deltas),
     }
 }
 
@@ -330,7 +331,7 @@ impl ServeCoreStartupInputs {
             connections.with(|core, _| api::read::preload::spawn(core));
             serve::spawn(api::peers::versions::monitor(connections.clone()));
             if let Some(hold) = version_hold {
-                let marker = self.page_file.with_file_name(crate::conversion::IMPORTED_FILE);
+                let marker = self.page_file.with_file_name(ringd_engine::conversion::IMPORTED_FILE);
                 serve::spawn(api::peers::version_hold::run(connections.clone(), hold, marker));
             }
             serve::spawn(api::peers::profiles::monitor(connections.clone()));
@@ -380,8 +381,8 @@ async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
     loop {
         let until_tick =
             connections.with(|core, net| core.next_watch_tick().map(|tick| tick.saturating_sub(net.now())));
-        let sleep = until_tick.unwrap_or(crate::limits::NET_TICK);
-        serve::sleep(sleep.clamp(Duration::from_millis(5), crate::limits::NET_TICK)).await;
+        let sleep = until_tick.unwrap_or(ringd_runtime::limits::NET_TICK);
+        serve::sleep(sleep.clamp(Duration::from_millis(5), ringd_runtime::limits::NET_TICK)).await;
         if connections.with(|core, net| {
             core.watch_tick(net.now());
             core.expire_requests(net);
@@ -504,7 +505,7 @@ fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, c
         ..Default::default()
     };
     // As in etcd, a gRPC message may exceed the request size limit by 512 KiB.
-    let max_message = config.max_request_bytes + crate::limits::GRPC_OVERHEAD_BYTES;
+    let max_message = config.max_request_bytes + ringd_engine::limits::GRPC_OVERHEAD_BYTES;
     let grpc = grpc::Config {
         max_message,
         plain_http: false,

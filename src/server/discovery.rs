@@ -1,18 +1,19 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::config::Config;
-use crate::config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
-use crate::config::urls::{self, Url};
-use crate::limits::client::{DISCOVERY_BACKOFF_DOUBLINGS, DISCOVERY_POLL_INTERVAL, RESOLVE_TIMEOUT};
-use crate::proto::etcdserverpb::{
+use crate::limits::client::{DISCOVERY_BACKOFF_DOUBLINGS, DISCOVERY_POLL_INTERVAL};
+use crate::server::blocking::unary::{CallError, CallTimeouts, call};
+use ringd_config::Config;
+use ringd_config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
+use ringd_config::urls::{self, Url};
+use ringd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::reactor::lookup;
-use crate::reactor::lookup::dns::{Resolver, SrvRecord};
-use crate::server::blocking::unary::{CallError, CallTimeouts, call};
-use crate::tls::TlsContext;
+use ringd_proto::mvccpb::KeyValue;
+use ringd_runtime::limits::client::RESOLVE_TIMEOUT;
+use ringd_runtime::reactor::lookup;
+use ringd_runtime::reactor::lookup::dns::{Resolver, SrvRecord};
+use ringd_runtime::tls::TlsContext;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -248,8 +249,8 @@ fn first_registrations(mut rows: Vec<KeyValue>, size: usize) -> Vec<(String, Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::parse;
-    use crate::reactor::lookup::dns::tests::serve;
+    use ringd_config::parse;
+    use ringd_runtime::reactor::lookup::dns::fixtures::serve;
 
     fn config(arguments: &[&str]) -> Config {
         match parse::read(arguments.iter().map(|argument| argument.to_string()), []) {

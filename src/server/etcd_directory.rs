@@ -1,13 +1,14 @@
 //! Imports etcd's data directory at startup, and completes or undoes an interrupted import or export.
 
 use super::ServerError;
-use super::budget::MemoryBudget;
 use super::resources::lock;
-use crate::config::Config;
-use crate::conversion::{
+use crate::limits::PROGRESS_INTERVAL;
+use ringd_config::Config;
+use ringd_engine::budget::MemoryBudget;
+use ringd_engine::conversion::{
     self, ConfiguredMember, ConversionError, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, SnapAndWalDirs,
 };
-use crate::limits::conversion::PROGRESS_INTERVAL;
+use ringd_runtime::reactor::disk::OsFileSystem;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ pub fn prepare(
     budget: &MemoryBudget,
     is_stopping: impl Fn() -> bool,
 ) -> Result<ControlFlow<()>, ServerError> {
-    let directories = SnapAndWalDirs::new(&config.data_directory, &config.wal_directory);
+    let directories = SnapAndWalDirs::new(OsFileSystem, &config.data_directory, &config.wal_directory);
     // If the data directory cannot be read, skip the import; opening the store later reports the error.
     if !directories.has_interrupted_conversion() && !directories.needs_import().unwrap_or(false) {
         return Ok(ControlFlow::Continue(()));

@@ -1,9 +1,9 @@
 //! A log file with rotation like that of etcd's logger (lumberjack). A full file is renamed with a timestamp, for
 //! example from `ringd.log` to `ringd-2026-01-02T15-04-05.000.log`, and old files are compressed and removed.
 
-use crate::config::log::LogRotation;
-use crate::http::date::UtcDateTime;
 use flate2::{Compression, write::GzEncoder};
+use ringd_config::log::LogRotation;
+use ringd_rpc::http::date::UtcDateTime;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};

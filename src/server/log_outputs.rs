@@ -2,7 +2,7 @@
 
 use super::log_file::LogFile;
 use super::systemd::Journal;
-use crate::config::log::{LogConfig, LogOutput};
+use ringd_config::log::{LogConfig, LogOutput};
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 use tracing::{Level, Metadata};

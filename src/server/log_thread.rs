@@ -8,28 +8,29 @@ use super::compression::CompressionThread;
 use super::repairs::{self, RepairHistory};
 use super::{MainThreadEvent, ServerError};
 use crate::api::core::reads::store::MvccStoreHandle;
-use crate::consensus::replica::Identity;
-use crate::flow::BackgroundBudget;
-use crate::io::disk::{Disk, DiskError};
 use crate::limits::repair::STARTUP_REPAIRS_MAX;
 use crate::limits::{
-    BURST_BYTES, BURST_POLL_INTERVAL, LOG_REQUESTS_PER_TURN, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE,
-    SHUTDOWN_LOG, SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
+    LOG_REQUESTS_PER_TURN, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG, SHUTDOWN_TRANSFER,
+    SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
-use crate::log_core::boot::repair::RepairPlan;
-use crate::log_core::boot::{self, BootError, BootOptions};
-use crate::log_core::core::{FatalError, LogCore, RepairRestart};
-use crate::log_core::mailbox::messages::{Reply, Request};
-use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::peers::messages::{TransportCommand, TransportEvent};
-use crate::reactor::activity::ThreadActivity;
-use crate::reactor::allocator::{self, WorkBurstEndDetector};
-use crate::reactor::disk::DiskOptions;
-use crate::reactor::log::{DiskBackend, LogReactor};
-use crate::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
-use crate::reactor::{Doorbell, huge_page, roles, stall, time_slice};
-use crate::state::members;
-use crate::wal;
+use ringd_base::io::disk::{Disk, DiskError};
+use ringd_engine::consensus::replica::Identity;
+use ringd_engine::log_core::boot::repair::RepairPlan;
+use ringd_engine::log_core::boot::{self, BootError, BootOptions};
+use ringd_engine::log_core::core::{FatalError, LogCore, RepairRestart};
+use ringd_engine::log_core::mailbox::messages::{Reply, Request};
+use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_engine::peer_protocol::messages::{TransportCommand, TransportEvent};
+use ringd_flow::BackgroundBudget;
+use ringd_runtime::limits::{BURST_BYTES, BURST_POLL_INTERVAL};
+use ringd_runtime::reactor::activity::ThreadActivity;
+use ringd_runtime::reactor::allocator::{self, WorkBurstEndDetector};
+use ringd_runtime::reactor::disk::DiskOptions;
+use ringd_runtime::reactor::log::{DiskBackend, LogReactor};
+use ringd_runtime::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
+use ringd_runtime::reactor::{Doorbell, huge_page, roles, stall, time_slice};
+use ringd_state_machine::state::members;
+use ringd_storage::wal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;

@@ -5,11 +5,11 @@
 //! printable characters, whatever text clients and peers supply.
 
 use super::log_outputs::{LogOutputOpenError, LogWriters};
-use crate::config::log::{LogConfig, LogLevel};
-use crate::config::{Config, ETCD_VERSION};
-use crate::http::date::timestamp;
-use crate::reactor::roles::ThreadPlacements;
-use crate::server::budget::MemoryBudget;
+use ringd_config::log::{LogConfig, LogLevel};
+use ringd_config::{Config, ETCD_VERSION};
+use ringd_engine::budget::MemoryBudget;
+use ringd_rpc::http::date::timestamp;
+use ringd_runtime::reactor::roles::ThreadPlacements;
 use std::fmt::{self, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tracing::field::{Field, Visit};
@@ -40,7 +40,7 @@ pub fn start(log: &LogConfig) -> Result<(), LogOutputOpenError> {
 
 /// Logs the configuration with etcd's message and field names.
 pub fn log_configuration(config: &Config) {
-    let list = |urls: &[crate::config::values::Url]| {
+    let list = |urls: &[ringd_config::values::Url]| {
         let texts: Vec<&str> = urls.iter().map(|url| url.text.as_str()).collect();
         texts.join(",")
     };
@@ -260,7 +260,7 @@ mod tests {
 
     /// The lines that `act` logs.
     fn logged(json: bool, act: impl FnOnce()) -> Vec<String> {
-        let text = crate::logged::logged_as(LogFormat { json }, act);
+        let text = ringd_engine::logged::logged_as(LogFormat { json }, act);
         text.lines().map(str::to_string).collect()
     }
 

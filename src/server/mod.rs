@@ -8,7 +8,6 @@ mod audit_log;
 mod audit_refusals;
 mod blocking;
 mod bootstrap;
-pub mod budget;
 mod compression;
 mod cores;
 mod discovery;
@@ -26,35 +25,37 @@ mod systemd;
 mod thread_stats;
 
 use crate::api::auth::jwt;
-use crate::config::cluster::has_log;
-use crate::config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
-use crate::consensus::replica::ReplicaOptions;
-use crate::conversion::ConversionError;
-use crate::limits::{BOOT_DECODERS_MAX, GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
-use crate::log_core::boot::directory::snap_directory;
-use crate::log_core::boot::{BootError, BootOptions};
-use crate::log_core::core::{FatalError, Options};
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::reactor::Doorbell;
-use crate::reactor::accept::AcceptorThread;
-use crate::reactor::disk::{DiskOptions, DurableWriteMethod};
-use crate::reactor::log::DiskBackend;
-use crate::reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
-use crate::reactor::signals::{self, TerminationSignals};
-use crate::reactor::socket::BindError;
-use crate::reactor::start::{IoBackendKind, ReactorStartError, choose};
-use crate::state::features::FeatureSet;
-use crate::state::lease::LessorConfig;
-use crate::state::members::Member;
-use crate::state::version::ClusterVersionCap;
-use crate::tls::TlsError;
-use crate::{pages, wal};
+use crate::limits::BOOT_DECODERS_MAX;
 use bootstrap::MemberBootstrapPlan;
-use budget::MemoryBudget;
 use cores::ServeCores;
 use log_thread::{LogThread, Shutdown};
 use repairs::RepairHistory;
 use resources::{listen, lock};
+use ringd_config::cluster::has_log;
+use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
+use ringd_engine::budget::MemoryBudget;
+use ringd_engine::consensus::replica::ReplicaOptions;
+use ringd_engine::conversion::ConversionError;
+use ringd_engine::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
+use ringd_engine::log_core::boot::directory::snap_directory;
+use ringd_engine::log_core::boot::{BootError, BootOptions};
+use ringd_engine::log_core::core::{FatalError, Options};
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::accept::AcceptorThread;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_runtime::reactor::disk::{DiskOptions, DurableWriteMethod};
+use ringd_runtime::reactor::log::DiskBackend;
+use ringd_runtime::reactor::roles::{AvailableCpus, CpuSet, InvalidCpuFlagsError, ThreadPlacements, assign};
+use ringd_runtime::reactor::signals::{self, TerminationSignals};
+use ringd_runtime::reactor::socket::BindError;
+use ringd_runtime::reactor::start::{IoBackendKind, ReactorStartError, choose};
+use ringd_runtime::tls::TlsError;
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::state::features::FeatureSet;
+use ringd_state_machine::state::lease::LessorConfig;
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::version::ClusterVersionCap;
+use ringd_storage::{pages, wal};
 use security::TlsContexts;
 use startup_peers::EarlyConnectionCloser;
 use std::path::PathBuf;
@@ -195,7 +196,8 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         // Threads that are started from now on inherit this CPU affinity mask.
         CpuSet::of(&available.cpus).pin_this_thread();
     }
-    crate::reactor::allocator::start(budget.total).map_err(system("start the thread that releases free memory"))?;
+    ringd_runtime::reactor::allocator::start(budget.total)
+        .map_err(system("start the thread that releases free memory"))?;
     let roles = assign((config.cores > 0).then_some(config.cores), &available)?;
     let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
     if let Some(warning) = MemoryBudget::warning(config) {
@@ -218,7 +220,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         return Ok(());
     };
     let _locks = lock(config)?;
-    let imported = crate::conversion::imported_from(&config.data_directory)?;
+    let imported = ringd_engine::conversion::imported_from(OsFileSystem, &config.data_directory)?;
     let server = Server {
         config,
         version_hold: imported.and_then(ClusterVersionCap::new).map(Arc::new),
@@ -517,7 +519,7 @@ fn page_options(config: &Config, budget: &MemoryBudget, decoders: usize) -> page
         resident_bytes: budget.resident_pages,
         resident_borrowed_bytes: budget.lendable(),
         limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
-        ..pages::Options::new(1000..1000 + crate::limits::pages::OPERATIONS as u64)
+        ..pages::Options::new(1000..1000 + ringd_storage::limits::pages::OPERATIONS as u64)
     }
 }
 

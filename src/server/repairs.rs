@@ -2,13 +2,13 @@
 //!
 //! Each repair leaves an empty file, `repair-NUMBER-UNIXTIME`, so that the limit holds across restarts.
 
-use crate::io::file_system::FileSystem;
 use crate::limits::repair::{KEPT_FILES_FREE_BYTES_MIN, KEPT_FILES_MAX, REPAIR_PERIOD};
-use crate::log_core::RepairAllowance;
-use crate::log_core::boot::lost_term;
-use crate::reactor::disk::OsFileSystem;
-use crate::reactor::roles::CpuSet;
-use crate::wal::CORRUPT_SUFFIX;
+use ringd_base::io::file_system::FileSystem;
+use ringd_engine::log_core::RepairAllowance;
+use ringd_engine::log_core::boot::lost_term;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_runtime::reactor::roles::CpuSet;
+use ringd_storage::wal::CORRUPT_SUFFIX;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};

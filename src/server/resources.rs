@@ -2,13 +2,13 @@
 
 use super::ServerError;
 use crate::api::http::response::ListenerRole;
-use crate::config::Config;
-use crate::config::values::{NetAddress, bind_address};
 use crate::limits::{STARTUP_RELEASE_POLL_INTERVAL, STARTUP_RELEASE_TIMEOUT};
-use crate::net::AcceptedProtocols;
-use crate::reactor::ListenSocket;
-use crate::reactor::accept::ConnectionPlacement;
-use crate::reactor::socket::{BindError, ListenAddress, ListenOptions};
+use ringd_config::Config;
+use ringd_config::values::{NetAddress, bind_address};
+use ringd_runtime::net::AcceptedProtocols;
+use ringd_runtime::reactor::ListenSocket;
+use ringd_runtime::reactor::accept::ConnectionPlacement;
+use ringd_runtime::reactor::socket::{BindError, ListenAddress, ListenOptions};
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};

@@ -3,10 +3,10 @@
 use super::ServerError;
 use super::resources::{ListenerKind, listener_kinds};
 use crate::api::http::response::ListenerRole;
-use crate::config::Config;
-use crate::config::security::TlsSettings;
-use crate::net::{AcceptedProtocols, ListenerSettings};
-use crate::tls::{Acceptor, TlsContext};
+use ringd_config::Config;
+use ringd_config::security::TlsSettings;
+use ringd_runtime::net::{AcceptedProtocols, ListenerSettings};
+use ringd_runtime::tls::{Acceptor, TlsContext};
 use std::sync::Arc;
 
 /// The TLS contexts for client and peer connections.

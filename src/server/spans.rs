@@ -4,17 +4,17 @@
 //! do not fit are dropped, and their number is logged periodically.
 
 use crate::api::core::observers::spans::{Span, SpanContext, Tracer};
-use crate::config::distributed_tracing::DistributedTracing;
-use crate::grpc::Code;
 use crate::limits::spans::{
     SPAN_MESSAGE_BYTES_MAX, SPANS_DIAL, SPANS_INTERVAL, SPANS_MAILBOX, SPANS_REQUEST, SPANS_REQUEST_BYTES,
     SPANS_SHUTDOWN_TIMEOUT, SPANS_WARNING_INTERVAL,
 };
-use crate::proto::otlp::{self, KeyValue, Value};
-use crate::reactor::Doorbell;
-use crate::reactor::mailbox::{MailboxStatsProbe, Receiver, mailbox};
 use crate::server::blocking::unary::{CallError, CallTimeouts, call};
 use prost::Message;
+use ringd_config::distributed_tracing::DistributedTracing;
+use ringd_proto::otlp::{self, KeyValue, Value};
+use ringd_rpc::grpc::Code;
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::mailbox::{MailboxStatsProbe, Receiver, mailbox};
 use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

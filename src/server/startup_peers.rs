@@ -4,9 +4,10 @@
 //! can respond yet, so all would wait for the timeout. A member without data has nothing to report, and therefore
 //! closes such connections immediately.
 
-use crate::limits::{ACCEPT_BACKLOG, STARTUP_PEERS_POLL_INTERVAL};
-use crate::reactor::ListenSocket;
-use crate::reactor::accept::ConnectionPlacement;
+use crate::limits::STARTUP_PEERS_POLL_INTERVAL;
+use ringd_runtime::limits::ACCEPT_BACKLOG;
+use ringd_runtime::reactor::ListenSocket;
+use ringd_runtime::reactor::accept::ConnectionPlacement;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::{io, thread};
 
@@ -50,7 +51,7 @@ impl EarlyConnectionCloser {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::socket::{ListenAddress, ListenOptions};
+    use ringd_runtime::reactor::socket::{ListenAddress, ListenOptions};
     use std::io::Read;
     use std::net::{SocketAddr, TcpStream};
     use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Collects the handles through which metrics observe a member's threads and mailboxes.
 
 use super::log_thread::LogCoreMailboxes;
-use crate::reactor::accept::ConnectionTargetCore;
-use crate::reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
-use crate::reactor::serve::ServeCore;
+use ringd_runtime::reactor::accept::ConnectionTargetCore;
+use ringd_runtime::reactor::activity::{MailboxGauge, ThreadActivity, ThreadStats};
+use ringd_runtime::reactor::serve::ServeCore;
 
 /// Collects the statistics handles of all threads, and of the message queues to the log core (`ports`) and from the
 /// acceptor (`targets`).

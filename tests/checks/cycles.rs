@@ -5,7 +5,7 @@
 //! ignored.
 
 use crate::sources::{RustSourceFile, assert_none};
-use crate::syntax::{LIBRARY, ModuleSummary, PACKAGES, Path, crate_modules};
+use crate::syntax::{ModuleSummary, PACKAGES, Path, crate_modules};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many re-exports a lookup follows. Glob imports can form loops.
@@ -116,7 +116,7 @@ fn cycles(modules: &[ModuleSummary]) -> Vec<String> {
 
 #[test]
 fn files_have_no_dependency_cycles() {
-    let cycles = PACKAGES.values().chain([&*LIBRARY]).flat_map(|modules| cycles(modules));
+    let cycles = PACKAGES.values().flat_map(|modules| cycles(modules));
     assert_none(cycles.map(|files| format!("dependency cycle: {files}")));
 }
 

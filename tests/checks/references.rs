@@ -2,9 +2,9 @@
 //! exist, and so do the safety rules and pages that comments cite.
 
 use crate::documents::code_spans;
-use crate::sources::{assert_none, list, read, root, rust_files};
-use crate::syntax::test_names;
-use std::collections::BTreeSet;
+use crate::sources::{assert_none, read, root, rust_files};
+use crate::syntax::{SERVER, test_names};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 /// The design documents.
@@ -17,30 +17,37 @@ const PAGES: &[&str] = &[
     "docs/bbolt.md",
 ];
 
-/// Whether a path such as `limits::pages` or `limits::pages::PAGE_BYTES` exists in the library. Segments after the
-/// last module file only have to occur as words in that file.
-fn path_exists(path: &str) -> bool {
+/// The file of a module in the crate whose sources are in `directory`.
+fn module_text(directory: &str, segments: &[&str]) -> Option<String> {
+    let module = root().join(directory).join(segments.join("/"));
+    let candidates = [
+        module.with_extension("rs"),
+        module.join("mod.rs"),
+        module.join("lib.rs"),
+    ];
+    candidates.iter().find_map(|file| fs::read_to_string(file).ok())
+}
+
+/// Whether a path such as `wal::writer` or `wal::writer::Writer` exists in a crate of the server; `None` if no crate
+/// has its first segment. Segments after the last module file only have to occur as words in that file.
+fn path_exists(path: &str) -> Option<bool> {
     let segments: Vec<&str> = path.split("::").collect();
-    let file = (1..=segments.len()).rev().find_map(|length| {
-        let module = root().join("src").join(segments[..length].join("/"));
-        let candidates = [module.with_extension("rs"), module.join("mod.rs")];
-        let text = candidates.iter().find_map(|file| fs::read_to_string(file).ok())?;
-        Some((text, length))
-    });
-    file.is_some_and(|(text, length)| {
+    let in_crate = |directory: &String| {
+        let segments = &segments[usize::from(segments[0] == "proto" && directory == "proto/src")..];
+        let mut lengths = (1..=segments.len()).rev();
+        let (text, length) = lengths.find_map(|length| Some((module_text(directory, &segments[..length])?, length)))?;
         let words: BTreeSet<&str> = text.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-        segments[length..].iter().all(|segment| words.contains(segment))
-    })
+        Some(segments[length..].iter().all(|segment| words.contains(segment)))
+    };
+    SERVER.iter().filter_map(in_crate).max()
 }
 
 /// The code spans in `text` that name a module, item or file that does not exist.
 fn dangling_names(text: &str) -> Vec<&str> {
     let is_path_character = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let is_dangling = |span: &&str| match span.split_once("::") {
-        Some((first, rest)) if root().join("src").join(first).is_dir() => {
-            !rest.is_empty() && rest.chars().all(is_path_character) && !path_exists(span)
-        }
-        _ => (span.starts_with("src/") || span.starts_with("tests/")) && !root().join(span).exists(),
+        Some((_, rest)) => !rest.is_empty() && rest.chars().all(is_path_character) && path_exists(span) == Some(false),
+        None => (span.starts_with("src/") || span.starts_with("tests/")) && !root().join(span).exists(),
     };
     code_spans(text).filter(is_dangling).collect()
 }
@@ -71,14 +78,23 @@ fn rows(text: &str) -> impl Iterator<Item = Vec<&str>> {
 }
 
 #[test]
-fn architecture_lists_every_module() {
+fn architecture_lists_every_crate_with_its_dependencies() {
     let architecture = read("ARCHITECTURE.md");
-    let (_, section) = architecture.split_once("## Modules").expect("a Modules section");
-    let (section, _) = section.split_once("\n## ").expect("a section after Modules");
-    let listed = rows(section).filter_map(|row| Some(format!("src/{}", code_spans(row[0]).next()?)));
-    let directories = list("src").into_iter().filter(|path| root().join(path).is_dir());
-    let directories = directories.chain(["src/injected_bug".to_string()]);
-    assert_eq!(listed.collect::<BTreeSet<_>>(), directories.collect());
+    let (_, section) = architecture.split_once("## Crates").expect("a Crates section");
+    let (section, _) = section.split_once("\n## ").expect("a section after Crates");
+    let listed = rows(section).filter_map(|row| {
+        let folder = code_spans(row[0]).next()?.to_string();
+        Some((folder, code_spans(row[1]).map(String::from).collect()))
+    });
+    let crates = SERVER.iter().map(|sources| {
+        let folder = sources.trim_end_matches("/src");
+        let manifest = read(&format!("{}/Cargo.toml", if folder == "src" { "." } else { folder }));
+        let (_, dependencies) = manifest.split_once("\n[dependencies]\n").expect("dependencies");
+        let lines = dependencies.lines().take_while(|line| !line.starts_with('['));
+        let own = lines.filter_map(|line| line.strip_prefix("ringd-")?.split(['.', ' ']).next());
+        (folder.to_string(), own.map(|name| name.replace('-', "_")).collect())
+    });
+    assert_eq!(listed.collect::<BTreeMap<_, BTreeSet<_>>>(), crates.collect());
 }
 
 /// The table rows of docs/safety.md that define a rule, as the rule's number and the cell that lists its tests.
@@ -100,7 +116,10 @@ fn test_exists(tests: &[String], name: &str) -> bool {
 
 #[test]
 fn safety_rules_and_their_tests_match() {
-    let tests: Vec<String> = rust_files(&["src", "tests"]).iter().flat_map(test_names).collect();
+    let tests: Vec<String> = rust_files(&["proto/src", "src", "tests"])
+        .iter()
+        .flat_map(test_names)
+        .collect();
     assert!(!test_exists(&tests, "rule_") && !test_exists(&tests, "no_such_test…"));
     let safety = read("docs/safety.md");
     let rules = safety_rules(&safety);
@@ -157,7 +176,7 @@ fn rules_and_pages_cited_in_comments_exist() {
         "rules must be numbered consecutively: {rules:?}"
     );
     let mut problems = Vec::new();
-    for source in rust_files(&["src", "tests"]) {
+    for source in rust_files(&["proto/src", "src", "tests"]) {
         let words = comment_words(&source.text);
         let unknown_rules = cited_rules(&words).into_iter().filter(|rule| !rules.contains(rule));
         let is_path_character = |c: char| c.is_alphanumeric() || "/_-.".contains(c);

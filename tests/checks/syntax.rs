@@ -1,6 +1,6 @@
 //! Parses source files with `syn` and summarizes what they define and refer to.
 
-use crate::sources::{RustSourceFile, rust_files};
+use crate::sources::{RustSourceFile, list, root, rust_files};
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -33,21 +33,35 @@ pub struct ModuleSummary {
     test_modules: Vec<Path>,
 }
 
-/// The non-test code in `src/`, parsed once for all checks.
-pub static LIBRARY: LazyLock<Vec<ModuleSummary>> = LazyLock::new(|| production_modules(&rust_files(&["src"])));
-
-/// The non-test code of the other packages that users get, by the directory of their sources.
-pub static PACKAGES: LazyLock<BTreeMap<&str, Vec<ModuleSummary>>> = LazyLock::new(|| {
-    let summarize = |directory| (directory, crate_modules(directory, &rust_files(&[directory])));
-    ["backup/src", "client/src", "ringctl/src"].map(summarize).into()
+/// The source directories of the server's crates. The root package comes last.
+pub static SERVER: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let mut crates = list("src");
+    crates.retain(|path| root().join(path).join("Cargo.toml").exists());
+    crates.extend(["proto/src", "src"].map(String::from));
+    crates
 });
 
-/// Summarizes the sources, omitting files that are only compiled for tests.
-pub fn production_modules(sources: &[RustSourceFile]) -> Vec<ModuleSummary> {
-    crate_modules("src", sources)
+/// The non-test code of the packages that users get, by the directory of their sources. Parsed once for all checks.
+pub static PACKAGES: LazyLock<BTreeMap<&str, Vec<ModuleSummary>>> = LazyLock::new(|| {
+    let server = SERVER.iter().map(String::as_str);
+    let summarize = |directory: &'static str| {
+        let mut sources = rust_files(&[directory]);
+        let inner = server
+            .clone()
+            .filter(|other| other.starts_with(&format!("{directory}/")));
+        inner.for_each(|other| sources.retain(|source| !source.path.starts_with(&format!("{other}/"))));
+        (directory, crate_modules(directory, &sources))
+    };
+    let tools = ["backup/src", "client/src", "ringctl/src"];
+    server.clone().chain(tools).map(summarize).collect()
+});
+
+/// The non-test code of the server.
+pub fn server_modules() -> impl Iterator<Item = &'static ModuleSummary> {
+    SERVER.iter().flat_map(|directory| &PACKAGES[directory.as_str()])
 }
 
-/// Like [`production_modules`], for a crate whose root module is in `directory`.
+/// Summarizes the crate whose root module is in `directory`, omitting files that are only compiled for tests.
 pub fn crate_modules(directory: &str, sources: &[RustSourceFile]) -> Vec<ModuleSummary> {
     let mut files = Vec::from_iter(sources.iter().map(|source| (module_path(directory, source), source)));
     // Parents first, so that a test module is known as one before its file would be parsed.

@@ -1,7 +1,7 @@
 //! Finds library functions that only tests call. rustc's `dead_code` lint misses them because they are public.
 
 use crate::sources::{RustSourceFile, assert_none, rust_files};
-use crate::syntax::{LIBRARY, ModuleSummary, production_modules};
+use crate::syntax::{ModuleSummary, crate_modules, server_modules};
 use std::collections::BTreeSet;
 
 /// Functions that are known to have no caller outside tests. The simulator counts as a caller.
@@ -20,8 +20,8 @@ const TEST_ONLY: &[&str] = &[
     "state::plan::decide_read_only",
 ];
 
-/// Modules and functions with these names are entry points for the fuzzers and the loom models.
-const ENTRY_POINTS: &[&str] = &["fuzz", "models"];
+/// Modules and functions with these names are for the fuzzers, the loom models and the tests of other crates.
+const ENTRY_POINTS: &[&str] = &["fixtures", "fuzz", "logged", "models"];
 
 /// Functions whose name is never used in non-test code. Matching is by name only, so a function is missed if anything
 /// else with the same name is used.
@@ -42,8 +42,10 @@ fn unused_functions(modules: &[&ModuleSummary]) -> Vec<String> {
 
 #[test]
 fn every_function_has_a_caller_outside_tests() {
-    let callers = production_modules(&rust_files(&["ringctl", "tests/sim/src"]));
-    let unused = unused_functions(&Vec::from_iter(LIBRARY.iter().chain(&callers)));
+    let callers = crate_modules("", &rust_files(&["ringctl", "tests/sim/src"]));
+    let unused = unused_functions(&Vec::from_iter(
+        server_modules().map(|module| module as &_).chain(&callers),
+    ));
     let new = unused.iter().filter(|name| !TEST_ONLY.contains(&name.as_str()));
     let new = new.map(|name| format!("{name} has no caller outside tests: remove it or mark it #[cfg(test)]"));
     let stale = TEST_ONLY
@@ -57,6 +59,6 @@ fn every_function_has_a_caller_outside_tests() {
 fn planted_unused_function_is_found() {
     let text = "pub fn b() -> impl Sized + use<> { c() }\nfn c() {}\nimpl Drop for D { fn drop(&mut self) {} }\n\
                 #[cfg(test)]\nmod tests { fn d() { super::b() } }\n";
-    let modules = production_modules(&[RustSourceFile::new("src/a.rs", text)]);
+    let modules = crate_modules("src", &[RustSourceFile::new("src/a.rs", text)]);
     assert_eq!(unused_functions(&[&modules[0]]), ["a::b"]);
 }

@@ -7,26 +7,26 @@
 // Parts of the included files are used only by the index tree, which is not modelled.
 #![allow(dead_code)]
 
-#[path = "../../src/mvcc/revision.rs"]
+#[path = "../../src/state_machine/mvcc/revision.rs"]
 pub mod revision;
 
 mod mvcc {
     pub use crate::revision;
 }
 
-#[path = "../../src/mvcc/index/append.rs"]
+#[path = "../../src/state_machine/mvcc/index/append.rs"]
 mod append;
-#[path = "../../src/mvcc/index/cell.rs"]
+#[path = "../../src/state_machine/mvcc/index/cell.rs"]
 mod cell;
-#[path = "../../src/mvcc/index/entry.rs"]
+#[path = "../../src/state_machine/mvcc/index/entry.rs"]
 mod entry;
-#[path = "../../src/mvcc/index/list.rs"]
+#[path = "../../src/state_machine/mvcc/index/list.rs"]
 mod list;
-#[path = "../../src/mvcc/index/meta.rs"]
+#[path = "../../src/state_machine/mvcc/index/meta.rs"]
 mod meta;
-#[path = "../../src/mvcc/index/models.rs"]
+#[path = "../../src/state_machine/mvcc/index/models.rs"]
 mod models;
-#[path = "../../src/mvcc/index/sync.rs"]
+#[path = "../../src/state_machine/mvcc/index/sync.rs"]
 mod sync;
 
 use meta::{KeyVersionMetadata, NEWEST};

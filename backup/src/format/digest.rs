@@ -4,8 +4,8 @@
 
 use super::encryption::Recipients;
 use aws_lc_rs::digest::Context;
-use ringd::mvcc::record::KeyValueView;
 use ringd_client::proto::KeyValue;
+use ringd_state_machine::mvcc::record::KeyValueView;
 use std::collections::HashMap;
 
 pub struct KeysDigest {

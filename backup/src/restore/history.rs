@@ -11,8 +11,8 @@ use crate::history::{Entries, HistoryEntry, HistoryExtent, HistoryGap, HistorySu
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::{Error, KeySelection, Result, Timestamp};
 use futures_util::{StreamExt, stream};
-use ringd::mvcc::record::KeyValueView;
-use ringd::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
 
 struct HistoryReader<'a> {
     source: &'a SourceBackup,

@@ -10,9 +10,9 @@ use crate::format::record::{BackupRecord, BucketRow, LeaseChanges, RevisionRecor
 use crate::limits::{LEASE_LOOKAHEAD_SEGMENTS, PREFETCH_SEGMENTS};
 use crate::{Error, Result, Timestamp};
 use futures_util::{StreamExt, stream};
-use ringd::mvcc::record::KeyValueView;
-use ringd::mvcc::revision::Revision;
-use ringd::state::backend::names;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::backend::names;
 use serde::de::IgnoredAny;
 
 pub enum ReplayedBackupItem<'a> {

@@ -14,8 +14,8 @@ use crate::limits::{PROOF_PAGE_BYTES, PROOF_PAGE_KEYS_FIRST, PROOF_PAGE_KEYS_MAX
 use crate::safeguard::Safeguard;
 use crate::{Error, Recipients, Result};
 use bytes::Bytes;
-use ringd::state::standby::covers;
 use ringd_client::Code;
+use ringd_state_machine::state::standby::covers;
 use tracing::warn;
 
 /// A member has the timeline's keys.

@@ -5,8 +5,8 @@ use crate::format::hexadecimal;
 use crate::format::record::{BackupBlockBuilder, BackupRecord};
 use crate::limits::BLOCK_BYTES;
 use crate::{Error, Recipients, Result, blocking};
-use ringd::mvcc::revision::Revision;
-use ringd::state::backend::names;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::backend::names;
 use std::sync::Arc;
 
 pub struct Snapshot {

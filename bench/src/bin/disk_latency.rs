@@ -5,12 +5,12 @@
 //!
 //! The last row is a minimal server that only receives, writes and replies, as seen by a client on `CPU`.
 
-use ringd::io::buffer::AlignedBuffer;
-use ringd::io::disk::{Disk, DiskOpOutcome, FileId, OpenMode, Operation};
-use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, DurableWriteMethod};
-use ringd::reactor::log::{DiskBackend, LogReactor};
-use ringd::reactor::roles::CpuSet;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::disk::{DiskOptions, DurableWriteMethod};
+use ringd_runtime::reactor::log::{DiskBackend, LogReactor};
+use ringd_runtime::reactor::roles::CpuSet;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;

@@ -5,13 +5,13 @@
 //! Every second with traffic, it prints the request count, CPU time per request and requests per send.
 
 use bytes::Bytes;
-use ringd::grpc::{Config, Request, Status};
-use ringd::net::{Call, ClientInfo, ConnectionOptions, Connections, Net, RequestHandler};
-use ringd::reactor::Doorbell;
-use ringd::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
-use ringd::reactor::roles::CpuSet;
-use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, run_blocking};
-use ringd::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
+use ringd_rpc::grpc::{Config, Request, Status};
+use ringd_runtime::net::{Call, ClientInfo, ConnectionOptions, Connections, Net, RequestHandler};
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
+use ringd_runtime::reactor::roles::CpuSet;
+use ringd_runtime::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore, run_blocking};
+use ringd_runtime::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;

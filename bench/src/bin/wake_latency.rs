@@ -3,12 +3,12 @@
 //! `wake_latency [ROUNDS] [DISTANCE]`: pins both to the first CPU and the CPU `DISTANCE` after it, and prints p50, p90
 //! and p99 in microseconds and the CPU time per round trip.
 
-use ringd::reactor::Doorbell;
-use ringd::reactor::disk::DiskOptions;
-use ringd::reactor::log::{DiskBackend, LogReactor};
-use ringd::reactor::mailbox::mailbox;
-use ringd::reactor::roles::CpuSet;
-use ringd::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore};
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::disk::DiskOptions;
+use ringd_runtime::reactor::log::{DiskBackend, LogReactor};
+use ringd_runtime::reactor::mailbox::mailbox;
+use ringd_runtime::reactor::roles::CpuSet;
+use ringd_runtime::reactor::serve::{DoorbellWaiter, ReactorThreadOptions, ServeCore};
 use std::time::{Duration, Instant};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

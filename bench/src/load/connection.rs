@@ -9,7 +9,7 @@ use super::template::{Call, RequestTemplate, ResponseCheck};
 use crate::wire::{
     FRAME_BYTES, Http2Connection, LAST_STREAM, PREFIX_LENGTH, message_length, window_increment, write_prefix,
 };
-use ringd::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind};
+use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, flag, kind};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
@@ -439,7 +439,7 @@ fn write_message(out: &mut Vec<u8>, template: &RequestTemplate, call: &Call, sta
 mod tests {
     use super::*;
     use prost::Message;
-    use ringd::proto::etcdserverpb::{ResponseHeader, TxnResponse};
+    use ringd_proto::etcdserverpb::{ResponseHeader, TxnResponse};
 
     #[test]
     fn fragmented_response_is_parsed_when_complete() {

@@ -125,8 +125,8 @@ fn push_string(block: &mut Vec<u8>, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringd::http::HeaderList;
-    use ringd::http::hpack::Decoder;
+    use ringd_rpc::http::HeaderList;
+    use ringd_rpc::http::hpack::Decoder;
 
     #[test]
     fn header_blocks_round_trip() {

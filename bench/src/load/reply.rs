@@ -83,8 +83,8 @@ fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
 mod tests {
     use super::*;
     use prost::Message;
-    use ringd::proto::etcdserverpb::{LeaseKeepAliveResponse, RangeResponse, ResponseHeader, TxnResponse};
-    use ringd::proto::mvccpb::KeyValue;
+    use ringd_proto::etcdserverpb::{LeaseKeepAliveResponse, RangeResponse, ResponseHeader, TxnResponse};
+    use ringd_proto::mvccpb::KeyValue;
 
     fn header(revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader {

@@ -7,10 +7,10 @@ use super::reply::ParsedResponse;
 use crate::kubernetes::KubernetesVersion;
 use crate::noise::SeededRng;
 use prost::Message;
-use ringd::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use ringd::proto::etcdserverpb::request_op::Request;
-use ringd::proto::etcdserverpb::watch_request::RequestUnion;
-use ringd::proto::etcdserverpb::{
+use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::watch_request::RequestUnion;
+use ringd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };

@@ -4,7 +4,7 @@
 use super::template::{KEYS_END, key_of};
 use super::{STALL_TIMEOUT, ready::EpollPoller, stall_error};
 use crate::watch::streams::WatchStreams;
-use ringd::proto::etcdserverpb::WatchCreateRequest;
+use ringd_proto::etcdserverpb::WatchCreateRequest;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;

@@ -132,9 +132,9 @@ pub fn compact(out: &mut Vec<u8>, revision: i64) {
 mod tests {
     use super::*;
     use prost::Message;
-    use ringd::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-    use ringd::proto::etcdserverpb::request_op::Request;
-    use ringd::proto::etcdserverpb::{TxnRequest, WatchRequest, watch_request::RequestUnion};
+    use ringd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+    use ringd_proto::etcdserverpb::request_op::Request;
+    use ringd_proto::etcdserverpb::{TxnRequest, WatchRequest, watch_request::RequestUnion};
 
     #[test]
     fn update_is_a_canonical_txn_on_mod_revision() {

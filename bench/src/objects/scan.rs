@@ -2,7 +2,7 @@
 //! arrive and skips values without copying them, so a client's cost per byte is only the socket read.
 
 use crate::wire::PREFIX_LENGTH;
-use ringd::proto::wire::{Value, take_field, take_varint};
+use ringd_proto::wire::{Value, take_field, take_varint};
 use std::io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +122,7 @@ pub struct ProtobufScanner {
 }
 
 pub fn key_hash(key: &[u8]) -> u32 {
-    ringd::io::crc::crc32c(key)
+    ringd_base::io::crc::crc32c(key)
 }
 
 fn malformed() -> io::Error {
@@ -441,8 +441,8 @@ impl ScannedResponse {
 mod tests {
     use super::*;
     use prost::Message;
-    use ringd::proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchResponse};
-    use ringd::proto::mvccpb::{self, KeyValue};
+    use ringd_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchResponse};
+    use ringd_proto::mvccpb::{self, KeyValue};
 
     fn framed(message: &impl Message) -> Vec<u8> {
         let mut bytes = Vec::new();

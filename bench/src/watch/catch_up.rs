@@ -4,7 +4,7 @@ use super::streams::WatchStreams;
 use super::{Options, STALL_TIMEOUT, await_any};
 use crate::load::process::{self, cpu_time};
 use crate::load::revision;
-use ringd::proto::etcdserverpb::WatchCreateRequest;
+use ringd_proto::etcdserverpb::WatchCreateRequest;
 use serde_json::json;
 use std::io;
 use std::time::{Duration, Instant};

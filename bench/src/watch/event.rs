@@ -97,8 +97,8 @@ fn read_event(mut message: &[u8]) -> Result<Event<'_>, MalformedResponse> {
 mod tests {
     use super::*;
     use prost::Message;
-    use ringd::proto::etcdserverpb::WatchResponse;
-    use ringd::proto::mvccpb;
+    use ringd_proto::etcdserverpb::WatchResponse;
+    use ringd_proto::mvccpb;
 
     #[test]
     fn events_are_parsed_and_malformed_input_is_rejected() {

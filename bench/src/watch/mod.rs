@@ -15,7 +15,7 @@ use crate::load::series;
 use crate::load::template::{Call, RequestTemplate, key_of};
 use crate::wire::Http2Connection;
 use hdrhistogram::Histogram;
-use ringd::proto::etcdserverpb::WatchCreateRequest;
+use ringd_proto::etcdserverpb::WatchCreateRequest;
 use serde_json::json;
 use std::io;
 use std::net::SocketAddr;

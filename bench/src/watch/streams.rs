@@ -6,9 +6,9 @@ use super::event::{self, Event, WatchResponseFields};
 use crate::load::fields::HeaderEncoder;
 use crate::wire::{Http2Connection, PREFIX_LENGTH, message_length, write_prefix};
 use prost::Message;
-use ringd::http::frame::{FrameHeader, flag, kind};
-use ringd::proto::etcdserverpb::WatchCreateRequest;
-use ringd::proto::etcdserverpb::{WatchRequest, watch_request::RequestUnion};
+use ringd_proto::etcdserverpb::WatchCreateRequest;
+use ringd_proto::etcdserverpb::{WatchRequest, watch_request::RequestUnion};
+use ringd_rpc::http::frame::{FrameHeader, flag, kind};
 use std::io;
 use std::net::SocketAddr;
 

@@ -3,7 +3,7 @@
 use super::syntax::{is_blank, is_number, split_value};
 use super::{BASE64, ParseError, UNPADDED, UNPADDED_URL, URL, number};
 use crate::limits::{JSON_SHOWN_BYTES, JSON_VALUES};
-use crate::proto::schema::{Field, FieldInfo, Kind, Schema};
+use crate::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use std::borrow::Cow;

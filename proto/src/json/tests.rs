@@ -1,9 +1,9 @@
 //! Compares the JSON mapping with that of `prost-reflect`, and the error messages with etcd's.
 
 use super::{ProtoToJsonWriter, all_to_protobuf, to_protobuf, write_string};
+use crate::etcdserverpb as pb;
 use crate::limits::JSON_VALUES;
-use crate::proto::etcdserverpb as pb;
-use crate::proto::schema::{HasSchema, Schema};
+use crate::schema::{HasSchema, Schema};
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, SerializeOptions, Value,
@@ -32,7 +32,7 @@ fn responses_match_etcd_json() {
         revision: -1,
         ..Default::default()
     };
-    let kv = crate::proto::mvccpb::KeyValue {
+    let kv = crate::mvccpb::KeyValue {
         key: "foo".into(),
         value: vec![0xff].into(),
         version: 3,
@@ -281,7 +281,7 @@ fn random_messages_round_trip() {
     let random = &mut StdRng::seed_from_u64(22);
     for service in pool.services() {
         for method in service.methods() {
-            let (request, response) = crate::proto::schema::call(service.full_name(), method.name()).unwrap();
+            let (request, response) = crate::schema::call(service.full_name(), method.name()).unwrap();
             for (descriptor, schema) in [(method.input(), request), (method.output(), response)] {
                 (0..50).for_each(|_| check_round_trip(random, &descriptor, schema));
             }

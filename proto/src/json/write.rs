@@ -1,7 +1,7 @@
 //! Transcodes the protobuf wire format to JSON.
 
 use super::BASE64;
-use crate::proto::schema::{Field, FieldInfo, Kind, Schema};
+use crate::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
 use std::fmt::Write;
 

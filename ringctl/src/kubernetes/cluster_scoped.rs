@@ -4,9 +4,9 @@ use super::keys::SERVICES;
 use super::object::{Metadata, items};
 use super::recovery::{Namespace, NamespacePhase, RecoveryPlan};
 use super::stored::StoredValue;
-use ringd::proto::keys::printable;
 use ringd_backup::revert::{CurrentKeys, Listing};
 use ringd_client::Bytes;
+use ringd_proto::keys::printable;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 

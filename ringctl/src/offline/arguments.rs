@@ -6,7 +6,7 @@
 //! last of a repeated flag wins.
 
 use clap::{Arg, Command};
-use ringd::config::values;
+use ringd_config::values;
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;

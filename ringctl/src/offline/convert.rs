@@ -4,13 +4,14 @@ use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
 use clap::ArgAction;
-use ringd::config::values;
-use ringd::conversion::{
+use ringd_config::values;
+use ringd_engine::budget::offline_compression;
+use ringd_engine::conversion::{
     self, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary, SnapAndWalDirs,
 };
-use ringd::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
-use ringd::server::budget::offline_compression;
-use ringd::state::version::{MIN_STORAGE_VERSION, MinorVersion};
+use ringd_engine::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -117,7 +118,7 @@ fn open(
     timeout: Duration,
 ) -> Result<(LockedDataDirectory, SnapAndWalDirs), Box<dyn Error>> {
     let directory = LockedDataDirectory::lock(flags, LockMode::Exclusive, timeout)?;
-    let directories = SnapAndWalDirs::new(&directory.data, &directory.wal);
+    let directories = SnapAndWalDirs::new(OsFileSystem, &directory.data, &directory.wal);
     match conversion::recover(&directories)? {
         ImportExportRecovery::Nothing => {}
         ImportExportRecovery::Discarded => {

@@ -3,10 +3,10 @@
 use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{defrag_etcd, disk, log, output};
 use crate::progress::Progress;
-use ringd::limits::pages::OPERATIONS;
-use ringd::log_core::boot::defragment::defragment;
-use ringd::pages::{Options, PageStore};
-use ringd::state_table::Operation;
+use ringd_engine::log_core::boot::defragment::defragment;
+use ringd_state_machine::state_table::Operation;
+use ringd_storage::limits::pages::OPERATIONS;
+use ringd_storage::pages::{Options, PageStore};
 use std::error::Error;
 use std::time::Duration;
 

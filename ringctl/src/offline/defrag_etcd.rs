@@ -1,8 +1,8 @@
 //! `defrag` of a directory that is still etcd's: replaces its database with a copy that has no free pages.
 
 use super::output;
-use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
-use ringd::limits::EXPORT_CHUNK_BYTES;
+use ringd_state_machine::limits::EXPORT_CHUNK_BYTES;
+use ringd_storage::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};

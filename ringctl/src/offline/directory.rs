@@ -1,8 +1,9 @@
 //! Locks a member's data directory and locates its files.
 
-use ringd::conversion::SnapAndWalDirs;
-use ringd::log_core::boot::directory::{PAGE_FILE, snap_directory, stored_states};
-use ringd::state_table::{ClusterRole, MemberState, Operation};
+use ringd_engine::conversion::SnapAndWalDirs;
+use ringd_engine::log_core::boot::directory::{PAGE_FILE, snap_directory, stored_states};
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_state_machine::state_table::{ClusterRole, MemberState, Operation};
 use std::error::Error;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -123,7 +124,7 @@ impl LockedDataDirectory {
         timeout: Duration,
     ) -> Result<LockedDataDirectory, Box<dyn Error>> {
         let mut directory = LockedDataDirectory::lock(flags, mode, timeout)?;
-        let directories = SnapAndWalDirs::new(&directory.data, &directory.wal);
+        let directories = SnapAndWalDirs::new(OsFileSystem, &directory.data, &directory.wal);
         if directories.has_interrupted_conversion() {
             return Err(DirectoryError::Converting { path: directory.data }.into());
         }

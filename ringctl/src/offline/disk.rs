@@ -1,9 +1,9 @@
 //! `Disk` implementations for the ringd library: one that reports progress, and one that never writes.
 
 use crate::progress::Progress;
-use ringd::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
-use ringd::reactor::Doorbell;
-use ringd::reactor::disk::{DiskOptions, ThreadPoolDisk};
+use ringd_base::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
+use ringd_runtime::reactor::Doorbell;
+use ringd_runtime::reactor::disk::{DiskOptions, ThreadPoolDisk};
 use std::io;
 
 /// A thread-based disk, which works without io_uring.

@@ -2,14 +2,14 @@
 
 use super::database::Database;
 use super::output::{self, Format, OutputField};
-use ringd::mvcc::index::{IndexRebuildBatch, KeyIndexTree};
-use ringd::mvcc::marker::is_marker;
-use ringd::mvcc::record::KeyValueView;
-use ringd::mvcc::revision::Revision;
-use ringd::state::backend::names;
-use ringd::state::hash::KvHasher;
-use ringd::state::range::ReadableRevisions;
-use ringd::state_table::Operation;
+use ringd_state_machine::mvcc::index::{IndexRebuildBatch, KeyIndexTree};
+use ringd_state_machine::mvcc::marker::is_marker;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::backend::names;
+use ringd_state_machine::state::hash::KvHasher;
+use ringd_state_machine::state::range::ReadableRevisions;
+use ringd_state_machine::state_table::Operation;
 use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub struct Arguments {
     #[arg(value_name = "FILE")]
     database: PathBuf,
     /// Highest revision to hash; 0 for the latest
-    #[arg(long, default_value_t = 0, value_parser = ringd::config::values::integer)]
+    #[arg(long, default_value_t = 0, value_parser = ringd_config::values::integer)]
     rev: i64,
 }
 

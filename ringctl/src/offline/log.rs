@@ -2,9 +2,9 @@
 
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
-use ringd::io::corruption::WAL_REMEDY;
-use ringd::log_core::boot::AppliedState;
-use ringd::wal::{self, Options, RecoveredWal, TOKENS};
+use ringd_base::io::corruption::WAL_REMEDY;
+use ringd_engine::log_core::boot::AppliedState;
+use ringd_storage::wal::{self, Options, RecoveredWal, TOKENS};
 use std::error::Error;
 use std::path::Path;
 

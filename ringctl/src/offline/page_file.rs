@@ -2,8 +2,8 @@
 
 use super::database::Database;
 use super::disk;
-use ringd::log_core::boot::backup::{Backup, BackupRestorer};
-use ringd::state::backend::{EtcdDbImportSummary, names};
+use ringd_engine::log_core::boot::backup::{Backup, BackupRestorer};
+use ringd_state_machine::state::backend::{EtcdDbImportSummary, names};
 use std::error::Error;
 
 /// Creates the member's directory from `source`, verifying every page that it reads.

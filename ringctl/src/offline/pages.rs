@@ -1,9 +1,9 @@
 //! Blocking reads of a page file, through a cache.
 
 use super::disk::ReadOnlyDisk;
-use ringd::io::corruption::REMEDY;
-use ringd::io::disk::{Disk, DiskError};
-use ringd::pages::{PageCache, PageStore, ReadFailure, Root};
+use ringd_base::io::corruption::REMEDY;
+use ringd_base::io::disk::{Disk, DiskError};
+use ringd_storage::pages::{PageCache, PageStore, ReadFailure, Root};
 use std::path::PathBuf;
 
 /// The size of the page cache.

@@ -8,13 +8,13 @@ use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_d
 use super::{BadFlags, backup, page_file};
 use crate::progress::Progress;
 use clap::ArgAction;
-use ringd::config::cluster::{InitialCluster, has_log};
-use ringd::config::{ConfigError, values};
-use ringd::log_core::boot::backup::{Backup, restore};
-use ringd::server::budget::offline_compression;
-use ringd::state::backend::EtcdDbImportSummary;
-use ringd::state::members::{Member, initial_members};
-use ringd::state_table::Operation;
+use ringd_config::cluster::{InitialCluster, has_log};
+use ringd_config::{ConfigError, values};
+use ringd_engine::budget::offline_compression;
+use ringd_engine::log_core::boot::backup::{Backup, restore};
+use ringd_state_machine::state::backend::EtcdDbImportSummary;
+use ringd_state_machine::state::members::{Member, initial_members};
+use ringd_state_machine::state_table::Operation;
 use std::error::Error;
 use std::ffi::OsString;
 use std::io;
@@ -184,7 +184,9 @@ fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
     urls.dedup();
     let cluster = InitialCluster::parse(&arguments.initial_cluster, false)?;
     cluster.check(&arguments.name, &urls)?;
-    ringd::reactor::lookup::retry_unresolved(|resolve| cluster.check_addresses(&arguments.name, &urls, resolve))?;
+    ringd_runtime::reactor::lookup::retry_unresolved(|resolve| {
+        cluster.check_addresses(&arguments.name, &urls, resolve)
+    })?;
     let members = initial_members(&cluster.members, &arguments.initial_cluster_token);
     let own = members.iter().find(|member| member.name == arguments.name);
     let id = own.expect("the check found it").id;

@@ -2,17 +2,17 @@
 
 use super::disk::ReadOnlyDisk;
 use super::pages::{BlockingPageReader, PageError};
-use ringd::mvcc::marker::PendingMarker;
-use ringd::mvcc::record::KeyValueView;
-use ringd::mvcc::revision::Revision;
-use ringd::mvcc::usage::KeyVersionSizes;
-use ringd::pages::{
+use ringd_state_machine::mvcc::marker::PendingMarker;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::usage::KeyVersionSizes;
+use ringd_state_machine::state::CheckpointChanges;
+use ringd_state_machine::state::backend::{EtcdDbExportError, decode_marker, fixed_rows, names};
+use ringd_state_machine::state::standby::stored_role;
+use ringd_state_machine::state_table::ClusterRole;
+use ringd_storage::pages::{
     KeyVersionScan, MetadataTreeScan, PageStore, RecordId, StateMachineMetadata, TreeId, TreeScanProgress,
 };
-use ringd::state::CheckpointChanges;
-use ringd::state::backend::{EtcdDbExportError, decode_marker, fixed_rows, names};
-use ringd::state::standby::stored_role;
-use ringd::state_table::ClusterRole;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::PathBuf;

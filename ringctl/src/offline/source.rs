@@ -1,11 +1,12 @@
 //! Finds out what the `FILE` of an offline command names.
 
 use super::directory::{DirectoryError, LockMode, lock};
-use ringd::config::cluster::has_log;
-use ringd::conversion::SnapAndWalDirs;
-use ringd::io::buffer::ALIGNMENT;
-use ringd::log_core::boot::directory::{GUARD_MARK, PAGE_FILE};
-use ringd::pages::is_page_file;
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_config::cluster::has_log;
+use ringd_engine::conversion::SnapAndWalDirs;
+use ringd_engine::log_core::boot::directory::{GUARD_MARK, PAGE_FILE};
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_storage::pages::is_page_file;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf, absolute};
@@ -49,7 +50,7 @@ impl Source {
         let pages = guard.map_err(unreadable)?.with_file_name(PAGE_FILE);
         // Check this first: in the middle of a conversion the guard has no page file beside it.
         if let Some(path) = data_directory(&pages)
-            && SnapAndWalDirs::new(&path, &path.join("member/wal")).has_interrupted_conversion()
+            && SnapAndWalDirs::new(OsFileSystem, &path, &path.join("member/wal")).has_interrupted_conversion()
         {
             return Err(DirectoryError::Converting { path });
         }

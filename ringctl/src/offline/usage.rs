@@ -2,12 +2,13 @@
 
 use super::database::Database;
 use super::directory::check_states;
-use ringd::conversion::SnapAndWalDirs;
-use ringd::log_core::boot::directory::PAGE_FILE;
-use ringd::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
-use ringd::proto::etcdserverpb::ResponseHeader;
-use ringd::proto::ringdpb::UsageResponse;
-use ringd::state_table::Operation;
+use ringd_engine::conversion::SnapAndWalDirs;
+use ringd_engine::log_core::boot::directory::PAGE_FILE;
+use ringd_proto::etcdserverpb::ResponseHeader;
+use ringd_proto::ringdpb::UsageResponse;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
+use ringd_state_machine::state_table::Operation;
 use std::collections::HashMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 /// The database file of ringd's or etcd's data directory.
 pub fn database_of(directory: &Path) -> Result<PathBuf, Box<dyn Error>> {
-    let directories = SnapAndWalDirs::new(directory, &directory.join("member/wal"));
+    let directories = SnapAndWalDirs::new(OsFileSystem, directory, &directory.join("member/wal"));
     let page_file = directory.join("member/snap").join(PAGE_FILE);
     if !directories.database().exists() && !page_file.exists() {
         let problem = format!("not a data directory: member/snap has neither db nor {PAGE_FILE}");

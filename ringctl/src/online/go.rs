@@ -1,6 +1,6 @@
 //! The text forms of Go's standard library that etcdctl reads and prints: numbers, durations, quoted strings, errors.
 
-use ringd::config::values;
+use ringd_config::values;
 use std::io;
 use std::num::IntErrorKind;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Formats like `%q`.
 pub fn quote(bytes: impl AsRef<[u8]>) -> String {
     let mut quoted = String::new();
-    for character in ringd::grpc::quote(bytes.as_ref()).chars() {
+    for character in ringd_rpc::grpc::quote(bytes.as_ref()).chars() {
         match u32::from(character) {
             _ if character.is_ascii() || is_printable(character) => quoted.push(character),
             code @ ..=0xffff => quoted += &format!("\\u{code:04x}"),

@@ -1,7 +1,7 @@
 //! Log lines on standard error, in etcdctl's JSON form.
 
 use super::json::JsonObjectBuilder;
-use ringd::http::date::UtcDateTime;
+use ringd_rpc::http::date::UtcDateTime;
 use std::time::SystemTime;
 
 pub fn info(message: &str, fields: &[(&str, &str)]) {

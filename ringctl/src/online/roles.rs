@@ -1,7 +1,7 @@
 //! The members' roles, such as standby or read-only replica, which only ringd reports.
 
-use ringd::proto::ringdpb::{MemberRole, MemberRolesRequest, MemberRolesResponse, SnapshotProgress, member_role::Role};
 use ringd_client::{Client, Method};
+use ringd_proto::ringdpb::{MemberRole, MemberRolesRequest, MemberRolesResponse, SnapshotProgress, member_role::Role};
 use std::time::Duration;
 
 const MEMBER_ROLES: Method = Method::read("/ringdpb.Admin/MemberRoles");

@@ -4,10 +4,7 @@
 //! The algorithm comes from the configuration, never from the token. The `jsonwebtoken` crate is not used because it
 //! lacks ES512 and validates times differently from etcd; apart from the cryptography, this file is all that is needed.
 
-use crate::config::auth::TokenKind;
 use crate::limits::auth::{JWT_CACHE_ENTRIES, JWT_KEY_RELOAD_INTERVAL};
-use crate::reactor::serve;
-use crate::tls::{LoadedTlsFile, ReloadableFileValue, TlsError};
 use aws_lc_rs::error::{KeyRejected, Unspecified};
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -16,6 +13,9 @@ use aws_lc_rs::signature::{
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use ringd_config::auth::TokenKind;
+use ringd_runtime::reactor::serve;
+use ringd_runtime::tls::{LoadedTlsFile, ReloadableFileValue, TlsError};
 use rustls::pki_types::PrivateKeyDer;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -340,8 +340,8 @@ impl JwtProvider {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::auth::JwtConfig;
-    use crate::config::security::FilePathWithFlag;
+    use ringd_config::auth::JwtConfig;
+    use ringd_config::security::FilePathWithFlag;
     use std::path::Path;
 
     /// Writes the key pair or HMAC secret for the JWT signing algorithm `method` to files.

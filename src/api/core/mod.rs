@@ -31,26 +31,8 @@ use super::http::response::ListenerRole;
 use super::method::Method;
 use super::read::memory::ReadMemoryBudget;
 use super::read::records::PageReader;
-use crate::config::auth::{AuthConfig, JwtConfig, TokenKind};
-use crate::config::feature_gates::FeatureGates;
-use crate::config::http_access::BrowserAccessPolicy;
-use crate::flow::{BackgroundBudget, FlowPolicy, WriteLimits};
-use crate::grpc::Status;
-use crate::http::http1;
-use crate::log_core::mailbox::messages::Request;
-use crate::log_core::mailbox::messages::Status as MemberStatus;
-use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::net::{Connections, HttpExchangeId, Net};
 use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::proto::etcdserverpb::{ResponseHeader, TxnRequest};
-use crate::reactor::activity::ThreadStats;
-use crate::reactor::mailbox::Sender;
-use crate::state::compaction_hash::CompactionHasher;
-use crate::state::delta::DeltaEncoder;
-use crate::state::version::{ClusterVersionCap, MinorVersion};
 use access::admission::CallAdmission;
 use access::authn::{Authenticator, CallAuth};
 use access::delayed::DelayedRequests;
@@ -67,6 +49,24 @@ use peer_link::PeerLink;
 use reads::pins::ReadPins;
 use reads::read_path::ReadPath;
 use reads::store::MvccStoreHandle;
+use ringd_base::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
+use ringd_config::auth::{AuthConfig, JwtConfig, TokenKind};
+use ringd_config::feature_gates::FeatureGates;
+use ringd_config::http_access::BrowserAccessPolicy;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
+use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_flow::{BackgroundBudget, FlowPolicy, WriteLimits};
+use ringd_proto::etcdserverpb::{ResponseHeader, TxnRequest};
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::http1;
+use ringd_runtime::net::{Connections, HttpExchangeId, Net};
+use ringd_runtime::reactor::activity::ThreadStats;
+use ringd_runtime::reactor::mailbox::Sender;
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::state::compaction_hash::CompactionHasher;
+use ringd_state_machine::state::delta::DeltaEncoder;
+use ringd_state_machine::state::version::{ClusterVersionCap, MinorVersion};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -316,7 +316,7 @@ impl ApiCore {
 
     /// Whether a shutdown has lasted so long that calls no longer wait for other members.
     pub fn has_given_up(&self) -> bool {
-        (self.stopping_since).is_some_and(|since| since.elapsed() >= crate::limits::SHUTDOWN_COMMIT)
+        (self.stopping_since).is_some_and(|since| since.elapsed() >= ringd_engine::limits::SHUTDOWN_COMMIT)
     }
 
     /// Ends a shutdown once the last connection has closed.

@@ -1,12 +1,12 @@
 //! A serve core's access to the other members.
 
 use super::call::slots::{InFlightPermit, InFlightSemaphore};
-use crate::http::http1;
 use crate::limits::repair::KEY_VERSION_REQUESTS_MAX;
 use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
 use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::{PeerClient, Transport};
-use crate::reactor::serve::SocketStream;
+use ringd_rpc::http::http1;
+use ringd_runtime::reactor::serve::SocketStream;
 
 /// The HTTP client for peers, the limits on peer requests in flight, and the raft transport.
 pub(in crate::api) struct PeerLink {

@@ -8,15 +8,18 @@ use super::{KvHistoryReader, ValueReadMode};
 use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, TaskExit};
 use crate::api::error;
-use crate::limits::{INDEX_SLICE_ENTRIES, PIN_AGE_MAX};
-use crate::log_core::mailbox::messages::Request;
-use crate::mvcc::compactions::{Compaction, KvHash};
-use crate::mvcc::index::{NEWEST, ResumeKey};
-use crate::mvcc::revision::Revision;
-use crate::pages::RecordId;
-use crate::proto::interval::RangeEnd;
-use crate::reactor::serve;
-use crate::state::compaction_hash::{CompactionHashSource, CompactionHasher, KeyVersionToHash, MarkedHistory};
+use ringd_engine::limits::PIN_AGE_MAX;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_proto::interval::RangeEnd;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::limits::INDEX_SLICE_ENTRIES;
+use ringd_state_machine::mvcc::compactions::{Compaction, KvHash};
+use ringd_state_machine::mvcc::index::{NEWEST, ResumeKey};
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::compaction_hash::{
+    CompactionHashSource, CompactionHasher, KeyVersionToHash, MarkedHistory,
+};
+use ringd_storage::pages::RecordId;
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -1,8 +1,8 @@
 //! `/debug/vars`: the variables that etcd publishes through Go's `expvar`.
 
 use super::response::Response;
-use crate::log_core::mailbox::messages::Status;
-use crate::metrics::ProcessStats;
+use ringd_base::metrics::ProcessStats;
+use ringd_engine::log_core::mailbox::messages::Status;
 use serde_json::{Map, Value, json};
 
 /// Renders the `/debug/vars` response. `raft.status` is null if the log core did not respond.

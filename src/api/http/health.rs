@@ -1,9 +1,9 @@
 //! The checks behind `/health`, `/livez` and `/readyz`, and their responses.
 
 use super::response::{Response, TEXT};
-use crate::log_core::mailbox::messages::Status;
-use crate::log_core::mailbox::profile::MemberRole;
-use crate::proto::etcdserverpb::AlarmType;
+use ringd_engine::log_core::mailbox::messages::Status;
+use ringd_engine::log_core::mailbox::profile::MemberRole;
+use ringd_proto::etcdserverpb::AlarmType;
 
 /// Why a health check failed or could not run.
 pub(super) type Failure<'a> = &'a str;

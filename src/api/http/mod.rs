@@ -14,16 +14,16 @@ use super::error;
 use super::peers::endpoints;
 use super::peers::leader_requests;
 use super::peers::profiles::VersionQuery;
-use crate::grpc::{Status, quote};
-use crate::http::http1;
-use crate::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
-use crate::log_core::mailbox::rpc;
-use crate::net::{Connections, HttpExchangeId, Net};
-use crate::reactor::serve;
-use crate::state::version::storage_version;
-use crate::state_table::Operation;
 use health::{Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
+use ringd_engine::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_rpc::grpc::{Status, quote};
+use ringd_rpc::http::http1;
+use ringd_runtime::net::{Connections, HttpExchangeId, Net};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::version::storage_version;
+use ringd_state_machine::state_table::Operation;
 
 /// An endpoint whose response depends on the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Plain HTTP responses, formatted as Go's servers write them.
 
-use crate::http::date::UtcDateTime;
-use crate::http::http1::ResponseError;
-use crate::net::{HttpExchangeId, Net};
+use ringd_rpc::http::date::UtcDateTime;
+use ringd_rpc::http::http1::ResponseError;
+use ringd_runtime::net::{HttpExchangeId, Net};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,8 +1,8 @@
 //! Tests of routing, query parsing and health responses, without a server.
 
 use super::*;
-use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
-use crate::state::members::Member;
+use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
+use ringd_state_machine::state::members::Member;
 use std::time::Duration;
 
 fn request(method: &str, target: &str) -> http1::Request {

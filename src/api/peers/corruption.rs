@@ -7,12 +7,12 @@
 use crate::api::core::ApiCore;
 use crate::api::peers::hash_kv::{self, COMPACTED, FUTURE, HashError};
 use crate::api::peers::task_context::PeerTaskContext;
-use crate::log_core::mailbox::messages::Request;
-use crate::mvcc::compactions::KvHash;
-use crate::net::Connections;
 use crate::peers::transport::PeerRequest;
-use crate::reactor::serve;
-use crate::state::members::Member;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_runtime::net::Connections;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::compactions::KvHash;
+use ringd_state_machine::state::members::Member;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::time::Duration;

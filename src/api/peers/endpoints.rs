@@ -1,9 +1,9 @@
 //! The peer endpoints `/members` and `/downgrade/enabled`, in etcd's formats.
 
 use crate::api::http::response::Response;
-use crate::grpc::Status;
-use crate::log_core::mailbox::messages::Status as MemberStatus;
-use crate::state::members::Member;
+use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
+use ringd_rpc::grpc::Status;
+use ringd_state_machine::state::members::Member;
 
 /// The response of `/members`: the member list as JSON, with the cluster id in a header.
 pub(in crate::api) fn members(cluster_id: u64, members: &[Member]) -> Response {

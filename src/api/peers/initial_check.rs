@@ -8,14 +8,14 @@ use super::corruption::{PeerHash, request_hash};
 use super::hash_kv::{COMPACTED, FUTURE, HashError, hash_at};
 use super::task_context::PeerTaskContext;
 use crate::api::core::ApiCore;
-use crate::consensus::node::quorum;
-use crate::io::corruption::Damage;
 use crate::limits::client::INITIAL_CHECK_PAUSE;
-use crate::log_core::mailbox::messages::Request;
-use crate::mvcc::compactions::KvHash;
-use crate::net::Connections;
-use crate::reactor::serve;
-use crate::state::members::Member;
+use ringd_base::io::corruption::Damage;
+use ringd_engine::consensus::node::quorum;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_runtime::net::Connections;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::compactions::KvHash;
+use ringd_state_machine::state::members::Member;
 use std::time::Instant;
 
 /// The result of comparing hashes with one peer.

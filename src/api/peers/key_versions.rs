@@ -3,16 +3,16 @@
 use crate::api::core::ApiCore;
 use crate::api::http::response::{Response, respond};
 use crate::api::read::records::{KeyValueReadError, PageReader};
-use crate::http::http1;
-use crate::io::crc::crc32c;
-use crate::log_core::mailbox::messages::Request;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::net::{HttpExchangeId, Net};
 use crate::peers::key_versions::{BEHIND, decode_query, encode_found};
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
-use crate::reactor::serve;
-use crate::state::delta::find_version;
+use ringd_base::io::crc::crc32c;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_rpc::http::http1;
+use ringd_runtime::net::{HttpExchangeId, Net};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::delta::find_version;
 
 pub(in crate::api) fn handle(
     core: &mut ApiCore,

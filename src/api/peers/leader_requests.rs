@@ -8,20 +8,20 @@ use crate::api::peers::endpoints;
 use crate::api::peers::forward::{AUTH_REVISION_DIFFERS, AUTH_REVISION_PARAMETER, ForwardedRequest};
 use crate::api::peers::hash_kv;
 use crate::api::peers::profiles;
-use crate::grpc::Status;
-use crate::http::http1;
 use crate::limits::transport::LEASE_REQUEST_BYTES_MAX;
-use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
-use crate::log_core::mailbox::rpc;
-use crate::net::{Connections, HttpExchangeId, Net};
-use crate::proto::etcdserverpb::{
+use prost::Message;
+use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError};
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
-use crate::proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use crate::reactor::serve;
-use crate::state::lease::TimeToLive;
-use crate::state::members::Member;
-use prost::Message;
+use ringd_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::http1;
+use ringd_runtime::net::{Connections, HttpExchangeId, Net};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::lease::TimeToLive;
+use ringd_state_machine::state::members::Member;
 
 /// A parsed request that a follower has forwarded to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! The context of tasks that query other members, such as the version monitor and the corruption checks.
 
 use crate::api::core::{ApiCore, query, read_index};
-use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
-use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::log_core::mailbox::rpc;
-use crate::net::Connections;
 use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
+use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
+use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_runtime::net::Connections;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -10,9 +10,9 @@
 use crate::api::core::ApiCore;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::VERSION_MONITOR_POLL_INTERVAL;
-use crate::net::Connections;
-use crate::reactor::serve;
-use crate::state::version::ClusterVersionCap;
+use ringd_runtime::net::Connections;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::version::ClusterVersionCap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};

@@ -3,14 +3,14 @@
 
 use crate::api::core::ApiCore;
 use crate::api::peers::task_context::PeerTaskContext;
-use crate::config::ETCD_VERSION;
 use crate::limits::{MEMBER_PROBE_TIMEOUT, VERSION_MONITOR_INTERVAL, VERSION_MONITOR_POLL_INTERVAL};
-use crate::log_core::mailbox::messages::{Request, Status as MemberStatus};
-use crate::net::Connections;
 use crate::peers::transport::PeerRequest;
-use crate::reactor::serve;
-use crate::state::members::{Member, parse_version};
-use crate::state::version::{self, MinorVersion};
+use ringd_config::ETCD_VERSION;
+use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
+use ringd_runtime::net::Connections;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::members::{Member, parse_version};
+use ringd_state_machine::state::version::{self, MinorVersion};
 use serde::Deserialize;
 use std::time::Instant;
 

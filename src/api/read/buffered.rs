@@ -14,21 +14,21 @@ use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::api::read::short_range::{finish_cached, is_small_page};
 use crate::api::read::write_response::{WriteResponse, failure_after_apply};
-use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
-use crate::mvcc::index::{KeyIndexReader, PinnedIndex};
-use crate::mvcc::readers::CompactionGuard;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::net::Net;
-use crate::pages::{PageAddress, RecordId};
-use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
-use crate::reactor::serve;
-use crate::state::compare::TxnRangeCompareEvaluator;
-use crate::state::outcome::{ApplyResponse, RangeOutcome, TxnOperationOutcome, TxnOutcome};
-use crate::state::plan;
-use crate::state::range::{RangeEvaluator, RangeQueryResult, ReadableRevisions};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::index::{KeyIndexReader, PinnedIndex};
+use ringd_state_machine::mvcc::readers::CompactionGuard;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::compare::TxnRangeCompareEvaluator;
+use ringd_state_machine::state::outcome::{ApplyResponse, RangeOutcome, TxnOperationOutcome, TxnOutcome};
+use ringd_state_machine::state::plan;
+use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, ReadableRevisions};
+use ringd_storage::pages::{PageAddress, RecordId};
 
 /// Why the response to a write cannot be encoded right away.
 pub(in crate::api) enum EncodeFailure {

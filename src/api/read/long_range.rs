@@ -12,17 +12,17 @@ use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::records::Records;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
-use crate::grpc::Status;
 use crate::limits::API_SLICE_ROWS;
-use crate::mvcc::view::View;
-use crate::net::Net;
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader};
-use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
-use crate::reactor::serve;
-use crate::state::range::{RangeEvaluator, RangeQueryResult};
-use crate::state::validate;
 use bytes::Bytes;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
+use ringd_proto::wire::{EncodedResponseHeader, put_varint, varint_length};
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult};
+use ringd_state_machine::state::validate;
 
 /// Peak memory for sorting a key-value, as a multiple of its size.
 const SORT_MEMORY_FACTOR: usize = 3;

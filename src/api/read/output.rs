@@ -8,12 +8,12 @@ use crate::api::encode;
 use crate::api::error;
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
 use crate::api::read::walk::{RangeIterator, fill, row_length, with_row};
-use crate::grpc::Status;
 use crate::limits::API_PART_BYTES;
-use crate::net::ResponseMemoryPermit;
-use crate::reactor::serve;
-use crate::state::StateError;
-use crate::state::range::ResponseFieldSelection;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::ResponseMemoryPermit;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::StateError;
+use ringd_state_machine::state::range::ResponseFieldSelection;
 
 /// A gRPC response message that is being sent in parts.
 pub(super) struct ResponsePartWriter<'a> {

@@ -4,8 +4,8 @@
 //! list quadratic in its length.
 
 use crate::limits::{API_LIST_REMAINDER_KEY_BYTES, API_LIST_REMAINDERS};
-use crate::mvcc::index::KeyIndexReader;
-use crate::state::range::{RangeEvaluator, RangeRemainder};
+use ringd_state_machine::mvcc::index::KeyIndexReader;
+use ringd_state_machine::state::range::{RangeEvaluator, RangeRemainder};
 use std::collections::VecDeque;
 
 /// One serve core's remainders, oldest first. They never become wrong, because a revision is immutable.
@@ -31,10 +31,10 @@ impl ListRemainders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::index::{IndexWriter, KeyIndexTree};
-    use crate::mvcc::revision::Revision;
-    use crate::proto::etcdserverpb::RangeRequest;
-    use crate::state::range::RangeQueryResult;
+    use ringd_proto::etcdserverpb::RangeRequest;
+    use ringd_state_machine::mvcc::index::{IndexWriter, KeyIndexTree};
+    use ringd_state_machine::mvcc::revision::Revision;
+    use ringd_state_machine::state::range::RangeQueryResult;
 
     const KEYS: i64 = 20_000;
 

@@ -8,15 +8,15 @@ use crate::api::encode;
 use crate::api::read::records;
 use crate::api::read::short_range::serve_range;
 use crate::limits::API_PART_BYTES;
-use crate::mvcc::index::{KeyVersionMetadata, PinnedIndex};
-use crate::mvcc::record::KeyValueView;
-use crate::mvcc::view::View;
-use crate::net::Net;
-use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::pages::{PrefetchedLeafHints, RecordId};
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::proto::wire::EncodedResponseHeader;
-use crate::state::validate::has_revision_filter;
+use ringd_proto::etcdserverpb::RangeRequest;
+use ringd_proto::wire::EncodedResponseHeader;
+use ringd_runtime::net::Net;
+use ringd_state_machine::mvcc::index::{KeyVersionMetadata, PinnedIndex};
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::validate::has_revision_filter;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
+use ringd_storage::pages::{PrefetchedLeafHints, RecordId};
 
 /// The result of the batched lookup for one get.
 struct BatchedKeyLookup<'a> {

@@ -2,9 +2,9 @@
 
 use crate::api::core::ApiCore;
 use crate::api::core::reads::store::MvccStoreHandle;
-use crate::limits::pages::PRELOAD_READS;
-use crate::pages::PagePreloadProgress;
-use crate::reactor::serve::{self, PageFileReader};
+use crate::limits::PRELOAD_READS;
+use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_storage::pages::PagePreloadProgress;
 use std::sync::Arc;
 use std::time::Instant;
 

@@ -1,10 +1,10 @@
 //! Read-ahead for scans and lists. Without it, they read one page for each iteration of a busy event loop.
 
 use super::records::{KeyValueReadError, PageReader, record_id};
-use crate::limits::pages::{SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART, SCAN_READ_AHEAD_PAGES};
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::pages::{KeyVersionScan, PageAddress, RecordId};
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_storage::limits::pages::{SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART, SCAN_READ_AHEAD_PAGES};
+use ringd_storage::pages::{KeyVersionScan, PageAddress, RecordId};
 use std::cell::Cell;
 
 /// The read-ahead state of successive scans. The window doubles while they continue where the last read-ahead ended,

@@ -2,20 +2,20 @@
 //!
 //! Recent records are borrowed from memory. A serve core reads the others asynchronously into its own page cache.
 
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::DiskError;
-use crate::limits::pages::{PAGE_BYTES, SCAN_CACHE_BYTES};
 use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
-use crate::mvcc::record::KeyValueView;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::pages::{
+use bytes::Bytes;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::DiskError;
+use ringd_runtime::reactor::allocator;
+use ringd_runtime::reactor::serve::{self, PageFile, PageFileReader};
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_storage::limits::pages::{PAGE_BYTES, SCAN_CACHE_BYTES};
+use ringd_storage::pages::{
     Corrupt, KeyVersionHeader, LeafCursor, MergedPageRead, PageAddress, PageCache, ReadFailure, RecordId,
     StoredKeyVersion,
 };
-use crate::reactor::allocator;
-use crate::reactor::serve::{self, PageFile, PageFileReader};
-use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use std::cell::{RefCell, RefMut};
 use std::fmt::Display;
@@ -344,7 +344,7 @@ impl<'v> Records<'v> {
     }
 }
 
-impl crate::state::read::Records for Records<'_> {
+impl ringd_state_machine::state::read::Records for Records<'_> {
     fn record(&self, revision: Revision) -> Option<&[u8]> {
         self.bytes(revision)
     }
@@ -355,15 +355,15 @@ mod tests {
     use super::*;
     use crate::api::core::TaskExit;
     use crate::api::read::read_ahead::{ScanReadAhead, load_records};
-    use crate::grpc::Code;
-    use crate::io::disk::Disk;
-    use crate::io::memory::MemoryDisk;
-    use crate::mvcc::window::EventWindow;
-    use crate::pages::{
+    use ringd_base::io::disk::Disk;
+    use ringd_base::io::memory::MemoryDisk;
+    use ringd_rpc::grpc::Code;
+    use ringd_runtime::reactor::serve::{ReactorThreadOptions, ServeCore};
+    use ringd_state_machine::mvcc::window::EventWindow;
+    use ringd_storage::pages::{
         CheckpointInput, CompressionOptions, KeyVersionScan, KeyVersionToStore, Options, PageStore,
         StateMachineMetadata,
     };
-    use crate::reactor::serve::{ReactorThreadOptions, ServeCore};
     use std::ops::ControlFlow;
     use std::path::{Path, PathBuf};
     use std::sync::mpsc;

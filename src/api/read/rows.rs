@@ -5,11 +5,11 @@ use crate::api::encode::{self, row_bytes};
 use crate::api::read::read_ahead;
 use crate::api::read::records::{PageReader, Records, encoded_length, record_id};
 use crate::limits::API_WALK_READ_AHEADS;
-use crate::mvcc::record::KeyValueView;
-use crate::mvcc::view::View;
-use crate::pages::prefetch::prefetch_bytes;
-use crate::pages::{KeyVersionHeader, LeafCursor, PageCache, RecordId, StoredKeyVersion};
-use crate::state::range::{RangeResultKey, ResponseFieldSelection};
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::range::{RangeResultKey, ResponseFieldSelection};
+use ringd_storage::pages::prefetch::prefetch_bytes;
+use ringd_storage::pages::{KeyVersionHeader, LeafCursor, PageCache, RecordId, StoredKeyVersion};
 use std::collections::VecDeque;
 
 /// Cache lines to prefetch per record. The hardware prefetcher continues from there.

@@ -6,14 +6,14 @@ use crate::api::encode::{self, Identity, TxnRangeResolver};
 use crate::api::error;
 use crate::api::read::long_range::spawn_range;
 use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
-use crate::grpc::Status;
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
-use crate::mvcc::index::PinnedIndex;
-use crate::mvcc::view::View;
-use crate::net::Net;
-use crate::pages::{PageAddress, RecordId};
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::state::range::RangeEvaluator;
+use ringd_proto::etcdserverpb::RangeRequest;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
+use ringd_state_machine::mvcc::index::PinnedIndex;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::range::RangeEvaluator;
+use ringd_storage::pages::{PageAddress, RecordId};
 
 /// The result of trying to encode a short range.
 pub(in crate::api) enum ShortRange {

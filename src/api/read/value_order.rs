@@ -6,9 +6,9 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::read::walk::with_row;
 use crate::limits::API_WALK_ROWS;
-use crate::mvcc::record::KeyValueView;
-use crate::reactor::serve;
-use crate::state::range::{RangeResultKey, ResponseFieldSelection};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::state::range::{RangeResultKey, ResponseFieldSelection};
 
 /// For each key-value, its rank when sorted by value, as big-endian bytes. Equal values get equal ranks.
 pub(super) async fn ranks(cx: &Context, rows: &[RangeResultKey]) -> Result<Vec<[u8; 8]>, TaskExit> {

@@ -6,10 +6,10 @@ use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::records::Records;
 use crate::api::read::rows::KeyValueBatch;
 use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::reactor::serve;
-use crate::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
 use std::collections::VecDeque;
 use std::rc::Rc;
 

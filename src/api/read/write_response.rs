@@ -12,13 +12,15 @@ use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::value_order;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
-use crate::mvcc::index::KeyIndexReader;
-use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
-use crate::proto::wire::{EncodedResponseHeader, put_varint};
-use crate::reactor::serve;
-use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
-use crate::state::range::{RangeEvaluator, RangeResultKey, ResponseFieldSelection};
+use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
+use ringd_proto::wire::{EncodedResponseHeader, put_varint};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::index::KeyIndexReader;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::outcome::{
+    ApplyResponse, DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome,
+};
+use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey, ResponseFieldSelection};
 
 /// Tag of `PutResponse.prev_kv`.
 const PREV_KV: u8 = KVS;

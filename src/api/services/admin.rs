@@ -1,11 +1,11 @@
 //! The service `ringdpb.Admin`: calls that etcd does not have.
 
 use crate::api::core::Context;
-use crate::grpc::Status;
-use crate::log_core::mailbox::profile::MemberRole;
-use crate::log_core::mailbox::rpc;
-use crate::proto::ringdpb::{self, MemberRolesRequest, MemberRolesResponse, member_role::Role};
-use crate::state::members::Member;
+use ringd_engine::log_core::mailbox::profile::MemberRole;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::ringdpb::{self, MemberRolesRequest, MemberRolesResponse, member_role::Role};
+use ringd_rpc::grpc::Status;
+use ringd_state_machine::state::members::Member;
 
 pub(super) async fn member_roles(cx: &Context, _: MemberRolesRequest) -> Result<MemberRolesResponse, Status> {
     let status = cx.query(rpc::Status {}).await?;

@@ -4,24 +4,24 @@ use crate::api::core::{ApiCore, Caller, Context, ScanTurn, TaskExit, TaskPriorit
 use crate::api::error;
 use crate::api::method::{Method, Permission};
 use crate::api::read::memory::ScanKind;
-use crate::grpc::Status;
 use crate::limits::backup::{
     API_SNAPSHOT_BYTES_PER_SECOND, API_SNAPSHOT_JSON_PART_BYTES, API_SNAPSHOT_PART_BYTES, BACKUP_YIELD_AFTER,
 };
-use crate::log_core::mailbox::rpc;
-use crate::mvcc::removed::RemovedRecords;
-use crate::net::Net;
-use crate::pages::Root;
 use crate::peers::snapshots::{SnapshotReadError, SnapshotSender};
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use crate::reactor::serve::{self, Either, PageFileReader};
-use crate::state::backend::EtcdDbExporter;
-use crate::state::version::storage_version;
-use crate::state_table::Operation;
 use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Buf, Bytes};
 use prost::Message;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
+use ringd_runtime::reactor::serve::{self, Either, PageFileReader};
+use ringd_state_machine::mvcc::removed::RemovedRecords;
+use ringd_state_machine::state::backend::EtcdDbExporter;
+use ringd_state_machine::state::version::storage_version;
+use ringd_state_machine::state_table::Operation;
+use ringd_storage::pages::Root;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 

@@ -5,20 +5,20 @@ use crate::api::method::Method;
 use crate::api::peers::forward::ForwardedRequest;
 use crate::api::peers::profiles;
 use crate::api::peers::task_context::PeerTaskContext;
-use crate::config::urls::strict_url;
-use crate::grpc::{Code, Status};
 use crate::limits::MEMBER_PROBE_TIMEOUT;
-use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
-use crate::log_core::mailbox::rpc;
 use crate::peers::transport::PeerRequest;
-use crate::proto::etcdserverpb::{
+use ringd_config::urls::strict_url;
+use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::etcdserverpb::{
     Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse, ResponseHeader,
 };
-use crate::reactor::serve;
-use crate::state::identity;
-use crate::state::members::Member;
+use ringd_rpc::grpc::{Code, Status};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::identity;
+use ringd_state_machine::state::members::Member;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Probes the other members and returns those that respond. Connection state is not enough before a membership change:

@@ -1,12 +1,12 @@
 //! `Maintenance.Defragment`.
 
 use crate::api::core::Context;
-use crate::grpc::{Code, Status};
 use crate::limits::backup::{DEFRAGMENT_COMPACTION_POLL, DEFRAGMENT_COMPACTION_WAIT};
-use crate::log_core::mailbox::rpc;
-use crate::pages::DefragmentationError;
-use crate::proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
-use crate::reactor::serve;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
+use ringd_rpc::grpc::{Code, Status};
+use ringd_runtime::reactor::serve;
+use ringd_storage::pages::DefragmentationError;
 use std::time::{Duration, Instant};
 
 /// Erases what is compacted from the page file, and shrinks the file to about the size of its contents. The member

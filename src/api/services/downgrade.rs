@@ -9,14 +9,14 @@
 use crate::api::core::Context;
 use crate::api::method::Permission;
 use crate::api::peers::versions;
-use crate::grpc::{Code, Status};
-use crate::log_core::mailbox::messages::Status as MemberStatus;
-use crate::log_core::mailbox::rpc;
-use crate::proto::etcdserverpb::{
+use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, InternalRaftRequest, downgrade_request::DowngradeAction,
 };
-use crate::proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
-use crate::state::version::MinorVersion;
+use ringd_proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use ringd_rpc::grpc::{Code, Status};
+use ringd_state_machine::state::version::MinorVersion;
 
 /// A parsed `DowngradeRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ async fn end_hold(cx: &Context, status: &MemberStatus) -> Result<(), Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::members::DowngradeInfo;
+    use ringd_state_machine::state::members::DowngradeInfo;
 
     fn command(action: DowngradeAction, version: &str) -> Result<DowngradeCommand, Status> {
         let request = DowngradeRequest {

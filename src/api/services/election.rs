@@ -4,16 +4,16 @@ use super::wait_queue::{LockWaitQueue, LockWaiterKey, first_kv, revision, unknow
 use crate::api::core::{ApiCore, Caller, Context, TaskExit, TaskPriority};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::Status;
-use crate::net::Net;
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
-use crate::proto::mvccpb::{KeyValue, event::EventType};
-use crate::proto::v3electionpb::{
+use bytes::Bytes;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
+use ringd_proto::mvccpb::{KeyValue, event::EventType};
+use ringd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use bytes::Bytes;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
 use std::convert::Infallible;
 
 pub(super) async fn campaign(cx: &Context, request: CampaignRequest) -> Result<CampaignResponse, Status> {

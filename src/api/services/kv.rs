@@ -6,19 +6,19 @@ use crate::api::error;
 use crate::api::read::buffered::{self, AppliedWrite};
 use crate::api::read::short_range::serve_range;
 use crate::api::read::{point, write_response};
-use crate::grpc::Status;
 use crate::limits::SPARE_TXN_OPERATIONS_MAX;
-use crate::log_core::mailbox::rpc::AppliedProposal;
-use crate::net::Net;
-use crate::proto::depth::{decode_hot, decode_txn, decode_txn_reusing};
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
+use ringd_proto::depth::{decode_hot, decode_txn, decode_txn_reusing};
+use ringd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
-use crate::proto::wire::EncodedResponseHeader;
-use crate::state::delta::GuardedPut;
-use crate::state::outcome::{ApplyResponse, PutOutcome};
-use crate::state::{authz, quota, validate};
-use bytes::Bytes;
+use ringd_proto::wire::EncodedResponseHeader;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
+use ringd_state_machine::state::delta::GuardedPut;
+use ringd_state_machine::state::outcome::{ApplyResponse, PutOutcome};
+use ringd_state_machine::state::{authz, quota, validate};
 
 /// Protobuf field numbers of `InternalRaftRequest`.
 const PUT: u32 = 4;

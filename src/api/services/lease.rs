@@ -5,25 +5,25 @@ use crate::api::encode::encode;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::peers::forward::ForwardedRequest;
-use crate::grpc::Status;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
-use crate::log_core::mailbox::messages::Request;
-use crate::log_core::mailbox::rpc;
-use crate::net::{Connections, Net};
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use prost::Message;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
-use crate::reactor::serve;
-use crate::state::lease::{DelegatedRenewer, TimeToLive};
-use crate::state::outcome::ApplyResponse;
-use crate::state::quota;
-use crate::state::standby::StandbyError;
-use crate::state_table::Operation;
-use bytes::Bytes;
-use prost::Message;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::{Connections, Net};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::lease::{DelegatedRenewer, TimeToLive};
+use ringd_state_machine::state::outcome::ApplyResponse;
+use ringd_state_machine::state::quota;
+use ringd_state_machine::state::standby::StandbyError;
+use ringd_state_machine::state_table::Operation;
 
 pub(super) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // Like etcd, picks a random positive id. A collision is rejected by apply, and is as unlikely as in etcd.

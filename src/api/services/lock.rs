@@ -3,10 +3,10 @@
 use super::wait_queue::{LockWaitQueue, first_kv};
 use crate::api::core::Context;
 use crate::api::method::Method;
-use crate::grpc::Status;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
-use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
+use ringd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use ringd_rpc::grpc::Status;
 
 pub(super) async fn lock(cx: &Context, request: LockRequest) -> Result<LockResponse, Status> {
     let queue = LockWaitQueue::new(cx, request.name);

@@ -3,21 +3,21 @@
 use crate::api::core::{ApiCore, Caller, Context};
 use crate::api::error;
 use crate::api::method::{Method, Permission};
-use crate::grpc::{Code, Status};
-use crate::log_core::mailbox::messages::Status as MemberStatus;
-use crate::log_core::mailbox::rpc;
-use crate::net::Net;
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use prost::Message;
+use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, InternalRaftRequest, StatusRequest,
     StatusResponse,
 };
-use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
-use crate::state::outcome::ApplyResponse;
-use crate::state::version::storage_version;
-use bytes::Bytes;
-use prost::Message;
+use ringd_proto::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
+use ringd_rpc::grpc::{Code, Status};
+use ringd_runtime::net::Net;
+use ringd_state_machine::state::outcome::ApplyResponse;
+use ringd_state_machine::state::version::storage_version;
 
 /// Formats an alarm as Go prints the message, omitting zero fields. (Go separates fields by one or two spaces,
 /// depending on the build.)

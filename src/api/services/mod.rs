@@ -22,12 +22,12 @@ use super::core::{ApiCore, Caller, PendingRead, RaftWaitProgress, RequestHandler
 use super::method::{Method, methods};
 use super::read::{buffered, long_range, point, preload};
 use super::{error, hash, http};
-use crate::grpc::Status;
-use crate::http::http1;
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, Propose, ReadIndex, Renew};
-use crate::net::{HttpExchangeId, Net};
 use bytes::Bytes;
+use ringd_engine::log_core::mailbox::messages::Reply;
+use ringd_engine::log_core::mailbox::rpc::{self, AppliedProposal, Propose, ReadIndex, Renew};
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::http1;
+use ringd_runtime::net::{HttpExchangeId, Net};
 
 /// The implementation of [`RequestHandlers`] that routes to all gRPC services and HTTP endpoints.
 pub struct ApiRouter;

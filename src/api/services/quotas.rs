@@ -3,18 +3,18 @@
 use crate::api::core::Context;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::{Code, Status};
-use crate::limits::quotas::QUOTA_LIST_PREFIXES_MAX;
-use crate::log_core::mailbox::messages::QuotaQuery;
-use crate::log_core::mailbox::rpc;
-use crate::proto::etcdserverpb::ResponseHeader;
-use crate::proto::keys::printable;
-use crate::proto::ringdpb::{
+use crate::limits::QUOTA_LIST_PREFIXES_MAX;
+use bytes::Bytes;
+use ringd_engine::log_core::mailbox::messages::QuotaQuery;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::etcdserverpb::ResponseHeader;
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{
     Quota, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaSetRequest,
     QuotaSetResponse,
 };
-use crate::state::prefix_quotas::{self, Pattern, QuotaChangeError};
-use bytes::Bytes;
+use ringd_rpc::grpc::{Code, Status};
+use ringd_state_machine::state::prefix_quotas::{self, Pattern, QuotaChangeError};
 
 fn refusal(error: impl Into<QuotaChangeError>) -> Status {
     error::status(&error.into().into())

@@ -4,18 +4,18 @@ use super::lease::keep_alive_flow;
 use crate::api::core::{ApiCore, Caller};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::{Code, Status};
-use crate::net::Net;
-use crate::proto::depth::decode;
-use crate::proto::files::{self, ProtoFileDescriptor};
-use crate::proto::reflection::server_reflection_request::MessageRequest;
-use crate::proto::reflection::server_reflection_response::MessageResponse;
-use crate::proto::reflection::{
+use bytes::Bytes;
+use prost::Message;
+use ringd_proto::depth::decode;
+use ringd_proto::files::{self, ProtoFileDescriptor};
+use ringd_proto::reflection::server_reflection_request::MessageRequest;
+use ringd_proto::reflection::server_reflection_response::MessageResponse;
+use ringd_proto::reflection::{
     ErrorResponse, ExtensionNumberResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,
     ServerReflectionResponse, ServiceResponse,
 };
-use bytes::Bytes;
-use prost::Message;
+use ringd_rpc::grpc::{Code, Status};
+use ringd_runtime::net::Net;
 use std::collections::BTreeSet;
 
 pub(super) fn info(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {

@@ -3,19 +3,18 @@
 use crate::api::core::Context;
 use crate::api::error;
 use crate::api::method::Permission;
-use crate::grpc::Status;
-use crate::limits::standby::{
-    STANDBY_BATCH_BYTES, STANDBY_BATCH_OVERHEAD_BYTES, STANDBY_ORDER_POLL, STANDBY_ORDER_WAIT,
-};
-use crate::log_core::mailbox::messages::StandbyReport;
-use crate::log_core::mailbox::rpc;
-use crate::proto::ringdpb::{
+use crate::limits::{STANDBY_BATCH_OVERHEAD_BYTES, STANDBY_ORDER_POLL, STANDBY_ORDER_WAIT};
+use ringd_engine::limits::STANDBY_BATCH_BYTES;
+use ringd_engine::log_core::mailbox::messages::StandbyReport;
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::ringdpb::{
     AccountsExportRequest, AccountsExportResponse, StandbyAppendRequest, StandbyAppendResponse, StandbyChangeRequest,
     StandbyChangeResponse, StandbyStatusRequest, StandbyStatusResponse,
 };
-use crate::reactor::serve;
-use crate::state::outcome::ApplyResponse;
-use crate::state::standby::{self, StandbyError};
+use ringd_rpc::grpc::Status;
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::outcome::ApplyResponse;
+use ringd_state_machine::state::standby::{self, StandbyError};
 use std::time::Instant;
 
 /// A linearizable read of the log core's report.

@@ -9,21 +9,21 @@
 use crate::api::core::{ApiCore, Context};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::{Code, Status};
-use crate::net::{InProcessGrpcClient, InProcessGrpcStream};
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use prost::Message;
+use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use ringd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::response_op::Response;
+use ringd_proto::etcdserverpb::watch_request::RequestUnion;
+use ringd_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
     RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use crate::proto::mvccpb::{KeyValue, event::EventType};
-use crate::state::StateError;
-use bytes::Bytes;
-use prost::Message;
+use ringd_proto::mvccpb::{KeyValue, event::EventType};
+use ringd_rpc::grpc::{Code, Status};
+use ringd_runtime::net::{InProcessGrpcClient, InProcessGrpcStream};
+use ringd_state_machine::state::StateError;
 
 /// TTL of the lease that is granted for a caller without one. It is never renewed.
 const LEASE_TTL_S: i64 = 60;

@@ -4,7 +4,7 @@
 //! released: a counter that vanished and returned would break Prometheus' rates.
 
 use super::cell::Cell;
-use crate::limits::diagnostics::{METRICS_PREFIXES_MAX, PREFIX_BYTES_MAX};
+use crate::limits::{METRICS_PREFIXES_MAX, PREFIX_BYTES_MAX};
 use hashbrown::HashMap;
 use std::sync::{Arc, OnceLock};
 

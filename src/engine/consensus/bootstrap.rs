@@ -5,9 +5,9 @@ use super::convert::{from_wal, to_wal, wal_state};
 use super::position::EntryIndexAndTerm;
 use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
 use super::storage::LogStorage;
-use crate::io::disk::Disk;
-use crate::wal;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
+use ringd_base::io::disk::Disk;
+use ringd_storage::wal;
 use std::path::Path;
 
 /// The voters before any entry is applied: those added by the log's leading entries of term 1.

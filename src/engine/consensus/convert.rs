@@ -1,7 +1,7 @@
 //! Conversions between raft-rs's types and the WAL's records.
 
-use crate::wal;
 use raft::eraftpb::{Entry, HardState};
+use ringd_storage::wal;
 
 /// raftpb's `ConfChangeType` numbers. raft-rs uses a different number for adding a learner and has none for updates.
 pub mod kind {

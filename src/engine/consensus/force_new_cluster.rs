@@ -9,11 +9,11 @@
 use super::bootstrap::initial_conf_state;
 use super::convert::kind;
 use super::start::{AppliedState, ReplicaError, make_durable};
-use crate::io::disk::Disk;
-use crate::wal::{self, RecoveredWal};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
+use ringd_base::io::disk::Disk;
+use ringd_storage::wal::{self, RecoveredWal};
 use std::collections::BTreeSet;
 
 /// Makes this member the only member. The change is durable on return.

@@ -1,7 +1,7 @@
 //! Histograms of the WAL's group commits: fsync latency and batch size.
 
-use crate::metrics::{Histogram, exponential};
-use crate::wal::PersistedBatch;
+use ringd_base::metrics::{Histogram, exponential};
+use ringd_storage::wal::PersistedBatch;
 use std::time::Duration;
 
 /// etcd's buckets for disk latency: 1 ms to 8.192 s.

@@ -20,11 +20,11 @@ mod tests;
 
 use super::position::EntryIndexAndTerm;
 use super::storage::{LogStorage, RetainedEntries};
-use crate::injected_bug::is_injected;
 use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
+use ringd_base::injected_bug::is_injected;
 use slow_votes::VoteGrace;
 use std::collections::VecDeque;
 

@@ -2,9 +2,9 @@
 
 use super::convert::from_wal;
 use super::node::Node;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome};
-use crate::wal;
 use raft::eraftpb::Entry;
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome};
+use ringd_storage::wal;
 
 /// Reads entries from the WAL for lagging followers, one index range at a time.
 pub(super) struct WalReader {

@@ -16,10 +16,10 @@ use super::node::{Node, Options, has_quorum_without};
 use super::position::EntryIndexAndTerm;
 use super::read_back::WalReader;
 use super::storage::RetainedEntries;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome};
 use crate::limits::LOG_WRITE_SLOW;
-use crate::wal;
 use raft::eraftpb::{ConfState, HardState};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome};
+use ringd_storage::wal;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
@@ -333,10 +333,10 @@ fn recover<D: Disk>(
 mod tests {
     use super::super::node::ProposeOutcome;
     use super::*;
-    use crate::io::faulty::FaultyDisk;
-    use crate::io::memory::MemoryDisk;
     use bytes::Bytes;
     use raft::eraftpb::EntryType;
+    use ringd_base::io::faulty::FaultyDisk;
+    use ringd_base::io::memory::MemoryDisk;
 
     const IDENTITY: Identity = Identity {
         cluster_id: 0xc,
@@ -416,7 +416,7 @@ mod tests {
     }
 
     fn make_directories(disk: &mut impl Disk) {
-        use crate::io::disk::Operation::{CreateDirectory, SyncDirectory};
+        use ringd_base::io::disk::Operation::{CreateDirectory, SyncDirectory};
         for (parent, path) in [("/", "/data"), ("/data", "/data/member")] {
             disk.call(CreateDirectory { path: path.into() }).unwrap();
             disk.call(SyncDirectory { path: parent.into() }).unwrap();

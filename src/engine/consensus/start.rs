@@ -1,11 +1,11 @@
 //! A replica's startup inputs, options and errors.
 
 use super::position::EntryIndexAndTerm;
-use crate::io::corruption::WAL_REMEDY;
-use crate::io::disk::{Disk, DiskError};
-use crate::wal;
 use bytes::Bytes;
 use raft::eraftpb::ConfState;
+use ringd_base::io::corruption::WAL_REMEDY;
+use ringd_base::io::disk::{Disk, DiskError};
+use ringd_storage::wal;
 use std::time::Duration;
 
 /// The IDs that identify a member.

@@ -8,9 +8,9 @@
 use super::on_disk_entries::OnDiskEntries;
 use super::position::EntryIndexAndTerm;
 use crate::limits::LOG_ENTRIES_CAPACITY;
-use crate::proto::delta::expanded_length;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+use ringd_proto::delta::expanded_length;
 use std::cell::Cell;
 use std::collections::VecDeque;
 

@@ -2,15 +2,14 @@
 
 use super::error::{ConversionError, failed};
 use super::files::Files;
-use crate::config::cluster::CONVERSION_DIRECTORY;
-use crate::io::buffer::ALIGNMENT;
-use crate::io::file_system::FileSystem;
-use crate::limits::WAL_SEGMENT_BYTES;
 use crate::limits::conversion::SPACE_MARGIN_BYTES;
 use crate::log_core::boot::directory::{GUARD_BYTES, GUARD_FILE, PAGE_FILE, is_guard_content};
-use crate::reactor::disk::OsFileSystem;
-use crate::wal::SegmentName;
-use crate::wal::offline::is_created_by_ringd;
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_base::io::file_system::FileSystem;
+use ringd_config::cluster::CONVERSION_DIRECTORY;
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
+use ringd_storage::wal::SegmentName;
+use ringd_storage::wal::offline::is_created_by_ringd;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,14 +27,11 @@ pub struct SnapAndWalDirs {
 }
 
 impl SnapAndWalDirs {
-    pub fn new(data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
-        SnapAndWalDirs::on(Arc::new(OsFileSystem), data_directory, wal_directory)
-    }
-
-    /// Like `new`, on any file system.
-    pub fn on(system: Arc<dyn FileSystem>, data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
+    pub fn new(system: impl FileSystem + 'static, data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
         SnapAndWalDirs {
-            files: Files { system },
+            files: Files {
+                system: Arc::new(system),
+            },
             data: data_directory.to_path_buf(),
             snap: data_directory.join("member").join("snap"),
             wal: wal_directory.to_path_buf(),

@@ -1,10 +1,10 @@
 //! Errors of etcd data imports and exports.
 
-use crate::bbolt::ReadError;
-use crate::io::disk::DiskError;
 use crate::log_core::boot::BootError;
-use crate::state::backend::EtcdDbImportError;
-use crate::state::version::MinorVersion;
+use ringd_base::io::disk::DiskError;
+use ringd_state_machine::state::backend::EtcdDbImportError;
+use ringd_state_machine::state::version::MinorVersion;
+use ringd_storage::bbolt::ReadError;
 use std::io;
 use std::path::{Path, PathBuf};
 

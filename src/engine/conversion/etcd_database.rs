@@ -2,10 +2,10 @@
 
 use super::error::{ConversionError, invalid};
 use super::files::{Files, unless_absent};
-use crate::bbolt::{self, Bucket, FileByteSource, ValueOrBucket};
-use crate::state::backend::{EtcdDbImportError, Row, names};
-use crate::state::members::Member;
-use crate::state::version::MinorVersion;
+use ringd_state_machine::state::backend::{EtcdDbImportError, Row, names};
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::version::MinorVersion;
+use ringd_storage::bbolt::{self, Bucket, FileByteSource, ValueOrBucket};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

@@ -4,16 +4,16 @@ use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use super::etcd_database::EtcdDatabase;
 use super::membership_log::published_attributes;
-use crate::auth;
-use crate::bbolt::FileByteSource;
-use crate::limits::WAL_SEGMENT_BYTES;
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::entry::decode_entry;
-use crate::state::legacy;
-use crate::wal::offline::{SegmentEnd, SegmentReader};
-use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot, WalRecordPayload};
 use bytes::Bytes;
 use raft::eraftpb::EntryType;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_state_machine::auth;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::legacy;
+use ringd_storage::bbolt::FileByteSource;
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
+use ringd_storage::wal::offline::{SegmentEnd, SegmentReader};
+use ringd_storage::wal::{Entry, HardState, Metadata, SegmentName, Snapshot, WalRecordPayload};
 use std::path::{Path, PathBuf};
 
 /// etcd's WAL, as seen from a database's applied index.

@@ -9,21 +9,23 @@ use super::snapshot_file;
 use super::switch::{ImportExportSummary, ImportOrExport, convert};
 use crate::consensus::bootstrap::continues;
 use crate::consensus::replica::ReplicaError;
-use crate::injected_bug::is_injected;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskOpOutcome, Operation};
 use crate::limits::conversion::{EXPORT_CACHE_BYTES, EXPORT_STEP_RECORDS};
-use crate::limits::pages::{OPERATIONS, READ_AHEAD};
+use crate::log_core::boot::directory::INSTALLING_FILE;
 use crate::log_core::boot::directory::{PAGE_FILE, make_guard, open_tracker, stored_states};
 use crate::log_core::boot::{BootError, applied, read_state};
-use crate::pages::{Options, PageAddress, PageCache, PageStore, ReadFailure, RecordId, StoredKeyVersion, TreeId};
-use crate::peers::snapshot_receiver::INSTALLING_FILE;
-use crate::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, names};
-use crate::state::members::Members;
-use crate::state::version::MinorVersion;
-use crate::state::{State, replay};
-use crate::state_table::{self, MemberState};
-use crate::wal;
+use ringd_base::injected_bug::is_injected;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskOpOutcome, Operation};
+use ringd_state_machine::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, names};
+use ringd_state_machine::state::members::Members;
+use ringd_state_machine::state::version::MinorVersion;
+use ringd_state_machine::state::{State, replay};
+use ringd_state_machine::state_table::{self, MemberState};
+use ringd_storage::limits::pages::{OPERATIONS, READ_AHEAD};
+use ringd_storage::pages::{
+    Options, PageAddress, PageCache, PageStore, ReadFailure, RecordId, StoredKeyVersion, TreeId,
+};
+use ringd_storage::wal;
 use std::io::Write;
 use std::path::Path;
 

@@ -1,11 +1,11 @@
 //! Blocking file operations on the disk interface, with errors that name the path.
 
 use super::error::{ConversionError, failed};
-use crate::bbolt::FileByteSource;
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
-use crate::io::file_system::{FileStatus, FileSystem};
 use crate::limits::conversion::WRITE_BYTES;
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_base::io::file_system::{FileStatus, FileSystem};
+use ringd_storage::bbolt::FileByteSource;
 use std::io::{self, Read, Write};
 use std::mem;
 use std::path::Path;

@@ -15,13 +15,13 @@ use super::page_file::{self, EtcdImportInputs};
 use super::raft_log::RaftLog;
 use super::switch::{ImportExportSummary, ImportOrExport, convert};
 use super::{origin, snapshot_file};
-use crate::io::file_system::FileLock;
 use crate::limits::conversion::LOCK_RETRY_INTERVAL;
 use crate::log_core::boot::directory::PAGE_FILE;
-use crate::pages::CompressionOptions;
-use crate::state::legacy::V2Store;
-use crate::state::version::{MIN_STORAGE_VERSION, MinorVersion};
-use crate::wal::{SegmentName, Snapshot};
+use ringd_base::io::file_system::FileLock;
+use ringd_state_machine::state::legacy::V2Store;
+use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
+use ringd_storage::pages::CompressionOptions;
+use ringd_storage::wal::{SegmentName, Snapshot};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 

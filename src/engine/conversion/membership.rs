@@ -14,10 +14,10 @@
 
 use super::etcd_database::EtcdDatabaseMetadata;
 use super::membership_log::{self, ReplayedMembership};
-use crate::state::legacy::V2Store;
-use crate::state::members::Member;
-use crate::state::version::MinorVersion;
-use crate::wal::{ConfState, Entry};
+use ringd_state_machine::state::legacy::V2Store;
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::version::MinorVersion;
+use ringd_storage::wal::{ConfState, Entry};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first storage version at which etcd builds raft's configuration from the `members` bucket.

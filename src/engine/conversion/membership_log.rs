@@ -12,14 +12,14 @@
 use super::etcd_database::EtcdDatabaseMetadata;
 use crate::consensus::convert::kind;
 use crate::limits::conversion::MEMBERSHIP_CANDIDATES_MAX;
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::proto::membershippb::ClusterMemberAttrSetRequest;
-use crate::state::entry::decode_entry;
-use crate::state::legacy::V2Store;
-use crate::state::members::Member;
-use crate::wal::{ConfState, Entry};
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_proto::membershippb::ClusterMemberAttrSetRequest;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::legacy::V2Store;
+use ringd_state_machine::state::members::Member;
+use ringd_storage::wal::{ConfState, Entry};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,8 @@
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use crate::limits::conversion::JSON_FILE_BYTES_MAX;
-use crate::state::version::MinorVersion;
+use ringd_base::io::file_system::FileSystem;
+use ringd_state_machine::state::version::MinorVersion;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -19,8 +20,11 @@ struct EtcdImportMarker {
 }
 
 /// The cluster version at which the member in `data_directory` was imported from etcd, or `None` if it was not.
-pub fn imported_from(data_directory: &Path) -> Result<Option<MinorVersion>, ConversionError> {
-    let SnapAndWalDirs { files, snap, .. } = SnapAndWalDirs::new(data_directory, data_directory);
+pub fn imported_from(
+    system: impl FileSystem + 'static,
+    data_directory: &Path,
+) -> Result<Option<MinorVersion>, ConversionError> {
+    let SnapAndWalDirs { files, snap, .. } = SnapAndWalDirs::new(system, data_directory, data_directory);
     let path = snap.join(IMPORTED_FILE);
     let Some(text) = files.read(&path, JSON_FILE_BYTES_MAX)? else {
         return Ok(None);

@@ -6,14 +6,14 @@
 
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, failed};
-use crate::io::buffer::ALIGNMENT;
-use crate::limits::WAL_SEGMENT_BYTES;
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::entry::decode_entry;
-use crate::state::version::MinorVersion;
-use crate::wal::offline::SegmentWriter;
-use crate::wal::{Entry, HardState, Metadata, SegmentName, Snapshot};
 use raft::eraftpb::EntryType;
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::version::MinorVersion;
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
+use ringd_storage::wal::offline::SegmentWriter;
+use ringd_storage::wal::{Entry, HardState, Metadata, SegmentName, Snapshot};
 use std::io;
 
 /// A member's raft state from its database's applied index on.

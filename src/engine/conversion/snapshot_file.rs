@@ -4,10 +4,10 @@
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use crate::limits::conversion::SNAPSHOT_FILE_BYTES_MAX;
-use crate::state::legacy::{self, V2Store};
-use crate::state::members::Members;
-use crate::wal::{ConfState, Snapshot};
 use prost::Message;
+use ringd_state_machine::state::legacy::{self, V2Store};
+use ringd_state_machine::state::members::Members;
+use ringd_storage::wal::{ConfState, Snapshot};
 use std::path::{Path, PathBuf};
 
 /// `snappb.Snapshot`.

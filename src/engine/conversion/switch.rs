@@ -17,10 +17,10 @@
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use super::files::unless_absent;
-use crate::config::cluster::CONVERSION_DIRECTORY;
 use crate::limits::conversion::JSON_FILE_BYTES_MAX;
 use crate::log_core::boot::directory::{GUARD_FILE, PAGE_FILE};
-use crate::wal::Metadata;
+use ringd_config::cluster::CONVERSION_DIRECTORY;
+use ringd_storage::wal::Metadata;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

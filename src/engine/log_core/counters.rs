@@ -1,9 +1,9 @@
 //! The log core's counters for the metrics. Other threads get a copy in the `Status` reply.
 
 use crate::consensus::group_commit::{WalGroupCommitStats, disk_times};
-use crate::metrics::{Histogram, exponential};
-use crate::proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};
-use crate::state::outcome::{ApplyResponse, Outcome, TxnOperationOutcome, TxnOutcome};
+use ringd_base::metrics::{Histogram, exponential};
+use ringd_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op};
+use ringd_state_machine::state::outcome::{ApplyResponse, Outcome, TxnOperationOutcome, TxnOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -237,9 +237,9 @@ impl RaftLoopCounters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::DeleteRangeRequest;
-    use crate::state::StateError;
-    use crate::state::outcome::{DeleteOutcome, PutOutcome};
+    use ringd_proto::etcdserverpb::DeleteRangeRequest;
+    use ringd_state_machine::state::StateError;
+    use ringd_state_machine::state::outcome::{DeleteOutcome, PutOutcome};
 
     fn put(prev_kv: bool) -> PutRequest {
         PutRequest {

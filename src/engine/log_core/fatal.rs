@@ -1,9 +1,9 @@
 //! Errors that stop the log core.
 
 use crate::consensus::start::ReplicaError;
-use crate::io::corruption::REMEDY;
-use crate::mvcc::revision::Revision;
-use crate::pages::{FatalStoreError, ReadFailure};
+use ringd_base::io::corruption::REMEDY;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_storage::pages::{FatalStoreError, ReadFailure};
 
 /// Why the log core stops. The process exits, except where a variant restarts it. No acknowledged write is lost.
 #[derive(Debug, thiserror::Error)]
@@ -61,14 +61,14 @@ pub enum RepairRestart {
 pub enum PageFileLoadError {
     /// A page is corrupt.
     #[error("failed to load a key-value from the page file: {0}; {remedy}", remedy = REMEDY)]
-    Corrupt(crate::pages::Corrupt),
+    Corrupt(ringd_storage::pages::Corrupt),
     /// A page can't be read.
     #[error("failed to read the page file at byte offset {offset}: {source}")]
     Disk {
         /// The page's byte offset.
         offset: u64,
         /// The I/O error.
-        source: crate::io::disk::DiskError,
+        source: ringd_base::io::disk::DiskError,
     },
     /// The key index refers to a revision that the page store does not have.
     #[error("the key-value at {0:?} is in the key index but missing from the page file")]

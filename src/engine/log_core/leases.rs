@@ -8,11 +8,11 @@ use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use crate::consensus::node::Node;
 use crate::limits::{LEASE_CHECKPOINTS_PER_TURN, LEASE_REVOKES_PER_TURN};
-use crate::proto::etcdserverpb::{
+use ringd_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
-use crate::state::State;
-use crate::state::lease::{LeaseRenewalResult, Lessor};
+use ringd_state_machine::state::State;
+use ringd_state_machine::state::lease::{LeaseRenewalResult, Lessor};
 use std::sync::Arc;
 use std::time::Duration;
 

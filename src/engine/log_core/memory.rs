@@ -1,11 +1,12 @@
 //! The memory limits and usage of the raft log, the state machine and their caches.
 
-use crate::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES, RESERVE_WRITES_BYTES_MAX};
+use crate::limits::pages::RESERVE_WRITES_BYTES_MAX;
 use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, CHECKPOINT_QUOTA_MARGIN, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
     RAFT_CATCHUP_BYTES_MAX, RAFT_UNAPPLIED_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
-use crate::pages::CacheUsage;
+use ringd_storage::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES};
+use ringd_storage::pages::CacheUsage;
 
 /// The memory budget is divided into this many parts.
 pub const BUDGET_PARTS: u64 = 32;

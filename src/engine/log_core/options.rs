@@ -1,11 +1,11 @@
 //! The log core's configuration.
 
 use super::memory::MemoryLimits;
-use crate::config::membership::MembershipConfig;
-use crate::config::value_deltas::ValueDeltas;
-use crate::config::values::{AutoCompaction, CompactionPace};
 use crate::limits::PROPOSAL_TIMEOUT;
-use crate::state::features::FeatureSet;
+use ringd_config::membership::MembershipConfig;
+use ringd_config::value_deltas::ValueDeltas;
+use ringd_config::values::{AutoCompaction, CompactionPace};
+use ringd_state_machine::state::features::FeatureSet;
 use std::time::Duration;
 
 /// Options of the log core, fixed at startup.

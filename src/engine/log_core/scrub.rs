@@ -4,9 +4,9 @@
 //! returns. The log core may run in between. A pass belongs to one log core: drop it when that is replaced.
 
 use super::mailbox::scrub::{RewritableCorruption, ScrubTargets};
-use crate::io::disk::DiskError;
-use crate::pages::{Corrupt, PageScrubStep, PageScrubber};
-use crate::wal::{self, WalScrubStep, WalScrubber};
+use ringd_base::io::disk::DiskError;
+use ringd_storage::pages::{Corrupt, PageScrubStep, PageScrubber};
+use ringd_storage::wal::{self, WalScrubStep, WalScrubber};
 use std::ops::Range;
 use std::path::PathBuf;
 

@@ -1,16 +1,15 @@
 //! Messages between the peer transport and the log core.
 
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::mvcc::removed::RemovedRecords;
-use crate::mvcc::watch::ProgressHintMessage;
-use crate::pages::Root;
-use crate::state::features::FeatureSet;
-use crate::state::members::Member;
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use ringd_state_machine::mvcc::removed::RemovedRecords;
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
+use ringd_state_machine::state::features::FeatureSet;
+use ringd_state_machine::state::members::Member;
+use ringd_storage::pages::Root;
 
-/// A received snapshot, imported into a durable page file named
-/// [`RECEIVED_FILE`](super::snapshot_receiver::RECEIVED_FILE).
+/// A received snapshot, imported into a durable page file named `RECEIVED_FILE`.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
     /// The `MsgSnap` that preceded the snapshot's data.
@@ -89,8 +88,7 @@ pub enum VersionReply {
 pub enum SnapshotInstallDecision {
     /// The member already has the snapshot's state, so the received page file is discarded.
     AlreadyApplied,
-    /// Durably rename the received page file to [`INSTALLING_FILE`](super::snapshot_receiver::INSTALLING_FILE), and
-    /// report the result to the log core.
+    /// Durably rename the received page file to `INSTALLING_FILE`, and report the result to the log core.
     Install,
 }
 

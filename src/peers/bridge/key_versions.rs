@@ -3,9 +3,9 @@
 use super::LogCoreLink;
 use crate::limits::repair::KEY_VERSIONS_TIMEOUT;
 use crate::peers::key_versions::{REQUEST_LINE, decode_reply, encode_query};
-use crate::peers::messages::{TransportEvent, VersionQuery};
 use crate::peers::transport::native::SourceMember;
 use crate::peers::transport::{PeerClient, PeerRequest};
+use ringd_engine::peer_protocol::messages::{TransportEvent, VersionQuery};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,15 +1,15 @@
 //! Pulls a native snapshot from the first source that delivers one, and resumes after interruptions.
 
 use super::file::{NativeReceiveError, NativeReceiver, SnapshotRequirements, discard_partial};
-use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::SNAPSHOT_WRITE_BYTES;
 use crate::limits::snapshots::{RECEIVED_PARTS_MAX, RETRY_PAUSE, SOURCE_PATIENCE};
 use crate::peers::snapshots::disk;
 use crate::peers::transport::native::{FetchRequest, PageStreamHead, SourceMember, TransferProgress};
 use crate::peers::transport::{IncomingPageStream, LocalFuture, PageRequestError, Transport};
-use crate::reactor::disk::ThreadPoolDisk;
-use crate::reactor::serve;
 use bytes::Bytes;
+use ringd_engine::consensus::position::EntryIndexAndTerm;
+use ringd_runtime::reactor::disk::ThreadPoolDisk;
+use ringd_runtime::reactor::serve;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -45,7 +45,7 @@ impl From<NativeReceiveError> for FetchError {
     }
 }
 
-/// A snapshot that is complete and durable as [`RECEIVED_FILE`](crate::peers::snapshot_receiver::RECEIVED_FILE).
+/// A snapshot that is complete and durable as [`RECEIVED_FILE`](ringd_engine::log_core::boot::directory::RECEIVED_FILE).
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedSnapshot {
     pub position: EntryIndexAndTerm,

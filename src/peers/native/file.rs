@@ -4,19 +4,20 @@
 //! and never trusted: whoever opens it again verifies it like a stream, and resumes after the valid part. It becomes
 //! [`RECEIVED_FILE`] when it is complete, and is then installed like any other snapshot (safety rules 9 and 36).
 
-use crate::consensus::position::EntryIndexAndTerm;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::SNAPSHOT_WRITE_BYTES;
-use crate::limits::pages::{MEMBERSHIP_MAX_BYTES, PAGE_BYTES};
 use crate::limits::snapshots::DICTIONARIES_EXCESS_PERCENT;
-use crate::pages::{
+use crate::peers::snapshot_receiver::{discard, remove};
+use crate::peers::transport::native::PageStreamHead;
+use bytes::Bytes;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
+use ringd_engine::consensus::position::EntryIndexAndTerm;
+use ringd_engine::log_core::boot::directory::{PARTIAL_FILE, RECEIVED_FILE};
+use ringd_storage::limits::pages::{MEMBERSHIP_MAX_BYTES, PAGE_BYTES};
+use ringd_storage::pages::{
     self, CompressionOptions, FORMAT_PLAIN, FatalStoreError, InvalidPageStream, PageStore, PageStreamPosition,
     PageStreamVerifier, VerifiedPageStream,
 };
-use crate::peers::snapshot_receiver::{PARTIAL_FILE, RECEIVED_FILE, discard, remove};
-use crate::peers::transport::native::PageStreamHead;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -215,7 +216,7 @@ impl NativeReceiver {
         };
         requirements.check(&head)?;
         let fields = stream.fields();
-        let has_term = (1..=crate::limits::transport::POSITION_MAX).contains(&fields.term);
+        let has_term = (1..=ringd_engine::limits::POSITION_MAX).contains(&fields.term);
         if fields.applied_index != head.index || stream.format() != head.format || !has_term {
             return invalid("its meta page is not the announced one");
         }

@@ -5,12 +5,12 @@
 //! limits of safety rule 8 apply as to any reader.
 
 use crate::limits::snapshots::{RESUME_TIME, SENT_PIN_TIME, STREAM_READS};
-use crate::pages::{MergedPageRead, PageStreamExporter, PageStreamStep, ReadFailure};
-use crate::peers::messages::StoredCheckpoint;
 use crate::peers::transport::native::{FetchRequest, PageStreamHead};
 use crate::peers::transport::{LocalFuture, SnapshotSource};
-use crate::reactor::serve::{self, PageFileReader};
 use bytes::Bytes;
+use ringd_engine::peer_protocol::messages::StoredCheckpoint;
+use ringd_runtime::reactor::serve::{self, PageFileReader};
+use ringd_storage::pages::{MergedPageRead, PageStreamExporter, PageStreamStep, ReadFailure};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;

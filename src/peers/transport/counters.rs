@@ -2,7 +2,7 @@
 
 use super::native::TransferProgress;
 use crate::limits::transport::COUNTED_PEERS_MAX;
-use crate::metrics::{Cell, SharedHistogram, exponential};
+use ringd_base::metrics::{Cell, SharedHistogram, exponential};
 use std::sync::OnceLock;
 
 /// etcd's histogram buckets for round-trip times: 100 µs to 3.3 s.

@@ -1,7 +1,7 @@
 //! The headers that identify a member in every peer request, and the compatibility check on them.
 
-use crate::state::features::FeatureSet;
-use crate::tls::TlsContext;
+use ringd_runtime::tls::TlsContext;
+use ringd_state_machine::state::features::FeatureSet;
 use std::fmt;
 use std::sync::Arc;
 

@@ -4,8 +4,9 @@
 //! from one of the offer's sources.
 
 use crate::limits::snapshots::SOURCES_MAX;
-use crate::limits::transport::{POSITION_MAX, URLS_MAX};
-use crate::pages::PageStreamPosition;
+use crate::limits::transport::URLS_MAX;
+use ringd_engine::limits::POSITION_MAX;
+use ringd_storage::pages::PageStreamPosition;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -5,7 +5,10 @@
 //! pipeline. Each channel has its own bounded queue, and messages that do not fit are dropped.
 
 use super::wire;
-use crate::limits::transport as limits;
+use crate::limits::transport::{
+    APPEND_BYTES, APPEND_QUEUE_BYTES, MESSAGE_QUEUE_BYTES, PIPELINE_QUEUE_BYTES, PIPELINE_QUEUE_MESSAGES,
+    STREAM_QUEUE_MESSAGES,
+};
 use raft::eraftpb::{Message, MessageType};
 use std::collections::VecDeque;
 
@@ -80,9 +83,9 @@ impl Default for PeerSendQueues {
     fn default() -> PeerSendQueues {
         PeerSendQueues {
             queues: [
-                BoundedSendQueue::new(limits::STREAM_QUEUE_MESSAGES, limits::APPEND_QUEUE_BYTES),
-                BoundedSendQueue::new(limits::STREAM_QUEUE_MESSAGES, limits::MESSAGE_QUEUE_BYTES),
-                BoundedSendQueue::new(limits::PIPELINE_QUEUE_MESSAGES, limits::PIPELINE_QUEUE_BYTES),
+                BoundedSendQueue::new(STREAM_QUEUE_MESSAGES, APPEND_QUEUE_BYTES),
+                BoundedSendQueue::new(STREAM_QUEUE_MESSAGES, MESSAGE_QUEUE_BYTES),
+                BoundedSendQueue::new(PIPELINE_QUEUE_MESSAGES, PIPELINE_QUEUE_BYTES),
             ],
             open: [false, false, true],
         }
@@ -134,7 +137,7 @@ impl PeerSendQueues {
 /// batches everything that it has for a follower into one message.
 pub fn split_append(mut message: Message) -> Vec<Message> {
     let is_append = message.msg_type() == MessageType::MsgAppend;
-    if !is_append || message.entries.iter().map(wire::entry_length).sum::<usize>() <= limits::APPEND_BYTES {
+    if !is_append || message.entries.iter().map(wire::entry_length).sum::<usize>() <= APPEND_BYTES {
         return vec![message];
     }
     let (mut parts, mut bytes) = (Vec::new(), 0);
@@ -142,7 +145,7 @@ pub fn split_append(mut message: Message) -> Vec<Message> {
     let mut part = message;
     for entry in entries {
         let length = wire::entry_length(&entry);
-        if bytes + length > limits::APPEND_BYTES && !part.entries.is_empty() {
+        if bytes + length > APPEND_BYTES && !part.entries.is_empty() {
             let last = &part.entries[part.entries.len() - 1];
             let next = Message {
                 index: last.index,
@@ -239,7 +242,7 @@ mod tests {
     #[test]
     fn queues_are_bounded_by_messages_and_bytes() {
         let mut outbox = PeerSendQueues::default();
-        for _ in 0..limits::PIPELINE_QUEUE_MESSAGES {
+        for _ in 0..PIPELINE_QUEUE_MESSAGES {
             outbox.push(message(MessageType::MsgHeartbeat, 0)).unwrap();
         }
         assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_none());
@@ -247,11 +250,11 @@ mod tests {
         assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_some());
         outbox.open(PeerChannelKind::Append);
         // A message larger than the byte limit is accepted by an empty queue.
-        let long = || message(MessageType::MsgAppend, limits::APPEND_QUEUE_BYTES);
+        let long = || message(MessageType::MsgAppend, APPEND_QUEUE_BYTES);
         outbox.push(long()).unwrap();
         assert!(outbox.push(message(MessageType::MsgAppend, 1)).is_none());
         let (_, length) = outbox.pop(PeerChannelKind::Append).unwrap();
-        assert!(length > limits::APPEND_QUEUE_BYTES);
+        assert!(length > APPEND_QUEUE_BYTES);
         outbox.push(message(MessageType::MsgAppend, 1)).unwrap();
         assert!(outbox.push(long()).is_none());
     }

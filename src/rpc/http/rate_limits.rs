@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::limits;
+use crate::limits::{HTTP_EMPTY_DATA, HTTP_IDLE_FRAMES, HTTP_PINGS, HTTP_RESETS, HTTP_SETTINGS, HTTP_WINDOW_UPDATES};
 
 /// A token bucket: a burst, refilled at a rate.
 #[derive(Clone, Copy, Debug)]
@@ -74,12 +74,12 @@ pub(crate) struct RateLimits {
 impl Default for RateLimits {
     fn default() -> Self {
         Self {
-            resets: TokenBucket::new(limits::HTTP_RESETS),
-            empty_data: TokenBucket::new(limits::HTTP_EMPTY_DATA),
-            settings: TokenBucket::new(limits::HTTP_SETTINGS),
-            pings: TokenBucket::new(limits::HTTP_PINGS),
-            window_updates: TokenBucket::new(limits::HTTP_WINDOW_UPDATES),
-            idle_frames: TokenBucket::new(limits::HTTP_IDLE_FRAMES),
+            resets: TokenBucket::new(HTTP_RESETS),
+            empty_data: TokenBucket::new(HTTP_EMPTY_DATA),
+            settings: TokenBucket::new(HTTP_SETTINGS),
+            pings: TokenBucket::new(HTTP_PINGS),
+            window_updates: TokenBucket::new(HTTP_WINDOW_UPDATES),
+            idle_frames: TokenBucket::new(HTTP_IDLE_FRAMES),
         }
     }
 }

@@ -4,9 +4,9 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use super::output::ZeroCopyPayloads;
-use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::HTTP_SHARED_BYTES_MIN;
 use bytes::{Buf, Bytes};
+use ringd_base::io::ordered_slab::OrderedSlab;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use super::flow::{ReceiveWindow, SendWindow};

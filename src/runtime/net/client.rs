@@ -5,10 +5,10 @@ use super::handler::RequestHandler;
 use super::ids::OriginatingClientRequest;
 use super::local::InProcessGrpcCall;
 use super::local_calls::InProcessResponsePart;
-use crate::grpc::Status;
-use crate::http::HeaderList;
 use bytes::Bytes;
 use prost::Message;
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::HeaderList;
 use std::marker::PhantomData;
 use std::time::Duration;
 

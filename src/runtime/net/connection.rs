@@ -4,8 +4,8 @@ use super::ids::ClientInfo;
 use super::memory::ClientBufferUsage;
 use super::plain::NonGrpcHttp2Requests;
 use super::protocol::ConnectionProtocol;
-use crate::grpc::CallId;
 use crate::reactor::serve::{Notify, SocketStream};
+use ringd_rpc::grpc::CallId;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -7,7 +7,8 @@ use super::local_events;
 use super::options::ConnectionOptions;
 use super::shutdown;
 use super::table::Net;
-use crate::limits::{self, tls::HANDSHAKE_TIMEOUT};
+use crate::limits::tls::HANDSHAKE_TIMEOUT;
+use crate::limits::{NET_TASK_EXIT_TIMEOUT, NET_TICK};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
 use crate::reactor::serve::{self, DoorbellWaiter, Notify, SocketStream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, TlsContext, common_name};
@@ -183,7 +184,7 @@ impl<H: RequestHandler> Connections<H> {
         });
         // Connection tasks exit once their sockets close. Wait for them, so that dropping the last `Connections` clone
         // drops the request handler and its mailboxes.
-        let until = Instant::now() + limits::NET_TASK_EXIT_TIMEOUT;
+        let until = Instant::now() + NET_TASK_EXIT_TIMEOUT;
         while Instant::now() < until && Rc::strong_count(&self.shared) > 1 {
             serve::sleep(Duration::from_millis(1)).await;
         }
@@ -327,7 +328,7 @@ async fn tls_handshake<H: RequestHandler>(
 /// Checks timeouts every `NET_TICK`, until the connections are dropped.
 async fn run_timer<H: RequestHandler>(shared: Weak<SharedConnectionState<H>>) {
     loop {
-        serve::sleep(limits::NET_TICK).await;
+        serve::sleep(NET_TICK).await;
         let Some(shared) = shared.upgrade() else { return };
         Connections { shared }.drive(|driver| {
             driver.on_timer();

@@ -9,11 +9,15 @@ use super::plain::NonGrpcRequestEvent;
 use super::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
 use super::stalled;
 use super::table::Net;
-use crate::grpc::{self, Code, Event, Status};
-use crate::http::{self, SniffedProtocol, http1};
-use crate::limits;
+use crate::limits::flow::UPLOAD_BYTES_MIN;
+use crate::limits::{
+    NET_COMPRESSED_BYTES_PER_EVENT, NET_EVENTS_PER_TURN, NET_FLUSH_BYTES, NET_LINGER, NET_SPARE_BYTES, NET_WAKE,
+};
 use crate::tls::{RevokedSerialNumbers, TlsContext};
 use bytes::Bytes;
+use ringd_rpc::grpc::{self, Code, Event, Status};
+use ringd_rpc::http::{self, SniffedProtocol, http1};
+use ringd_rpc::limits::HTTP_PREFACE_SECONDS;
 use std::io;
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -94,7 +98,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     fn defer_upload(&mut self, slot: usize) {
         let connection = &self.net.connections[slot];
         let bytes = connection.counted.requests;
-        if bytes >= limits::flow::UPLOAD_BYTES_MIN
+        if bytes >= UPLOAD_BYTES_MIN
             && !connection.has_backlog
             && matches!(connection.protocol, ConnectionProtocol::Grpc(_))
             && (self.handler).defers_upload(self.net.key_of(slot), bytes, self.net.now())
@@ -148,7 +152,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         }
         self.net.spent = 0;
         let mut count = 0;
-        while count + self.net.spent < limits::NET_EVENTS_PER_TURN && !self.net.connections[slot].paused {
+        while count + self.net.spent < NET_EVENTS_PER_TURN && !self.net.connections[slot].paused {
             if !self.next_event(slot) {
                 self.net.connections[slot].has_backlog = false;
                 return count > 0;
@@ -179,7 +183,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         let Some(event) = grpc.next_event() else {
             return false;
         };
-        self.net.spent += grpc.take_gzip_bytes() / limits::NET_COMPRESSED_BYTES_PER_EVENT;
+        self.net.spent += grpc.take_gzip_bytes() / NET_COMPRESSED_BYTES_PER_EVENT;
         self.dispatch(slot, event);
         true
     }
@@ -313,7 +317,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             connection.spare.clear();
             sent += written;
             let has_more_events = has_backlog && !is_input_backlog && !self.net.connections[slot].paused;
-            if sent >= limits::NET_FLUSH_BYTES || has_more_events {
+            if sent >= NET_FLUSH_BYTES || has_more_events {
                 self.net.mark(slot);
                 return SocketFlushOutcome::Again;
             }
@@ -368,7 +372,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         if side == Shutdown::Write {
             self.net
                 .lingering
-                .push((self.net.now() + limits::NET_LINGER, connection.stream));
+                .push((self.net.now() + NET_LINGER, connection.stream));
         }
     }
 
@@ -386,7 +390,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 .is_some_and(|writing| now >= writing.progressed + stall)
                 && !connection.protocol.has_endless();
             let silent = matches!(connection.protocol, ConnectionProtocol::Unknown(_))
-                && now >= connection.opened + Duration::from_secs(limits::HTTP_PREFACE_SECONDS);
+                && now >= connection.opened + Duration::from_secs(HTTP_PREFACE_SECONDS);
             // Under memory pressure, drop stalled partial requests to free memory for other clients.
             let request_stalled =
                 request_pressure && connection.counted.requests > 0 && now >= connection.received + stall;
@@ -566,7 +570,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     /// Wakes the calls that wait for response memory. Returns whether any was woken.
     pub(super) fn wake_waiting(&mut self) -> bool {
         let mut woken = false;
-        for _ in 0..limits::NET_WAKE.min(self.net.memory.waiting()) {
+        for _ in 0..NET_WAKE.min(self.net.memory.waiting()) {
             if self.net.memory.is_full() {
                 break;
             }
@@ -596,7 +600,7 @@ fn exchange(connection: ConnectionKey, number: u32) -> HttpExchangeId {
 
 /// Frees an output buffer that has grown large.
 fn shrunk(mut buffer: Vec<u8>) -> Vec<u8> {
-    if buffer.capacity() > limits::NET_SPARE_BYTES {
+    if buffer.capacity() > NET_SPARE_BYTES {
         buffer = Vec::new();
     }
     buffer

@@ -2,10 +2,10 @@
 
 use super::ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId};
 use super::table::Net;
-use crate::grpc::{Request, Status};
-use crate::http::http1;
 use crate::reactor::serve::SocketStream;
 use bytes::Bytes;
+use ringd_rpc::grpc::{Request, Status};
+use ringd_rpc::http::http1;
 use std::net::Shutdown;
 use std::time::Duration;
 

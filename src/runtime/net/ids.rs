@@ -1,6 +1,6 @@
 //! Identifiers of connections, gRPC calls and HTTP exchanges, and information about a connection's client.
 
-use crate::grpc::CallId;
+use ringd_rpc::grpc::CallId;
 use std::net::SocketAddr;
 use std::rc::Rc;
 

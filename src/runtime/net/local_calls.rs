@@ -3,11 +3,11 @@
 
 use super::ids::{Call, ConnectionKey, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
-use crate::grpc::Status;
-use crate::http::SendError;
-use crate::limits::HTTP_STREAM_QUEUE_BYTES;
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::SendError;
+use ringd_rpc::limits::HTTP_STREAM_QUEUE_BYTES;
 use slab::Slab;
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -4,11 +4,11 @@ use super::driver::ConnectionDriver;
 use super::handler::RequestHandler;
 use super::ids::{Call, ClientInfo, GrpcCallLocator, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
-use crate::grpc::{Code, Request, Status};
-use crate::http::HeaderList;
 use crate::limits::NET_LOCAL_CALLS;
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_rpc::grpc::{Code, Request, Status};
+use ringd_rpc::http::HeaderList;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -18,8 +18,9 @@
 //! of it, connections whose partial requests make no progress for the stall timeout are closed.
 
 use super::ids::Call;
-use crate::limits::{GRPC_ASSEMBLY_BYTES, HTTP_CONNECTION_QUEUE_BYTES, NET_BURST_BYTES, NET_BURST_RECEIVED_BYTES};
+use crate::limits::{NET_BURST_BYTES, NET_BURST_RECEIVED_BYTES};
 use crate::reactor::allocator::{self, WorkBurstEndDetector};
+use ringd_rpc::limits::{GRPC_ASSEMBLY_BYTES, HTTP_CONNECTION_QUEUE_BYTES};
 use rustc_hash::FxHashSet;
 use std::cell::Cell;
 use std::collections::VecDeque;

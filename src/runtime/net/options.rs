@@ -1,8 +1,8 @@
 //! Settings for client connections and their listeners.
 
-use crate::grpc;
-use crate::http;
 use crate::tls::Acceptor;
+use ringd_rpc::grpc;
+use ringd_rpc::http;
 use std::sync::Arc;
 
 /// The settings and limits for one serve core's connections.

@@ -1,10 +1,10 @@
 //! HTTP/2 requests that are not gRPC calls. The handler sees them like HTTP/1.1 requests.
 
-use crate::grpc::CallId;
-use crate::http::http1::{Request, ResponseError};
-use crate::http::{Connection, ErrorCode, Event, HeaderField, SendError};
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_rpc::grpc::CallId;
+use ringd_rpc::http::http1::{Request, ResponseError};
+use ringd_rpc::http::{Connection, ErrorCode, Event, HeaderField, SendError};
 use std::rc::Rc;
 
 /// The plain HTTP/2 (not gRPC) requests of one connection whose responses are not complete.

@@ -1,8 +1,8 @@
 //! A common interface over a connection's protocol state machines, for the driver.
 
-use crate::grpc;
-use crate::http::{ZeroCopyPayloads, http1};
 use crate::reactor::serve::Notify;
+use ringd_rpc::grpc;
+use ringd_rpc::http::{ZeroCopyPayloads, http1};
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Routes a gRPC call's response to an HTTP/2 stream or to an in-process caller.
 
 use super::local_calls::InProcessCallState;
-use crate::grpc::{self, CallId, Status};
-use crate::http::{ErrorCode, SendError};
 use bytes::Bytes;
+use ringd_rpc::grpc::{self, CallId, Status};
+use ringd_rpc::http::{ErrorCode, SendError};
 
 /// The destination of a call's response.
 pub(super) enum ResponseSink<'a> {

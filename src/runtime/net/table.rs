@@ -10,11 +10,11 @@ use super::options::ConnectionOptions;
 use super::plain::NonGrpcHttp2Requests;
 use super::protocol::ConnectionProtocol;
 use super::sink::ResponseSink;
-use crate::grpc::{self, Status};
-use crate::http::{ErrorCode, SendError};
-use crate::limits;
+use crate::limits::{NET_KEYS_PER_EVENT, NET_SHORT_MESSAGES_PART};
 use crate::reactor::serve::{Notify, SocketStream};
 use bytes::Bytes;
+use ringd_rpc::grpc::{self, Status};
+use ringd_rpc::http::{ErrorCode, SendError};
 use slab::Slab;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -245,10 +245,10 @@ impl Net {
 
     /// Counts visiting `keys` keys against the current connection's work budget, so that it yields to others sooner.
     pub fn charge_keys(&mut self, keys: usize) {
-        self.spent += keys / limits::NET_KEYS_PER_EVENT;
+        self.spent += keys / NET_KEYS_PER_EVENT;
     }
 
-    /// Discards further input of a call; see [`grpc::Connection::ignore_input`](crate::grpc::Connection).
+    /// Discards further input of a call; see [`grpc::Connection::ignore_input`](ringd_rpc::grpc::Connection).
     pub fn ignore_input(&mut self, call: Call) {
         let _ = self.sending(call, |to| {
             to.ignore_input();
@@ -339,7 +339,7 @@ impl Net {
 
     /// Whether responses take so much memory that producers should keep their messages short.
     pub fn prefers_short_messages(&self) -> bool {
-        self.memory.committed() > self.memory.limits().responses / limits::NET_SHORT_MESSAGES_PART
+        self.memory.committed() > self.memory.limits().responses / NET_SHORT_MESSAGES_PART
     }
 
     /// The bytes buffered for all clients: received but not dispatched, queued, or waiting to be sent.

@@ -9,7 +9,9 @@
 use super::activity::ThreadCpuClock;
 use super::mailbox::{self, SendError};
 use super::{Doorbell, ListenSocket, start};
-use crate::limits;
+use crate::limits::{
+    ACCEPT_WARNING_INTERVAL, ACCEPTED_QUEUE, DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR, LOAD_SAMPLE,
+};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -69,7 +71,7 @@ impl ConnectionTargetCore {
         doorbell: &Doorbell,
         acceptor: &Doorbell,
     ) -> (ConnectionTargetCore, AcceptedReceiver) {
-        let (sender, receiver) = mailbox::mailbox([limits::ACCEPTED_QUEUE], doorbell, acceptor);
+        let (sender, receiver) = mailbox::mailbox([ACCEPTED_QUEUE], doorbell, acceptor);
         let target = ConnectionTargetCore {
             clock,
             sender,
@@ -168,7 +170,7 @@ fn accept_until(
     while !control.stop.load(Ordering::Acquire) {
         let accepts_clients = control.accepts_clients.load(Ordering::Acquire);
         wait(listeners, doorbell, control, accepts_clients);
-        if sampled.elapsed() >= limits::LOAD_SAMPLE {
+        if sampled.elapsed() >= LOAD_SAMPLE {
             sample(&mut targets, sampled.elapsed());
             sampled = Instant::now();
         }
@@ -187,7 +189,7 @@ fn accept_until(
 /// The descriptor number at which connections are rejected, given the limit `max`. The kernel allocates the lowest free
 /// descriptor, so all lower ones are in use. Clients may not use the reserved descriptors, and peers only half of them.
 fn last_descriptor(placement: ConnectionPlacement, max: u64) -> u64 {
-    let reserved = limits::DESCRIPTORS_RESERVED.min(max / limits::DESCRIPTORS_RESERVED_DIVISOR);
+    let reserved = DESCRIPTORS_RESERVED.min(max / DESCRIPTORS_RESERVED_DIVISOR);
     max - match placement {
         ConnectionPlacement::LeastLoaded => reserved,
         ConnectionPlacement::FirstCore => reserved / 2,
@@ -241,7 +243,7 @@ fn accept_from(
     last: u64,
     warnings: &mut WarningRateLimiter,
 ) {
-    for _ in 0..limits::ACCEPTED_QUEUE {
+    for _ in 0..ACCEPTED_QUEUE {
         match listener.accept() {
             Ok(socket) if socket.as_raw_fd() as u64 >= last => {
                 if warnings.is_due(Instant::now()) {
@@ -283,9 +285,7 @@ struct WarningRateLimiter {
 
 impl WarningRateLimiter {
     fn is_due(&mut self, now: Instant) -> bool {
-        let is_due = self
-            .last
-            .is_none_or(|last| now >= last + limits::ACCEPT_WARNING_INTERVAL);
+        let is_due = self.last.is_none_or(|last| now >= last + ACCEPT_WARNING_INTERVAL);
         if is_due {
             self.last = Some(now);
         }

@@ -1,7 +1,7 @@
 //! Handles through which any thread can read the activity of a member's threads and the occupancy of their mailboxes.
 
 use super::mailbox::MailboxStatsProbe;
-use crate::metrics::Cell;
+use ringd_base::metrics::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,8 +7,8 @@
 use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;
 use super::{Doorbell, stall, start};
-use crate::io::disk::{Disk, DiskCompletion, Operation};
-use crate::limits;
+use crate::limits::{LOG_RING_ENTRIES, STALL_REPORT};
+use ringd_base::io::disk::{Disk, DiskCompletion, Operation};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -95,7 +95,7 @@ impl LogReactor {
             disk,
             turn_began: Instant::now(),
             disk_checked: Instant::now(),
-            disk_wait: stall::StalledWaitMonitor::new(limits::STALL_REPORT),
+            disk_wait: stall::StalledWaitMonitor::new(STALL_REPORT),
         })
     }
 
@@ -103,7 +103,7 @@ impl LogReactor {
     pub fn with_fallback(writer: DiskBackend, options: DiskOptions, doorbell: &Doorbell) -> io::Result<LogReactor> {
         LogReactor::new(writer, options, doorbell).or_else(|error| match writer {
             DiskBackend::Ring(_) => {
-                start::log_fallback("log", limits::LOG_RING_ENTRIES, error);
+                start::log_fallback("log", LOG_RING_ENTRIES, error);
                 LogReactor::new(DiskBackend::Threads, options, doorbell)
             }
             DiskBackend::Threads => Err(error),
@@ -145,7 +145,7 @@ impl LogReactor {
 
     /// Logs a stall warning for a slow disk operation still in flight. The disk logs it again on completion.
     fn check_disk(&mut self) {
-        if self.turn_began.duration_since(self.disk_checked) < limits::STALL_REPORT {
+        if self.turn_began.duration_since(self.disk_checked) < STALL_REPORT {
             return;
         }
         self.disk_checked = self.turn_began;
@@ -160,9 +160,9 @@ impl LogReactor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::buffer::AlignedBuffer;
-    use crate::io::disk::OpenMode;
     use crate::reactor::mailbox::mailbox;
+    use ringd_base::io::buffer::AlignedBuffer;
+    use ringd_base::io::disk::OpenMode;
     use std::thread;
 
     /// Neither the time before the first iteration nor back-to-back iterations count as one long iteration.

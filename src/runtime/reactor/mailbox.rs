@@ -9,7 +9,7 @@
 
 use super::doorbell::Doorbell;
 use super::spsc;
-use crate::metrics::Cell;
+use ringd_base::metrics::Cell;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};

@@ -12,7 +12,6 @@ mod spsc;
 pub mod accept;
 pub mod activity;
 pub mod allocator;
-pub mod cgroup;
 pub mod disk;
 pub mod huge_page;
 pub mod log;

@@ -6,8 +6,8 @@
 
 use super::Doorbell;
 use super::disk::{OpenFile, read_at};
-use crate::io::buffer::AlignedBuffer;
 use crate::limits::{READ_THREADS, READS_PER_THREAD};
+use ringd_base::io::buffer::AlignedBuffer;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -157,9 +157,9 @@ impl FileReaderThreadPool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::buffer::ALIGNMENT;
-    use crate::io::disk::OpenMode;
     use crate::reactor::disk::open;
+    use ringd_base::io::buffer::ALIGNMENT;
+    use ringd_base::io::disk::OpenMode;
     use std::time::Duration;
 
     /// Each read is either cancelled or reported with its own bytes, and the per-thread queues stay bounded.

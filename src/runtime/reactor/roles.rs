@@ -5,8 +5,8 @@
 //! CPUs, or if there are as many cores as CPUs. Otherwise no thread is pinned, because all members on a machine would
 //! choose the same first CPUs.
 
-use super::cgroup;
 use crate::limits::{CORES_DEFAULT_MAX, CORES_UNPINNED_MAX};
+use ringd_base::cgroup;
 use std::fmt;
 
 /// A set of CPUs.

@@ -1,6 +1,7 @@
 //! Listening sockets, bound as etcd binds them, and blocking dials.
 
-use crate::limits;
+use crate::limits::client::DIAL_STAGGER;
+use crate::limits::{ACCEPT_BACKLOG, TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_INTERVAL, TCP_KEEPALIVE_PROBES};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
@@ -90,7 +91,7 @@ impl ListenSocket {
         };
         bound
             .and_then(|socket| {
-                socket.listen(limits::ACCEPT_BACKLOG)?;
+                socket.listen(ACCEPT_BACKLOG)?;
                 socket.set_nonblocking(true)?;
                 Ok(socket)
             })
@@ -153,9 +154,9 @@ fn bind_one(address: SocketAddr, options: ListenOptions, only_v6: Option<bool>) 
     }
     // Accepted sockets inherit keepalive. A watch may be idle for days, and middleboxes drop idle connections.
     let keepalive = TcpKeepalive::new()
-        .with_time(limits::TCP_KEEPALIVE_IDLE)
-        .with_interval(limits::TCP_KEEPALIVE_INTERVAL)
-        .with_retries(limits::TCP_KEEPALIVE_PROBES);
+        .with_time(TCP_KEEPALIVE_IDLE)
+        .with_interval(TCP_KEEPALIVE_INTERVAL)
+        .with_retries(TCP_KEEPALIVE_PROBES);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.bind(&address.into())?;
     Ok(socket)
@@ -194,7 +195,7 @@ pub(super) fn start_connect(address: &SockAddr) -> io::Result<Socket> {
 
 /// The delay between two connection attempts that lets each of `count` addresses be tried within `timeout`.
 pub(super) fn stagger(timeout: Duration, count: usize) -> Duration {
-    limits::client::DIAL_STAGGER.min(timeout / count.max(1) as u32)
+    DIAL_STAGGER.min(timeout / count.max(1) as u32)
 }
 
 /// Connects to the first address that accepts, and returns a blocking socket. An unresponsive address does not delay
@@ -342,11 +343,8 @@ mod tests {
         };
         assert!(accepted.keepalive().unwrap());
         assert_eq!(accepted.tcp_keepalive_time().unwrap().as_secs(), 30, "same as etcd");
-        assert_eq!(
-            accepted.tcp_keepalive_interval().unwrap(),
-            limits::TCP_KEEPALIVE_INTERVAL
-        );
-        assert_eq!(accepted.tcp_keepalive_retries().unwrap(), limits::TCP_KEEPALIVE_PROBES);
+        assert_eq!(accepted.tcp_keepalive_interval().unwrap(), TCP_KEEPALIVE_INTERVAL);
+        assert_eq!(accepted.tcp_keepalive_retries().unwrap(), TCP_KEEPALIVE_PROBES);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Stall detection: any wait longer than `limits::STALL_REPORT` is logged with the name of the resource.
 
-use crate::limits;
+use crate::limits::{STALL_REPORT, STALL_REPORTS_PER_SECOND};
 use std::cell::Cell;
 use std::fmt::Display;
 use std::sync::OnceLock;
@@ -37,13 +37,13 @@ pub(super) fn now_ns() -> u64 {
 /// queue, disk operation or loop iteration.
 pub fn report(waited: Duration, resource: &dyn Display) {
     // Most waits are short, and need no clock reading.
-    if waited < limits::STALL_REPORT || since_resume(waited) < limits::STALL_REPORT {
+    if waited < STALL_REPORT || since_resume(waited) < STALL_REPORT {
         return;
     }
     let waited = since_resume(waited);
     REPORTED.fetch_add(1, Ordering::Relaxed);
     let (now, last) = (now_ns(), LAST_REPORT_NS.load(Ordering::Relaxed));
-    let interval_ns = 1_000_000_000 / limits::STALL_REPORTS_PER_SECOND;
+    let interval_ns = 1_000_000_000 / STALL_REPORTS_PER_SECOND;
     if last != 0 && now.saturating_sub(last) < interval_ns {
         return;
     }
@@ -120,8 +120,8 @@ mod tests {
     #[test]
     fn wait_at_the_limit_counts_as_a_stall() {
         let before = count();
-        report(limits::STALL_REPORT - Duration::from_millis(1), &"a quick disk");
-        report(limits::STALL_REPORT, &"a slow disk");
+        report(STALL_REPORT - Duration::from_millis(1), &"a quick disk");
+        report(STALL_REPORT, &"a slow disk");
         assert!(count() > before);
         assert!(now_ns() > 0);
     }

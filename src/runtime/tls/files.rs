@@ -1,11 +1,11 @@
 //! Reads certificate, key and CRL files leniently: PEM with surrounding text, DER, and text in other encodings.
 
 use super::certificate::Certificate;
-use crate::config::decode_text;
-use crate::config::security::FilePathWithFlag;
 use crate::limits::tls::{FILE_BYTES_MAX, FILE_SETTLED};
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use ringd_config::decode_text;
+use ringd_config::security::FilePathWithFlag;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use std::fmt::Display;
 use std::fs::{self, Metadata};

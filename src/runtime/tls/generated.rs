@@ -2,11 +2,11 @@
 
 use super::certificate::Certificate;
 use super::files::{LoadedTlsFile, TlsError};
-use crate::config::security::{FilePathWithFlag, KeyPair, SelfSignedCertificate};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
     PKCS_ECDSA_P521_SHA512, SanType,
 };
+use ringd_config::security::{FilePathWithFlag, KeyPair, SelfSignedCertificate};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

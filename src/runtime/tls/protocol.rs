@@ -1,6 +1,6 @@
 //! The enabled TLS versions and cipher suites.
 
-use crate::config::security::{TlsProtocolSettings, TlsVersion};
+use ringd_config::security::{TlsProtocolSettings, TlsVersion};
 use rustls::SupportedProtocolVersion;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};

@@ -8,7 +8,7 @@ use super::reload::ReloadableFileValue;
 use super::resumption::{EarliestCertificateExpiry, ServerSessionStore};
 use super::verifier::CertificateVerifier;
 use super::{generated, protocol, sni};
-use crate::config::security::{AllowedNames, KeyPair, TlsSettings};
+use ringd_config::security::{AllowedNames, KeyPair, TlsSettings};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};

@@ -2,11 +2,11 @@
 //! etcd's in `tests/blackbox/etcd/certificates.rs`.
 
 use super::*;
-use crate::config::{Config, parse};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair,
     KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
+use ringd_config::{Config, parse};
 use rustls::{ClientConnection, ServerConnection};
 use std::fs;
 use std::path::Path;

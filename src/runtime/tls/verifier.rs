@@ -8,7 +8,7 @@ use super::material::RevokedSerialNumbers;
 use super::rejection::{VerifyError, certificate_error};
 use super::resumption::EarliestCertificateExpiry;
 use super::sni::unmasked;
-use crate::config::security::AllowedNames;
+use ringd_config::security::AllowedNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

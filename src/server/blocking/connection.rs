@@ -1,9 +1,9 @@
 //! Blocking connections with a deadline, not for the threads that serve clients.
 
-use crate::config::values::NetAddress;
-use crate::reactor::lookup;
-use crate::reactor::socket::connect_any;
-use crate::tls::TlsContext;
+use ringd_config::values::NetAddress;
+use ringd_runtime::reactor::lookup;
+use ringd_runtime::reactor::socket::connect_any;
+use ringd_runtime::tls::TlsContext;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};

@@ -1,9 +1,9 @@
 //! A blocking HTTP GET on its own connection, for querying other members at startup.
 
 use super::connection::Connection;
-use crate::config::values::NetAddress;
-use crate::http::http1::client::{ResponseEvent, ResponseHead, ResponseParser};
-use crate::tls::TlsContext;
+use ringd_config::values::NetAddress;
+use ringd_rpc::http::http1::client::{ResponseEvent, ResponseHead, ResponseParser};
+use ringd_runtime::tls::TlsContext;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 

@@ -4,13 +4,13 @@
 //! the initial frame size and flow control window of any server.
 
 use super::connection::Connection;
-use crate::config::values::NetAddress;
-use crate::http::HeaderList;
-use crate::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
-use crate::http::hpack::Decoder;
 use crate::limits::client::{UNARY_HEADER_BYTES_MAX, UNARY_REQUEST_BYTES_MAX, UNARY_RESPONSE_BYTES_MAX};
-use crate::tls::TlsContext;
 use prost::Message;
+use ringd_config::values::NetAddress;
+use ringd_rpc::http::HeaderList;
+use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
+use ringd_rpc::http::hpack::Decoder;
+use ringd_runtime::tls::TlsContext;
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
@@ -285,7 +285,7 @@ fn literal(out: &mut Vec<u8>, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
+    use ringd_proto::etcdserverpb::{RangeRequest, RangeResponse};
     use std::net::TcpListener;
 
     const TIMEOUTS: CallTimeouts = CallTimeouts {

@@ -8,19 +8,19 @@ use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::tokens::Tokens;
 use super::{Principal, ROOT};
-use crate::limits::auth::SIMPLE_TOKEN_TTL;
-use crate::limits::pages::KEY_MAX_BYTES;
-use crate::proto::authpb::{self, Permission, Role};
-use crate::proto::etcdserverpb::{
-    AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
-    InternalAuthenticateRequest, InternalRaftRequest,
-};
-use crate::proto::interval::RangeEnd;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use prost::Message;
+use ringd_config::limits::SIMPLE_TOKEN_TTL;
+use ringd_proto::authpb::{self, Permission, Role};
+use ringd_proto::etcdserverpb::{
+    AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
+    InternalAuthenticateRequest, InternalRaftRequest,
+};
+use ringd_proto::interval::RangeEnd;
+use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! A set of key ranges, such as those that a user may read.
 
 use super::search_tree::KeyIntervalTree;
-use crate::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
 
 /// A set of keys: the union of some key intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

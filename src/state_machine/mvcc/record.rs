@@ -4,9 +4,9 @@
 //! (fields in number order, zero values left out), so that HashKV equals etcd's for equal history. A tombstone's
 //! stored value holds the key alone.
 
-use crate::pages::{BorrowedKeyVersion, KeyVersionHeader};
-use crate::proto::wire::{put_varint, take_bytes, take_varint, varint_length};
 use bytes::BufMut;
+use ringd_proto::wire::{put_varint, take_bytes, take_varint, varint_length};
+use ringd_storage::pages::{BorrowedKeyVersion, KeyVersionHeader};
 
 /// The fields of an `mvccpb.KeyValue`, borrowed from its encoded bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -146,6 +146,26 @@ fn put_integer(out: &mut impl BufMut, tag: u8, value: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
+    use prost::Message;
+    use ringd_proto::mvccpb;
+
+    #[test]
+    fn record_encoding_matches_prost() {
+        let kv = mvccpb::KeyValue {
+            key: Bytes::from_static(b"key"),
+            create_revision: 2,
+            mod_revision: i64::MAX,
+            version: 77,
+            value: Bytes::from_static(b"value"),
+            lease: -3,
+        };
+        let bytes = kv.encode_to_vec();
+        let view = KeyValueView::decode(&bytes).unwrap();
+        let mut ours = Vec::new();
+        view.encode(&mut ours);
+        assert_eq!(ours, bytes);
+    }
 
     #[test]
     fn encodes_in_field_order_and_omits_zeroes() {

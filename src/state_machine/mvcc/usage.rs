@@ -1,10 +1,11 @@
 //! Sums records by key prefix, in bounded memory. Serves the `Usage` call and `ringctl usage` on files.
 
-use crate::limits::diagnostics::{PREFIX_DEPTH_MAX, USAGE_KEY_BYTES_MAX, USAGE_KEYS_MAX, USAGE_PREFIXES_MAX};
-use crate::metrics::{HeavyHitters, WeightedTableRow};
-use crate::proto::keys::{prefixes, truncated};
-use crate::proto::ringdpb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
+use crate::limits::{USAGE_KEY_BYTES_MAX, USAGE_KEYS_MAX, USAGE_PREFIXES_MAX};
 use bytes::Bytes;
+use ringd_base::limits::PREFIX_DEPTH_MAX;
+use ringd_base::metrics::{HeavyHitters, WeightedTableRow};
+use ringd_proto::keys::{prefixes, truncated};
+use ringd_proto::ringdpb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
 
 /// The approximate size of a stored record without its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 32;
@@ -34,9 +35,13 @@ pub enum InvalidKeyUsageRequest {
     Separator(usize),
 }
 
-impl WeightedTableRow for PrefixUsage {
+/// A prefix's usage, ranked by its stored bytes.
+#[derive(Debug, Default)]
+struct PrefixRow(PrefixUsage);
+
+impl WeightedTableRow for PrefixRow {
     fn weight(&self) -> u64 {
-        self.stored_bytes
+        self.0.stored_bytes
     }
 }
 
@@ -46,7 +51,7 @@ pub struct KeyspaceUsageTotals {
     separator: u8,
     root: PrefixUsage,
     /// Usage by key prefix. A prefix never outweighs its parent, so evicting the smallest leaves no orphan prefix.
-    below_root: HeavyHitters<PrefixUsage>,
+    below_root: HeavyHitters<PrefixRow>,
     has_evicted: bool,
     largest: TopKeysByUsage,
     most_rewritten: TopKeysByUsage,
@@ -102,7 +107,7 @@ impl KeyspaceUsageTotals {
         count(&mut self.root);
         self.has_evicted |= self.below_root.reserve(self.depth, drop);
         for prefix in prefixes(key, self.root.prefix.len(), self.separator).take(self.depth) {
-            let usage = self.below_root.row(prefix);
+            let PrefixRow(usage) = self.below_root.row(prefix);
             usage.partial |= self.has_evicted && usage.stored_bytes == 0;
             count(usage);
         }
@@ -116,7 +121,7 @@ impl KeyspaceUsageTotals {
 
     /// Builds the storage usage response, without its header and the database's sizes.
     pub fn finish(self) -> UsageResponse {
-        let named = self.below_root.iter().map(|(prefix, usage)| PrefixUsage {
+        let named = self.below_root.iter().map(|(prefix, PrefixRow(usage))| PrefixUsage {
             prefix: Bytes::copy_from_slice(prefix),
             ..usage.clone()
         });

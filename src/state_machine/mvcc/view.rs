@@ -3,8 +3,8 @@
 use super::revision::Revision;
 use super::window::EventWindowSnapshot;
 use crate::auth::Permissions;
-use crate::pages::Root;
 use crate::state_table::ClusterRole;
+use ringd_storage::pages::Root;
 use std::sync::Arc;
 
 /// An immutable snapshot of the store. Each clone pins its in-memory event blocks and its page store pages.

@@ -1,7 +1,7 @@
 //! Active alarms. They are replicated, so that every member rejects the same requests.
 
-use crate::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use prost::Message;
+use ringd_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The raised alarms, ordered by type and then by member ID.

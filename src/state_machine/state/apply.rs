@@ -4,10 +4,6 @@ use crate::auth::AuthError;
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
-use crate::proto::etcdserverpb::{
-    AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    TxnRequest,
-};
 use crate::state::State;
 use crate::state::authz;
 use crate::state::compare::TxnRangeCompareEvaluator;
@@ -20,6 +16,10 @@ use crate::state::read::Records;
 use crate::state::run::txn::{PendingTxn, TxnCompareKeyValues};
 use crate::state::run::{PartlyAppliedEntry, PendingApplyWork, RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{
+    AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+    TxnRequest,
+};
 use smallvec::SmallVec;
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Connects the quotas by prefix to apply: the entry that changes them, and the checks of writes.
 
-use crate::proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, PutRequest};
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::features::StoredFeature;
 use crate::state::plan::{InheritedPutFields, TxnStep, value_of};
 use crate::state::prefix_quotas::{PlannedWrite, QuotaChangeError, QuotaCount};
+use ringd_proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, PutRequest};
 
 impl State {
     /// Applies a change of the quotas at `index`. The keys of a new quota remain to be counted.

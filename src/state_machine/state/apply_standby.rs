@@ -2,16 +2,16 @@
 
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use crate::mvcc::revision::Revision;
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest, InternalStandbyRequest};
-use crate::proto::ringdpb::standby_change_request::Action;
-use crate::proto::ringdpb::{Fence, ReplicatedChanges, StandbyAppendRequest, StandbyChangeRequest, StandbySource};
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::features::StoredFeature;
 use crate::state::run::replicated::PendingChanges;
 use crate::state::standby::{ChangesCheck, StandbyError, covers, normalize_prefixes};
 use crate::state_table::ClusterRole;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest, InternalStandbyRequest};
+use ringd_proto::ringdpb::standby_change_request::Action;
+use ringd_proto::ringdpb::{Fence, ReplicatedChanges, StandbyAppendRequest, StandbyChangeRequest, StandbySource};
 use std::time::Duration;
 
 impl State {

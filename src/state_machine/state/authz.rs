@@ -3,10 +3,10 @@
 //! These checks must reject exactly what etcd rejects at apply time, because all members have to agree.
 
 use crate::auth::{AuthError, Principal};
-use crate::proto::etcdserverpb::{
+use crate::state::lease::Lessor;
+use ringd_proto::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
-use crate::state::lease::Lessor;
 
 type AuthzResult = Result<(), AuthError>;
 

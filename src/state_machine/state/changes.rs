@@ -5,16 +5,12 @@
 //! state of a standby cluster. The revision, applied index and term are in the page store's own commit fields.
 
 use crate::auth::{AccountChange, Accounts};
-use crate::io::corruption::REMEDY;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::index::{self, IndexRebuildBatch, IndexWriter, KeyIndexTree, NEWEST};
 use crate::mvcc::removed::RemovedRecords;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::window::{EventWindow, EventWindowSnapshot};
-use crate::pages::{Root, TreeId};
-use crate::proto::etcdserverpb::AlarmMember;
-use crate::proto::leasepb;
 use crate::state::State;
 use crate::state::alarm::Alarms;
 use crate::state::backend::decode_marker;
@@ -29,6 +25,10 @@ use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::read::for_each;
 use crate::state::standby::StandbyTracker;
 use prost::Message;
+use ringd_base::io::corruption::REMEDY;
+use ringd_proto::etcdserverpb::AlarmMember;
+use ringd_proto::leasepb;
+use ringd_storage::pages::{Root, TreeId};
 use std::ops::ControlFlow;
 
 /// A put or delete of one key in a metadata tree of the page store, such as the leases or members.

@@ -14,9 +14,9 @@ use crate::mvcc::compactions::Compaction as Applied;
 use crate::mvcc::index::ResumeKey;
 use crate::mvcc::removed::{RemovedRecords, RemovedRecordsBuilder};
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::PREFETCH_BATCH;
 use crate::state::State;
 use crate::state::error::StateError;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
 use std::collections::VecDeque;
 
 /// The main revision of a store's first write.

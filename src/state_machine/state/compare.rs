@@ -7,15 +7,15 @@ use crate::limits::{APPLY_SLICE_COST, INDEX_SLICE_ENTRIES};
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
+use crate::state::error::StateError;
+use crate::state::read::{Records, for_each};
+use bytes::Bytes;
+use ringd_proto::etcdserverpb::{
     Compare, TxnRequest,
     compare::{CompareResult, CompareTarget, TargetUnion},
     request_op::Request,
 };
-use crate::proto::interval::RangeEnd;
-use crate::state::error::StateError;
-use crate::state::read::{Records, for_each};
-use bytes::Bytes;
+use ringd_proto::interval::RangeEnd;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::ControlFlow;

@@ -5,23 +5,24 @@
 //! no compaction removes. If it does not, the value is never used, and zeros take its place. Either way the state
 //! machine gets an ordinary entry of the original length, so permissions, quotas and alarms see no difference.
 
-use crate::io::crc::crc32c;
 use crate::limits::deltas::{
-    DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_EXPANDED_BYTES_MAX, DELTA_RANDOM_DISTINCT_BYTES,
-    DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS, DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
+    DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_RANDOM_DISTINCT_BYTES, DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS,
+    DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
 };
-use crate::limits::pages::DECODE_PREFETCH_LINES;
 use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::revision::Revision;
-use crate::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
-use crate::pages::prefetch::prefetch_bytes;
-use crate::proto::delta::DeltaEntry;
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest};
-use crate::proto::wire::{put_varint, take_bytes};
 use crate::state::entry::decode_entry;
 use bytes::{Bytes, BytesMut};
+use ringd_base::io::crc::crc32c;
+use ringd_proto::delta::DeltaEntry;
+use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest};
+use ringd_proto::limits::DELTA_EXPANDED_BYTES_MAX;
+use ringd_proto::wire::{put_varint, take_bytes};
+use ringd_storage::limits::pages::DECODE_PREFETCH_LINES;
+use ringd_storage::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
+use ringd_storage::pages::prefetch::prefetch_bytes;
 use std::ops::Range;
 
 /// The position of a guarded put's key and value in its encoding.
@@ -256,7 +257,7 @@ pub fn fuzz(input: &[u8]) {
             let Ok(entry) = decoder.expand(&delta, base) else {
                 continue;
             };
-            assert!(entry.len() <= crate::proto::delta::expanded_length(data));
+            assert!(entry.len() <= ringd_proto::delta::expanded_length(data));
             let is_unused = base.is_none() && delta.base_revision != 0;
             assert!(is_unused || crc32c(&entry[delta.value()]) == delta.checksum);
         }
@@ -272,5 +273,7 @@ pub fn fuzz(input: &[u8]) {
     }
 }
 
+#[cfg(any(test, feature = "testing"))]
+pub mod fixtures;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -1,11 +1,11 @@
 //! Decodes the request in a log entry.
 
-use crate::proto::depth::{self, DecodeError};
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::proto::plain;
 use crate::state::legacy::V2Request;
 use bytes::Bytes;
 use prost::Message;
+use ringd_proto::depth::{self, DecodeError};
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_proto::plain;
 
 /// Decodes in place, because the type is too large to move cheaply. Also accepts the v2 API requests that etcd 3.5
 /// members write. One that concerns only the v2 store leaves the request empty, so that applying it changes nothing.

@@ -5,9 +5,9 @@
 
 use crate::auth::AuthError;
 use crate::mvcc::revision::Revision;
-use crate::proto::depth::DecodeError;
 use crate::state::prefix_quotas::{QuotaChangeError, QuotaExceeded};
 use crate::state::standby::StandbyError;
+use ringd_proto::depth::DecodeError;
 
 /// Why a request failed. The same request on the same state fails the same way on every member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! Cluster features: behaviour that etcd or an older ringd would not understand.
 
-use crate::config::value_deltas::ValueDeltas;
+use ringd_config::value_deltas::ValueDeltas;
 use serde::{Deserialize, Serialize};
 
 /// A cluster feature.

@@ -4,7 +4,6 @@
 
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
-use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 use crate::state::apply_quotas::planned_writes;
 use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
@@ -13,6 +12,7 @@ use crate::state::plan::{TxnStep, value_of};
 use crate::state::prefix_quotas::PlannedWrite;
 use crate::state::read::Records;
 use crate::state::{State, quota};
+use ringd_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 
 struct RecentRecords(EventWindowSnapshot);
 

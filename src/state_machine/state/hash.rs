@@ -5,14 +5,14 @@
 //! If such a compaction would keep nothing, it includes everything that the last actual compaction kept.
 //! Every compaction keeps the bump marker.
 
-use crate::io::crc::crc32c_append;
 use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::{KeyIndexReader, ResumeKey};
 use crate::mvcc::marker::PendingMarker;
 use crate::mvcc::revision::Revision;
-use crate::proto::interval::RangeEnd;
 use crate::state::error::StateError;
 use crate::state::range::ReadableRevisions;
+use ringd_base::io::crc::crc32c_append;
+use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// The bucket that holds the history.

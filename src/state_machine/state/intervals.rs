@@ -6,8 +6,8 @@
 //! deletes of earlier siblings; its deletes only affect what follows. As in etcd, a delete's `range_end` is compared as
 //! plain bytes, so an open-ended delete (`range_end` is one zero byte) contains no key here and conflicts with no put.
 
-use crate::proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use crate::state::error::StateError;
+use ringd_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Fails if a branch of the transaction writes a key twice.
@@ -147,9 +147,9 @@ impl<'a> KeyIntervalSet<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use bytes::Bytes;
     use proptest::prelude::*;
+    use ringd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use std::collections::HashSet;
 
     fn bytes(text: &str) -> Bytes {

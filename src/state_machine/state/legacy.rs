@@ -2,10 +2,10 @@
 //! raft snapshot, and 3.5 publishes member attributes and the cluster version with v2 API requests. ringd has no v2
 //! store, and skips all other v2 requests.
 
-use crate::proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
-use crate::proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
-use crate::proto::wire::{take_bytes, take_varint};
 use crate::state::members::{Member, Members, json};
+use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use ringd_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use ringd_proto::wire::{take_bytes, take_varint};
 use serde::Deserialize;
 use serde_json::{Map, Value, json as object};
 use std::collections::{BTreeMap, BTreeSet};

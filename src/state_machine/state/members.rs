@@ -2,11 +2,11 @@
 //!
 //! raft owns the voter configuration. This module holds the attributes that members publish and clients see.
 
-use crate::proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use crate::state::backend::names::REMOVED;
 use crate::state::error::StateError;
 use crate::state::features::{FeatureSet, StoredFeature};
 use crate::state::identity::member_id;
+use ringd_proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -279,7 +279,7 @@ impl Members {
         Ok(())
     }
 
-    pub(crate) fn restore_version(&mut self, value: &[u8]) -> Result<(), &'static str> {
+    pub fn restore_version(&mut self, value: &[u8]) -> Result<(), &'static str> {
         let version = std::str::from_utf8(value).ok();
         let version = version.filter(|version| parse_version(version).is_some());
         self.version = Some(version.ok_or("an invalid cluster version")?.into());
@@ -325,7 +325,7 @@ pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Parses `major.minor.patch`, ignoring a suffix that starts with `-` or `+`.
-pub(crate) fn parse_version(text: &str) -> Option<[u32; 3]> {
+pub fn parse_version(text: &str) -> Option<[u32; 3]> {
     let release = text.split(['-', '+']).next()?;
     let mut parts = release.split('.');
     let mut number = || parts.next().filter(|part| !part.starts_with('+'))?.parse().ok();
@@ -336,7 +336,7 @@ pub(crate) fn parse_version(text: &str) -> Option<[u32; 3]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::membershippb::Attributes;
+    use ringd_proto::membershippb::Attributes;
 
     #[test]
     fn members_round_trip_through_etcd_json() {

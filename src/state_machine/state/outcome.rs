@@ -6,9 +6,9 @@
 
 use crate::auth;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::AlarmMember;
 use crate::state::error::StateError;
 use crate::state::range::RangeEvaluator;
+use ringd_proto::etcdserverpb::AlarmMember;
 use smallvec::SmallVec;
 
 /// The result of applying one log entry.

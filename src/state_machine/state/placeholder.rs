@@ -7,10 +7,10 @@
 use crate::mvcc::index::KeyIndexReader;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op::Request};
 use crate::state::compare::{needs_values, wanted_value};
 use crate::state::plan::needed_by_put;
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op::Request};
 
 /// Small stand-ins for stored key-values, which give the same results in one transaction's value compares.
 #[derive(Debug, Default)]
@@ -96,8 +96,8 @@ fn collect<'a>(
 mod tests {
     use super::*;
     use crate::mvcc::index::KeyIndexTree;
-    use crate::proto::etcdserverpb::{Compare, RequestOp, compare::CompareTarget, compare::TargetUnion};
     use crate::state::compare::value_of;
+    use ringd_proto::etcdserverpb::{Compare, RequestOp, compare::CompareTarget, compare::TargetUnion};
     use std::collections::HashMap;
 
     #[test]

@@ -7,15 +7,15 @@
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata, NEWEST};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
-};
-use crate::proto::interval::RangeEnd;
 use crate::state::compare::{self, TxnRangeCompareEvaluator};
 use crate::state::error::StateError;
 use crate::state::range::{RangeEvaluator, ReadableRevisions};
 use crate::state::read::{NoPrefetchedValues, Records, for_each};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+};
+use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// One step of a transaction whose compares are decided and whose branches are chosen.

@@ -2,8 +2,8 @@
 //!
 //! The result is only a hint. A malformed request has no key here and is rejected later, when it is decoded.
 
-use crate::proto::delta::{DeltaEntry, is_delta};
-use crate::proto::wire::{Value, take_field};
+use ringd_proto::delta::{DeltaEntry, is_delta};
+use ringd_proto::wire::{Value, take_field};
 use std::ops::RangeInclusive;
 
 /// Field numbers of `InternalRaftRequest`. `delete_range` is field 5, between `put` and `txn`.
@@ -42,11 +42,11 @@ fn first(mut message: &[u8], numbers: RangeInclusive<u64>) -> Option<(u64, &[u8]
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::{
+    use prost::Message;
+    use ringd_proto::etcdserverpb::{
         Compare, DeleteRangeRequest, InternalRaftRequest, LeaseRevokeRequest, PutRequest, RequestHeader, RequestOp,
         TxnRequest, request_op::Request,
     };
-    use prost::Message;
 
     #[test]
     fn txn_without_compare_yields_key_of_first_operation() {

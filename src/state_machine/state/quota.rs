@@ -4,7 +4,7 @@
 //! members stay consistent even if their file sizes differ.
 
 use crate::auth;
-use crate::proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
+use ringd_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestOp, TxnRequest, request_op::Request};
 
 /// The quota cost of a lease, in bytes.
 pub const LEASE_BYTES: usize = 64;

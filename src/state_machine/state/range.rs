@@ -6,14 +6,14 @@
 
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
-    RangeRequest,
-    range_request::{SortOrder, SortTarget},
-};
-use crate::proto::interval::RangeEnd;
 use crate::state::error::StateError;
 use crate::state::validate::{has_default_order, has_revision_filter};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{
+    RangeRequest,
+    range_request::{SortOrder, SortTarget},
+};
+use ringd_proto::interval::RangeEnd;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 

@@ -2,8 +2,8 @@
 
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
-use crate::proto::interval::RangeEnd;
 use bytes::Bytes;
+use ringd_proto::interval::RangeEnd;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::ops::ControlFlow;

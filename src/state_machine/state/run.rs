@@ -10,8 +10,6 @@ pub(super) mod txn;
 use crate::limits::{APPLY_SLICE_COST, APPLY_SLICE_KEYS};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use crate::proto::interval::RangeEnd;
 use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, DeleteOutcome, PutOutcome};
@@ -20,6 +18,8 @@ use crate::state::prefix_quotas::{QuotaCount, SizedVersion};
 use crate::state::run::replicated::PendingChanges;
 use crate::state::run::txn::PendingTxn;
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// A log entry that is partly applied and continues in the next call of `State::resume`.

@@ -2,12 +2,12 @@
 //!
 //! The checks run before a request is proposed. `apply` does not repeat them.
 
-use crate::proto::etcdserverpb::{
+use crate::state::error::StateError;
+use crate::state::intervals::check_duplicate_keys;
+use ringd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request::SortOrder,
     range_request::SortTarget, request_op::Request,
 };
-use crate::state::error::StateError;
-use crate::state::intervals::check_duplicate_keys;
 
 /// Checks a `Range`, alone or in a transaction.
 pub fn check_range(request: &RangeRequest) -> Result<(), StateError> {
@@ -97,7 +97,7 @@ pub(crate) fn has_default_order(request: &RangeRequest) -> bool {
 }
 
 /// Whether key-values are filtered by their revisions.
-pub(crate) fn has_revision_filter(request: &RangeRequest) -> bool {
+pub fn has_revision_filter(request: &RangeRequest) -> bool {
     let filters = [request.min_mod_revision, request.max_mod_revision];
     filters != [0, 0] || request.min_create_revision != 0 || request.max_create_revision != 0
 }
@@ -122,8 +122,8 @@ fn operations(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::Compare;
     use bytes::Bytes;
+    use ringd_proto::etcdserverpb::Compare;
 
     fn range(key: &'static str) -> RangeRequest {
         RangeRequest {

@@ -3,8 +3,8 @@
 //! The leader decides it from the versions that members report. It rises once all members support the new version, and
 //! only falls during a downgrade, by one minor version.
 
-use crate::config::CLUSTER_VERSION;
 use crate::state::members::{DowngradeInfo, parse_version};
+use ringd_config::CLUSTER_VERSION;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -157,7 +157,7 @@ impl PageCache {
     }
 
     /// Whether the page is cached.
-    pub(crate) fn contains(&self, address: &PageAddress) -> bool {
+    pub fn contains(&self, address: &PageAddress) -> bool {
         self.peek(address).is_some()
     }
 

@@ -2,9 +2,9 @@
 
 use super::meta::OTHER_FORMAT;
 use super::page::{Corrupt, TreeId};
-use crate::io::corruption::REMEDY;
-use crate::io::disk::DiskError;
 use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES};
+use ringd_base::io::corruption::REMEDY;
+use ringd_base::io::disk::DiskError;
 use std::path::PathBuf;
 
 /// A fatal error: the store cannot be opened or used any more. The operation must not be retried on the same store.

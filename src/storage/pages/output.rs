@@ -9,9 +9,9 @@ use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocatio
 use super::node::Node;
 use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
 use super::resident::SharedResidentPages;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::crc::{crc32c, crc32c_append};
 use crate::limits::pages::{CATCH_UP_GROWTH_PAGES, CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::crc::{crc32c, crc32c_append};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

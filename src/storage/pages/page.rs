@@ -4,8 +4,8 @@
 //! number, generation (the commit that wrote it) and checksum, so that a stale, torn or misplaced page is detected.
 
 use super::codec::{take_u32, take_u64};
-use crate::io::crc::crc32c;
 use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES};
+use ringd_base::io::crc::crc32c;
 use std::fmt;
 use std::ops::Range;
 

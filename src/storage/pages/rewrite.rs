@@ -15,11 +15,11 @@ use super::page::{Corrupt, ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
-use crate::io::crc::crc32c;
 use crate::limits::pages::{
     APPEND_UNIT_RECORDS, COMPRESS_UNIT_BYTES, EXTENT_PACK_BYTES, PAGE_BYTES, READ_AHEAD_LEAVES, SCAN_CACHE_BYTES,
     SCAN_READ_AHEAD_CACHE_PART,
 };
+use ringd_base::io::crc::crc32c;
 
 /// Why a step of a tree rewrite could not be completed.
 pub(super) enum TreeRewriteInterruption {

@@ -22,8 +22,6 @@ use super::meta::{self, FORMAT_PLAIN, MetaPageContents, SelectedMetaPage};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, TREE_COUNT, checksum};
 use super::resident::SharedResidentPages;
 use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::pages::{
     BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, RESIDENT_CAPACITY_STEP_BYTES,
     WRITER_CACHE_BYTES, WRITER_CACHE_BYTES_MIN,
@@ -31,6 +29,8 @@ use crate::limits::pages::{
 use checkpoint::Checkpoint;
 use defragment::Defragmentation;
 use erase::Erasure;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use space::SpaceManagement;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

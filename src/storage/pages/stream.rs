@@ -12,8 +12,8 @@ pub use exporter::{PageStreamExporter, PageStreamStep};
 pub use verifier::{InvalidPageStream, PageStreamVerifier, VerifiedPageStream};
 
 use super::page::FIRST_DATA_PAGE;
-use crate::io::crc::crc32c_append;
 use crate::limits::pages::PAGE_BYTES;
+use ringd_base::io::crc::crc32c_append;
 use serde::{Deserialize, Serialize};
 
 /// The generation of every page in a stream: the first commit of the new file.

@@ -1,8 +1,8 @@
 //! WAL errors.
 
 use super::segment::LATER_VERSION;
-use crate::io::corruption::WAL_REMEDY;
-use crate::io::disk::DiskError;
+use ringd_base::io::corruption::WAL_REMEDY;
+use ringd_base::io::disk::DiskError;
 use std::fmt;
 use std::path::PathBuf;
 

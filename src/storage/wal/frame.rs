@@ -14,8 +14,8 @@
 //!   checksum covers these records.
 
 use super::record::{RawRecord, RecordKind, varint_length};
-use crate::io::buffer::is_zero;
-use crate::io::crc::{crc32c, crc32c_append};
+use ringd_base::io::buffer::is_zero;
+use ringd_base::io::crc::{crc32c, crc32c_append};
 
 /// Size of the length field that precedes each WAL record.
 pub const FRAME_HEADER: usize = 8;

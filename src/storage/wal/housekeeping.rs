@@ -5,8 +5,8 @@
 
 use super::Error;
 use super::segment::SegmentName;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{WAL_SHRINK_BYTES, WAL_SHRINK_INTERVAL};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

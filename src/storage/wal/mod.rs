@@ -1,7 +1,7 @@
 //! The write-ahead log (WAL) in etcd's format: frames, segments, group commit, preallocation, recovery and repair.
 //!
 //! [`create`] creates a WAL, and [`recover`] reads one and returns what raft and the state machine start from. Both
-//! provide the [`Writer`] that continues it. The writer is a state machine over [`crate::io::disk::Disk`]: appends
+//! provide the [`Writer`] that continues it. The writer is a state machine over [`ringd_base::io::disk::Disk`]: appends
 //! queue up while a batch is in flight, and each batch is one aligned, durable write.
 //!
 //! etcd's tools read ringd's WAL, and ringd reads etcd's. `docs/wal.md` describes the format, the invariants and the
@@ -40,7 +40,7 @@ pub use term_file::StoredTerm;
 pub use tracker::{IncompleteWalError, NewestSegmentFile};
 pub use writer::{AppendDurabilityTicket, DurableSegments, PersistedBatch, RetirementProgress, Writer};
 
-use crate::limits;
+use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SEGMENT_BYTES};
 use std::ops::Range;
 
 /// Options of the WAL writer. All of them may change between startups.
@@ -74,13 +74,13 @@ impl Options {
     /// The default options, given a random `mark_key` and the writer's I/O request IDs.
     pub fn new(mark_key: u64, tokens: Range<u64>) -> Options {
         Options {
-            segment_bytes: limits::WAL_SEGMENT_BYTES,
+            segment_bytes: WAL_SEGMENT_BYTES,
             mark_key,
             max_wals: 5,
             unsafe_no_fsync: false,
             pad_batches: false,
             reuses_preallocated: false,
-            entry_bytes_max: limits::WAL_BATCH_BYTES_MAX,
+            entry_bytes_max: WAL_BATCH_BYTES_MAX,
             tokens,
         }
     }

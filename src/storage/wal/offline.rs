@@ -6,8 +6,8 @@ use super::frame::{BatchMarkerSecret, FRAME_OVERHEAD_MAX, FrameWriter, claimed_l
 use super::record::{Entry, HardState, Metadata, RecordKind, Snapshot};
 use super::recovery::{WalRecordPayload, decode_payload};
 use super::segment::{HEAD_MAX, SegmentByteChunk, SegmentName, SegmentScanner, scan, write_head};
-use crate::io::buffer::ALIGNMENT;
 use crate::limits::{WAL_PIECE_BYTES, WAL_READ_BYTES, WAL_SEGMENT_READ_BYTES_MAX};
+use ringd_base::io::buffer::ALIGNMENT;
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
 

@@ -12,12 +12,12 @@
 //! WAL, the rest of the segment is only allocated, which also reads as zeros.
 
 use super::{Error, Options};
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{
     WAL_FAST_SEGMENT_TIME, WAL_LARGE_BATCH_BYTES, WAL_LARGE_ENTRY_BYTES, WAL_PIECE_BYTES, WAL_SPACE_RETRY,
     WAL_ZERO_BYTES_PER_BYTE, WAL_ZERO_BYTES_PER_SECOND,
 };
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -9,10 +9,10 @@ use super::Error;
 use super::frame::{FrameReadResult, read_frame};
 use super::record::{Entry, RecordKind};
 use super::segment::{FramePosition, SegmentName, crc_mismatch};
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::crc::crc32c_append;
-use crate::io::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::limits::{WAL_POSITION_BYTES, WAL_READ_BACK_BYTES};
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_base::io::crc::crc32c_append;
+use ringd_base::io::disk::{DiskError, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 

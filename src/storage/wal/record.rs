@@ -4,8 +4,8 @@
 //! order of their numbers. Unknown fields are skipped, as protobuf asks. Sources: etcd 3.7 `walpb/record.proto`,
 //! `etcdserverpb/etcdserver.proto` (`Metadata`), raft 3.7 `raftpb/raft.proto`.
 
-use crate::limits::deltas::DELTA_TAG;
 use bytes::Bytes;
+use ringd_base::limits::DELTA_TAG;
 use std::fmt;
 
 /// The type field of a record.

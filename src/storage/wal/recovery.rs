@@ -19,12 +19,12 @@ use super::segment::{
 };
 use super::writer::Writer;
 use super::{Error, Options, StoredTerm};
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::WAL_PIECE_BYTES;
 use bytes::Bytes;
 use reader::Segment;
 use repair::{TailRepair, rewrite_tail, torn_tail};
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_base::io::disk::{Disk, FileId, OpenMode, Operation};
 use std::path::{Path, PathBuf};
 
 /// The contents of a recovered WAL.

@@ -7,9 +7,9 @@ use super::record::RecordKind;
 use super::recovery::{WalRecordPayload, decode_payload};
 use super::segment::{FramePosition, SegmentByteChunk, SegmentName, SegmentScanner};
 use super::writer::DurableSegments;
-use crate::io::buffer::{ALIGNMENT, is_zero};
 use crate::limits::WAL_SEGMENT_READ_BYTES_MAX;
-use crate::limits::scrub::{SCRUB_FAILED_READS, SCRUB_STEP_BYTES};
+use crate::limits::{SCRUB_FAILED_READS, SCRUB_STEP_BYTES};
+use ringd_base::io::buffer::{ALIGNMENT, is_zero};
 use std::ops::Range;
 
 /// The result of [`WalScrubber::step`].

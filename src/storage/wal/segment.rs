@@ -5,9 +5,9 @@ use super::frame::{
     is_mark, is_torn, read_frame,
 };
 use super::record::{HardState, Metadata, RecordKind, Snapshot};
-use crate::io::buffer::{ALIGNMENT, is_zero};
-use crate::io::crc::crc32c_append;
-use crate::io::disk::FileId;
+use ringd_base::io::buffer::{ALIGNMENT, is_zero};
+use ringd_base::io::crc::crc32c_append;
+use ringd_base::io::disk::FileId;
 
 /// The file name extension of WAL segments.
 const EXTENSION: &str = ".wal";

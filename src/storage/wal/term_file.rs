@@ -7,7 +7,7 @@
 
 use super::name_file::NameFile;
 use super::record::Metadata;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::path::Path;
 
 const PREFIX: &str = "term-";

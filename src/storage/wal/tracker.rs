@@ -14,8 +14,8 @@ use super::name_file::NameFile;
 use super::record::{Metadata, RecordKind};
 use super::segment::{ActiveSegment, SegmentName, scan};
 use super::term_file::{StoredTerm, TermFileWriter};
-use crate::io::buffer::ALIGNMENT;
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 

@@ -7,7 +7,8 @@ use std::{
 };
 
 use raft::eraftpb::{Message, MessageType};
-use ringd::{peers::transport::codec::encode_message, proto::etcdserverpb as pb};
+use ringd::peer_protocol::codec::encode_message;
+use ringd::proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use ringd::api::method::{Method, Permission};
-use ringd::peers::snapshot_receiver::INSTALLING_FILE;
+use ringd::log_core::boot::directory::INSTALLING_FILE;
 use ringd::proto::etcdserverpb as pb;
 use ringd::state_table::{MemberState, MemberStates, Operation};
 

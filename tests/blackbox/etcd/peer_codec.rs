@@ -4,10 +4,10 @@
 use crate::support::go;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use ringd::peers::transport::codec::{
+use ringd::peer_protocol::codec::{
     MessageDecoder, MsgAppStreamDecoder, MsgAppStreamEncoder, PeerStreamMessage, encode_heartbeat, encode_message,
 };
-use ringd::peers::transport::wire::{self, ConfChange, ConfChangeKind};
+use ringd::peer_protocol::wire::{self, ConfChange, ConfChangeKind};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::PathBuf;

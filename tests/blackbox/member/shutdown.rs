@@ -58,7 +58,7 @@ fn stored_revision(server: &Server) -> i64 {
     let doorbell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
     let path = server.data_directory().join("member/snap/db.ringd");
-    let options = pages::Options::new(0..ringd::limits::pages::OPERATIONS as u64);
+    let options = pages::Options::new(0..ringd_storage::limits::pages::OPERATIONS as u64);
     let store = PageStore::open(&mut disk, &path, options).expect("a valid page file");
     store.root().fields().revision
 }
@@ -148,7 +148,7 @@ fn put_of_a_client_that_is_slow_to_see_goaway_is_served() {
     next(&mut client);
     server.signal("TERM");
     while next(&mut client).kind != GOAWAY {}
-    std::thread::sleep(ringd::limits::SHUTDOWN_SILENT_CLIENT * 3 / 2);
+    std::thread::sleep(ringd_runtime::limits::SHUTDOWN_SILENT_CLIENT * 3 / 2);
     let fields: [(&[u8], &[u8]); 4] = [
         (b":method", b"POST"),
         (b":scheme", b"http"),

@@ -7,7 +7,6 @@ use prost::Message;
 use ringd::config::value_deltas::ValueDeltas;
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::medium::SeededRng;
-use ringd::limits::deltas::DELTA_VALUE_BYTES_MIN;
 use ringd::log_core::core::{LogCore, Options};
 use ringd::mvcc::record::KeyValueView;
 use ringd::proto::delta::DeltaEntry;
@@ -15,6 +14,7 @@ use ringd::proto::depth;
 use ringd::proto::etcdserverpb::InternalRaftRequest;
 use ringd::state::delta::{DeltaDecoder, DeltaEncoder, GuardedPut, find_base};
 use ringd::state::features::FeatureSet;
+use ringd_state_machine::limits::deltas::DELTA_VALUE_BYTES_MIN;
 
 /// The longest value of a guarded put.
 pub const VALUE_BYTES_MAX: u64 = 3_000;

@@ -3,7 +3,6 @@
 use ringd::config::value_deltas::ValueDeltas;
 use ringd::consensus::replica::{Identity, ReplicaOptions};
 use ringd::io::medium::SeededRng;
-use ringd::limits;
 use ringd::log_core::boot::BootOptions;
 use ringd::log_core::boot::directory::PAGE_FILE;
 use ringd::log_core::core::Options;
@@ -13,6 +12,8 @@ use ringd::state::features::FeatureSet;
 use ringd::state::lease::LessorConfig;
 use ringd::state::members::Member;
 use ringd::{pages, wal};
+use ringd_engine::limits::LOADER_READS;
+use ringd_storage::limits::pages::OPERATIONS;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ pub fn page_file() -> PathBuf {
 pub fn page_options() -> pages::Options {
     pages::Options {
         reserve_pages: 128,
-        ..pages::Options::new(100..100 + limits::pages::OPERATIONS as u64)
+        ..pages::Options::new(100..100 + OPERATIONS as u64)
     }
 }
 
@@ -80,7 +81,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         },
         pages: page_options(),
         decoders: random.below(3) as usize,
-        loader_tokens: 10_000..10_000 + limits::LOADER_READS,
+        loader_tokens: 10_000..10_000 + LOADER_READS,
         options: Options {
             features: FeatureSet::ALL,
             value_deltas: ValueDeltas::Auto,

@@ -1,9 +1,11 @@
 //! The memory checker: each use of memory by the log core stays within its part of the budget, at startup too.
 
-use ringd::limits::pages::{CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
-use ringd::limits::{MEMORY_BUDGET_MIN, WAL_BATCH_BYTES_MAX, WAL_READ_BYTES, WINDOW_BLOCK_BYTES};
+use ringd::budget::MemoryBudget;
 use ringd::log_core::core::LogCore;
-use ringd::server::budget::MemoryBudget;
+use ringd_config::limits::MEMORY_BUDGET_MIN;
+use ringd_state_machine::limits::WINDOW_BLOCK_BYTES;
+use ringd_storage::limits::pages::{CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
+use ringd_storage::limits::{WAL_BATCH_BYTES_MAX, WAL_READ_BYTES};
 
 /// The size of one block of the in-memory event window with its table of record headers, which for the shortest records
 /// is three times as large as the block.

@@ -5,7 +5,6 @@ use super::model::{ModelKeyVersion, ReferenceKvStore};
 use bytes::Bytes;
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::medium::SeededRng;
-use ringd::limits::LOG_CORE_CACHE_BYTES;
 use ringd::log_core::core::LogCore;
 use ringd::log_core::stored_bytes;
 use ringd::mvcc::index::KeyVersionMetadata;
@@ -17,6 +16,7 @@ use ringd::proto::etcdserverpb::AlarmType;
 use ringd::state::hash::KvHasher;
 use ringd::state::range::ReadableRevisions;
 use ringd::state::read::for_each;
+use ringd_engine::limits::LOG_CORE_CACHE_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 

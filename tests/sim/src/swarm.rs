@@ -2,13 +2,14 @@
 
 use super::load::{LargeRequestMix, WorkloadProfile};
 use super::memory::MemoryBudgetChecker;
+use ringd::budget::MemoryBudget;
 use ringd::io::medium::SeededRng;
-use ringd::limits::pages::{
+use ringd::log_core::boot::BootOptions;
+use ringd_config::limits::MEMORY_BUDGET_MIN;
+use ringd_state_machine::limits::WINDOW_BLOCK_BYTES;
+use ringd_storage::limits::pages::{
     CHUNK_PAGES, EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, INLINE_VALUE_MAX_BYTES, KEY_MAX_BYTES, PAGE_BYTES,
 };
-use ringd::limits::{MEMORY_BUDGET_MIN, WINDOW_BLOCK_BYTES};
-use ringd::log_core::boot::BootOptions;
-use ringd::server::budget::MemoryBudget;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use prost::Message as _;
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::medium::SeededRng;
-use ringd::limits::LOG_CORE_CACHE_BYTES;
 use ringd::log_core::core::LogCore;
 use ringd::mvcc::index::SharedKeyIndex;
 use ringd::mvcc::revision::Revision;
@@ -21,6 +20,7 @@ use ringd::mvcc::watch::{
 };
 use ringd::pages::{Corrupt, PageAddress, PageCache};
 use ringd::proto::etcdserverpb::WatchResponse;
+use ringd_engine::limits::LOG_CORE_CACHE_BYTES;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,8 +6,8 @@ use crate::run::cluster::Member;
 use crate::run::journal::{Change, Interruption};
 use crate::run::reader::RevisionReader;
 use crate::{Error, Result};
-use ringd::state::standby::covers;
 use ringd_client::proto::admin::{ReplicatedChanges, ReplicatedRecord};
+use ringd_state_machine::state::standby::covers;
 use std::convert::Infallible;
 use tokio::time::timeout;
 

@@ -3,11 +3,11 @@
 use super::checkpoint::Rows;
 use super::report::{Loss, LossKind};
 use prost::Message;
-use ringd::auth::ROOT;
-use ringd::pages::TreeId;
-use ringd::proto::authpb::User;
-use ringd::proto::etcdserverpb::InternalRaftRequest;
-use ringd::state::backend::names::{AUTH_ENABLED, AUTH_REVISION};
+use ringd_proto::authpb::User;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_state_machine::auth::ROOT;
+use ringd_state_machine::state::backend::names::{AUTH_ENABLED, AUTH_REVISION};
+use ringd_storage::pages::TreeId;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! Tracks where a replayed state may differ from the member's, and which requests that can affect.
 
 use super::writes::PossibleWrites;
-use ringd::mvcc::index::NEWEST;
-use ringd::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use ringd::proto::etcdserverpb::{Compare, InternalRaftRequest};
-use ringd::state::State;
-use ringd::state::read::for_each;
+use ringd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest};
+use ringd_state_machine::mvcc::index::NEWEST;
+use ringd_state_machine::state::State;
+use ringd_state_machine::state::read::for_each;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 

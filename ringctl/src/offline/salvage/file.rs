@@ -1,11 +1,11 @@
 //! Reads the meta pages, nodes and extents of a corrupt page file.
 
 use super::medium::{self, CORRECTION_BYTES_MAX, correct_bit};
-use ringd::io::buffer::is_zero;
-use ringd::io::crc::crc32c;
-use ringd::limits::pages::PAGE_BYTES;
-use ringd::pages::PageAddress;
-use ringd::pages::raw::{META_SECTOR_BYTES, RawCommit, RawNode};
+use ringd_base::io::buffer::is_zero;
+use ringd_base::io::crc::crc32c;
+use ringd_storage::limits::pages::PAGE_BYTES;
+use ringd_storage::pages::PageAddress;
+use ringd_storage::pages::raw::{META_SECTOR_BYTES, RawCommit, RawNode};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -4,8 +4,8 @@ use super::doubts::KeyDoubt;
 use super::log::Log;
 use super::replay::{REGRANTED_TTL_S, Replay, is_visible};
 use super::report::{Loss, LossKind};
-use ringd::mvcc::index::NEWEST;
-use ringd::pages::TreeId;
+use ringd_state_machine::mvcc::index::NEWEST;
+use ringd_storage::pages::TreeId;
 use std::collections::BTreeSet;
 
 const UNKNOWN_KEYS: &str = "their keys are unknown: any key without a later write may be missing, have an older \

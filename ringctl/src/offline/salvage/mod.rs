@@ -24,7 +24,7 @@ use super::source::Source;
 use backup::Backup;
 use file::PageFile;
 use log::Log;
-use ringd::state_table::Operation;
+use ringd_state_machine::state_table::Operation;
 use std::error::Error;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;

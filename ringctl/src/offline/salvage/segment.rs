@@ -2,13 +2,13 @@
 
 use super::medium::{CORRECTION_BYTES_MAX, correct_bit};
 use prost::length_delimiter_len;
-use ringd::io::buffer::{ALIGNMENT, is_zero};
-use ringd::io::crc::crc32c_append;
-use ringd::wal::raw::{
+use ringd_base::io::buffer::{ALIGNMENT, is_zero};
+use ringd_base::io::crc::crc32c_append;
+use ringd_storage::wal::raw::{
     BatchMarkerSecret, ChecksumRecordKind, FRAME_HEADER, FrameReadResult, RawRecord, RecordKind, claimed_length,
     find_mark, is_mark, read_frame,
 };
-use ringd::wal::{Entry, HardState, Metadata, Snapshot};
+use ringd_storage::wal::{Entry, HardState, Metadata, Snapshot};
 
 /// The bytes at the start of a frame that can precede its data: the lengths, the kind and the checksum.
 const FRAME_PREFIX_BYTES: usize = 24;

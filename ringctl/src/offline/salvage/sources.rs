@@ -6,7 +6,7 @@ use super::log::Log;
 use super::replay::Replay;
 use super::report::Loss;
 use super::{losses, trees};
-use ringd::pages::raw::RawCommit;
+use ringd_storage::pages::raw::RawCommit;
 use std::error::Error;
 
 pub struct Recovery<'f> {

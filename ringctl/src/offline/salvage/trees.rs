@@ -1,8 +1,8 @@
 //! Finds the leaves of one commit's trees, also below a corrupt inner node, and the key ranges that may lack some.
 
 use super::file::{Integrity, PageFile};
-use ringd::pages::raw::{RawCommit, RawNode};
-use ringd::pages::{PageAddress, TreeId};
+use ringd_storage::pages::raw::{RawCommit, RawNode};
+use ringd_storage::pages::{PageAddress, TreeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

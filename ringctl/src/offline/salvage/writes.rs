@@ -1,8 +1,6 @@
 //! Lists the operations of a request, in all branches of its transactions.
 
-use ringd::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op,
-};
+use ringd_proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op};
 
 /// Everything that a request may write, and what that depends on.
 #[derive(Default)]

@@ -4,14 +4,14 @@ use crate::columns::align;
 use crate::online::failure::{Failure, Result, call_failure};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use ringd::config::values;
-use ringd::proto::keys::printable;
-use ringd::proto::ringdpb::{
+use ringd_client::{Bytes, Error, Method};
+use ringd_config::values;
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{
     self as pb, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaPrefixUsage,
     QuotaSetRequest, QuotaSetResponse, QuotaStatus,
 };
-use ringd::state::prefix_quotas::Pattern;
-use ringd_client::{Bytes, Error, Method};
+use ringd_state_machine::state::prefix_quotas::Pattern;
 use serde_json::{Value, json};
 
 pub const QUOTA_LIST: Method = Method::read("/ringdpb.Admin/QuotaList");

@@ -9,10 +9,10 @@ use crate::online::invocation::Invocation;
 use crate::online::print::startup_settings;
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
-use ringd::config::urls::strict_url;
-use ringd::proto::ringdpb::SnapshotProgress;
 use ringd_client::proto::{Member, MemberAddResponse, StatusResponse};
 use ringd_client::{Client, Error, Reason};
+use ringd_config::urls::strict_url;
+use ringd_proto::ringdpb::SnapshotProgress;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -7,12 +7,12 @@ use crate::online::failure::{Failure, Result, call_failure};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::table::size;
-use ringd::mvcc::usage::KeyspaceUsageTotals;
-use ringd::proto::keys::printable;
-use ringd::proto::ringdpb::{
+use ringd_client::{Bytes, Code, Method};
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{
     KeyUsage, PrefixUsage, QuotaListRequest, QuotaListResponse, QuotaStatus, UsageRequest, UsageResponse,
 };
-use ringd_client::{Bytes, Code, Method};
+use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};

@@ -4,15 +4,15 @@
 
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::{Code, Status};
 use crate::limits::{LEADERLESS_ELECTIONS, STARTUP_LEADERLESS_REDIRECT_DELAY, STARTUP_REDIRECT_DELAY};
-use crate::log_core::mailbox::raft_status::SharedRaftStatus;
-use crate::proto::depth::{decode, decode_txn};
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, RangeRequest};
-use crate::state::validate;
-use crate::state_table::{MemberState, MemberStates, Operation, Permit};
 use bytes::Bytes;
+use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
+use ringd_proto::depth::{decode, decode_txn};
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::{AlarmRequest, RangeRequest};
+use ringd_rpc::grpc::{Code, Status};
+use ringd_state_machine::state::validate;
+use ringd_state_machine::state_table::{MemberState, MemberStates, Operation, Permit};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,9 +9,9 @@ use crate::api::core::call::caller::Caller;
 use crate::api::core::log::submit::read_index;
 use crate::api::error;
 use crate::api::method::{Method, Permission};
-use crate::grpc::Status;
-use crate::log_core::mailbox::messages::RequestDropReason;
-use crate::net::Connections;
+use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Connections;
 
 /// Waits until this member has applied everything that was committed before the call, then checks the permission of
 /// the call's method again.

@@ -1,7 +1,7 @@
 //! The credentials of a call, and a cache that lets calls with the same token share one verification.
 
-use crate::auth::User;
 use crate::limits::auth::CREDENTIAL_CACHE_ENTRIES;
+use ringd_state_machine::auth::User;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -4,12 +4,12 @@ use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::flow::{Flow, Wait, WaitReason};
-use crate::grpc::Status;
-use crate::limits::flow::WAIT_MIN;
-use crate::log_core::mailbox::messages::RequestDropReason;
-use crate::net::Net;
-use crate::reactor::serve;
+use ringd_engine::log_core::mailbox::messages::RequestDropReason;
+use ringd_flow::{Flow, Wait, WaitReason};
+use ringd_rpc::grpc::Status;
+use ringd_runtime::limits::flow::WAIT_MIN;
+use ringd_runtime::net::Net;
+use ringd_runtime::reactor::serve;
 
 impl ApiCore {
     /// Assigns a request, and the connection that is being read, to the flow of its user and its first key.

@@ -1,10 +1,10 @@
 //! The handle to a gRPC call, through which every response is sent.
 
-use crate::grpc::Status;
-use crate::http::SendError;
 use crate::limits::API_DIRECT_BYTES;
-use crate::net::{Call, Net, ResponseMemoryPermit};
 use bytes::Bytes;
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::SendError;
+use ringd_runtime::net::{Call, Net, ResponseMemoryPermit};
 
 /// Identifies a call and its [`CallState`](super::table::CallState).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,27 +21,26 @@ use crate::api::method::{Method, Permission};
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation, ScanKind};
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::api::read::scan_queue::ScanPermit;
-use crate::auth::{self, Permissions};
-use crate::flow::is_too_late;
-use crate::grpc::Status;
-use crate::limits::{
-    API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES, PIN_AGE_MAX,
-};
-use crate::log_core::mailbox::messages::{Request, RequestDropReason};
-use crate::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest};
-use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::net::{Connections, InProcessGrpcClient, Net, OriginatingClientRequest, ResponseMemoryPermit};
+use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES};
 use crate::peers::transport::counters::TransportMetrics;
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
-use crate::proto::schema::HasSchema;
-use crate::reactor::serve::{self, Notify};
-use crate::state::StateError;
-use crate::state::outcome::ApplyResponse;
 use bytes::Bytes;
 use prost::Message;
+use ringd_engine::limits::PIN_AGE_MAX;
+use ringd_engine::log_core::mailbox::messages::{Request, RequestDropReason};
+use ringd_engine::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest};
+use ringd_flow::is_too_late;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
+use ringd_proto::schema::HasSchema;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::{Connections, InProcessGrpcClient, Net, OriginatingClientRequest, ResponseMemoryPermit};
+use ringd_runtime::reactor::serve::{self, Notify};
+use ringd_state_machine::auth::{self, Permissions};
+use ringd_state_machine::mvcc::index::SharedKeyIndex;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::StateError;
+use ringd_state_machine::state::outcome::ApplyResponse;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -658,7 +657,7 @@ impl Context {
 
     pub(in crate::api) fn send(
         &self,
-        act: impl FnOnce(&mut Net, Caller) -> Result<(), crate::http::SendError>,
+        act: impl FnOnce(&mut Net, Caller) -> Result<(), ringd_rpc::http::SendError>,
     ) -> Result<(), TaskExit> {
         let sent = self.connections.with(|_, net| act(net, self.caller));
         sent.map_err(|_| TaskExit::CallClosed)

@@ -4,10 +4,10 @@ use super::caller::Caller;
 use crate::api::core::ApiCore;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::Status;
 use crate::limits::API_PART_BYTES;
-use crate::net::Net;
 use prost::Message;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::Net;
 
 impl ApiCore {
     /// Completes a unary call with a response of any length.

@@ -7,13 +7,13 @@ use crate::api::core::observers::call_metrics::{CallTimestamps, CompletedCall, L
 use crate::api::core::observers::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
 use crate::api::core::observers::spans::{SpanContext, Tracer};
 use crate::api::method::Method;
-use crate::flow::Flow;
-use crate::grpc::{Code, Status};
-use crate::io::ordered_slab::OrderedSlab;
 use crate::limits::API_HELD_BYTES;
-use crate::net::Call;
-use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_base::io::ordered_slab::OrderedSlab;
+use ringd_flow::Flow;
+use ringd_rpc::grpc::{Code, Status};
+use ringd_runtime::net::Call;
+use ringd_runtime::reactor::serve::Notify;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
-use crate::pages::RecordId;
-use crate::state::delta::{GuardedPut, find_base};
 use bytes::Bytes;
+use ringd_state_machine::state::delta::{GuardedPut, find_base};
+use ringd_storage::pages::RecordId;
 
 impl ApiCore {
     /// The delta entry for `entry`, if it is worth proposing. A base that is not in memory is not waited for.

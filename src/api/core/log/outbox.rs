@@ -11,9 +11,9 @@ use crate::api::error;
 use crate::limits::flow::{
     STALE_INPUT_AGE, STALE_INPUT_QUIET_TURNS, STALE_INPUT_REFILL_TIME, STALE_INPUT_TIME, STALE_INPUT_TURNS_MAX,
 };
-use crate::log_core::mailbox::messages::Request;
-use crate::net::{ConnectionKey, Connections, Net};
-use crate::reactor::serve;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_runtime::net::{ConnectionKey, Connections, Net};
+use ringd_runtime::reactor::serve;
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 

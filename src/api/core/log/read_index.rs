@@ -5,7 +5,8 @@
 //! later reads wait for the next. Raft thus sees a few requests per round, however many reads there are.
 
 use super::waiter::PendingRead;
-use crate::limits::{API_WAITING, API_WAITING_BYTES};
+use crate::limits::API_WAITING;
+use ringd_flow::limits::API_WAITING_BYTES;
 
 /// The linearizable reads that wait for the next ReadIndex round.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Leases that a serve core may renew without a round trip to the log core (see `state::lease`).
 
 use crate::limits::API_RENEWERS;
-use crate::state::lease::DelegatedRenewer;
+use ringd_state_machine::state::lease::DelegatedRenewer;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl LeaseRenewers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::lease::{Lessor, LessorConfig};
+    use ringd_state_machine::state::lease::{Lessor, LessorConfig};
 
     #[test]
     fn is_bounded_and_drops_revoked_renewers() {

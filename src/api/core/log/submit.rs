@@ -4,11 +4,11 @@ use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter};
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
-use crate::flow::Flow;
-use crate::grpc::Status;
-use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use crate::log_core::mailbox::rpc::{self, RaftLoopRequest};
-use crate::net::{Connections, Net};
+use ringd_engine::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use ringd_engine::log_core::mailbox::rpc::{self, RaftLoopRequest};
+use ringd_flow::Flow;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::{Connections, Net};
 
 /// Sends a query to the log core and waits for the reply.
 pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {

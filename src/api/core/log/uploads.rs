@@ -2,8 +2,9 @@
 //! being refused. Their flows are not known before they are read, so they resume in order of arrival.
 
 use crate::api::core::ApiCore;
-use crate::limits::flow::{DEFERRED_UPLOADS_BYTES_MAX, UPLOAD_BYTES_MIN, UPLOAD_TURN_TIME};
-use crate::net::{ConnectionKey, Net};
+use crate::limits::flow::UPLOAD_TURN_TIME;
+use ringd_runtime::limits::flow::{DEFERRED_UPLOADS_BYTES_MAX, UPLOAD_BYTES_MIN};
+use ringd_runtime::net::{ConnectionKey, Net};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! The recipients of the log core's replies. Hot-path calls have their own `Waiter` variants and need no async task.
 
 use crate::api::core::call::caller::Caller;
-use crate::grpc::Status;
-use crate::log_core::mailbox::messages::Reply;
-use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
-use crate::reactor::serve::Notify;
 use bytes::Bytes;
 use prost::Message;
+use ringd_engine::log_core::mailbox::messages::Reply;
+use ringd_proto::etcdserverpb::{RangeRequest, TxnRequest};
+use ringd_rpc::grpc::Status;
+use ringd_runtime::reactor::serve::Notify;
 use std::cell::RefCell;
 use std::rc::Rc;
 

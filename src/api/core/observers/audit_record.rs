@@ -5,23 +5,23 @@
 
 use crate::api::core::call::table::address_text;
 use crate::api::method::Method;
-use crate::grpc::Code;
-use crate::http::date::timestamp;
 use crate::limits::diagnostics::{
     AUDIT_FIELD_BYTES_MAX, AUDIT_HEAD_BYTES_MAX, AUDIT_LINE_BYTES_MAX, AUDIT_REFUSAL_BYTES_MAX, AUDIT_TEXT_BYTES_MAX,
 };
-use crate::metrics::CODES;
-use crate::proto::authpb::permission::Type as PermissionType;
-use crate::proto::depth::decode;
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{self as pb, RequestOp, TxnRequest};
-use crate::proto::json::write_string;
-use crate::proto::keys::{printable, truncated};
-use crate::proto::schema::HasSchema;
-use crate::proto::{ringdpb, v3electionpb as election, v3lockpb as lock};
-use crate::state::outcome::{TxnOperationOutcome, TxnOutcome};
 use bytes::Bytes;
 use prost::Message;
+use ringd_base::metrics::CODES;
+use ringd_proto::authpb::permission::Type as PermissionType;
+use ringd_proto::depth::decode;
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::{self as pb, RequestOp, TxnRequest};
+use ringd_proto::json::write_string;
+use ringd_proto::keys::{printable, truncated};
+use ringd_proto::schema::HasSchema;
+use ringd_proto::{ringdpb, v3electionpb as election, v3lockpb as lock};
+use ringd_rpc::grpc::Code;
+use ringd_rpc::http::date::timestamp;
+use ringd_state_machine::state::outcome::{TxnOperationOutcome, TxnOutcome};
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -205,7 +205,7 @@ pub(super) fn keyed_request(method: Method, message: &Bytes) -> Option<(Bytes, B
     };
     let leader = |leader: election::LeaderKey| (leader.key, Bytes::new(), leader.lease);
     match method {
-        Method::Put => crate::proto::depth::decode_hot(message)
+        Method::Put => ringd_proto::depth::decode_hot(message)
             .ok()
             .map(|put: pb::PutRequest| (put.key, none, put.lease)),
         Method::DeleteRange => decoded(message).map(|delete: pb::DeleteRangeRequest| (delete.key, delete.range_end, 0)),

@@ -9,9 +9,9 @@
 //! therefore needs no extra clock reads, and does not depend on how fast the client reads.
 
 use crate::api::method::Method;
-use crate::flow::Wait;
-use crate::grpc::Code;
-use crate::metrics::{CoreMetrics, Registry};
+use ringd_base::metrics::{CoreMetrics, Registry};
+use ringd_flow::Wait;
+use ringd_rpc::grpc::Code;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;

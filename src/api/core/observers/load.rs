@@ -7,14 +7,13 @@
 use super::sampler::CallSampler;
 use crate::api::core::call::table::{CallState, address_text};
 use crate::api::method::Method;
-use crate::flow::WaitReason;
-use crate::limits::diagnostics::{
-    LOAD_MEASUREMENTS_MAX, LOAD_ROWS_MAX, UNSAMPLED_BYTES, UNSAMPLED_LATENCY, USER_NAME_BYTES_MAX,
-};
-use crate::metrics::{HeavyHitters, PREFIX_METHODS, PerCoreKeyPrefixMetrics, WeightedTableRow};
-use crate::proto::keys::{prefixes, truncated};
-use crate::proto::ringdpb::{LaggingWatch, LoadRow, LoadWait};
+use crate::limits::diagnostics::{LOAD_ROWS_MAX, UNSAMPLED_BYTES, UNSAMPLED_LATENCY, USER_NAME_BYTES_MAX};
 use bytes::Bytes;
+use ringd_base::metrics::{HeavyHitters, PREFIX_METHODS, PerCoreKeyPrefixMetrics, WeightedTableRow};
+use ringd_engine::limits::LOAD_MEASUREMENTS_MAX;
+use ringd_flow::WaitReason;
+use ringd_proto::keys::{prefixes, truncated};
+use ringd_proto::ringdpb::{LaggingWatch, LoadRow, LoadWait};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::mpsc::Receiver;
 use std::sync::{OnceLock, Weak};

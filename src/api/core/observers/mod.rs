@@ -17,13 +17,13 @@ pub mod spans;
 use super::call::caller::Caller;
 use super::call::table::{CallState, Calls, RequestState};
 use crate::api::method::Method;
-use crate::grpc::Status;
-use crate::state::outcome::Outcome;
 use audit::Auditor;
 use bytes::Bytes;
 use load::{CallLoadTotals, LoadAccounting, SampledGrpcCall};
 use request_prefix::{first_key, has_keys};
 use request_stats::RequestStats;
+use ringd_rpc::grpc::Status;
+use ringd_state_machine::state::outcome::Outcome;
 use std::time::Duration;
 
 /// The load accounting, audit log and `request stats` log of one serve core.

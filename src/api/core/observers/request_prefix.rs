@@ -4,9 +4,9 @@
 
 use crate::api::method::Method;
 use crate::limits::API_REQUEST_PREFIX_BYTES;
-use crate::proto::keys::truncated;
-use crate::proto::wire::take_varint;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use ringd_proto::keys::truncated;
+use ringd_proto::wire::take_varint;
 use std::fmt::Write;
 
 /// The first bytes of an encoded request.
@@ -258,9 +258,9 @@ fn format_fields(text: &mut String, fields: &[(u32, ProtobufFieldFormat)], avail
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb as pb;
-    use crate::proto::etcdserverpb::request_op::Request;
     use prost::Message;
+    use ringd_proto::etcdserverpb as pb;
+    use ringd_proto::etcdserverpb::request_op::Request;
 
     fn text(method: Method, request: &impl Message) -> String {
         let mut prefixes = InFlightRequestHeads::default();

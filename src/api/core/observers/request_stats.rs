@@ -3,16 +3,16 @@
 use crate::api::core::call::table::{CallState, address_text};
 use crate::api::core::observers::request_prefix::request_text;
 use crate::api::method::Method;
-use crate::grpc::Status;
-use crate::http::date::timestamp;
-use crate::net::Call;
-use crate::proto::depth::decode_txn;
-use crate::proto::etcdserverpb::RequestOp;
-use crate::proto::wire::{Value, take_field};
-use crate::state::outcome::{ApplyResponse, Outcome};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use prost::Message;
+use ringd_proto::depth::decode_txn;
+use ringd_proto::etcdserverpb::RequestOp;
+use ringd_proto::wire::{Value, take_field};
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::date::timestamp;
+use ringd_runtime::net::Call;
+use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The `request stats` values of a key-value call that are not in its [`CallState`].

@@ -5,12 +5,12 @@
 use super::call_metrics::CallTimestamps;
 use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged};
 use crate::api::method::Method;
-use crate::flow::WaitReason;
-use crate::grpc::Status;
 use crate::limits::API_SLOW_LINES_PER_SECOND;
 use crate::limits::diagnostics::USER_NAME_BYTES_MAX;
-use crate::metrics::CoreMetrics;
-use crate::proto::keys::{printable, truncated};
+use ringd_base::metrics::CoreMetrics;
+use ringd_flow::WaitReason;
+use ringd_proto::keys::{printable, truncated};
+use ringd_rpc::grpc::Status;
 use std::time::Duration;
 use tracing::field;
 

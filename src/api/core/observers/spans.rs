@@ -6,9 +6,9 @@
 
 use super::call_metrics::CallTimestamps;
 use crate::api::method::Method;
-use crate::grpc::{Code, Metadata, Status};
 use crate::limits::spans::{SPAN_STATE_BYTES_MAX, SPANS_LANE};
-use crate::reactor::mailbox::Sender;
+use ringd_rpc::grpc::{Code, Metadata, Status};
+use ringd_runtime::reactor::mailbox::Sender;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 

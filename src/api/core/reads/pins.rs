@@ -6,7 +6,7 @@
 //! After that it reads and buffers the rest at once, or fails if there is no memory for that.
 
 use crate::api::core::observers::call_metrics::LocalMetrics;
-use crate::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -6,11 +6,11 @@ use crate::api::read::memory::{ReadMemoryBudget, ScanKind};
 use crate::api::read::pagination::ListRemainders;
 use crate::api::read::records::PageReader;
 use crate::api::read::scan_queue::ScanQueue;
-use crate::injected_bug::is_injected;
-use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::view::View;
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::state_table::ClusterRole;
+use ringd_base::injected_bug::is_injected;
+use ringd_proto::etcdserverpb::RangeRequest;
+use ringd_state_machine::mvcc::index::SharedKeyIndex;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state_table::ClusterRole;
 use std::sync::Arc;
 
 /// The store and page cache that one serve core reads from, and its queued gets.

@@ -3,12 +3,12 @@
 //! Each store links to its successor, so all threads switch at the same moment: a client that has seen data of the new
 //! store on one thread finds it on every other. Reads in flight may finish on the old store for a limited time.
 
-use crate::io::disk::DiskError;
 use crate::limits::{REPLACED_STORE_GRACE, REPLACED_STORE_POLL_INTERVAL};
-use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::view::View;
-use crate::reactor::roles::CpuSet;
-use crate::reactor::serve::PageFile;
+use ringd_base::io::disk::DiskError;
+use ringd_runtime::reactor::roles::CpuSet;
+use ringd_runtime::reactor::serve::PageFile;
+use ringd_state_machine::mvcc::index::SharedKeyIndex;
+use ringd_state_machine::mvcc::view::View;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;

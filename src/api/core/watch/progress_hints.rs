@@ -3,9 +3,10 @@
 
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
-use crate::limits::{PROGRESS_HINT_RESUBSCRIBE, PROGRESS_HINTS_PER_MESSAGE};
-use crate::log_core::mailbox::messages::Request;
-use crate::mvcc::watch::{ProgressHint, ProgressHintMessage};
+use crate::limits::PROGRESS_HINT_RESUBSCRIBE;
+use ringd_engine::limits::PROGRESS_HINTS_PER_MESSAGE;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_state_machine::mvcc::watch::{ProgressHint, ProgressHintMessage};
 use std::time::Duration;
 
 /// The hints and the subscription that a serve core has yet to send to the log core.

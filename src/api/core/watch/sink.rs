@@ -3,10 +3,10 @@
 use crate::api::core::call::caller::Caller;
 use crate::api::method::Method;
 use crate::limits::{API_DIRECT_BYTES, WATCH_COPIED_BYTES_MAX, WATCH_PINNED_BUFFERS};
-use crate::metrics::CoreMetrics;
-use crate::mvcc::watch::{Message, StreamId, WatchResponseSink};
-use crate::net::Net;
 use bytes::Bytes;
+use ringd_base::metrics::CoreMetrics;
+use ringd_runtime::net::Net;
+use ringd_state_machine::mvcc::watch::{Message, StreamId, WatchResponseSink};
 use std::cell::RefCell;
 
 /// Sends watch responses on their gRPC streams.

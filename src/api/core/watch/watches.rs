@@ -5,19 +5,19 @@ use crate::api::core::ApiServerSettings;
 use crate::api::core::call::caller::Caller;
 use crate::api::core::reads::pins::ReadPins;
 use crate::api::read::records::PageReader;
-use crate::flow::WatchPressure;
-use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::log_core::mailbox::messages::StoreUpdateSubscription;
-use crate::metrics::CoreMetrics;
-use crate::mvcc::index::SharedKeyIndex;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::mvcc::watch::{
+use ringd_base::metrics::CoreMetrics;
+use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
+use ringd_engine::log_core::mailbox::messages::StoreUpdateSubscription;
+use ringd_flow::WatchPressure;
+use ringd_runtime::net::Net;
+use ringd_state_machine::mvcc::index::SharedKeyIndex;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::mvcc::watch::{
     CreateRequest, EventDeliveryResult, EventHistorySources, ProgressHint, StreamId, WatchDeliveryStats, WatchHub,
     WatchHubConfig, WatchLag,
 };
-use crate::net::Net;
-use crate::pages::{Corrupt, PageAddress, PageCache};
+use ringd_storage::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
 use std::time::{Duration, Instant};
 

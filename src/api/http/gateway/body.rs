@@ -4,12 +4,12 @@
 use super::{invalid, messages};
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
-use crate::grpc::Status;
-use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::net::{Connections, HttpExchangeId};
-use crate::proto::schema::Schema;
-use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
+use ringd_proto::schema::Schema;
+use ringd_rpc::grpc::Status;
+use ringd_runtime::net::{Connections, HttpExchangeId};
+use ringd_runtime::reactor::serve::Notify;
 use std::collections::VecDeque;
 use std::rc::Rc;
 

@@ -1,6 +1,6 @@
 //! The JSON gateway: `POST /v3/…`, compatible with etcd's grpc-gateway.
 //!
-//! A request becomes a [local call](crate::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as
+//! A request becomes a [local call](ringd_runtime::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as
 //! it arrives.
 
 mod body;
@@ -12,15 +12,15 @@ use super::response::{AllowedOrigin, Response, respond};
 use crate::api::core::ApiCore;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::grpc::{Code, Status, parse_timeout};
-use crate::http::http1::Request;
-use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::net::{HttpExchangeId, InProcessGrpcClient, Net, OriginatingClientRequest};
-use crate::proto::json::{self, write_string};
-use crate::proto::schema::{self, Schema};
-use crate::reactor::serve;
 use body::{OpenBody, RequestMessages};
 use responder::HttpResponseWriter;
+use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
+use ringd_proto::json::{self, write_string};
+use ringd_proto::schema::{self, Schema};
+use ringd_rpc::grpc::{Code, Status, parse_timeout};
+use ringd_rpc::http::http1::Request;
+use ringd_runtime::net::{HttpExchangeId, InProcessGrpcClient, Net, OriginatingClientRequest};
+use ringd_runtime::reactor::serve;
 use std::time::Duration;
 
 /// The gateway's path prefix, and its deprecated alias.

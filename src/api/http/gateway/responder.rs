@@ -10,14 +10,15 @@ use super::{JSON, error_response, http_status, ok_response, status_json};
 use crate::api::core::ApiCore;
 use crate::api::http::response::{AllowedOrigin, Response, respond, start};
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
-use crate::grpc::{Code, Status};
-use crate::http::http1::ResponseError;
-use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, HTTP_STALL_SECONDS, JSON_BUFFER_WAIT};
-use crate::net::{Connections, HttpExchangeId, InProcessGrpcCall, InProcessResponsePart};
-use crate::proto::json::ProtoToJsonWriter;
-use crate::proto::schema::Schema;
-use crate::reactor::serve;
+use crate::limits::{API_MEMORY_POLL, API_PART_BYTES, JSON_BUFFER_WAIT};
 use bytes::Bytes;
+use ringd_proto::json::ProtoToJsonWriter;
+use ringd_proto::schema::Schema;
+use ringd_rpc::grpc::{Code, Status};
+use ringd_rpc::http::http1::ResponseError;
+use ringd_rpc::limits::HTTP_STALL_SECONDS;
+use ringd_runtime::net::{Connections, HttpExchangeId, InProcessGrpcCall, InProcessResponsePart};
+use ringd_runtime::reactor::serve;
 use std::time::{Duration, Instant};
 
 /// The JSON around each message of a stream.

@@ -7,16 +7,16 @@ use crate::api::core::ApiCore;
 use crate::api::error;
 use crate::api::http::response::{AllowedOrigin, Response, respond};
 use crate::api::method::Method;
-use crate::grpc::Status;
-use crate::http::http1::Request;
-use crate::net::{
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::{Buf, Bytes};
+use ringd_proto::schema::Schema;
+use ringd_rpc::grpc::Status;
+use ringd_rpc::http::http1::Request;
+use ringd_runtime::net::{
     Connections, HttpExchangeId, InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, Net,
     OriginatingClientRequest,
 };
-use crate::proto::schema::Schema;
-use crate::reactor::serve::{self, Notify};
-use base64::{Engine, prelude::BASE64_STANDARD};
-use bytes::{Buf, Bytes};
+use ringd_runtime::reactor::serve::{self, Notify};
 use sha1::{Digest, Sha1};
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

@@ -1,9 +1,9 @@
 //! The metrics of `--metrics-prefixes` and `--audit-log`. They are exported only if those flags are set.
 
 use crate::api::core::ApiServerSettings;
-use crate::metrics::MetricType::Counter;
-use crate::metrics::{Cell, KeyPrefixCounters, KeyPrefixMetrics, MetricsText};
-use crate::proto::keys::printable;
+use ringd_base::metrics::MetricType::Counter;
+use ringd_base::metrics::{Cell, KeyPrefixCounters, KeyPrefixMetrics, MetricsText};
+use ringd_proto::keys::printable;
 use std::sync::atomic::Ordering;
 
 /// The value of the metric label `prefix` for all keys whose prefix has no series of its own.

@@ -1,9 +1,9 @@
 //! The metrics of flow control.
 
-use crate::flow::WaitReason;
-use crate::log_core::mailbox::messages::Status;
-use crate::metrics::MetricType::{Counter, Gauge, Histogram};
-use crate::metrics::{MetricsText, Registry, SharedHistogram};
+use ringd_base::metrics::MetricType::{Counter, Gauge, Histogram};
+use ringd_base::metrics::{MetricsText, Registry, SharedHistogram};
+use ringd_engine::log_core::mailbox::messages::Status;
+use ringd_flow::WaitReason;
 
 /// Writes the metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry, status: Option<&Status>) {

@@ -19,16 +19,16 @@ mod watches;
 use super::health::{self, ProbeKind};
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
-use crate::config::feature_gates::FeatureGates;
-use crate::log_core::counters::LeaderChangeCause;
-use crate::log_core::mailbox::messages::{QuotaReport, Status};
-use crate::metrics::MetricType::{Counter, Gauge, Histogram};
-use crate::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
-use crate::proto::etcdserverpb::AlarmType;
-use crate::proto::interval::RangeEnd;
-use crate::state::features::ClusterFeature;
-use crate::state_table::ClusterRole;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
+use ringd_base::metrics::MetricType::{Counter, Gauge, Histogram};
+use ringd_base::metrics::{self, CoreMetrics, MetricsText, Registry, SharedHistogram};
+use ringd_config::feature_gates::FeatureGates;
+use ringd_engine::log_core::counters::LeaderChangeCause;
+use ringd_engine::log_core::mailbox::messages::{QuotaReport, Status};
+use ringd_proto::etcdserverpb::AlarmType;
+use ringd_proto::interval::RangeEnd;
+use ringd_state_machine::state::features::ClusterFeature;
+use ringd_state_machine::state_table::ClusterRole;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Creates the metrics of `cores` serve cores; `extensive` is `--metrics=extensive`.

@@ -1,8 +1,8 @@
 //! Process metrics, with the names of Prometheus' Go client.
 
 use super::put_numbers;
-use crate::metrics::MetricType::{Counter, Gauge};
-use crate::metrics::{MetricsText, ProcessStats, Registry};
+use ringd_base::metrics::MetricType::{Counter, Gauge};
+use ringd_base::metrics::{MetricsText, ProcessStats, Registry};
 
 /// All series about the process and about scrapes.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {

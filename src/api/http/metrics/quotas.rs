@@ -3,11 +3,11 @@
 //! A scrape needs no login, and the match of a `*` is part of a key. So it is named only if `--metrics-prefixes` lists
 //! it. The fullest of the others appears under the quota's own prefix.
 
-use crate::log_core::mailbox::messages::QuotaReport;
-use crate::metrics::MetricType::{Counter, Gauge};
-use crate::metrics::{KeyPrefixMetrics, MetricsText};
-use crate::proto::keys::printable;
-use crate::proto::ringdpb::{Quota, QuotaPrefixUsage};
+use ringd_base::metrics::MetricType::{Counter, Gauge};
+use ringd_base::metrics::{KeyPrefixMetrics, MetricsText};
+use ringd_engine::log_core::mailbox::messages::QuotaReport;
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{Quota, QuotaPrefixUsage};
 use std::collections::BTreeSet;
 
 pub(super) fn put(text: &mut MetricsText, report: &QuotaReport, listed: Option<&KeyPrefixMetrics>) {

@@ -1,8 +1,8 @@
 //! Per-method request metrics: counts, status codes and latencies.
 
 use crate::api::method::Method;
-use crate::metrics::MetricType::{Counter, Histogram};
-use crate::metrics::{self, CODES, MergedLatencyHistogram, MethodMetrics, MetricsText, Registry, SharedHistogram};
+use ringd_base::metrics::MetricType::{Counter, Histogram};
+use ringd_base::metrics::{self, CODES, MergedLatencyHistogram, MethodMetrics, MetricsText, Registry, SharedHistogram};
 use std::collections::BTreeMap;
 
 /// The type of a method as `grpc_prometheus` names it.

@@ -1,12 +1,12 @@
 //! Metrics that etcd does not have: thread activity, mailboxes, page caches, group commits and the memory budget.
 
 use crate::api::core::ApiCore;
-use crate::log_core::mailbox::messages::Status;
-use crate::log_core::memory::MemoryUse;
-use crate::metrics::MetricType::{self, Counter, Gauge, Histogram};
-use crate::metrics::{CoreMetrics, MetricsText};
-use crate::pages::CacheUsage;
-use crate::reactor::activity::{MailboxGauge, ThreadStats};
+use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
+use ringd_base::metrics::{CoreMetrics, MetricsText};
+use ringd_engine::log_core::mailbox::messages::Status;
+use ringd_engine::log_core::memory::MemoryUse;
+use ringd_runtime::reactor::activity::{MailboxGauge, ThreadStats};
+use ringd_storage::pages::CacheUsage;
 
 /// The value of the metric label `core` for the log core.
 const LOG: &str = "log";

@@ -1,8 +1,8 @@
 //! The metrics of the scrubber, and of the files that a member rewrites from its memory.
 
-use crate::log_core::mailbox::messages::Status;
-use crate::metrics::MetricType::{Counter, Gauge};
-use crate::metrics::{Cell, MetricsText, ScrubMetrics};
+use ringd_base::metrics::MetricType::{Counter, Gauge};
+use ringd_base::metrics::{Cell, MetricsText, ScrubMetrics};
+use ringd_engine::log_core::mailbox::messages::Status;
 
 /// Writes the metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, scrub: &ScrubMetrics, status: Option<&Status>) {

@@ -1,8 +1,8 @@
 //! Watch metrics, and the bytes of all gRPC messages.
 
 use super::{HistogramSelector, put_times};
-use crate::metrics::MetricType::{Counter, Gauge};
-use crate::metrics::{MetricsText, Registry};
+use ringd_base::metrics::MetricType::{Counter, Gauge};
+use ringd_base::metrics::{MetricsText, Registry};
 
 /// All series about watches.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {

@@ -8,9 +8,9 @@
 //! No member campaigns earlier than raft allows, and the rules for voting and winning are unchanged.
 
 use super::Node;
-use crate::injected_bug::is_injected;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use ringd_base::injected_bug::is_injected;
 
 /// Ticks between consecutive candidates. Members tick at different moments, which can cost up to one tick; the rest is
 /// time for the earlier candidate's messages to arrive.

@@ -10,8 +10,8 @@
 //! This only delays campaigns, and a first election on fast disks not at all.
 
 use super::Node;
-use crate::injected_bug::is_injected;
 use crate::limits::VOTE_GRACE_ELECTIONS_MAX;
+use ringd_base::injected_bug::is_injected;
 
 /// The extension of a member's election timeout.
 #[derive(Default)]

@@ -8,9 +8,9 @@
 //! send window, and never counts toward a quorum.
 
 use super::Node;
-use crate::injected_bug::is_injected;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
+use ringd_base::injected_bug::is_injected;
 
 /// Whether the message is a receipt.
 pub(super) fn is_receipt(message: &Message) -> bool {

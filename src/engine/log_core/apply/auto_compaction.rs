@@ -7,7 +7,7 @@
 //!   period, then every period or every hour, whichever is shorter. Samples do not survive a restart.
 //! * Revision mode compacts all but the configured number of revisions every five minutes.
 
-use crate::config::values::AutoCompaction;
+use ringd_config::values::AutoCompaction;
 use std::collections::VecDeque;
 use std::time::Duration;
 

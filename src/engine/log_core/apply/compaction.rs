@@ -3,20 +3,20 @@
 
 use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
-use crate::config::values::CompactionPace;
-use crate::flow::BackgroundBudget;
-use crate::io::disk::{Disk, DiskError};
-use crate::limits::flow::COMPACTION_SLICE_TIME;
+use crate::limits::COMPACTION_SLICE_TIME;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::options::Options;
-use crate::mvcc::revision::Revision;
-use crate::pages::PageStore;
-use crate::proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
-use crate::state::outcome::Outcome;
-use crate::state::{CompactionProgress, State};
+use ringd_base::io::disk::{Disk, DiskError};
+use ringd_config::values::CompactionPace;
+use ringd_flow::BackgroundBudget;
+use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::outcome::Outcome;
+use ringd_state_machine::state::{CompactionProgress, State};
+use ringd_storage::pages::PageStore;
 use std::time::Duration;
 
 /// The result of one bounded step of compaction.

@@ -6,19 +6,19 @@
 use super::loader::{ApplyPageLoader, KeyValueFetchProgress};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
-use crate::io::disk::Disk;
-use crate::limits::APPLY_SLICE_RECORDS;
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::checkpoint::CheckpointScheduler;
-use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::outcome::Outcome;
-use crate::state::prefetch::likely_key;
-use crate::state::{self, ApplyProgress, State, legacy, quota};
-use crate::wal::AppendDurabilityTicket;
 use prost::Message;
 use raft::eraftpb::EntryType;
+use ringd_base::io::disk::Disk;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
+use ringd_state_machine::state::outcome::Outcome;
+use ringd_state_machine::state::prefetch::likely_key;
+use ringd_state_machine::state::{self, ApplyProgress, State, legacy, quota};
+use ringd_storage::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
+use ringd_storage::wal::AppendDurabilityTicket;
 use std::time::Duration;
 
 /// Applies one raft entry at a time, and holds its progress between loop iterations.

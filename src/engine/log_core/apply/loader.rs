@@ -3,19 +3,20 @@
 //! The log core never blocks on a read: it pauses apply, continues its other work, and resumes when the records have
 //! arrived.
 
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
-use crate::limits::pages::PAGE_BYTES;
-use crate::limits::{APPLY_SLICE_BYTES, APPLY_SLICE_RECORDS, LOADER_AHEAD_RECORDS};
+use crate::limits::{APPLY_SLICE_BYTES, LOADER_AHEAD_RECORDS};
 use crate::log_core::fatal::PageFileLoadError;
-use crate::mvcc::record::KeyValueView;
-use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::pages::{
+use bytes::{Bytes, BytesMut};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, Operation};
+use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::placeholder::PlaceholderKeyValues;
+use ringd_storage::limits::pages::PAGE_BYTES;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
+use ringd_storage::pages::{
     CacheUsage, KeyVersionScan, PageAddress, PageCache, ReadFailure, RecordId, Root, StoredKeyVersion, TreeScanProgress,
 };
-use crate::state::placeholder::PlaceholderKeyValues;
-use bytes::{Bytes, BytesMut};
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
@@ -264,7 +265,7 @@ fn id_of(revision: Revision) -> RecordId {
 }
 
 /// The stored form of a record: the encoded `KeyValue`, with only the key for a tombstone.
-pub fn stored_bytes(record: &crate::pages::BorrowedKeyVersion<'_>) -> Bytes {
+pub fn stored_bytes(record: &ringd_storage::pages::BorrowedKeyVersion<'_>) -> Bytes {
     let mut bytes = Vec::new();
     KeyValueView::of_stored(record).encode(&mut bytes);
     bytes.into()

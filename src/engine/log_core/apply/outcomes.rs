@@ -2,10 +2,10 @@
 
 use crate::log_core::mailbox::messages::{MemberChangeError, Reply, RequestDropReason};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
-use crate::mvcc::readers::CompactionGuards;
-use crate::state::State;
-use crate::state::members::Member;
-use crate::state::outcome::Outcome;
+use ringd_state_machine::mvcc::readers::CompactionGuards;
+use ringd_state_machine::state::State;
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::outcome::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Detects that writes wait while apply makes no progress, for `/readyz`, the log and a metric.
 
 use crate::consensus::replica::Replica;
-use crate::limits::overload::APPLY_STALL;
+use crate::limits::APPLY_STALL;
 use crate::log_core::storage::checkpoint::CheckpointScheduler;
-use crate::state::State;
+use ringd_state_machine::state::State;
 use std::time::Duration;
 
 /// Detects a stalled apply by sampling its progress on every raft tick.

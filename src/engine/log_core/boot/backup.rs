@@ -9,16 +9,16 @@ use super::directory::{PAGE_FILE, make_guard};
 use crate::consensus::bootstrap::create_from_backup;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
-use crate::io::disk::{Disk, DiskError, Operation};
-use crate::limits::pages::OPERATIONS;
-use crate::pages::{CompressionOptions, Options};
-use crate::state::backend::{
+use raft::eraftpb::ConfState;
+use ringd_base::io::disk::{Disk, DiskError, Operation};
+use ringd_state_machine::state::backend::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,
 };
-use crate::state::identity::cluster_id;
-use crate::state::members::Member;
-use crate::wal;
-use raft::eraftpb::ConfState;
+use ringd_state_machine::state::identity::cluster_id;
+use ringd_state_machine::state::members::Member;
+use ringd_storage::limits::pages::OPERATIONS;
+use ringd_storage::pages::{CompressionOptions, Options};
+use ringd_storage::wal;
 use std::path::PathBuf;
 
 /// The parameters of a restore.

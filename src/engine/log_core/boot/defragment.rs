@@ -2,11 +2,11 @@
 
 use super::BootError;
 use super::restore::restore;
-use crate::io::disk::{Disk, Operation};
-use crate::limits::pages::DEFRAGMENT_ABORTS_MAX;
 use crate::log_core::storage::cut::record_ids;
-use crate::pages::{CheckpointAbortReason, CheckpointInput, DefragmentationError, PageStore};
-use crate::state::lease::LessorConfig;
+use ringd_base::io::disk::{Disk, Operation};
+use ringd_state_machine::state::lease::LessorConfig;
+use ringd_storage::limits::pages::DEFRAGMENT_ABORTS_MAX;
+use ringd_storage::pages::{CheckpointAbortReason, CheckpointInput, DefragmentationError, PageStore};
 
 /// Deletes the compacted records that the last checkpoint still has, defragments the file, and truncates it to its
 /// size. `store` must have no reserve. Calls `progress` with the bytes that each checkpoint wrote.

@@ -9,17 +9,24 @@
 
 use super::{BootError, BootOptions, lost_term};
 use crate::consensus::replica::ReplicaError;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
 use crate::log_core::storage::checkpoint::log_warnings;
-use crate::pages::PageStore;
-use crate::peers::snapshot_receiver::INSTALLING_FILE;
-use crate::state_table::{MemberState, MemberStates};
-use crate::wal;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_state_machine::state_table::{MemberState, MemberStates};
+use ringd_storage::pages::PageStore;
+use ringd_storage::wal;
 use std::path::{Path, PathBuf};
 
 /// The page file's name in `member/snap`.
 pub const PAGE_FILE: &str = "db.ringd";
+/// A complete, durable page file built from a snapshot. Startup replaces the member's page file with it.
+pub const INSTALLING_FILE: &str = "db.ringd.installing";
+/// The page file being built from a received snapshot. Startup deletes it.
+pub const RECEIVED_FILE: &str = "db.ringd.received";
+/// The snapshot as received, in etcd's database format. Startup deletes it.
+pub const SNAPSHOT_FILE: &str = "snapshot.received";
+/// The part of a native snapshot that has arrived. Startup keeps it, so that the transfer can resume.
+pub const PARTIAL_FILE: &str = "db.ringd.partial";
 /// The empty page file of a member that has started without its corrupt one.
 pub(super) const EMPTY_PAGE_FILE: &str = "db.ringd.empty";
 /// The name of etcd's database in `member/snap`, which ringd uses for the guard file.
@@ -143,7 +150,7 @@ impl DataDirContents {
 /// Whether the file is ringd's guard file, which keeps etcd from starting, rather than etcd's database.
 pub fn is_guard<D: Disk>(disk: &mut D, path: &Path) -> Result<bool, DiskError> {
     let (file, file_length) = disk.open(path, OpenMode::ReadOnly)?;
-    let read = disk.read(file, 0, crate::io::buffer::ALIGNMENT);
+    let read = disk.read(file, 0, ringd_base::io::buffer::ALIGNMENT);
     disk.call(Operation::Close { file })?;
     match read {
         Ok((buffer, length)) => Ok(is_guard_content(&buffer[..length], file_length)),

@@ -7,9 +7,9 @@ use super::directory::{EMPTY_PAGE_FILE, PAGE_FILE, snap_directory};
 use super::repair::set_page_file_aside;
 use super::{BootError, BootOptions, applied};
 use crate::consensus::bootstrap::restart_from_snapshot;
-use crate::io::disk::{Disk, DiskError, Operation};
-use crate::pages::PageStore;
-use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
+use crate::log_core::boot::directory::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
+use ringd_base::io::disk::{Disk, DiskError, Operation};
+use ringd_storage::pages::PageStore;
 use std::path::Path;
 
 /// Finishes a snapshot installation begun before this startup, and removes snapshots that were only received.

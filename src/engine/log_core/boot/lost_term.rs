@@ -1,7 +1,7 @@
 //! The empty file whose name records that a member has lost entries, and of which term at most (safety rule 41).
 
 use crate::consensus::node::Node;
-use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
 use std::path::Path;
 
 pub const PREFIX: &str = "lost-term-";

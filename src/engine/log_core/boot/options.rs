@@ -4,10 +4,10 @@ use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::ReplicaOptions;
 use crate::log_core::options::Options;
 use crate::log_core::storage::repair::RepairAllowance;
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::pages;
-use crate::state::lease::LessorConfig;
-use crate::state::members::Member;
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::state::lease::LessorConfig;
+use ringd_state_machine::state::members::Member;
+use ringd_storage::pages;
 use std::ops::Range;
 use std::path::PathBuf;
 

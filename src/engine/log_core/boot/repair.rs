@@ -6,11 +6,11 @@ use super::options::{BootOptions, LostState};
 use super::{BootError, applied, lost_term};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::ReplicaError;
-use crate::io::disk::{Disk, DiskError, Operation};
+use crate::log_core::boot::directory::INSTALLING_FILE;
 use crate::log_core::fatal::{FatalError, PageFileLoadError, RepairRestart};
-use crate::pages::{FatalStoreError, PageStore};
-use crate::peers::snapshot_receiver::INSTALLING_FILE;
-use crate::wal::{self, IncompleteWalError, StoredTerm};
+use ringd_base::io::disk::{Disk, DiskError, Operation};
+use ringd_storage::pages::{FatalStoreError, PageStore};
+use ringd_storage::wal::{self, IncompleteWalError, StoredTerm};
 use std::fmt;
 use std::path::{Path, PathBuf};
 

@@ -5,17 +5,17 @@
 //! two queued and one being read. The disk sees the same operations whatever the number of threads.
 
 use super::BootError;
-use crate::io::disk::Disk;
 use crate::limits::{RESTORE_KEY_BYTES, RESTORE_SLICE};
-use crate::mvcc::index::{self, IndexRebuildBatch};
-use crate::mvcc::record::KeyValueView;
-use crate::mvcc::revision::Revision;
-use crate::pages::{
+use ringd_base::io::disk::Disk;
+use ringd_state_machine::mvcc::index::{self, IndexRebuildBatch};
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::lease::LessorConfig;
+use ringd_state_machine::state::{RestoreError, State, StateRestorer};
+use ringd_storage::pages::{
     Corrupt, FatalStoreError, FileFormatMigration, KeyVersionHeader, LeafDecodeOutcome, MetadataTreeScan, PageCache,
     PageStore, ReadFailure, Root, StartupLeafScan, TreeId, TreeScanProgress, UnverifiedLeafPages,
 };
-use crate::state::lease::LessorConfig;
-use crate::state::{RestoreError, State, StateRestorer};
 use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Scope;

@@ -7,9 +7,9 @@ use crate::log_core::membership::autopilot::{Autopilot, AutopilotAction};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
 use crate::log_core::storage::space;
-use crate::proto::etcdserverpb::AlarmType;
-use crate::state_table::Operation;
 use prost::Message as _;
+use ringd_proto::etcdserverpb::AlarmType;
+use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 impl LogCore {

@@ -1,10 +1,7 @@
 //! Applies committed entries in batches. Each batch publishes a view of the store before its replies are sent.
 
 use super::{FatalError, LogCore};
-use crate::auth;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::io::corruption::Damage;
-use crate::io::disk::Disk;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
 use crate::log_core::apply::entry::{DecodedEntry, prefetch_committed_keys};
@@ -13,12 +10,15 @@ use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::storage::space;
-use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::state::entry::decode_entry;
-use crate::state::outcome::{ApplyResponse, Outcome};
-use crate::state::{quota, version};
-use crate::state_table::Operation;
 use raft::eraftpb::{Entry, EntryType};
+use ringd_base::io::corruption::Damage;
+use ringd_base::io::disk::Disk;
+use ringd_state_machine::auth;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
+use ringd_state_machine::state::{quota, version};
+use ringd_state_machine::state_table::Operation;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
 use std::time::Duration;
 
 impl LogCore {

@@ -7,21 +7,21 @@
 //! member gets a snapshot instead.
 
 use super::{FatalError, LogCore};
-use crate::config::value_deltas::ValueDeltas;
-use crate::io::crc::crc32c;
-use crate::io::disk::Disk;
 use crate::limits::LOADER_AHEAD_RECORDS;
 use crate::log_core::fatal::PageFileLoadError;
-use crate::mvcc::index::NEWEST;
-use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::peers::messages::VersionQuery;
-use crate::proto::delta::{DeltaEntry, is_delta_entry};
-use crate::state::delta::{DeltaDecoder, DeltaError, find_base, with_value};
-use crate::state::features::{ClusterFeature, FeatureSet};
-use crate::state_table::Operation;
+use crate::peer_protocol::messages::VersionQuery;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
+use ringd_base::io::crc::crc32c;
+use ringd_base::io::disk::Disk;
+use ringd_config::value_deltas::ValueDeltas;
+use ringd_proto::delta::{DeltaEntry, is_delta_entry};
+use ringd_state_machine::mvcc::index::NEWEST;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::delta::{DeltaDecoder, DeltaError, find_base, with_value};
+use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
+use ringd_state_machine::state_table::Operation;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
 use std::time::Duration;
 
 /// The member-local state for delta entries.

@@ -1,11 +1,11 @@
 //! Drives the [inquiry](crate::log_core::replication::divergence) about a disputed base.
 
 use super::{FatalError, LogCore};
-use crate::io::corruption::Damage;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::replication::divergence::{DeadEnd, Verdict};
-use crate::peers::messages::{VersionQuery, VersionReply};
+use crate::peer_protocol::messages::{VersionQuery, VersionReply};
 use bytes::Bytes;
+use ringd_base::io::corruption::Damage;
 use std::time::Duration;
 
 impl LogCore {

@@ -7,12 +7,12 @@
 //! up to that one: it would accept the writes among them that were refused.
 
 use super::LogCore;
-use crate::injected_bug::is_injected;
 use crate::limits::FEATURE_REPAIR_TICKS;
-use crate::state::features::{ClusterFeature, StoredFeature};
-use crate::state::members::RecordedSupport;
-use crate::state::{prefix_quotas, standby};
 use raft::eraftpb::MessageType;
+use ringd_base::injected_bug::is_injected;
+use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
+use ringd_state_machine::state::members::RecordedSupport;
+use ringd_state_machine::state::{prefix_quotas, standby};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

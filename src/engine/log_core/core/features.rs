@@ -5,8 +5,8 @@ use crate::consensus::node::quorum;
 use crate::limits::{FEATURE_REPAIR_TICKS, LEADER_LOSS_WINDOW, STALLED_WAL_ENTRIES_MAX};
 use crate::log_core::membership::conf_change;
 use crate::log_core::replication::proposals::Proposal;
-use crate::state::features::ClusterFeature;
 use prost::Message as _;
+use ringd_state_machine::state::features::ClusterFeature;
 use std::time::Duration;
 
 impl LogCore {

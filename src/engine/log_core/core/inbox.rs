@@ -14,12 +14,12 @@ use crate::log_core::replication::progress_hints::HintEndpoint;
 use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space;
-use crate::mvcc::watch::ProgressHintMessage;
-use crate::peers::messages::{
+use crate::peer_protocol::messages::{
     CheckpointReport, ReceivedSnapshot, SnapshotInstallDecision, StoredCheckpoint, TransportEvent,
 };
-use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
-use crate::state_table::Operation;
+use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
+use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 impl LogCore {

@@ -2,9 +2,9 @@
 
 use super::LogCore;
 use crate::log_core::storage::space::{self, WriteSpaceVerdict};
-use crate::proto::etcdserverpb::{AlarmType, InternalRaftRequest};
-use crate::state::outcome::Outcome;
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use ringd_state_machine::state::outcome::Outcome;
 use std::time::Duration;
 
 impl LogCore {

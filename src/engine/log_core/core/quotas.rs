@@ -1,10 +1,10 @@
 //! Reports the quotas by prefix and their use.
 
 use super::LogCore;
-use crate::limits::quotas::{QUOTA_METRICS_PREFIXES_MAX, QUOTA_METRICS_REUSE};
+use crate::limits::{QUOTA_METRICS_PREFIXES_MAX, QUOTA_METRICS_REUSE};
 use crate::log_core::mailbox::messages::QuotaReport;
-use crate::proto::ringdpb::QuotaStatus;
-use crate::state::features::StoredFeature;
+use ringd_proto::ringdpb::QuotaStatus;
+use ringd_state_machine::state::features::StoredFeature;
 use std::time::Duration;
 
 /// The usage that the last scrape found. Reusing it bounds the share of the log core that scrapes can take.

@@ -1,9 +1,6 @@
 //! Drives the repair of a corrupt page file, and the recovery of lost entries. See `docs/repair.md`.
 
 use super::{FatalError, LogCore, Readiness};
-use crate::injected_bug::is_injected;
-use crate::io::corruption::Damage;
-use crate::io::disk::DiskError;
 use crate::limits::repair::{
     HANDOVER_ELECTIONS, LEADERLESS_ELECTIONS, LOST_ENTRIES_REPORT_INTERVAL, READ_ERROR_PERIOD,
 };
@@ -11,10 +8,13 @@ use crate::log_core::fatal::RepairRestart;
 use crate::log_core::options::Options;
 use crate::log_core::replication::new_term::NewTermRequests;
 use crate::log_core::storage::repair::{DISK_FAILING, Repair, RepairAllowance, RepairPhase};
-use crate::peers::messages::{RepairFailure, SnapshotInstallDecision};
-use crate::state_table::{MemberState, MemberStates, Operation};
+use crate::peer_protocol::messages::{RepairFailure, SnapshotInstallDecision};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
+use ringd_base::injected_bug::is_injected;
+use ringd_base::io::corruption::Damage;
+use ringd_base::io::disk::DiskError;
+use ringd_state_machine::state_table::{MemberState, MemberStates, Operation};
 use std::time::Duration;
 
 /// This member's means of repair.

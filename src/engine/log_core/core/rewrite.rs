@@ -4,13 +4,13 @@
 use super::LogCore;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::snapshot_record;
-use crate::injected_bug::is_injected;
-use crate::io::disk::Disk;
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
 use crate::log_core::storage::conf_state;
-use crate::state_table::Operation;
-use crate::wal::{self, AppendDurabilityTicket, RetirementProgress};
+use ringd_base::injected_bug::is_injected;
+use ringd_base::io::disk::Disk;
+use ringd_state_machine::state_table::Operation;
+use ringd_storage::wal::{self, AppendDurabilityTicket, RetirementProgress};
 use std::time::Duration;
 
 /// The parts that are being replaced.

@@ -7,7 +7,6 @@
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
 use super::{LogCore, RaftLoopCounters, Readiness};
-use crate::flow::{WatchPressure, WriteScheduler};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
 use crate::log_core::leases::Leases;
@@ -22,7 +21,8 @@ use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::proposals::{ClientProposal, Proposals};
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use crate::log_core::storage::space::StorageSpaceTracker;
-use crate::state_table::Operation;
+use ringd_flow::{WatchPressure, WriteScheduler};
+use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 /// The progress of a graceful shutdown.

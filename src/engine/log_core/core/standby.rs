@@ -2,8 +2,8 @@
 
 use super::LogCore;
 use crate::log_core::mailbox::messages::{Reply, StandbyReport};
-use crate::proto::ringdpb::StandbyChangeRequest;
-use crate::state::features::StoredFeature;
+use ringd_proto::ringdpb::StandbyChangeRequest;
+use ringd_state_machine::state::features::StoredFeature;
 
 impl LogCore {
     pub(super) fn reply_with_standby(&mut self, core: usize, token: u64, with_accounts: bool) {

@@ -1,11 +1,11 @@
-//! Derives this member's states from the log core's parts. What they allow is in [`crate::state_table`].
+//! Derives this member's states from the log core's parts. What they allow is in [`ringd_state_machine::state_table`].
 
 use super::LogCore;
-use crate::auth;
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::state::entry::decode_entry;
-use crate::state_table::{MemberState, MemberStates, Operation};
 use raft::eraftpb::{Entry, EntryType};
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_state_machine::auth;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state_table::{MemberState, MemberStates, Operation};
 
 /// How far a member has come since startup, or since a repair took it out of service (safety rule 30).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

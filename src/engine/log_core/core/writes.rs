@@ -1,14 +1,14 @@
 //! Passes clients' writes through flow control, and refuses the proposals that the member has no space for.
 
 use super::LogCore;
-use crate::flow::{BackgroundBudget, Flow, PendingWrite, Signals, Verdict, WatchPressure};
-use crate::injected_bug::is_injected;
-use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::storage::space;
-use crate::state_table::Operation;
+use ringd_base::injected_bug::is_injected;
+use ringd_flow::limits::PROPOSALS_PENDING_MAX;
+use ringd_flow::{BackgroundBudget, Flow, PendingWrite, Signals, Verdict, WatchPressure};
+use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 impl LogCore {

@@ -3,8 +3,8 @@
 //! A profile is neither replicated nor stored. The member is its only source, and peers poll it
 //! (`api::peers::profiles`).
 
-use crate::config::membership::{LearnerRole, MembershipConfig};
-use crate::state::members::Member;
+use ringd_config::membership::{LearnerRole, MembershipConfig};
+use ringd_state_machine::state::members::Member;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The leader's ID and this member's states and learner flag, which every call checks. The log core writes them,
 //! and the serve cores read them without sending it a request.
 
-use crate::state_table::{MemberState, MemberStates};
+use ringd_state_machine::state_table::{MemberState, MemberStates};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// The raft status as of the log core's last loop iteration.

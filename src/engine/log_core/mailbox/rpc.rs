@@ -5,17 +5,17 @@
 use super::messages::{
     LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
 };
-use crate::auth::AuthError;
-use crate::flow::{Flow, Wait};
-use crate::mvcc::readers::CompactionGuard;
-use crate::mvcc::removed::RemovedRecords;
-use crate::mvcc::view::View;
-use crate::pages::DefragmentationError;
-use crate::pages::Root;
-use crate::state::lease::{DelegatedRenewer, TimeToLive as LeaseTimeToLive};
-use crate::state::members::Member;
-use crate::state::outcome::Outcome;
 use bytes::Bytes;
+use ringd_flow::{Flow, Wait};
+use ringd_state_machine::auth::AuthError;
+use ringd_state_machine::mvcc::readers::CompactionGuard;
+use ringd_state_machine::mvcc::removed::RemovedRecords;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::lease::{DelegatedRenewer, TimeToLive as LeaseTimeToLive};
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::outcome::Outcome;
+use ringd_storage::pages::DefragmentationError;
+use ringd_storage::pages::Root;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Messages between the log core and the scrubber.
 
-use crate::pages::UnpinnedCommit;
-use crate::wal::{DurableSegments, SegmentName};
+use ringd_storage::pages::UnpinnedCommit;
+use ringd_storage::wal::{DurableSegments, SegmentName};
 use std::path::PathBuf;
 
 /// The expected contents of a member's files at one moment.

@@ -6,9 +6,9 @@
 use crate::consensus::node::Node;
 use crate::log_core::options::Options;
 use crate::log_core::replication::proposals::Proposals;
-use crate::proto::etcdserverpb::InternalRaftRequest;
-use crate::proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
-use crate::state::members::Members;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use ringd_state_machine::state::members::Members;
 use std::time::Duration;
 
 /// The member attributes that this member publishes to the cluster.

@@ -11,9 +11,9 @@ use crate::log_core::options::Options;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::proposals::{Proposal, Proposals};
 use crate::log_core::replication::withdrawals::Withdrawals;
-use crate::state::members::{Member, Members};
 use prost::Message as _;
 use raft::eraftpb::Entry;
+use ringd_state_machine::state::members::{Member, Members};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -7,11 +7,11 @@
 use crate::consensus::convert::kind;
 use crate::consensus::node::Node;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
-use crate::state::features::FeatureSet;
-use crate::state::members::{Member, Members};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
+use ringd_state_machine::state::features::FeatureSet;
+use ringd_state_machine::state::members::{Member, Members};
 use serde::{Deserialize, Serialize};
 
 /// The `ConfChange` context, in etcd's JSON.

@@ -7,8 +7,8 @@
 //! A member that has run as etcd or an older release may have lost the set while the others kept it. It then proposes
 //! the set again.
 
-use crate::state::features::{ClusterFeature, FeatureSet};
-use crate::state::members::Members;
+use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
+use ringd_state_machine::state::members::Members;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ impl FeatureSupport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::members::Member;
+    use ringd_state_machine::state::members::Member;
 
     #[test]
     fn features_follow_the_least_capable_member() {

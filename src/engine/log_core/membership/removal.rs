@@ -3,7 +3,7 @@
 use crate::consensus::node::quorum;
 use crate::limits::{REMOVED_MEMBER_LINGER, REMOVED_MEMBER_LINGER_MAX};
 use crate::log_core::fatal::FatalError;
-use crate::state::members::Members;
+use ringd_state_machine::state::members::Members;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -7,10 +7,10 @@
 //! number in its entry's `index`. `reject_hint` is the lowest number that the sender still waits for.
 
 use crate::consensus::node::Node;
-use crate::injected_bug::is_injected;
 use crate::limits::{BOUND_PROPOSAL_GAPS_MAX, BOUND_PROPOSAL_SENDERS_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
+use ringd_base::injected_bug::is_injected;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Builds the message that forwards `entries` to the current leader. `process` differs with every startup.

@@ -7,9 +7,9 @@
 //! of the difference from the request, and holds its own vote.
 
 use crate::consensus::node::quorum;
-use crate::io::crc::crc32c;
 use crate::limits::repair::{BASE_WAIT_ELECTIONS, DISPUTE_SNAPSHOT_PAUSE_ELECTIONS};
-use crate::peers::messages::{VersionQuery, VersionReply};
+use crate::peer_protocol::messages::{VersionQuery, VersionReply};
+use ringd_base::io::crc::crc32c;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -8,10 +8,10 @@ use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
 use crate::log_core::fatal::RaftLogLossError;
-use crate::peers::transport::validate::{self, InvalidMessage, RaftState};
-use crate::state::members::Members;
+use crate::peer_protocol::validate::{self, InvalidMessage, RaftState};
 use raft::StateRole;
 use raft::eraftpb::Message;
+use ringd_state_machine::state::members::Members;
 use std::time::Duration;
 
 /// Validates incoming raft messages, counts the rejected ones and checks them for evidence of log loss.

@@ -3,19 +3,19 @@
 use super::connectivity::ConnectedPeers;
 use super::follower_latency::FollowerLatency;
 use super::leader_change::LeaderChangeEvidence;
-use crate::config::membership::LearnerRole;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::Replica;
-use crate::injected_bug::is_injected;
 use crate::limits::{CORRUPT_ALARM_RETRY_ELECTIONS, HANDOVER_SYNC_ELECTIONS_MAX, HANDOVER_SYNCS};
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
-use crate::proto::etcdserverpb::AlarmType;
-use crate::state::alarm::Alarms;
-use crate::state::members::Members;
+use ringd_base::injected_bug::is_injected;
+use ringd_config::membership::LearnerRole;
+use ringd_proto::etcdserverpb::AlarmType;
+use ringd_state_machine::state::alarm::Alarms;
+use ringd_state_machine::state::members::Members;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -26,7 +26,7 @@
 use crate::consensus::node::Node;
 use crate::limits::LOG_LOST_HEARTBEATS;
 use crate::log_core::fatal::RaftLogLossError;
-use crate::peers::transport::validate::InvalidMessage;
+use crate::peer_protocol::validate::InvalidMessage;
 use raft::eraftpb::{Message, MessageType};
 use std::time::Duration;
 

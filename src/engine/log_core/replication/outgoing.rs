@@ -3,15 +3,15 @@
 use crate::consensus::node::Node;
 use crate::log_core::counters::RaftLoopCounters;
 use crate::log_core::storage::conf_state;
-use crate::mvcc::removed::RemovedRecords;
-use crate::mvcc::watch::ProgressHintMessage;
-use crate::pages::Root;
-use crate::peers::messages::{
+use crate::peer_protocol::messages::{
     CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand, VersionQuery,
 };
-use crate::state::members::Members;
-use crate::state::{State, legacy};
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ringd_state_machine::mvcc::removed::RemovedRecords;
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
+use ringd_state_machine::state::members::Members;
+use ringd_state_machine::state::{State, legacy};
+use ringd_storage::pages::Root;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use super::outgoing::PeerTransportCommands;
 use crate::limits::PROGRESS_HINT_SUBSCRIPTION;
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::replies::Replies;
-use crate::mvcc::watch::ProgressHintMessage;
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -70,8 +70,8 @@ impl ProgressHintRelay {
 mod tests {
     use super::HintEndpoint::{Core, Peer};
     use super::*;
-    use crate::mvcc::watch::ProgressHint;
-    use crate::peers::messages::TransportCommand;
+    use crate::peer_protocol::messages::TransportCommand;
+    use ringd_state_machine::mvcc::watch::ProgressHint;
 
     /// Relays a message on a member whose peers are 7 and 8, and returns its recipients.
     fn recipients(

@@ -6,14 +6,15 @@ use super::waiters::{BoundProposal, ProposalWaiters};
 use super::withdrawals::Withdrawals;
 use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::limits::{PROPOSALS_PENDING_MAX, RAFT_MESSAGE_BYTES_MAX};
+use crate::limits::RAFT_MESSAGE_BYTES_MAX;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
-use crate::proto::etcdserverpb::InternalRaftRequest;
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::Entry;
+use ringd_flow::limits::PROPOSALS_PENDING_MAX;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
 use std::time::Duration;
 
 pub use super::waiters::Proposal;

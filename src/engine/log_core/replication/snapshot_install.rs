@@ -10,7 +10,7 @@
 //! The log core then restarts, and its startup (`boot::install`) performs steps 3 and 4, exactly as after a crash.
 
 use crate::log_core::fatal::FatalError;
-use crate::peers::messages::SnapshotStagingResult;
+use crate::peer_protocol::messages::SnapshotStagingResult;
 
 /// The progress of a snapshot installation.
 #[derive(Default)]

@@ -3,8 +3,8 @@
 //! Finding a proposal takes a scan of every queue, and a closed connection withdraws thousands at once. So they are
 //! collected here, and one scan per tick handles them all. Until then, whatever passes a proposal to raft looks it up.
 
-use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::log_core::mailbox::replies::Waiter;
+use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use rustc_hash::FxHashSet;
 
 /// The waiters of withdrawn proposals. Some may have their reply already.

@@ -24,26 +24,26 @@ use super::views::MvccReadViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
-use crate::flow::BackgroundBudget;
-use crate::io::disk::{Disk, DiskCompletion, DiskError};
-use crate::limits::flow::KEEP_FREE_PAGES_LOAD_PERCENT;
+use crate::limits::KEEP_FREE_PAGES_LOAD_PERCENT;
 use crate::limits::pages::{RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX};
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
-use crate::mvcc::index::NEWEST;
-use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
-use crate::pages::{
+use bytes::Bytes;
+use defragment::Defragmentations;
+use ringd_base::io::disk::{Disk, DiskCompletion, DiskError};
+use ringd_flow::BackgroundBudget;
+use ringd_proto::interval::RangeEnd;
+use ringd_state_machine::mvcc::index::NEWEST;
+use ringd_state_machine::mvcc::removed::{RemovedRecord, RemovedRecords};
+use ringd_state_machine::state::{CheckpointChanges, State};
+use ringd_storage::pages::{
     CheckpointAbortReason, CheckpointInput, CheckpointProgress, DefragmentationError, DurableCheckpoint,
     FatalStoreError, FileFormatMigration, PageStore, Root,
 };
-use crate::proto::interval::RangeEnd;
-use crate::state::{CheckpointChanges, State};
-use crate::wal::AppendDurabilityTicket;
-use bytes::Bytes;
-use defragment::Defragmentations;
+use ringd_storage::wal::AppendDurabilityTicket;
 use std::time::Duration;
 
 /// Which kind of space is running out, if any: the backend quota or the disk.

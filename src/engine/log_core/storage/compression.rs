@@ -3,8 +3,8 @@
 
 use super::cut::new_records;
 use crate::limits::pages::{COMPRESS_OFFLOAD_BYTES, MIGRATION_CHECKPOINT_BYTES, MIGRATION_QUOTA_PART};
-use crate::pages::{CheckpointInput, CompressedValues, CompressionJob, FileFormatMigration, PageStore};
-use crate::state::CheckpointChanges;
+use ringd_state_machine::state::CheckpointChanges;
+use ringd_storage::pages::{CheckpointInput, CompressedValues, CompressionJob, FileFormatMigration, PageStore};
 
 /// The compression job of the pending checkpoint.
 #[derive(Default)]

@@ -4,8 +4,8 @@ use super::space;
 use crate::limits::{CORRUPT_ALARM_RETRY_ELECTIONS, CORRUPT_EXIT_ELECTIONS};
 use crate::log_core::fatal::FatalError;
 use crate::log_core::options::Options;
-use crate::proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
-use crate::state::alarm::Alarms;
+use ringd_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
+use ringd_state_machine::state::alarm::Alarms;
 use std::time::Duration;
 
 /// Corruption of this member's page file, from its discovery until the alarm is applied.

@@ -4,14 +4,14 @@
 //! tombstone is written anyway: a checkpoint may leave deletions to the next one, and without its tombstone an older
 //! record that is still stored would be live again after a restart.
 
-use crate::limits::pages::DELETE_READS;
 use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_REMOVED_MAX};
-use crate::mvcc::removed::{RemovedRecord, RemovedRecords};
-use crate::mvcc::revision::Revision;
-use crate::mvcc::window::EventWindowSnapshot;
-use crate::pages::{self, CheckpointInput, KeyVersionToStore, RecordId, StateMachineMetadata};
-use crate::state::CheckpointChanges;
 use bytes::Bytes;
+use ringd_state_machine::mvcc::removed::{RemovedRecord, RemovedRecords};
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::window::EventWindowSnapshot;
+use ringd_state_machine::state::CheckpointChanges;
+use ringd_storage::limits::pages::DELETE_READS;
+use ringd_storage::pages::{self, CheckpointInput, KeyVersionToStore, RecordId, StateMachineMetadata};
 use std::collections::BTreeMap;
 
 /// Records that compactions removed and the page file still holds.

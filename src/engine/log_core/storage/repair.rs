@@ -1,9 +1,9 @@
 //! The phases in which a member replaces its corrupt page file by a peer's. See `docs/repair.md`.
 
-use crate::io::corruption::Damage;
 use crate::limits::repair::{HOPELESS_ATTEMPTS, RETRY_ELECTIONS_MAX};
 use crate::log_core::fatal::FatalError;
-use crate::state_table::{MemberState, MemberStates};
+use ringd_base::io::corruption::Damage;
+use ringd_state_machine::state_table::{MemberState, MemberStates};
 use std::time::Duration;
 
 /// Why a member that has reached `--self-repair-limit` is not repaired.

@@ -1,7 +1,7 @@
 //! Shrinks the page file after its values have been compressed, without waiting for writes to cause checkpoints.
 
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
-use crate::limits::pages::RELOCATE_FREE_PERCENT;
+use ringd_storage::limits::pages::RELOCATE_FREE_PERCENT;
 
 /// Decides for how long checkpoints run only to move pages towards the start of the file.
 #[derive(Default)]

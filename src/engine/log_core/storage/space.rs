@@ -2,21 +2,21 @@
 //! the NOSPACE alarm, and tells checkpoints when to reclaim space.
 
 use super::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
-use crate::limits::overload::{KEPT_TOMBSTONES_INDEX_MARGIN, UNBLOCKING_PUT_BYTES_MAX};
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
+use crate::limits::{KEPT_TOMBSTONES_INDEX_MARGIN, UNBLOCKING_PUT_BYTES_MAX};
 use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
-use crate::mvcc::index::NEWEST;
-use crate::pages::PageStore;
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
-use crate::proto::interval::RangeEnd;
-use crate::state::entry::decode_entry;
-use crate::state::outcome::Outcome;
-use crate::state::{State, quota};
-use crate::wal;
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use ringd_proto::interval::RangeEnd;
+use ringd_state_machine::mvcc::index::NEWEST;
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::outcome::Outcome;
+use ringd_state_machine::state::{State, quota};
+use ringd_storage::pages::PageStore;
+use ringd_storage::wal;
 use std::time::Duration;
 
 /// Whether there is space for a write.

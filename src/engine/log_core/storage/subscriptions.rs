@@ -5,9 +5,9 @@
 
 use crate::limits::{WATCH_FILTERED_RECORDS_MAX, WATCH_SKIPPED_BYTES_MAX};
 use crate::log_core::mailbox::messages::StoreUpdateSubscription;
-use crate::mvcc::revision::Revision;
-use crate::mvcc::view::View;
-use crate::state_table::ClusterRole;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state_table::ClusterRole;
 
 /// Which store updates wake each serve core, and which have been announced.
 pub struct StoreUpdateSubscribers {

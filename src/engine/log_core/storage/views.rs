@@ -4,9 +4,9 @@ use super::subscriptions::StoreUpdateSubscribers;
 use crate::consensus::node::Node;
 use crate::log_core::mailbox::messages::{Reply, StoreUpdateSubscription};
 use crate::log_core::mailbox::replies::Replies;
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::pages::Root;
-use crate::state::State;
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::state::State;
+use ringd_storage::pages::Root;
 
 /// Publishes read snapshots of the state, and tracks the revisions that reads in progress are using.
 pub struct MvccReadViewPublisher {

@@ -12,8 +12,8 @@
 use super::input::InputBuffer;
 use super::message::bounded;
 use super::{CodecError, PeerStreamMessage};
-use crate::limits::transport::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
-use crate::peers::transport::wire::{self, EncodeError};
+use crate::limits::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
+use crate::peer_protocol::wire::{self, EncodeError};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 

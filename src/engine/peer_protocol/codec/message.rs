@@ -2,8 +2,8 @@
 
 use super::input::InputBuffer;
 use super::{CodecError, PeerStreamMessage, progress_hints};
-use crate::limits::transport::MESSAGE_BYTES_MAX;
-use crate::peers::transport::wire::{self, EncodeError, WireError};
+use crate::limits::MESSAGE_BYTES_MAX;
+use crate::peer_protocol::wire::{self, EncodeError, WireError};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 

@@ -21,8 +21,8 @@ pub use message::{MessageDecoder, encode_heartbeat, encode_message};
 pub use progress_hints::encode_progress_hints;
 
 use super::wire::WireError;
-use crate::mvcc::watch::ProgressHintMessage;
 use raft::eraftpb::Message;
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 
 /// A raft message or link heartbeat decoded from a peer stream.
 #[derive(Clone, Debug, PartialEq)]

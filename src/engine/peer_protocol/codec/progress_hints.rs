@@ -4,9 +4,9 @@
 //! the prefix's hash in 4 bytes and the revision in 8, both big-endian.
 
 use crate::limits::PROGRESS_HINTS_PER_MESSAGE;
-use crate::mvcc::watch::{ProgressHint, ProgressHintMessage};
-use crate::peers::transport::wire::WireError;
+use crate::peer_protocol::wire::WireError;
 use bytes::{Buf, BufMut};
+use ringd_state_machine::mvcc::watch::{ProgressHint, ProgressHintMessage};
 
 const HINTS: [u8; 3] = [0x08, 0xe8, 0x07];
 const SUBSCRIBE: [u8; 3] = [0x08, 0xe9, 0x07];

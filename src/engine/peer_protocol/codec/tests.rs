@@ -1,9 +1,9 @@
 //! Round trips with arbitrarily split input. `tests/blackbox/etcd/peer_codec.rs` tests against etcd's codec.
 
 use super::*;
-use crate::limits::transport::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
-use crate::peers::transport::arbitrary::{self, pieces};
-use crate::peers::transport::wire;
+use crate::limits::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
+use crate::peer_protocol::arbitrary::{self, pieces};
+use crate::peer_protocol::wire;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, MessageType};

@@ -1,8 +1,8 @@
 //! Builds messages from fuzzer input, close enough to a member's state that some pass validation.
 
 use super::member::InMemoryMember;
-use crate::peers::transport::validate::RaftState;
-use crate::peers::transport::wire::{ConfChange, ConfChangeKind, kind_of};
+use crate::peer_protocol::validate::RaftState;
+use crate::peer_protocol::wire::{ConfChange, ConfChangeKind, kind_of};
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, Snapshot, SnapshotMetadata};
 
 /// Generates raft messages from the remaining fuzzer input.

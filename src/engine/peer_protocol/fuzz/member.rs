@@ -1,7 +1,7 @@
 //! A raft-rs node with an in-memory log and caller-controlled persistence, for testing validation.
 
-use crate::peers::transport::validate::{InvalidMessage, RaftState, against_raft_state};
-use crate::peers::transport::wire::ConfChange;
+use crate::peer_protocol::validate::{InvalidMessage, RaftState, against_raft_state};
+use crate::peer_protocol::wire::ConfChange;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};

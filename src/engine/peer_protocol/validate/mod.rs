@@ -14,10 +14,10 @@
 mod tests;
 
 use super::wire::{self, ConfChange};
-use crate::limits::transport::{CONTEXT_BYTES_MAX, POSITION_MAX};
-use crate::proto::delta::{DeltaEntry, is_delta_entry};
+use crate::limits::{CONTEXT_BYTES_MAX, POSITION_MAX};
 use raft::StateRole;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
+use ringd_proto::delta::{DeltaEntry, is_delta_entry};
 
 /// Why a message must not reach raft.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

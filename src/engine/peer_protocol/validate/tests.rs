@@ -2,8 +2,8 @@
 //! do.
 
 use super::*;
-use crate::peers::transport::fuzz;
-use crate::peers::transport::fuzz::member::InMemoryMember;
+use crate::peer_protocol::fuzz;
+use crate::peer_protocol::fuzz::member::InMemoryMember;
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, Snapshot};
 use std::panic::{AssertUnwindSafe, catch_unwind};

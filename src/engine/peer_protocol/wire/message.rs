@@ -6,7 +6,7 @@
 
 use super::fields::{EncodedLengthCounter, ProtobufFieldReader, ProtobufFieldValue, ProtobufOutput};
 use super::{EncodeError, WireError};
-use crate::limits::transport as limits;
+use crate::limits::{CONFIGURATION_MEMBERS_MAX, CONTEXT_BYTES_MAX, MESSAGE_ENTRIES_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
 
@@ -192,8 +192,8 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
             5 => message.log_term = value.number("logTerm")?,
             6 => message.index = value.number("index")?,
             7 => {
-                if message.entries.len() == limits::MESSAGE_ENTRIES_MAX {
-                    let max = limits::MESSAGE_ENTRIES_MAX;
+                if message.entries.len() == MESSAGE_ENTRIES_MAX {
+                    let max = MESSAGE_ENTRIES_MAX;
                     return Err(WireError::TooMany { field: "entries", max });
                 }
                 message.entries.push(decode_entry(value.bytes("entries")?)?);
@@ -205,7 +205,7 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
             }
             10 => message.reject = value.number("reject")? != 0,
             11 => message.reject_hint = value.number("rejectHint")?,
-            12 => message.context = bounded("context", value, limits::CONTEXT_BYTES_MAX)?,
+            12 => message.context = bounded("context", value, CONTEXT_BYTES_MAX)?,
             15 if number == BOUND_PROPOSAL => message.commit_term = value.number("bound term")?,
             _ => {}
         }
@@ -280,7 +280,7 @@ fn merge_metadata(metadata: &mut SnapshotMetadata, bytes: Bytes) -> Result<(), W
 }
 
 fn merge_conf_state(state: &mut ConfState, bytes: Bytes) -> Result<(), WireError> {
-    let max = limits::CONFIGURATION_MEMBERS_MAX;
+    let max = CONFIGURATION_MEMBERS_MAX;
     let mut fields = ProtobufFieldReader(bytes);
     while let Some((field, value)) = fields.next()? {
         match field {

@@ -1,8 +1,8 @@
 //! Round trips and fixed byte sequences. `tests/blackbox/etcd/peer_codec.rs` tests against etcd's code.
 
 use super::*;
-use crate::limits::transport as limits;
-use crate::peers::transport::arbitrary;
+use crate::limits::{CONFIGURATION_MEMBERS_MAX, CONTEXT_BYTES_MAX, MESSAGE_ENTRIES_MAX};
+use crate::peer_protocol::arbitrary;
 use bytes::Bytes;
 use proptest::prelude::*;
 use raft::eraftpb::{self, ConfChangeType, Entry, Message, MessageType, Snapshot};
@@ -138,7 +138,7 @@ fn malformed_input_returns_specific_errors() {
 fn lists_and_contexts_are_bounded() {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgHeartbeat);
-    message.context = vec![0; limits::CONTEXT_BYTES_MAX + 1].into();
+    message.context = vec![0; CONTEXT_BYTES_MAX + 1].into();
     assert!(matches!(
         decode(encoded(&message).into()),
         Err(WireError::TooLong { field: "context", .. })
@@ -147,13 +147,13 @@ fn lists_and_contexts_are_bounded() {
     message.set_msg_type(MessageType::MsgSnapshot);
     let mut snapshot = Snapshot::default();
     let state = snapshot.mut_metadata().mut_conf_state();
-    state.voters = vec![1; limits::CONFIGURATION_MEMBERS_MAX + 1];
+    state.voters = vec![1; CONFIGURATION_MEMBERS_MAX + 1];
     message.snapshot = Some(snapshot);
     assert!(matches!(
         decode(encoded(&message).into()),
         Err(WireError::TooMany { field: "voters", .. })
     ));
-    let entries = [0x3a, 0].repeat(limits::MESSAGE_ENTRIES_MAX + 1);
+    let entries = [0x3a, 0].repeat(MESSAGE_ENTRIES_MAX + 1);
     let message = [&[0x08, 3][..], &entries].concat();
     assert!(matches!(
         decode(message.into()),

@@ -1,10 +1,10 @@
 //! Tests of receiving a native snapshot on a disk that crashes and fills up.
 
 use super::*;
-use crate::io::faulty::{DiskFaultRule, FaultyDisk};
-use crate::io::memory::MemoryDisk;
-use crate::pages::{CheckpointInput, KeyVersionToStore, PageStreamExporter, PageStreamStep, RecordId};
-use crate::pages::{Options, StateMachineMetadata};
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_base::io::memory::MemoryDisk;
+use ringd_storage::pages::{CheckpointInput, KeyVersionToStore, PageStreamExporter, PageStreamStep, RecordId};
+use ringd_storage::pages::{Options, StateMachineMetadata};
 
 const DIRECTORY: &str = "/";
 const MEMBERSHIP: &str = r#"{"voters":[1,2],"learners":[3],"owner":{"member":1,"cluster":9}}"#;
@@ -33,7 +33,7 @@ fn source(membership: &'static str) -> PageStore {
         membership: membership.into(),
         ..StateMachineMetadata::default()
     };
-    let mut random = crate::io::medium::SeededRng::new(1);
+    let mut random = ringd_base::io::medium::SeededRng::new(1);
     let record = move |main| KeyVersionToStore {
         id: RecordId::new(main, 0),
         key: format!("key{main}").into(),

@@ -5,9 +5,9 @@
 
 use super::connections::ConnectionRegistry;
 use super::dial::{DialError, OutgoingConnection};
-use crate::limits::transport as limits;
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, PEER_CLIENT_CONNECTIONS, PEER_RESPONSE_BYTES_MAX};
 use crate::peers::transport::identity::LocalMemberIdentity;
-use crate::reactor::serve::{self, Notify};
+use ringd_runtime::reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -125,7 +125,7 @@ impl PeerClient {
 
     async fn acquire(&self) -> PeerRequestPermit<'_> {
         let shared = &*self.shared;
-        if shared.in_flight.get() < limits::PEER_CLIENT_CONNECTIONS {
+        if shared.in_flight.get() < PEER_CLIENT_CONNECTIONS {
             shared.in_flight.set(shared.in_flight.get() + 1);
             return PeerRequestPermit(shared);
         }
@@ -145,13 +145,8 @@ impl PeerClient {
             }
         }
         let shared = &self.shared;
-        let connection = OutgoingConnection::connect(
-            request.url,
-            &shared.local,
-            &shared.open,
-            limits::PEER_RESPONSE_BYTES_MAX,
-        )
-        .await?;
+        let connection =
+            OutgoingConnection::connect(request.url, &shared.local, &shared.open, PEER_RESPONSE_BYTES_MAX).await?;
         self.send_on(connection, request).await
     }
 
@@ -173,14 +168,14 @@ impl PeerClient {
         fields.extend(request.token.map(|token| ("Authorization", token.to_string())));
         exchange.send_head(request.line, &self.shared.local, &fields).await?;
         exchange.send(request.body).await?;
-        let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
+        let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
         let mut body = Vec::new();
         while let Some(part) = exchange.body().await? {
             body.extend_from_slice(&part);
         }
         if head.keeps_alive {
             let mut idle = self.shared.idle.borrow_mut();
-            if idle.len() >= limits::PEER_CLIENT_CONNECTIONS {
+            if idle.len() >= PEER_CLIENT_CONNECTIONS {
                 idle.remove(0);
             }
             idle.push((request.url.to_string(), exchange));

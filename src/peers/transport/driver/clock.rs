@@ -1,6 +1,6 @@
 //! RFC 3339 timestamps, which probe responses use to report the peer's clock.
 
-use crate::http::date::UtcDateTime;
+use ringd_rpc::http::date::UtcDateTime;
 use std::time::Duration;
 
 /// Formats a time since the Unix epoch in UTC as Go does: `2026-11-30T16:10:08.25Z`.

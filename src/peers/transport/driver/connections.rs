@@ -1,7 +1,7 @@
 //! A registry of open connections, so that they can be closed from outside the tasks that use them.
 
-use crate::reactor::serve::SocketStream;
-use crate::tls::RevokedSerialNumbers;
+use ringd_runtime::reactor::serve::SocketStream;
+use ringd_runtime::tls::RevokedSerialNumbers;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::Shutdown;

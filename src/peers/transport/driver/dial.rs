@@ -2,12 +2,12 @@
 
 use super::connections::{ConnectionGuard, ConnectionRegistry};
 use super::wait;
-use crate::config::values::{NetAddress, uses_tls};
-use crate::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
-use crate::limits::transport as limits;
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, DIAL_TIMEOUT, RAFT_RESPONSE_BYTES_MAX};
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMemberIdentity, truncated};
-use crate::reactor::serve::{self, SocketStream};
 use bytes::Bytes;
+use ringd_config::values::{NetAddress, uses_tls};
+use ringd_rpc::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
+use ringd_runtime::reactor::serve::{self, SocketStream};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -62,12 +62,12 @@ pub(super) struct OutgoingConnection {
 
 /// Connects to a peer, with TLS if the URL requires it.
 async fn connect_stream(url: &str, place: &NetAddress, local: &LocalMemberIdentity) -> io::Result<SocketStream> {
-    let stream = SocketStream::connect(place, limits::DIAL_TIMEOUT).await?;
+    let stream = SocketStream::connect(place, DIAL_TIMEOUT).await?;
     if !uses_tls(url) {
         return Ok(stream);
     }
     let security = local.security.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-    let secured = serve::timeout(limits::DIAL_TIMEOUT, serve::connect_tls(stream, place.host(), security));
+    let secured = serve::timeout(DIAL_TIMEOUT, serve::connect_tls(stream, place.host(), security));
     secured.await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
 
@@ -92,7 +92,7 @@ impl OutgoingConnection {
             stream,
             responses: ResponseParser::new(body_max),
             authority: place.authority(),
-            write_timeout: limits::CONNECTION_IO_TIMEOUT,
+            write_timeout: CONNECTION_IO_TIMEOUT,
             _registration: registration,
         })
     }
@@ -135,7 +135,7 @@ impl OutgoingConnection {
 
     /// The next part of the response body; `None` at its end.
     pub async fn body(&mut self) -> Result<Option<Bytes>, DialError> {
-        match self.event(limits::CONNECTION_IO_TIMEOUT).await? {
+        match self.event(CONNECTION_IO_TIMEOUT).await? {
             ResponseEvent::Body(bytes) => Ok(Some(bytes)),
             ResponseEvent::End => Ok(None),
             ResponseEvent::Head(_) => Err(ClientError::Malformed("response head inside a body").into()),
@@ -155,7 +155,7 @@ impl OutgoingConnection {
         let mut body = Vec::new();
         while let Some(part) = self.body().await? {
             body.extend_from_slice(&part);
-            if body.len() as u64 > limits::RAFT_RESPONSE_BYTES_MAX {
+            if body.len() as u64 > RAFT_RESPONSE_BYTES_MAX {
                 return Err(ClientError::TooLarge.into());
             }
         }

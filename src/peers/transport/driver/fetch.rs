@@ -2,7 +2,6 @@
 
 use super::TransportState;
 use super::dial::{DialError, OutgoingConnection};
-use crate::http::http1::client::ResponseEvent;
 use crate::limits::snapshots::SKIP_BYTES_PER_SECOND;
 use crate::limits::transport::SNAPSHOT_IO_TIMEOUT;
 use crate::peers::transport::identity::field;
@@ -10,6 +9,7 @@ use crate::peers::transport::native::{
     FetchRequest, NativeMessage, PAGES_PATH, PageStreamHead, SNAPSHOT_FIELD, SourceMember,
 };
 use bytes::Bytes;
+use ringd_rpc::http::http1::client::ResponseEvent;
 use std::rc::Rc;
 use std::time::Duration;
 

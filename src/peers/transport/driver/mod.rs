@@ -36,14 +36,15 @@ use super::identity::LocalMemberIdentity;
 use super::native::{FetchRequest, Offer, OfferResponse, PageStreamHead, SourceMember};
 use super::outbox::{PeerChannelKind, split_append};
 use super::wire;
-use crate::config::values::NetAddress;
-use crate::http::http1::{Connection, Request};
-use crate::limits::transport as limits;
-use crate::mvcc::watch::ProgressHintMessage;
-use crate::reactor::serve::{self as core, SocketStream};
-use crate::state::features::{FeatureSet, StoredFeature};
+use crate::limits::transport::{LEARNED_MAX, PEER_WARNINGS_PER_SECOND, URLS_MAX, WARNED_PEERS_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
+use ringd_config::values::NetAddress;
+use ringd_engine::limits::MESSAGE_BYTES_MAX;
+use ringd_rpc::http::http1::{Connection, Request};
+use ringd_runtime::reactor::serve::{self as core, SocketStream};
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
+use ringd_state_machine::state::features::{FeatureSet, StoredFeature};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -172,9 +173,8 @@ impl TransportState {
             .filter(|url| !url.is_empty())
             .map(str::to_string)
             .collect();
-        let is_valid = !urls.is_empty()
-            && urls.len() <= limits::URLS_MAX
-            && urls.iter().all(|url| NetAddress::for_dial(url).is_ok());
+        let is_valid =
+            !urls.is_empty() && urls.len() <= URLS_MAX && urls.iter().all(|url| NetAddress::for_dial(url).is_ok());
         if is_known || !is_valid {
             return;
         }
@@ -193,7 +193,7 @@ impl TransportState {
     /// Evicts a remote (non-member peer) if the limit on remotes is reached, preferring an inactive one.
     fn evict_remote_if_full(&self) {
         let mut learned = self.remotes.borrow_mut();
-        if learned.len() < limits::LEARNED_MAX {
+        if learned.len() < LEARNED_MAX {
             return;
         }
         let inactive = learned.iter().find(|(_, peer)| peer.active_since().is_none());
@@ -212,7 +212,7 @@ impl TransportState {
         } else {
             (since, lines)
         };
-        let may = lines < limits::PEER_WARNINGS_PER_SECOND;
+        let may = lines < PEER_WARNINGS_PER_SECOND;
         self.warning_window.set(Some((since, lines + u32::from(may))));
         may
     }
@@ -223,7 +223,7 @@ impl TransportState {
         if last_warnings.get(about) == Some(&warning) || !self.may_warn() {
             return false;
         }
-        if last_warnings.len() >= limits::WARNED_PEERS_MAX {
+        if last_warnings.len() >= WARNED_PEERS_MAX {
             last_warnings.clear();
         }
         last_warnings.insert(about.to_string(), warning);
@@ -449,7 +449,7 @@ impl Transport {
 
     /// Serves a new connection. Paths outside `/raft` get a 404.
     pub fn accept(&self, stream: SocketStream) {
-        let connection = Connection::new(limits::MESSAGE_BYTES_MAX as u64, Duration::ZERO);
+        let connection = Connection::new(MESSAGE_BYTES_MAX as u64, Duration::ZERO);
         core::spawn(serve::run(self.inner.clone(), stream, connection, None));
     }
 

@@ -7,13 +7,13 @@ use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::snapshots::{OFFER_WAIT, PROGRESS_LOG_INTERVAL, RESUME_TIME, RETRY_PAUSE, SOURCES_MAX};
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, RAFT_RESPONSE_BYTES_MAX, URLS_MAX};
-use crate::peers::transport::codec::encode_message;
 use crate::peers::transport::identity::field;
 use crate::peers::transport::native::{
     NATIVE_SNAPSHOTS, NativeMessage, OFFER_PATH, Offer, OfferResponse, PROBE_PATH, SourceMember, TransferProgress,
 };
-use crate::reactor::serve;
 use raft::eraftpb::Message;
+use ringd_engine::peer_protocol::codec::encode_message;
+use ringd_runtime::reactor::serve;
 use std::io;
 use std::time::Instant;
 

@@ -4,14 +4,14 @@ use super::TransportState;
 use super::connections::ConnectionRegistry;
 use super::dial::DialError;
 use super::picker::UrlPicker;
-use crate::limits::transport as limits;
-use crate::mvcc::watch::ProgressHintMessage;
-use crate::peers::transport::codec::encode_progress_hints;
+use crate::limits::transport::{JOINING_PEER_GRACE, PROGRESS_HINT_QUEUE_BYTES, UNREACHABLE_PAUSE};
 use crate::peers::transport::counters::PeerCounters;
 use crate::peers::transport::outbox::{PeerChannelKind, PeerSendQueues};
-use crate::peers::transport::wire;
-use crate::reactor::serve::Notify;
 use raft::eraftpb::{Message, MessageType};
+use ringd_engine::peer_protocol::codec::encode_progress_hints;
+use ringd_engine::peer_protocol::wire;
+use ringd_runtime::reactor::serve::Notify;
+use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -107,7 +107,7 @@ impl Peer {
     /// Queues progress hints for the message stream, or drops them.
     pub fn queue_progress_hints(&self, message: &ProgressHintMessage) {
         if let Some(queued) = &mut *self.progress_hints.borrow_mut()
-            && queued.len() < limits::PROGRESS_HINT_QUEUE_BYTES
+            && queued.len() < PROGRESS_HINT_QUEUE_BYTES
         {
             encode_progress_hints(message, queued);
             self.wake[PeerChannelKind::Message as usize].borrow().notify();
@@ -135,7 +135,7 @@ impl Peer {
     pub fn unreachable(&self) {
         let now = Instant::now();
         let reported = self.unreachable_reported.get();
-        if reported.is_none_or(|last| now >= last + limits::UNREACHABLE_PAUSE) {
+        if reported.is_none_or(|last| now >= last + UNREACHABLE_PAUSE) {
             self.unreachable_reported.set(Some(now));
             self.inner.sink.unreachable(self.id);
         }
@@ -169,7 +169,7 @@ impl Peer {
         if matches!(error, DialError::Unknown) {
             let since = self.unknown_since.get().unwrap_or_else(Instant::now);
             self.unknown_since.set(Some(since));
-            if self.active_since().is_some() || since.elapsed() < limits::JOINING_PEER_GRACE {
+            if self.active_since().is_some() || since.elapsed() < JOINING_PEER_GRACE {
                 return;
             }
         }

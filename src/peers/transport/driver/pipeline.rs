@@ -2,18 +2,18 @@
 
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
-use crate::limits::transport as limits;
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, PIPELINE_CONNECTIONS, RAFT_RESPONSE_BYTES_MAX};
 use crate::peers::transport::identity::DELTAS_PIPELINE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::wire;
-use crate::proto::delta::has_delta_entry;
-use crate::reactor::serve;
 use raft::eraftpb::Message;
+use ringd_engine::peer_protocol::wire;
+use ringd_proto::delta::has_delta_entry;
+use ringd_runtime::reactor::serve;
 use std::rc::Rc;
 
 /// Starts another worker to POST the peer's queued messages, unless the limit on workers is reached.
 pub(super) fn wake(peer: &Rc<Peer>) {
-    if peer.workers.get() < limits::PIPELINE_CONNECTIONS && !peer.is_stopped() {
+    if peer.workers.get() < PIPELINE_CONNECTIONS && !peer.is_stopped() {
         peer.workers.set(peer.workers.get() + 1);
         serve::spawn(work(peer.clone()));
     }
@@ -70,15 +70,7 @@ async fn post(
     }
     let mut exchange = match idle.take() {
         Some(exchange) => exchange,
-        None => {
-            OutgoingConnection::connect(
-                url,
-                &peer.inner.local,
-                &peer.connections,
-                limits::RAFT_RESPONSE_BYTES_MAX,
-            )
-            .await?
-        }
+        None => OutgoingConnection::connect(url, &peer.inner.local, &peer.connections, RAFT_RESPONSE_BYTES_MAX).await?,
     };
     let fields = [
         ("Content-Type", "application/protobuf".to_string()),
@@ -94,7 +86,7 @@ async fn post(
         .send_head(&format!("POST {path}"), &peer.inner.local, &fields)
         .await?;
     exchange.send(&body).await?;
-    let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
+    let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
     if head.status != 204 {
         return Err(exchange.refusal(&head).await);
     }

@@ -3,8 +3,10 @@
 use super::clock;
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
-use crate::limits::transport as limits;
-use crate::reactor::serve;
+use crate::limits::transport::{
+    CLOCK_DIFFERENCE_REPORT, CONNECTION_IO_TIMEOUT, PROBE_INTERVAL, RAFT_RESPONSE_BYTES_MAX,
+};
+use ringd_runtime::reactor::serve;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -15,7 +17,7 @@ const SMOOTHING: u32 = 8;
 pub(super) async fn run(peer: Rc<Peer>) {
     let (mut idle, mut smoothed, mut is_healthy, mut was_drifting) = (None, None, true, false);
     loop {
-        serve::sleep(limits::PROBE_INTERVAL).await;
+        serve::sleep(PROBE_INTERVAL).await;
         if peer.is_stopped() {
             return;
         }
@@ -35,7 +37,7 @@ pub(super) async fn run(peer: Rc<Peer>) {
                 peer.counters().round_trips.observe(round_trip, 1);
                 is_healthy = true;
                 let difference = theirs.map_or(Duration::ZERO, |theirs| difference(theirs + round_trip / 2));
-                let exceeds_limit = difference > limits::CLOCK_DIFFERENCE_REPORT;
+                let exceeds_limit = difference > CLOCK_DIFFERENCE_REPORT;
                 if exceeds_limit && !was_drifting {
                     let clock_drift = format!("{difference:?}");
                     tracing::warn!("remote-peer-id" = peer_id, clock_drift, "prober found high clock drift");
@@ -68,19 +70,11 @@ fn difference(theirs: Duration) -> Duration {
 async fn probe(peer: &Peer, url: &str, idle: &mut Option<OutgoingConnection>) -> Result<Option<Duration>, DialError> {
     let mut exchange = match idle.take() {
         Some(exchange) => exchange,
-        None => {
-            OutgoingConnection::connect(
-                url,
-                &peer.inner.local,
-                &peer.connections,
-                limits::RAFT_RESPONSE_BYTES_MAX,
-            )
-            .await?
-        }
+        None => OutgoingConnection::connect(url, &peer.inner.local, &peer.connections, RAFT_RESPONSE_BYTES_MAX).await?,
     };
     let local = &peer.inner.local;
     exchange.send_head("GET /raft/probing", local, &[]).await?;
-    let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
+    let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
     if head.status != 200 {
         return Err(exchange.refusal(&head).await);
     }

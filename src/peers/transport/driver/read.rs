@@ -2,15 +2,15 @@
 
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
-use crate::limits::transport as limits;
-use crate::peers::transport::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, DIAL_PAUSE};
 use crate::peers::transport::identity::{PROGRESS_HINTS, Version, field};
 use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::{validate, wire};
-use crate::reactor::serve;
-use crate::state::features::{ClusterFeature, FeatureSet};
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use ringd_engine::peer_protocol::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
+use ringd_engine::peer_protocol::{validate, wire};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -42,7 +42,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind) {
             }
         }
         // Redial at once if the stream was long-lived, to find out quickly whether the peer is still up.
-        serve::sleep(limits::DIAL_PAUSE.saturating_sub(started.elapsed())).await;
+        serve::sleep(DIAL_PAUSE.saturating_sub(started.elapsed())).await;
     }
 }
 
@@ -70,7 +70,7 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
         (field::ACCEPTS, accepted.join(", ")),
     ];
     exchange.send_head(&line, local, &fields).await?;
-    let head = exchange.head(limits::CONNECTION_IO_TIMEOUT).await?;
+    let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
     let header = |name: &str| head.get(&name.to_ascii_lowercase());
     if head.status == 404 && header(field::VERSION).is_some() {
         // The peer does not know this member yet. It is sent nothing to learn it from unless it has the features in

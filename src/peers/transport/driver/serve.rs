@@ -6,18 +6,19 @@ use super::clock;
 use super::connections::ConnectionGuard;
 use super::served::{IncomingConnection, ShortHttpResponse, SnapshotBody};
 use super::{TransportState, write};
-use crate::http::http1::{Connection, Request};
-use crate::limits::transport as limits;
-use crate::peers::transport::codec::{MessageDecoder, PeerStreamMessage};
+use crate::limits::transport::{BODIES_BYTES_MAX, SERVED_CONNECTIONS_MAX, SNAPSHOT_MESSAGE_BYTES_MAX};
 use crate::peers::transport::identity::{
     DELTAS_PIPELINE_PATH, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id, truncated,
 };
 use crate::peers::transport::native::PROBE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::{validate, wire};
-use crate::reactor::serve::SocketStream;
-use crate::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use raft::eraftpb::{Message, MessageType};
+use ringd_engine::limits::MESSAGE_BYTES_MAX;
+use ringd_engine::peer_protocol::codec::{MessageDecoder, PeerStreamMessage};
+use ringd_engine::peer_protocol::{validate, wire};
+use ringd_rpc::http::http1::{Connection, Request};
+use ringd_runtime::reactor::serve::SocketStream;
+use ringd_state_machine::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
@@ -37,7 +38,7 @@ pub(super) async fn run(
 ) {
     // At the limit, close the oldest incoming connection. It is unlikely to be a member's: members need few
     // connections, and their raft streams are tracked per peer instead.
-    if inner.served.evict_oldest(limits::SERVED_CONNECTIONS_MAX) {
+    if inner.served.evict_oldest(SERVED_CONNECTIONS_MAX) {
         inner.warn(
             "all peers",
             "closed the oldest peer connection",
@@ -159,7 +160,7 @@ impl BodyMemoryReservation<'_> {
     fn reserve(&mut self, bytes: usize) -> bool {
         self.own += bytes;
         self.all.set(self.all.get() + bytes);
-        self.all.get() <= limits::BODIES_BYTES_MAX
+        self.all.get() <= BODIES_BYTES_MAX
     }
 }
 
@@ -182,7 +183,7 @@ async fn pipeline(
         };
         return finish(served, response).await;
     }
-    served.connection.set_max_body(limits::MESSAGE_BYTES_MAX as u64);
+    served.connection.set_max_body(MESSAGE_BYTES_MAX as u64);
     let mut bytes = BodyMemoryReservation {
         all: &inner.body_bytes,
         own: 0,
@@ -447,7 +448,7 @@ async fn read_snapshot_message(
         all: &inner.body_bytes,
         own: 0,
     };
-    let mut decoder = MessageDecoder::new(limits::SNAPSHOT_MESSAGE_BYTES_MAX);
+    let mut decoder = MessageDecoder::new(SNAPSHOT_MESSAGE_BYTES_MAX);
     while let Some(part) = served.body().await? {
         if !bytes.reserve(part.len()) {
             return Err(io::Error::other("memory limit for incoming raft messages exceeded"));

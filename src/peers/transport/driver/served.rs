@@ -1,10 +1,10 @@
 //! The server side of a connection that a peer has opened.
 
 use super::wait;
-use crate::http::http1::{Connection, Event, Request};
-use crate::limits::transport as limits;
-use crate::reactor::serve::SocketStream;
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SNAPSHOT_IO_TIMEOUT};
 use bytes::Bytes;
+use ringd_rpc::http::http1::{Connection, Event, Request};
+use ringd_runtime::reactor::serve::SocketStream;
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
@@ -57,7 +57,7 @@ impl IncomingConnection {
             stream,
             connection,
             clock,
-            idle_timeout: limits::CONNECTION_IO_TIMEOUT,
+            idle_timeout: CONNECTION_IO_TIMEOUT,
         }
     }
 
@@ -154,7 +154,7 @@ impl SnapshotBody {
         mut served: IncomingConnection,
         first: Bytes,
     ) -> (SnapshotBody, Rc<Cell<Option<IncomingConnection>>>) {
-        served.idle_timeout = limits::SNAPSHOT_IO_TIMEOUT;
+        served.idle_timeout = SNAPSHOT_IO_TIMEOUT;
         let served = Rc::new(Cell::new(Some(served)));
         let body = SnapshotBody {
             served: served.clone(),

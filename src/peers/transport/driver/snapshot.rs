@@ -5,10 +5,12 @@ use super::dial::{DialError, OutgoingConnection};
 use super::offer::{self, OfferOutcome};
 use super::peer::Peer;
 use super::{LocalFuture, SnapshotSource};
-use crate::limits::transport as limits;
-use crate::peers::transport::codec::encode_message;
-use crate::reactor::serve;
+use crate::limits::transport::{
+    RAFT_RESPONSE_BYTES_MAX, SNAPSHOT_IO_TIMEOUT, SNAPSHOT_RESPONSE_TIMEOUT, SNAPSHOT_RETRY,
+};
 use raft::eraftpb::Message;
+use ringd_engine::peer_protocol::codec::encode_message;
+use ringd_runtime::reactor::serve;
 use std::io;
 use std::rc::Rc;
 use std::time::Instant;
@@ -74,7 +76,7 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, source: Box<dyn Snapsh
             peer.dial_failed("sendMsgSnap", "post", &error);
             peer.unreachable();
             // Back off, because raft sends another snapshot as soon as it learns of the failure.
-            serve::sleep(limits::SNAPSHOT_RETRY).await;
+            serve::sleep(SNAPSHOT_RETRY).await;
             peer.inner.sink.snapshot_sent(peer.id, false);
         }
     }
@@ -102,14 +104,9 @@ async fn transfer(
 async fn post(peer: &Peer, url: &str, message: &Message, source: &mut dyn SnapshotSource) -> Result<u64, DialError> {
     // Produce the snapshot's first part before connecting: that takes a long time, and the receiver would time out.
     let mut next = next_part(source).await?;
-    let mut exchange = OutgoingConnection::connect(
-        url,
-        &peer.inner.local,
-        &peer.connections,
-        limits::RAFT_RESPONSE_BYTES_MAX,
-    )
-    .await?;
-    exchange.set_write_timeout(limits::SNAPSHOT_IO_TIMEOUT);
+    let mut exchange =
+        OutgoingConnection::connect(url, &peer.inner.local, &peer.connections, RAFT_RESPONSE_BYTES_MAX).await?;
+    exchange.set_write_timeout(SNAPSHOT_IO_TIMEOUT);
     let fields = [
         ("Content-Type", "application/octet-stream".to_string()),
         ("Transfer-Encoding", "chunked".to_string()),
@@ -127,7 +124,7 @@ async fn post(peer: &Peer, url: &str, message: &Message, source: &mut dyn Snapsh
         next = next_part(source).await?;
     }
     exchange.send(b"0\r\n\r\n").await?;
-    let head = exchange.head(limits::SNAPSHOT_RESPONSE_TIMEOUT).await?;
+    let head = exchange.head(SNAPSHOT_RESPONSE_TIMEOUT).await?;
     match head.status {
         204 => Ok(bytes),
         _ => Err(exchange.refusal(&head).await),

@@ -3,8 +3,8 @@
 //! Until the log core has named the members, every response would be a rejection, which the peer logs as a fault. A
 //! starting etcd leaves the same requests in its listen queue.
 
-use crate::limits::transport as limits;
-use crate::reactor::serve::{self, Notify};
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SERVED_CONNECTIONS_MAX};
+use ringd_runtime::reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -25,10 +25,10 @@ impl StartupGate {
     /// Waits until the gate is open. Returns false if the request should be dropped: the peer has timed out by then, or
     /// too many are waiting.
     pub async fn wait(&self) -> bool {
-        if !self.is_open.get() && self.waiting.borrow().len() < limits::SERVED_CONNECTIONS_MAX {
+        if !self.is_open.get() && self.waiting.borrow().len() < SERVED_CONNECTIONS_MAX {
             let waiter = Rc::new(Notify::new());
             self.waiting.borrow_mut().push(waiter.clone());
-            serve::timeout(limits::CONNECTION_IO_TIMEOUT, waiter.notified()).await;
+            serve::timeout(CONNECTION_IO_TIMEOUT, waiter.notified()).await;
             self.waiting.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
         }
         self.is_open.get()

@@ -2,13 +2,13 @@
 
 use super::peer::Peer;
 use super::served::IncomingConnection;
-use crate::limits::transport as limits;
-use crate::peers::transport::codec::{MsgAppStreamEncoder, encode_heartbeat, encode_message};
+use crate::limits::transport::{STREAM_HEARTBEAT, STREAM_WRITE_BYTES};
 use crate::peers::transport::outbox::PeerChannelKind;
-use crate::peers::transport::wire::EncodeError;
-use crate::proto::delta::has_delta_entry;
-use crate::reactor::serve::{self, Either, Notify};
 use raft::eraftpb::Message;
+use ringd_engine::peer_protocol::codec::{MsgAppStreamEncoder, encode_heartbeat, encode_message};
+use ringd_engine::peer_protocol::wire::EncodeError;
+use ringd_proto::delta::has_delta_entry;
+use ringd_runtime::reactor::serve::{self, Either, Notify};
 use std::io;
 use std::rc::Rc;
 
@@ -105,7 +105,7 @@ async fn write_messages(
     let mut out = Vec::new();
     while peer.stream_number[channel as usize].get() == number && !peer.is_stopped() {
         let mut sent = 0;
-        while out.len() < limits::STREAM_WRITE_BYTES
+        while out.len() < STREAM_WRITE_BYTES
             && let Some((message, length)) = peer.pop(channel)
         {
             // The log core may not know yet that another program runs there (safety rule 46).
@@ -130,7 +130,7 @@ async fn write_messages(
         }
         if out.is_empty() {
             let waiting = serve::either(wake.notified(), served.stream.receive());
-            match serve::timeout(limits::STREAM_HEARTBEAT, waiting).await {
+            match serve::timeout(STREAM_HEARTBEAT, waiting).await {
                 Some(Either::Left(())) => continue,
                 // Peers send nothing after the request, so a completed read means that the connection was closed.
                 Some(Either::Right(_)) => return Ok(()),
@@ -142,7 +142,7 @@ async fn write_messages(
             .sent_bytes
             .add(if sent > 0 { sent } else { out.len() } as u64);
         out.clear();
-        if out.capacity() > 2 * limits::STREAM_WRITE_BYTES {
+        if out.capacity() > 2 * STREAM_WRITE_BYTES {
             out = Vec::new();
         }
     }

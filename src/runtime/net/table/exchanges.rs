@@ -1,15 +1,15 @@
 //! Responses to plain HTTP requests, over HTTP/1.1 and HTTP/2.
 
 use super::Net;
-use crate::grpc::CallId;
-use crate::http::{self, http1::ResponseError};
-use crate::limits;
 use crate::net::connection::Connection;
 use crate::net::ids::{Call, HttpExchangeId, OriginatingClientRequest, RequestId};
 use crate::net::plain::NonGrpcHttp2Requests;
 use crate::net::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
+use ringd_rpc::grpc::CallId;
+use ringd_rpc::http::{self, http1::ResponseError};
+use ringd_rpc::limits::HTTP_OUTPUT_BYTES;
 use std::rc::Rc;
 
 /// The destination of the response to a pending request.
@@ -154,7 +154,7 @@ impl Net {
                 }
                 has_capacity
             }
-            _ => connection.memory_usage().responses < limits::HTTP_OUTPUT_BYTES,
+            _ => connection.memory_usage().responses < HTTP_OUTPUT_BYTES,
         };
         if has_capacity {
             return None;

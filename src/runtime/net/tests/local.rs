@@ -1,8 +1,9 @@
 //! In-process gRPC calls, made on behalf of HTTP/1.1 clients.
 
 use super::*;
-use crate::http::HeaderList;
 use crate::net::{InProcessGrpcCall, InProcessGrpcClient, InProcessResponsePart, OriginatingClientRequest};
+use ringd_rpc::http::HeaderList;
+use ringd_rpc::limits::HTTP_STREAM_QUEUE_BYTES;
 
 /// The number of bytes that the test consumes from an endless response stream.
 const CONSUMED_BYTES: usize = 4 << 20;
@@ -117,7 +118,7 @@ fn slow_local_caller_applies_backpressure() {
     assert!(response(&server, "/echo/Endless", "").contains("X-Code: taken\r\n"));
     let collect_message = server.seen.endless_bytes.load(Ordering::Relaxed);
     assert!(
-        (CONSUMED_BYTES..CONSUMED_BYTES + limits::HTTP_STREAM_QUEUE_BYTES + 2 * CHUNK).contains(&collect_message),
+        (CONSUMED_BYTES..CONSUMED_BYTES + HTTP_STREAM_QUEUE_BYTES + 2 * CHUNK).contains(&collect_message),
         "{collect_message}"
     );
     // Dropping the handle cancels the call.

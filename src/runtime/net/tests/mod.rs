@@ -1,9 +1,7 @@
 //! Connections over loopback against an echo service; the `h2` crate is the independent peer.
 
 use super::{Call, ClientInfo, ConnectionOptions, Connections, HttpExchangeId, Net, RequestHandler};
-use crate::grpc::{self, Code, Request, Status};
-use crate::http;
-use crate::limits;
+use crate::limits::NET_TICK;
 use crate::reactor::Doorbell;
 use crate::reactor::accept::{AcceptedConnection, AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use crate::reactor::serve::{
@@ -11,6 +9,9 @@ use crate::reactor::serve::{
 };
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
+use ringd_rpc::grpc::{self, Code, Request, Status};
+use ringd_rpc::http;
+use ringd_rpc::limits::HTTP_PREFACE_SECONDS;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -554,14 +555,14 @@ fn connection_without_preface_times_out() {
         let core = Connections::new(echo, options());
         let socket = listener.accept().unwrap().0.into();
         core.accept(AcceptedConnection { socket, listener: 0 });
-        sleep(limits::NET_TICK * 2).await;
+        sleep(NET_TICK * 2).await;
         core.with(|_, net| {
             assert_eq!(net.statistics().connections, 1);
-            net.began -= Duration::from_secs(limits::HTTP_PREFACE_SECONDS);
+            net.began -= Duration::from_secs(HTTP_PREFACE_SECONDS);
         });
         let began = Instant::now();
         while core.with(|_, net| net.statistics().connections) > 0 && began.elapsed() < TIMEOUT {
-            sleep(limits::NET_TICK).await;
+            sleep(NET_TICK).await;
         }
         count_sender
             .send(core.with(|_, net| net.statistics().connections))

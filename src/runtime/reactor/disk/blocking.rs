@@ -2,9 +2,9 @@
 
 use super::DiskOptions;
 use super::files::{self, OpenFile};
-use crate::io::buffer::ALIGNMENT;
-use crate::io::disk::{DiskOpOutcome, Operation};
 use crate::limits::DISK_CONTINUATIONS;
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_base::io::disk::{DiskOpOutcome, Operation};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;

@@ -3,10 +3,10 @@
 use super::DiskOptions;
 use super::inline_disk::InlineDisk;
 use super::thread_disk::ThreadPoolDisk;
-use crate::io::disk::Disk;
-use crate::io::file_system::{FileLock, FileStatus, FileSystem};
-use crate::limits::conversion::PREFETCH_BYTES;
+use crate::limits::PREFETCH_BYTES;
 use crate::reactor::Doorbell;
+use ringd_base::io::disk::Disk;
+use ringd_base::io::file_system::{FileLock, FileStatus, FileSystem};
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::mem::MaybeUninit;

@@ -1,7 +1,7 @@
 //! Opens files, with O_DIRECT where possible, and maps `FileId`s to open files.
 
 use super::guarantees::{self, FileSystemGuarantees};
-use crate::io::disk::{FileId, OpenMode, Operation};
+use ringd_base::io::disk::{FileId, OpenMode, Operation};
 use slab::Slab;
 use std::fs::{File, OpenOptions};
 use std::io;

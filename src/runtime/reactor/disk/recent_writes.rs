@@ -5,8 +5,8 @@
 //! same file is not stalled. Only the first write after a pause therefore goes to a kernel worker, and a steady stream
 //! of writes pays nothing.
 
-use crate::io::disk::FileId;
 use crate::limits::DISK_INLINE_WRITE_GAP_MAX;
+use ringd_base::io::disk::FileId;
 use std::time::Instant;
 
 /// When io_uring last completed a write to each file, by [`FileId`].

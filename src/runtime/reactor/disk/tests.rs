@@ -1,9 +1,9 @@
 //! Runs every operation on real files, with each disk implementation.
 
 use super::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, OpenMode, Operation};
 use crate::reactor::Doorbell;
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, FileId, OpenMode, Operation};
 use std::path::Path;
 use std::time::Duration;
 

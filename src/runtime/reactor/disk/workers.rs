@@ -3,8 +3,8 @@
 
 use super::DiskOptions;
 use super::blocking::{self, DiskJob, DiskJobOutput};
-use crate::io::disk::Operation;
 use crate::reactor::Doorbell;
+use ringd_base::io::disk::Operation;
 use std::io;
 use std::sync::mpsc;
 use std::thread;

@@ -3,10 +3,10 @@
 pub mod dns;
 mod pool;
 
-use crate::config::urls::hosts_file::{self, HostsFile};
-use crate::config::urls::{NetAddress, Resolve, literal_addresses};
 use crate::limits::client::{DIAL_ADDRESSES_MAX, RESOLVE_PAUSE, RESOLVE_TIMEOUT};
 use pool::DnsLookupPool;
+use ringd_config::urls::hosts_file::{self, HostsFile};
+use ringd_config::urls::{NetAddress, Resolve, literal_addresses};
 use socket2::SockAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;

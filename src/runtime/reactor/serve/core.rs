@@ -1,7 +1,7 @@
 //! A serve core: a thread that serves client connections, pinned to a CPU and with its own async executor.
 
 use super::executor::AsyncTaskExecutor;
-use crate::limits;
+use crate::limits::SERVE_HEARTBEAT;
 use crate::reactor::activity::{ThreadActivity, ThreadCpuClock};
 use crate::reactor::roles::CpuSet;
 use crate::reactor::stall;
@@ -110,8 +110,8 @@ where
 async fn watch_for_stalls(name: String) {
     loop {
         let began = Instant::now();
-        super::sleep(limits::SERVE_HEARTBEAT).await;
-        let late = began.elapsed().saturating_sub(limits::SERVE_HEARTBEAT);
+        super::sleep(SERVE_HEARTBEAT).await;
+        let late = began.elapsed().saturating_sub(SERVE_HEARTBEAT);
         stall::report(late, &format_args!("an event loop iteration of {name}"));
     }
 }

@@ -4,7 +4,7 @@
 //! the error, or on whether any call needed the page. One task of each serve core forwards the reports to the log core.
 
 use super::notify::Notify;
-use crate::io::corruption::Damage;
+use ringd_base::io::corruption::Damage;
 use std::cell::Cell;
 use std::rc::Rc;
 

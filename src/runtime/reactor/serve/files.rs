@@ -2,12 +2,12 @@
 
 use super::notify::Notify;
 use super::{corruption, waits};
-use crate::io::buffer::AlignedBuffer;
-use crate::io::corruption::Damage;
-use crate::io::disk::{DiskError, OpenMode};
 use crate::limits::{DISK_CONTINUATIONS, PAGE_READS_IN_FLIGHT};
 use crate::reactor::disk::{IoProgress, OpenFile, after_read, open, read_at};
 use crate::reactor::stall;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::corruption::Damage;
+use ringd_base::io::disk::{DiskError, OpenMode};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::Display;

@@ -36,8 +36,8 @@ pub use self::waits::{run_blocking, run_heavy, run_long};
 
 use self::tasks::TaskRunQueueKind;
 use self::waits::Sleep;
-use crate::flow::{BackgroundBudget, Flow};
 use crate::limits::flow::WAIT_MIN;
+use ringd_flow::{BackgroundBudget, Flow};
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;

@@ -1,6 +1,6 @@
 //! Non-blocking receive and send calls.
 
-use crate::limits;
+use crate::limits::{RECEIVE_BYTES, WRITE_PARTS};
 use bytes::BytesMut;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -16,7 +16,7 @@ pub(super) fn receive_from(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<us
 /// Appends the available bytes to `buffer`, as far as its capacity and `RECEIVE_BYTES` allow, without zeroing it first.
 pub(super) fn receive_into_capacity(socket: &OwnedFd, buffer: &mut BytesMut) -> io::Result<()> {
     let spare = buffer.spare_capacity_mut();
-    let (start, length) = (spare.as_mut_ptr().cast(), spare.len().min(limits::RECEIVE_BYTES));
+    let (start, length) = (spare.as_mut_ptr().cast(), spare.len().min(RECEIVE_BYTES));
     // SAFETY: the pointer and the length describe spare capacity of `buffer`, which outlives the call.
     let received = retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })?;
     // SAFETY: `recv` has initialized that many bytes of the spare capacity.
@@ -55,7 +55,7 @@ pub(super) fn send_to(socket: &OwnedFd, parts: &[IoSlice<'_>]) -> io::Result<usi
     // SAFETY: msghdr is plain data for which zeros are a valid value.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
     message.msg_iov = parts.as_ptr().cast_mut().cast();
-    message.msg_iovlen = parts.len().min(limits::WRITE_PARTS) as _;
+    message.msg_iovlen = parts.len().min(WRITE_PARTS) as _;
     let (socket, flags) = (socket.as_raw_fd(), libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
     // SAFETY: IoSlice has the layout of iovec, and `parts` outlives the call, which only reads.
     retry_interrupted(|| unsafe { libc::sendmsg(socket, &message, flags) })

@@ -5,12 +5,14 @@ use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to, time_since_input};
 use super::waits::ready;
 use super::{timeout, yield_now};
-use crate::config::values::NetAddress;
-use crate::limits::{self, tls::RECORD_BYTES_MAX};
+use crate::limits::client::LOOKUP_TIMEOUT;
+use crate::limits::tls::RECORD_BYTES_MAX;
+use crate::limits::{RECEIVE_BYTES, RECEIVE_BYTES_MIN};
 use crate::reactor::lookup;
 use crate::reactor::socket::{stagger, start_connect};
 use crate::tls::RevokedSerialNumbers;
 use bytes::{Bytes, BytesMut};
+use ringd_config::values::NetAddress;
 use rustls::pki_types::CertificateDer;
 use socket2::{SockAddr, SockRef};
 use std::cell::{Cell, RefCell};
@@ -73,7 +75,7 @@ impl SocketStream {
     /// Connects to the first address of `target` that accepts, waiting at most `bound` after name resolution. An
     /// unresponsive address does not delay the next one.
     pub async fn connect(target: &NetAddress, bound: Duration) -> io::Result<SocketStream> {
-        let addresses = timeout(limits::client::LOOKUP_TIMEOUT, lookup::socket_addresses(target)).await;
+        let addresses = timeout(LOOKUP_TIMEOUT, lookup::socket_addresses(target)).await;
         let addresses = addresses.ok_or_else(lookup::timed_out)??;
         let attempts = addresses.iter().map(SocketStream::connect_to);
         let connected = first_ok(attempts, stagger(bound, addresses.len()), addresses.len());
@@ -118,11 +120,7 @@ impl SocketStream {
                 ready(&self.socket, libc::POLLIN).await?;
             }
             let received = RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer));
-            (self.has_more).set(
-                received
-                    .as_ref()
-                    .is_ok_and(|bytes| bytes.len() >= limits::RECEIVE_BYTES_MIN),
-            );
+            (self.has_more).set(received.as_ref().is_ok_and(|bytes| bytes.len() >= RECEIVE_BYTES_MIN));
             match received {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => return other,
@@ -144,16 +142,16 @@ impl SocketStream {
     fn take_received(&self, buffer: &mut BytesMut) -> io::Result<Bytes> {
         let Some(session) = &self.session else {
             buffer.clear();
-            if buffer.capacity() < limits::RECEIVE_BYTES_MIN {
-                buffer.reserve(limits::RECEIVE_BYTES);
+            if buffer.capacity() < RECEIVE_BYTES_MIN {
+                buffer.reserve(RECEIVE_BYTES);
             }
             receive_into_capacity(&self.socket, buffer)?;
             return Ok(buffer.split().freeze());
         };
-        if buffer.len() < limits::RECEIVE_BYTES_MIN + RECORD_BYTES_MAX {
+        if buffer.len() < RECEIVE_BYTES_MIN + RECORD_BYTES_MAX {
             buffer.clear();
-            buffer.reserve(limits::RECEIVE_BYTES);
-            buffer.resize(limits::RECEIVE_BYTES, 0);
+            buffer.reserve(RECEIVE_BYTES);
+            buffer.resize(RECEIVE_BYTES, 0);
         }
         let length = session.borrow_mut().read(&self.socket, buffer)?;
         Ok(buffer.split_to(length).freeze())

@@ -3,9 +3,9 @@
 //! A task is polled only when it is runnable ("due"): newly spawned, or woken since its last poll. Wakers work on any
 //! thread. On the task's own thread they enqueue it directly; elsewhere they send its key to that thread and wake it.
 
-use crate::flow::{FairQueue, Flow};
 use crate::limits::flow::LONG_TASK_DEMOTION;
 use crate::reactor::Doorbell;
+use ringd_flow::{FairQueue, Flow};
 use slab::Slab;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;

@@ -1,13 +1,13 @@
 //! The serve reactor with real threads, sockets on loopback and files.
 
 use super::*;
-use crate::config::values::NetAddress;
-use crate::io::buffer::ALIGNMENT;
 use crate::reactor::accept::{AcceptorThread, ConnectionPlacement, ConnectionTargetCore};
 use crate::reactor::mailbox::mailbox;
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use crate::reactor::start::IoBackendKind;
 use crate::reactor::{Doorbell, roles::CpuSet};
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_config::values::NetAddress;
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -227,7 +227,7 @@ fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
             for number in (0..=100).map(|task: usize| task.min(1)) {
                 let (used, flow) = (
                     used.clone(),
-                    crate::flow::Flow {
+                    ringd_flow::Flow {
                         id: number as u64 + 1,
                         weight: 1,
                     },

@@ -3,9 +3,9 @@
 use super::blocking::{BlockingThreadPool, BlockingWorkerThread};
 use super::driver::IoRequest;
 use super::executor;
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
 use crate::reactor::disk::OpenFile;
 use crate::reactor::readers::FileReadRequest;
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
 use std::future::{Future, poll_fn};
 use std::io;
 use std::os::fd::OwnedFd;

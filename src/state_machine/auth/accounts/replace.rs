@@ -2,11 +2,11 @@
 
 use super::{Accounts, UserOrRoleName};
 use crate::auth::ROOT;
-use crate::limits::pages::KEY_MAX_BYTES;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
-use crate::proto::authpb::{Role, User};
-use crate::proto::ringdpb::AccountSet;
 use prost::Message;
+use ringd_proto::authpb::{Role, User};
+use ringd_proto::ringdpb::AccountSet;
+use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

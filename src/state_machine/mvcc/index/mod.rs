@@ -47,11 +47,11 @@ mod sync;
 mod tree;
 
 use super::revision::Revision;
-use crate::io::corruption::REMEDY;
 pub use handles::{IndexWriter, PinnedIndex, SharedKeyIndex};
 pub use meta::{IndexPutResult, KeyVersionMetadata, NEWEST};
 pub use reader::KeyIndexReader;
 pub use restore::IndexRebuildBatch;
+use ringd_base::io::corruption::REMEDY;
 pub use tree::KeyIndexTree;
 
 /// The first key that a paused index scan has not visited, where the next call resumes.

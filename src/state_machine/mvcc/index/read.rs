@@ -12,8 +12,8 @@ use super::node::{IndexTreeNode, LeafTreeNode, NodeKind};
 use super::{KeyVersionMetadata, ResumeKey};
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
 use std::ops::ControlFlow;
 
 /// The root node of one immutable state of the index tree, valid as long as that state is pinned.

@@ -1,7 +1,7 @@
 //! The read interface that the writer's index tree and a reader's pinned index share.
 
 use super::{KeyVersionMetadata, ResumeKey};
-use crate::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// Reads an index. [`PinnedIndex`](super::PinnedIndex) documents the methods.

@@ -17,9 +17,9 @@ use super::read::prefetch::ALLOCATION_LINES;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
-use crate::proto::interval::RangeEnd;
 use entry_cache::{IndexEntryCache, KeyHash};
+use ringd_proto::interval::RangeEnd;
+use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use std::ops::ControlFlow;
 use std::ptr::null_mut;
 

@@ -23,11 +23,18 @@ use super::message::put_event_head;
 use super::retries::HistoryReadRetryCounter;
 use super::set::WatchSet;
 use super::watch::Watch;
-use crate::limits;
+use crate::limits::{
+    WATCH_ADVANCE_WORK, WATCH_BATCH_BYTES, WATCH_BATCH_EVENTS, WATCH_BATCH_PREVIOUS_PART, WATCH_BATCH_RECORDS,
+    WATCH_BATCH_REVISIONS, WATCH_DEFERRED_BYTES_MIN, WATCH_LARGE_BATCH_RECORDS, WATCH_MERGED_REVISIONS_MIN,
+    WATCH_MISSING_BYTES, WATCH_MISSING_CACHE_PART, WATCH_MISSING_PAGES, WATCH_MOVES, WATCH_OVERSIZED_BYTES,
+    WATCH_OVERSIZED_EVENTS, WATCH_OVERSIZED_EVENTS_PER_WATCH, WATCH_ROUND_BYTES, WATCH_SLICE_BYTES,
+    WATCH_STORED_BYTES_PER_WORK, WATCH_TRANSFER_RECORDS,
+};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{KeyVersionHeader, KeyVersionScan, PageAddress, ReadFailure, RecordId, TreeScanProgress};
 use bytes::{Bytes, BytesMut};
+use ringd_storage::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
+use ringd_storage::pages::{KeyVersionHeader, KeyVersionScan, PageAddress, ReadFailure, RecordId, TreeScanProgress};
 use slab::Slab;
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -54,21 +61,21 @@ pub(super) struct EventBatchLimits {
 
 impl EventBatchLimits {
     pub const LIMITS: EventBatchLimits = EventBatchLimits {
-        records: limits::WATCH_BATCH_RECORDS,
-        events: limits::WATCH_BATCH_EVENTS,
-        bytes: limits::WATCH_BATCH_BYTES,
-        revisions: limits::WATCH_BATCH_REVISIONS,
-        merged_revisions_min: limits::WATCH_MERGED_REVISIONS_MIN,
-        deferred_bytes_min: limits::WATCH_DEFERRED_BYTES_MIN,
-        oversized_bytes: limits::WATCH_OVERSIZED_BYTES,
-        oversized_events: limits::WATCH_OVERSIZED_EVENTS,
-        oversized_events_per_watch: limits::WATCH_OVERSIZED_EVENTS_PER_WATCH,
-        transfer_records: limits::WATCH_TRANSFER_RECORDS,
-        missing_pages: limits::WATCH_MISSING_PAGES,
-        work: limits::WATCH_ADVANCE_WORK,
-        round_bytes: limits::WATCH_ROUND_BYTES,
-        slice_bytes: limits::WATCH_SLICE_BYTES,
-        moves: limits::WATCH_MOVES,
+        records: WATCH_BATCH_RECORDS,
+        events: WATCH_BATCH_EVENTS,
+        bytes: WATCH_BATCH_BYTES,
+        revisions: WATCH_BATCH_REVISIONS,
+        merged_revisions_min: WATCH_MERGED_REVISIONS_MIN,
+        deferred_bytes_min: WATCH_DEFERRED_BYTES_MIN,
+        oversized_bytes: WATCH_OVERSIZED_BYTES,
+        oversized_events: WATCH_OVERSIZED_EVENTS,
+        oversized_events_per_watch: WATCH_OVERSIZED_EVENTS_PER_WATCH,
+        transfer_records: WATCH_TRANSFER_RECORDS,
+        missing_pages: WATCH_MISSING_PAGES,
+        work: WATCH_ADVANCE_WORK,
+        round_bytes: WATCH_ROUND_BYTES,
+        slice_bytes: WATCH_SLICE_BYTES,
+        moves: WATCH_MOVES,
     };
 
     /// The limits for a reader that may be thrashing the page cache: then one record at a time, without read-ahead.
@@ -91,9 +98,9 @@ impl EventBatchLimits {
         missing: &[PageAddress],
         history: &mut impl EventHistorySources,
     ) -> bool {
-        let bytes_max = history.cache().usage().capacity / limits::WATCH_MISSING_CACHE_PART;
+        let bytes_max = history.cache().usage().capacity / WATCH_MISSING_CACHE_PART;
         let bytes: usize = missing.iter().chain([page]).map(PageAddress::length).sum();
-        missing.len() < self.missing_pages && bytes <= bytes_max.min(limits::WATCH_MISSING_BYTES)
+        missing.len() < self.missing_pages && bytes <= bytes_max.min(WATCH_MISSING_BYTES)
     }
 
     /// The pages to load for a history scan that lacks the page `needed`: some read-ahead pages, and `needed` last, so
@@ -228,7 +235,7 @@ pub(super) struct WatchEventBatch {
 /// Clears a list, keeping its allocation unless a huge revision inflated it.
 fn clear<T>(list: &mut Vec<T>) {
     list.clear();
-    if list.capacity() * size_of::<T>() > limits::WATCH_BATCH_BYTES {
+    if list.capacity() * size_of::<T>() > WATCH_BATCH_BYTES {
         list.shrink_to(0);
     }
 }
@@ -413,9 +420,7 @@ impl WatchEventBatch {
         // Most values belong to other resources than the watched ones, and need not be read or decompressed. A key that
         // is too long for the leaf is empty here.
         let needs_value = |head: &KeyVersionHeader<'_>| {
-            head.value_length <= limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES
-                || head.key.is_empty()
-                || search.set.covers(head.key)
+            head.value_length <= UNCOMPRESSED_VALUE_MAX_BYTES || head.key.is_empty() || search.set.covers(head.key)
         };
         let result = scan.step_with(root, search.history.cache(), budget, needs_value, |head, value| {
             let record = head.with_value(value.unwrap_or_default());
@@ -425,7 +430,7 @@ impl WatchEventBatch {
             }
             let change = KeyChangeEvent::of_stored(&record);
             let flow = self.scan_record(&change, search.set, search.watches, search.work, search.steps);
-            *search.work = (search.work).saturating_sub(record.value.len() / limits::WATCH_STORED_BYTES_PER_WORK);
+            *search.work = (search.work).saturating_sub(record.value.len() / WATCH_STORED_BYTES_PER_WORK);
             flow
         });
         match result {
@@ -499,7 +504,7 @@ impl WatchEventBatch {
 
     fn is_full(&self) -> bool {
         let total = self.buffered_bytes() + self.expected_bytes;
-        let part = limits::WATCH_BATCH_PREVIOUS_PART * if self.has_few_records() { 2 } else { 1 };
+        let part = WATCH_BATCH_PREVIOUS_PART * if self.has_few_records() { 2 } else { 1 };
         self.records >= self.bounds.records
             || self.revisions >= self.bounds.revisions
             || self.matches.len() >= self.bounds.events
@@ -515,7 +520,7 @@ impl WatchEventBatch {
 
     /// Whether the batch has few records. If it is full nevertheless, they are large.
     pub fn has_few_records(&self) -> bool {
-        self.records <= limits::WATCH_LARGE_BATCH_RECORDS
+        self.records <= WATCH_LARGE_BATCH_RECORDS
     }
 
     /// Whether the batch accepts no more events, not even to finish a revision.

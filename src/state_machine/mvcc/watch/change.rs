@@ -3,7 +3,7 @@
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::CachedEventRef;
-use crate::pages::BorrowedKeyVersion;
+use ringd_storage::pages::BorrowedKeyVersion;
 
 /// Where to find the key's previous record, which is an event's `prev_kv`.
 #[derive(Clone, Copy)]

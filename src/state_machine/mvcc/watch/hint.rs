@@ -4,8 +4,8 @@
 //! watch has reached it. Kubernetes learns the revision from a get of the watched prefix, which is not a key (the
 //! revision probe), or from a transaction that failed on a key with that prefix.
 
-use crate::io::crc::crc32c;
 use crate::limits::{PROGRESS_HINT_KEY_BYTES, PROGRESS_HINT_PARENTS};
+use ringd_base::io::crc::crc32c;
 
 /// Says that a client may be waiting for its watch of a prefix to reach a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

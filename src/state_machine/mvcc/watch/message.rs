@@ -5,9 +5,9 @@
 //! Go's protobuf does.
 
 use crate::limits::{WATCH_SHARED_BYTES_MIN, WATCH_SHARED_FACTOR};
-use crate::proto::etcdserverpb::ResponseHeader;
-use crate::proto::wire::{EncodedResponseHeader, put_varint, varint_length};
 use bytes::{BufMut, Bytes, BytesMut};
+use ringd_proto::etcdserverpb::ResponseHeader;
+use ringd_proto::wire::{EncodedResponseHeader, put_varint, varint_length};
 use std::ops::Range;
 
 const EVENTS_TAG: u8 = 11 << 3 | 2;
@@ -198,8 +198,8 @@ impl Message<'_> {
 mod tests {
     use super::*;
     use crate::mvcc::record::KeyValueView;
-    use crate::proto::{etcdserverpb, mvccpb};
     use prost::Message as _;
+    use ringd_proto::{etcdserverpb, mvccpb};
 
     fn key_value(key: &[u8], value: &[u8], version: i64) -> (mvccpb::KeyValue, Vec<u8>) {
         let view = KeyValueView {

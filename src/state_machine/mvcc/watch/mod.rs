@@ -47,14 +47,14 @@ mod watch;
 mod tests;
 
 use super::revision::Revision;
-use crate::flow::WatchPressure;
-use crate::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 use bytes::Bytes;
 pub use hint::{ProgressHint, ProgressHintMessage};
 pub use hub::lagging::WatchLag;
 pub use hub::{WatchDeliveryStats, WatchHub, WatchHubConfig};
 pub use key_filter::WatchedPrefixFilter;
 pub use message::{DISCARDED_WATCH_ID, Message};
+use ringd_flow::WatchPressure;
+use ringd_storage::pages::{Corrupt, PageAddress, PageCache, ReadFailure};
 pub use watch::{CreateRequest, StreamId, WatchOptions};
 
 /// The destination of watch responses: the gRPC streams of one serve core.

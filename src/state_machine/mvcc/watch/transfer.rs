@@ -19,10 +19,10 @@ use crate::limits::{WATCH_TRANSFER_BYTES_PER_WORK, WATCH_TRANSFER_PART_BYTES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{
+use bytes::{Bytes, BytesMut};
+use ringd_storage::pages::{
     KeyVersionHeader, KeyVersionScan, LeafCursor, PageAddress, ReadFailure, RecordId, TreeScanProgress,
 };
-use bytes::{Bytes, BytesMut};
 use std::ops::{ControlFlow, Range};
 
 /// The state of streaming one watch's events of a revision that is too large to buffer.
@@ -368,7 +368,8 @@ impl LargeRevisionStreamer {
             is_over |= slice.end == subs.start;
         } else {
             let mut scan = KeyVersionScan::new(RecordId::new(self.main, subs.start));
-            let visit = |record: crate::pages::BorrowedKeyVersion<'_>| visit(KeyChangeEvent::of_stored(&record));
+            let visit =
+                |record: ringd_storage::pages::BorrowedKeyVersion<'_>| visit(KeyChangeEvent::of_stored(&record));
             let scanned = scan.step(&view.pages, source.history.cache(), records_max, visit);
             match scanned.map_err(|failure| with_corruption(source.history, failure)) {
                 Ok(scanned) => is_over |= scanned == TreeScanProgress::End,

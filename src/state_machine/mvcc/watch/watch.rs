@@ -1,8 +1,8 @@
 //! The state of each watch and each watch stream.
 
 use super::set::WatchedKeyRange;
-use crate::flow::Flow;
-use crate::proto::interval::RangeEnd;
+use ringd_flow::Flow;
+use ringd_proto::interval::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,8 +8,8 @@ use super::CachedEventRef;
 use crate::mvcc::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::prefetch::prefetch_ahead_of;
 use bytes::Bytes;
+use ringd_storage::pages::prefetch::prefetch_ahead_of;
 use std::cmp::Ordering;
 use std::sync::Arc;
 

@@ -10,18 +10,18 @@
 
 use super::names;
 use super::row::{ConfState, Row, decode_marker};
-use crate::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
-use crate::io::corruption::REMEDY;
 use crate::limits::EXPORT_CHUNK_BYTES;
 use crate::mvcc::marker::PendingMarker;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::removed::{RemovedRecords, RemovedRecordsCursor};
 use crate::mvcc::revision::Revision;
-use crate::pages::{
+use crate::state::members::parse_version;
+use ringd_base::io::corruption::REMEDY;
+use ringd_storage::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
+use ringd_storage::pages::{
     BorrowedKeyVersion, KeyVersionHeader, KeyVersionScan, MetadataTreeScan, PageAddress, PageCache, ReadFailure,
     RecordId, Root, StateMachineMetadata, TreeId, TreeScanProgress,
 };
-use crate::state::members::parse_version;
 use std::ops::ControlFlow;
 
 #[derive(Debug, thiserror::Error)]

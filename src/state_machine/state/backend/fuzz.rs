@@ -1,10 +1,10 @@
 //! Fuzzer entry points: arbitrary bytes as a key-value pair of etcd's backend, or as a database file to import.
 
 use super::{EtcdDbImportProgress, EtcdDbImporter, Row, names};
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, OpenMode, Operation};
-use crate::io::memory::MemoryDisk;
-use crate::pages::{Options, PageStore};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, OpenMode, Operation};
+use ringd_base::io::memory::MemoryDisk;
+use ringd_storage::pages::{Options, PageStore};
 use std::path::Path;
 
 /// Decodes the bytes as a key-value pair of etcd's database: the first byte selects the bucket, the second is the key

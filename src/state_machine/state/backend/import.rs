@@ -11,21 +11,21 @@ mod sender;
 
 use super::names;
 use super::row::{ConfState, Row};
-use crate::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
-use crate::io::disk::{Disk, DiskError, OpenMode, Operation};
-use crate::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX};
 use crate::mvcc::marker::is_marker;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{
-    CheckpointAbortReason, CheckpointInput, FatalStoreError, KeyVersionToStore, Options, PageStore, RecordId, Records,
-    StateMachineMetadata, TreeId, TreeUpdates,
-};
 use crate::state::members::{Member, RecordedSupport, parse_version};
 use crate::state::prefix_quotas::{decode_growth, decode_quotas};
 use crate::state::standby::decode_standby;
 use bytes::Bytes;
+use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_storage::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
+use ringd_storage::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, VALUE_MAX_BYTES};
+use ringd_storage::pages::{
+    CheckpointAbortReason, CheckpointInput, FatalStoreError, KeyVersionToStore, Options, PageStore, RecordId, Records,
+    StateMachineMetadata, TreeId, TreeUpdates,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -51,14 +51,14 @@ pub const TERM: &[u8] = b"term";
 /// Not one of etcd's: the key in the page store's `Meta` tree that stores the bump marker's key in the `key` bucket.
 pub const BUMP_MARKER: &[u8] = b"bumpMarker";
 /// Not one of etcd's: the key in the `cluster` bucket that stores the quotas by prefix.
-pub const QUOTAS: &[u8] = crate::pages::FORMAT_3_KEY;
+pub const QUOTAS: &[u8] = ringd_storage::pages::FORMAT_3_KEY;
 /// Not one of etcd's: with a revision appended, the keys in the `cluster` bucket that store how much a key has grown
 /// over its quota.
 pub const QUOTA_GROWTH: &[u8] = b"ringdQuotas/";
 /// Not one of etcd's: the key in the page store's `Meta` tree for the index at which the last quota was deleted.
 pub const QUOTAS_ENDED: &[u8] = b"ringdQuotasEnded";
 /// Not one of etcd's: the key in the `cluster` bucket that stores the state of a standby cluster and of fences.
-pub const STANDBY: &[u8] = crate::pages::FORMAT_4_KEY;
+pub const STANDBY: &[u8] = ringd_storage::pages::FORMAT_4_KEY;
 /// Not one of etcd's: with a number appended, the keys in the `cluster` bucket that store the parts of a large batch.
 pub const STANDBY_PART: &[u8] = b"ringdStandby/";
 /// Not one of etcd's: the key in the page store's `Meta` tree for the index at which that state was last in use.

@@ -3,9 +3,10 @@
 use super::names;
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::revision::Revision;
-use crate::proto::{authpb, etcdserverpb::AlarmMember, leasepb};
 use crate::state::members::{DowngradeInfo, Member, json, parse_version};
 use prost::Message;
+use ringd_proto::etcdserverpb::AlarmMember;
+use ringd_proto::{authpb, leasepb};
 use serde::{Deserialize, Serialize};
 
 /// raft's `ConfState` in etcd's JSON format, which the page store's commits also use.

@@ -3,8 +3,8 @@
 use crate::mvcc::index::ResumeKey;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::KeyVersionHeader;
 use crate::state::checksum::Checksum;
+use ringd_storage::pages::KeyVersionHeader;
 
 /// A record in its stored encoding.
 #[derive(Clone, Copy, Debug)]

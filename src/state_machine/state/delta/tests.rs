@@ -1,59 +1,14 @@
 //! Tests of encoding and expanding delta entries.
 
+use super::fixtures::*;
 use super::*;
-use crate::io::medium::SeededRng;
-use crate::proto::delta::{expanded_length, is_delta};
-use crate::proto::depth;
-use crate::proto::etcdserverpb::{PutRequest, RangeRequest, RequestHeader};
 use crate::state::prefetch::likely_key;
 use proptest::prelude::*;
 use prost::Message;
+use ringd_base::io::medium::SeededRng;
+use ringd_proto::delta::{expanded_length, is_delta};
 
 const KEY: &str = "/registry/pods/default/web";
-
-/// Random letters, which compress only against themselves.
-pub fn letters(seed: u64, length: usize) -> Vec<u8> {
-    let mut random = SeededRng::new(seed);
-    (0..length).map(|_| b'a' + random.below(26) as u8).collect()
-}
-
-/// Kubernetes' update of `key` at `revision`.
-pub fn update(key: &str, revision: i64, value: &[u8]) -> InternalRaftRequest {
-    let key = Bytes::from(key.to_string());
-    let operation = |request| vec![RequestOp { request: Some(request) }];
-    let txn = TxnRequest {
-        compare: vec![Compare {
-            key: key.clone(),
-            target: CompareTarget::Mod as i32,
-            target_union: Some(TargetUnion::ModRevision(revision)),
-            ..Default::default()
-        }],
-        success: operation(Request::RequestPut(PutRequest {
-            key: key.clone(),
-            value: value.to_vec().into(),
-            ..Default::default()
-        })),
-        failure: operation(Request::RequestRange(RangeRequest {
-            key,
-            ..Default::default()
-        })),
-    };
-    InternalRaftRequest {
-        header: Some(RequestHeader::default()),
-        txn: Some(txn),
-        ..Default::default()
-    }
-}
-
-fn find(entry: &Bytes) -> Option<GuardedPut> {
-    let request: InternalRaftRequest = depth::decode_hot(entry).unwrap();
-    GuardedPut::find_compressible(&request.txn.unwrap(), entry)
-}
-
-/// The delta entry for an encoded request.
-pub fn encode(entry: &Bytes, base: Option<&[u8]>) -> Option<Bytes> {
-    DeltaEncoder::default().encode(entry, &find(entry)?, base)
-}
 
 fn entry_of(revision: i64, value: &[u8]) -> Bytes {
     update(KEY, revision, value).encode_to_vec().into()

@@ -12,7 +12,6 @@ mod delegation;
 mod takeover;
 
 use crate::limits::{LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIMER_BUDGET};
-use crate::proto::leasepb;
 use crate::state::error::StateError;
 use attached::AttachedKeys;
 use deadlines::LeaseDeadlineHeap;
@@ -20,6 +19,7 @@ use delegation::DelegatedLeaseExpiry;
 pub use delegation::DelegatedRenewer;
 use indexmap::IndexMap;
 use prost::Message;
+use ringd_proto::leasepb;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use takeover::NewLeaderLeaseRefresh;

@@ -6,9 +6,9 @@
 use super::{PrefixQuotas, TrackedQuota, allowance};
 use crate::limits::quotas::{QUOTA_PREFIX_BYTES_MAX, QUOTA_TXN_DELETIONS_MAX};
 use crate::mvcc::index::{KeyIndexTree, NEWEST};
-use crate::proto::interval::RangeEnd;
-use crate::proto::keys::{printable, truncated};
 use crate::state::read::for_each;
+use ringd_proto::interval::RangeEnd;
+use ringd_proto::keys::{printable, truncated};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 

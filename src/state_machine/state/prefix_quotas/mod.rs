@@ -24,10 +24,10 @@ pub use stored::{decode_growth, decode_quotas};
 use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTA_TRACKING_BYTES, QUOTAS_MAX};
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, LeaseCheckpointRequest};
-use crate::proto::keys::printable;
-use crate::proto::ringdpb::Quota;
 use index::PatternIndex;
+use ringd_proto::etcdserverpb::{InternalQuotaRequest, InternalRaftRequest, LeaseCheckpointRequest};
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::Quota;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The log entry that sets a quota, or deletes it if it has no limit. Without a quota it only names `supporters`.

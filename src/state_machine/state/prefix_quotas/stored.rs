@@ -4,10 +4,10 @@ use super::{Pattern, PrefixQuotas, TrackedQuota};
 use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTAS_MAX};
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::StoredQuotas;
-use crate::proto::ringdpb::Quota;
 use crate::state::backend::names::{QUOTA_GROWTH, QUOTAS, QUOTAS_ENDED};
 use prost::Message;
+use ringd_proto::etcdserverpb::StoredQuotas;
+use ringd_proto::ringdpb::Quota;
 
 /// Decodes and validates the value of [`QUOTAS`].
 pub fn decode_quotas(value: &[u8]) -> Result<Vec<Quota>, &'static str> {

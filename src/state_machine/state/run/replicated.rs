@@ -5,12 +5,12 @@ use crate::limits::APPLY_BYTES_PER_COST;
 use crate::limits::standby::STANDBY_UNKNOWN_LEASE_TTL_S;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::PutRequest;
-use crate::proto::ringdpb::{ReplicatedChanges, ReplicatedRecord};
 use crate::state::State;
 use crate::state::prefix_quotas::SizedVersion;
 use crate::state::run::WriteRevisionTracker;
 use crate::state::standby::{ChangesCheck, StandbyError, extend_digest};
+use ringd_proto::etcdserverpb::PutRequest;
+use ringd_proto::ringdpb::{ReplicatedChanges, ReplicatedRecord};
 use std::time::Duration;
 
 /// The remaining work of a batch.

@@ -3,7 +3,6 @@
 use crate::limits::{APPLY_BYTES_PER_COST, APPLY_SLICE_COST};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
-use crate::proto::etcdserverpb::{RangeRequest, TxnRequest};
 use crate::state::State;
 use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
@@ -13,6 +12,7 @@ use crate::state::range::RangeEvaluator;
 use crate::state::read::Records;
 use crate::state::run::{RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use smallvec::SmallVec;
 use std::collections::HashMap;
 

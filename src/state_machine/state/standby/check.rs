@@ -9,9 +9,9 @@ use crate::auth;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use crate::mvcc::index::{KeyIndexTree, NEWEST};
 use crate::mvcc::revision::Revision;
-use crate::proto::ringdpb::{ReplicatedChanges, ReplicatedRecord, StandbySource};
 use crate::state::lease::MAX_TTL_S;
 use bytes::Bytes;
+use ringd_proto::ringdpb::{ReplicatedChanges, ReplicatedRecord, StandbySource};
 use std::collections::HashMap;
 
 /// The create revision and version of a key; `None` if it is deleted.

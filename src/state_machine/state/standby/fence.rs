@@ -3,15 +3,13 @@
 use super::StandbyTracker;
 use super::error::StandbyError;
 use crate::auth;
-use crate::injected_bug::is_injected;
 use crate::limits::standby::{STANDBY_PREFIX_BYTES_MAX, STANDBY_PREFIXES_MAX};
-use crate::proto::etcdserverpb::{
-    DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op::Request,
-};
-use crate::proto::interval::RangeEnd;
 use crate::state::lease::Lessor;
 use crate::state_table::Operation;
 use bytes::Bytes;
+use ringd_base::injected_bug::is_injected;
+use ringd_proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op::Request};
+use ringd_proto::interval::RangeEnd;
 
 /// Whether `key` has one of `prefixes`. No prefix stands for all keys.
 pub fn covers(prefixes: &[Bytes], key: &[u8]) -> bool {

@@ -17,13 +17,13 @@ pub use error::StandbyError;
 pub use fence::{covers, normalize_prefixes};
 pub use stored::{decode_standby, stored_role};
 
-use crate::io::crc::crc32c_append;
 use crate::limits::standby::{STANDBY_CHANGES_BYTES_MAX, STANDBY_PARTS_MAX, STANDBY_PREFIXES_MAX};
 use crate::mvcc::record::KeyValueView;
-use crate::proto::etcdserverpb::{InternalRaftRequest, InternalStandbyRequest, LeaseCheckpointRequest};
-use crate::proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource, StandbyState};
 use crate::state_table::ClusterRole;
 use bytes::Bytes;
+use ringd_base::io::crc::crc32c_append;
+use ringd_proto::etcdserverpb::{InternalRaftRequest, InternalStandbyRequest, LeaseCheckpointRequest};
+use ringd_proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource, StandbyState};
 
 /// The log entry of a change. Without a change it only names `supporters`.
 pub fn change_entry(change: Option<StandbyChangeRequest>, supporters: Vec<u64>) -> InternalRaftRequest {

@@ -2,12 +2,12 @@
 
 use super::StandbyTracker;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
-use crate::proto::depth::decode;
-use crate::proto::ringdpb::StandbyState;
 use crate::state::backend::names::{STANDBY, STANDBY_ENDED, STANDBY_PART};
 use crate::state_table::ClusterRole;
 use bytes::Bytes;
 use prost::Message;
+use ringd_proto::depth::decode;
+use ringd_proto::ringdpb::StandbyState;
 
 /// Decodes and validates the value of [`STANDBY`].
 pub fn decode_standby(value: &[u8]) -> Result<StandbyState, &'static str> {

@@ -5,10 +5,6 @@ use crate::mvcc::compactions::KvHash;
 use crate::mvcc::index::{NEWEST, ResumeKey};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::pages::{KeyVersionHeader, RecordId};
-use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
-use crate::proto::interval::RangeEnd;
-use crate::proto::mvccpb::KeyValue;
 use crate::state::compaction_hash::{
     CompactionHashSource, CompactionHasher, KeyValueHashInput, KeyVersionToHash, MarkedHistory,
 };
@@ -16,6 +12,10 @@ use bytes::Bytes;
 use prost::Message;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use ringd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
+use ringd_proto::interval::RangeEnd;
+use ringd_proto::mvccpb::KeyValue;
+use ringd_storage::pages::{KeyVersionHeader, RecordId};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;

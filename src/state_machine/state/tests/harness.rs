@@ -5,11 +5,6 @@ use crate::mvcc::index::IndexRebuildBatch;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
-use crate::pages::{Root, TreeId};
-use crate::proto::etcdserverpb::{
-    self as pb, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request, response_op::Response,
-};
-use crate::proto::mvccpb::KeyValue;
 use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::hash::KvHasher;
 use crate::state::lease::LessorConfig;
@@ -20,6 +15,11 @@ use crate::state::tests::model::ExpectedApplyResponse;
 use crate::state::{ApplyProgress, CommittedEntry, CompactionProgress, State, StateError, StateRestorer};
 use bytes::Bytes;
 use prost::Message;
+use ringd_proto::etcdserverpb::{
+    self as pb, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request, response_op::Response,
+};
+use ringd_proto::mvccpb::KeyValue;
+use ringd_storage::pages::{Root, TreeId};
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -353,7 +353,7 @@ impl Member {
                 None => self.trees.remove(&(update.tree, update.key)),
             };
         }
-        let fields = crate::pages::StateMachineMetadata {
+        let fields = ringd_storage::pages::StateMachineMetadata {
             revision: changes.revision,
             compact_revision: changes.compact_revision,
             applied_index: changes.applied_index,

@@ -1,6 +1,7 @@
 //! Tests of the state machine as a whole.
 
 mod compaction_hashes;
+mod depth;
 mod harness;
 mod model;
 mod prefix_quotas;

@@ -1,15 +1,15 @@
 //! A reference model of etcd's semantics on a plain list of MVCC records: slow, but obviously correct.
 
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
-    self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
-    compare::TargetUnion, request_op::Request, response_op::Response,
-};
-use crate::proto::interval::RangeEnd;
-use crate::proto::mvccpb::KeyValue;
 use crate::state::StateError;
 use bytes::Bytes;
 use prost::Message;
+use ringd_proto::etcdserverpb::{
+    self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
+    compare::TargetUnion, request_op::Request, response_op::Response,
+};
+use ringd_proto::interval::RangeEnd;
+use ringd_proto::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A record of the history.

@@ -3,12 +3,12 @@
 use super::harness::Member;
 use super::requests::{delete, nested, put, range, txn};
 use crate::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTAS_MAX};
-use crate::proto::etcdserverpb::{Compare, InternalRaftRequest, PutRequest, request_op::Request};
-use crate::proto::ringdpb::Quota;
 use crate::state::StateError;
 use crate::state::members::{self, RecordedSupport};
 use crate::state::prefix_quotas::{self, QuotaChangeError, QuotaLimit};
 use proptest::prelude::*;
+use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest, PutRequest, request_op::Request};
+use ringd_proto::ringdpb::Quota;
 use std::collections::BTreeMap;
 
 const ALLOWANCE: usize = QUOTA_KEY_GROWTH_BYTES as usize;

@@ -3,15 +3,15 @@
 use super::harness::Member;
 use super::model::ReferenceKvStore;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
-    self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    compare::TargetUnion, request_op::Request,
-};
 use crate::state::validate;
 use bytes::Bytes;
 use prost::Message;
 use rand::prelude::*;
 use rand_chacha::ChaCha8Rng;
+use ringd_proto::etcdserverpb::{
+    self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    compare::TargetUnion, request_op::Request,
+};
 use std::collections::BTreeSet;
 
 const KEYS: [&str; 7] = ["a", "ab", "b", "c", "d", "\0", "z\u{7f}"];

@@ -2,13 +2,13 @@
 
 use super::harness::Member;
 use super::model::ExpectedApplyResponse;
-use crate::proto::etcdserverpb::{
-    self as pb, AlarmMember, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    request_op::Request, response_op::Response,
-};
 use crate::state::StateError;
 use crate::state::outcome;
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{
+    self as pb, AlarmMember, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    request_op::Request, response_op::Response,
+};
 
 pub fn put(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest {

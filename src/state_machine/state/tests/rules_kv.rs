@@ -4,15 +4,15 @@ use super::harness::Member;
 use super::requests::*;
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
-    self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
-    compare::TargetUnion, request_op::Request, response_op::Response,
-};
 use crate::state::outcome;
 use crate::state::plan::needed_by_txn;
 use crate::state::read::NoPrefetchedValues;
 use crate::state::{ApplyProgress, CommittedEntry, StateError};
 use bytes::Bytes;
+use ringd_proto::etcdserverpb::{
+    self as pb, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
+    compare::TargetUnion, request_op::Request, response_op::Response,
+};
 use std::time::Duration;
 
 #[test]

@@ -4,14 +4,14 @@ use super::harness::Member;
 use super::requests::*;
 use crate::mvcc::index::IndexRebuildBatch;
 use crate::mvcc::revision::Revision;
-use crate::proto::etcdserverpb::{
-    AlarmMember, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request,
-};
-use crate::proto::membershippb;
 use crate::state::lease::LeaseRenewalResult;
 use crate::state::members::Member as ClusterMember;
 use crate::state::outcome;
 use crate::state::{CompactionProgress, RestoreError, StateError, StateRestorer};
+use ringd_proto::etcdserverpb::{
+    AlarmMember, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request,
+};
+use ringd_proto::membershippb;
 use std::time::Duration;
 
 #[test]
@@ -398,7 +398,7 @@ fn cluster_requests_apply_and_survive_restart() {
 
 #[test]
 fn restore_rejects_corrupt_stores() {
-    use crate::pages::{Root, TreeId};
+    use ringd_storage::pages::{Root, TreeId};
     let root = Root::empty(Default::default());
     let mut restore = StateRestorer::new(Default::default(), &root);
     let id = 7i64.to_be_bytes();

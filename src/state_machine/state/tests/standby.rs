@@ -7,15 +7,6 @@ use crate::auth::AuthError;
 use crate::limits::standby::{STANDBY_NUMBER_MAX, STANDBY_UNKNOWN_LEASE_TTL_S};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::authpb::User;
-use crate::proto::etcdserverpb::{
-    AuthRoleAddRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest, request_op::Request,
-};
-use crate::proto::ringdpb::standby_change_request::Action;
-use crate::proto::ringdpb::{
-    AccountSet, ReplicatedChanges, ReplicatedLease, ReplicatedRecord, StandbyAppendRequest, StandbyChangeRequest,
-    StandbySource,
-};
 use crate::state::StateError;
 use crate::state::members;
 use crate::state::standby::{self, StandbyError, covers, normalize_prefixes};
@@ -24,6 +15,15 @@ use bytes::Bytes;
 use prost::Message;
 use rand::prelude::*;
 use rand_chacha::ChaCha8Rng;
+use ringd_proto::authpb::User;
+use ringd_proto::etcdserverpb::{
+    AuthRoleAddRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest, request_op::Request,
+};
+use ringd_proto::ringdpb::standby_change_request::Action;
+use ringd_proto::ringdpb::{
+    AccountSet, ReplicatedChanges, ReplicatedLease, ReplicatedRecord, StandbyAppendRequest, StandbyChangeRequest,
+    StandbySource,
+};
 use std::time::Duration;
 
 const OTHER: u64 = 0xabc;

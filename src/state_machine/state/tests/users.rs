@@ -3,13 +3,13 @@
 use super::harness::Member;
 use super::requests::{delete, nested, put, txn};
 use crate::auth::{AuthError, AuthResponse};
-use crate::proto::authpb::{Permission, permission::Type};
-use crate::proto::etcdserverpb::{
+use crate::state::{StateError, outcome};
+use ringd_proto::authpb::{Permission, permission::Type};
+use ringd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, InternalAuthenticateRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest,
     RequestHeader, request_op::Request,
 };
-use crate::state::{StateError, outcome};
 
 macro_rules! entry {
     ($field:ident: $request:expr) => {

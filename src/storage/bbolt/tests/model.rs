@@ -1,11 +1,11 @@
 //! Writes bbolt files, reads them back, and compares the contents with in-memory maps.
 
 use super::*;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, OpenMode, Operation};
-use crate::io::memory::MemoryDisk;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, OpenMode, Operation};
+use ringd_base::io::memory::MemoryDisk;
 use std::path::Path;
 
 fn bytes(lengths: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {

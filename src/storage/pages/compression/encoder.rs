@@ -7,7 +7,6 @@ use super::family::{CandidateDictionaries, family_of, fits_family};
 use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
 use super::plan::DictionaryPlan;
 use super::table::{NewDictionaries, encode_content};
-use crate::io::crc::crc32c;
 use crate::limits::pages::{
     CLASSES_MAX, COMPRESS_PREFETCH_LINES, DICTIONARY_BYTES_MAX, FAMILY_POOR_RUN, FAMILY_VALUE_BYTES_MIN, WRITE_BYTES,
 };
@@ -16,6 +15,7 @@ use crate::pages::record::KeyVersionToStore;
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashMap;
 use memchr::memmem::Finder;
+use ringd_base::io::crc::crc32c;
 use std::sync::{Arc, LazyLock};
 
 /// The stored form of a large value.

@@ -2,7 +2,7 @@
 
 use super::{PageScrubStep, UnpinnedCommit};
 use crate::limits::pages::PAGE_BYTES;
-use crate::limits::scrub::{SCRUB_FAILED_READS, SCRUB_META_ATTEMPTS};
+use crate::limits::{SCRUB_FAILED_READS, SCRUB_META_ATTEMPTS};
 use crate::pages::meta::{self, MetaPageState};
 use crate::pages::page::{FIRST_DATA_PAGE, PageAddress};
 use crate::pages::page_bytes::VerifiedPageBytes;

@@ -5,7 +5,7 @@
 //! the descent arrives at the same reference, the page was live during the read, and the failure was real.
 
 use super::{PageScrubStep, UnpinnedCommit};
-use crate::limits::scrub::{SCRUB_FAILED_READS, SCRUB_STEP_BYTES};
+use crate::limits::{SCRUB_FAILED_READS, SCRUB_STEP_BYTES};
 use crate::pages::merged_read::MergedPageRead;
 use crate::pages::node::Node;
 use crate::pages::page::{Corrupt, PageAddress, StoredPageKind, TreeId};

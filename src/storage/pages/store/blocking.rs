@@ -1,10 +1,10 @@
 //! Drives the store to completion on a disk that nothing else uses: for startup, tests and tools.
 
-use crate::io::disk::Disk;
 use crate::pages::failure::{CheckpointAbortReason, DefragmentationError, FatalStoreError};
 use crate::pages::store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 use crate::pages::store::defragment::DefragmentationProgress;
 use crate::pages::store::{PageStore, StoreActivity};
+use ringd_base::io::disk::Disk;
 
 impl PageStore {
     /// Finishes the space management that follows a checkpoint, so that the next one can begin.

@@ -1,8 +1,5 @@
 //! An integrity check of the newest commit: every page is valid, referenced once and not free, and no page is leaked.
 
-use crate::io::buffer::AlignedBuffer;
-use crate::io::crc::crc32c;
-use crate::io::disk::{Disk, Operation};
 use crate::pages::compression::NO_DICTIONARY;
 use crate::pages::failure::FatalStoreError;
 use crate::pages::node::{LeafEntry, Node};
@@ -11,6 +8,9 @@ use crate::pages::page_bytes::VerifiedPageBytes;
 use crate::pages::record::{not_a_record, parse};
 use crate::pages::runs::PageRangeSet;
 use crate::pages::store::{PageStore, read_outcome};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::crc::crc32c;
+use ringd_base::io::disk::{Disk, Operation};
 use std::collections::BTreeMap;
 
 /// The counts from an integrity check of the page file.

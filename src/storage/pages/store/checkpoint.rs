@@ -4,8 +4,6 @@
 //! written, so a checkpoint that runs out of space aborts and leaves the store unchanged. From the meta write on there
 //! is no rollback: a failure is fatal.
 
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     CATCH_UP_WRITING_BYTES, DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES,
     RECLAIM_UNIT_RUNS, RELOCATE_FREE_PERCENT, RELOCATE_PAGES, STEP_UNITS, WRITING_BYTES,
@@ -26,6 +24,8 @@ use crate::pages::record::RecordId;
 use crate::pages::rewrite::{BTreeRewriter, TreeRewriteInterruption};
 use crate::pages::root::{Root, StateMachineMetadata, TreeRef};
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity, read_outcome};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, Operation};
 use std::collections::BTreeMap;
 
 /// The changes that a checkpoint stores, up to one raft index.

@@ -4,7 +4,6 @@
 //! that repeats the stored state, so a crash loses nothing but the progress. Other checkpoints run between the steps.
 //! The phases are `defragmentation::sweep`, `defragmentation::packing` and `erase`.
 
-use crate::io::disk::DiskError;
 use crate::limits::pages::{
     CHUNK_PAGES, DEFRAGMENT_ABORTS_MAX, DEFRAGMENT_READER_WAIT_MS, DEFRAGMENT_STEP_PAGES_MAX,
     DEFRAGMENT_STEP_PAGES_MIN, DEFRAGMENT_STEP_PART, PAGE_BYTES,
@@ -17,6 +16,7 @@ use crate::pages::record::RecordId;
 use crate::pages::store::checkpoint::CheckpointInput;
 use crate::pages::store::erase::Erasure;
 use crate::pages::store::{PageStore, StoreActivity};
+use ringd_base::io::disk::DiskError;
 use std::sync::Arc;
 
 /// The result of [`PageStore::defragment`].

@@ -1,7 +1,5 @@
 //! Reads the dictionary tree when the file is opened.
 
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, FileId};
 use crate::limits::pages::{DICTIONARY_READ_BYTES, WRITER_CACHE_BYTES_MIN};
 use crate::pages::cache::PageCache;
 use crate::pages::compression::{Dictionaries, DictionaryTable};
@@ -11,6 +9,8 @@ use crate::pages::page::{Corrupt, ReadFailure, TreeId};
 use crate::pages::resident::SharedResidentPages;
 use crate::pages::root::Root;
 use crate::pages::scan::{MetadataTreeScan, TreeScanProgress};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, FileId};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;

@@ -3,11 +3,11 @@
 //! Each is read first, and written only if it is not zero. So holes stay holes, the reserve keeps its blocks, and a
 //! full disk is no obstacle. Punching would need support from the file system, and give the reserve away for a moment.
 
-use crate::io::buffer::{AlignedBuffer, is_zero};
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{ERASE_READ_PAGES, ERASE_READS, PAGE_BYTES};
 use crate::pages::store::checkpoint::CheckpointProgress;
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
+use ringd_base::io::buffer::{AlignedBuffer, is_zero};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::ops::Range;
 
 /// A bounded part of the erasure. Checkpoints run between two parts, and free only pages that need no erasing.

@@ -11,7 +11,6 @@
 //! * After a commit, everything beyond the reserve goes back to the file system, however scattered, since the WAL needs
 //!   space for its next segment.
 
-use crate::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use crate::limits::pages::{
     DEFRAGMENT_STEP_PAGES_MAX, HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS,
     PUNCH_OPERATIONS_URGENT, PUNCH_PAGES, RECLAIM_UNIT_RUNS, SCATTERED_RUN_FACTOR, STEP_UNITS,
@@ -20,6 +19,7 @@ use crate::pages::failure::FatalStoreError;
 use crate::pages::free::PageReclaimCursor;
 use crate::pages::store::checkpoint::CheckpointProgress;
 use crate::pages::store::{InFlightDiskOperation, PageStore, StoreActivity};
+use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, Operation};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 

@@ -5,7 +5,7 @@
 
 use super::{GENERATION, PageStreamPosition};
 use crate::limits::pages::PAGE_BYTES;
-use crate::limits::snapshots::{STREAM_PART_BYTES, STREAM_READ_BYTES, STREAM_STEP_ITEMS};
+use crate::limits::{STREAM_PART_BYTES, STREAM_READ_BYTES, STREAM_STEP_ITEMS};
 use crate::pages::merged_read::MergedPageRead;
 use crate::pages::meta::MetaPageContents;
 use crate::pages::node::{self, Node, OverflowLocation};

@@ -5,10 +5,8 @@
 //! stream that reaches its meta page is a tree whose every byte is covered by the checksums of the roots.
 
 use super::{GENERATION, PageStreamPosition};
-use crate::io::buffer::AlignedBuffer;
-use crate::io::crc::crc32c_append;
+use crate::limits::STREAM_DICTIONARIES_MAX;
 use crate::limits::pages::{HEIGHT_MAX, PAGE_BYTES};
-use crate::limits::snapshots::STREAM_DICTIONARIES_MAX;
 use crate::pages::compression::NO_DICTIONARY;
 use crate::pages::meta::{self, MetaPageContents, MetaPageState};
 use crate::pages::node::{CAPACITY, Node, OVERFLOW_REF_BYTES};
@@ -17,6 +15,8 @@ use crate::pages::record::parse;
 use crate::pages::root::{StateMachineMetadata, TreeRef};
 use crate::pages::store::PageStore;
 use bytes::Bytes;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::crc::crc32c_append;
 use std::collections::{BTreeMap, VecDeque};
 
 const CHILDREN_MAX: usize = CAPACITY / NODE_REF_BYTES;

@@ -2,10 +2,10 @@
 
 use super::crash::{drive_cut, recovered};
 use super::*;
-use crate::io::faulty::FaultyDisk;
 use crate::limits::pages::{CLASSES_MAX, PAGE_BYTES};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
+use ringd_base::io::faulty::FaultyDisk;
 use std::ops::Range;
 
 fn compressing() -> Options {

@@ -3,11 +3,11 @@
 use super::super::meta::{MetaPageState, inspect};
 use super::model::{random_batch, random_options};
 use super::*;
-use crate::io::disk::DiskCompletion;
-use crate::io::faulty::{DiskFaultRule, FaultyDisk};
 use crate::limits::pages::{CATCH_UP_WRITING_BYTES, PAGE_BYTES};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use ringd_base::io::disk::DiskCompletion;
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
 
 fn created(seed: u64) -> (FaultyDisk, PageStore) {
     let mut disk = FaultyDisk::new(seed);
@@ -538,10 +538,10 @@ fn full_flag_clears_once_the_disk_has_space() {
 struct BarrierIgnoringDisk<'a>(&'a mut FaultyDisk, Vec<DiskCompletion>);
 
 impl Disk for BarrierIgnoringDisk<'_> {
-    fn submit(&mut self, token: u64, operation: crate::io::disk::Operation) {
+    fn submit(&mut self, token: u64, operation: ringd_base::io::disk::Operation) {
         match operation {
-            crate::io::disk::Operation::Sync { .. } => {
-                let result = Ok(crate::io::disk::DiskOpOutcome::Done);
+            ringd_base::io::disk::Operation::Sync { .. } => {
+                let result = Ok(ringd_base::io::disk::DiskOpOutcome::Done);
                 self.1.push(DiskCompletion { token, result });
             }
             other => self.0.submit(token, other),

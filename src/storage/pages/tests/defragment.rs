@@ -4,12 +4,12 @@ use super::compression::{noise, object};
 use super::crash::{drive_running, recovered};
 use super::model::{random_batch, random_options};
 use super::*;
-use crate::io::buffer::is_zero;
-use crate::io::faulty::FaultyDisk;
 use crate::limits::pages::{DEFRAGMENT_READER_WAIT_MS, PAGE_BYTES};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
+use ringd_base::io::buffer::is_zero;
+use ringd_base::io::faulty::FaultyDisk;
 use std::collections::BTreeSet;
 
 const MIB: u64 = 1 << 20;

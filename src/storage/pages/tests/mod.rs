@@ -14,9 +14,9 @@ mod stream;
 mod threads;
 
 use super::*;
-use crate::io::disk::Disk;
-use crate::io::memory::MemoryDisk;
 use bytes::Bytes;
+use ringd_base::io::disk::Disk;
+use ringd_base::io::memory::MemoryDisk;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;

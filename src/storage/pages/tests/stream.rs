@@ -2,12 +2,12 @@
 
 use super::model::{random_batch, random_options};
 use super::*;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{OpenMode, Operation};
 use crate::limits::pages::PAGE_BYTES;
 use proptest::prelude::{ProptestConfig, any, prop, prop_assert, proptest};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{OpenMode, Operation};
 
 const START: PageStreamPosition = PageStreamPosition { pages: 0, digest: 0 };
 
@@ -197,7 +197,7 @@ fn stream_resumes_after_any_page_and_begins_anew_if_its_start_has_changed() {
 
 #[test]
 fn stored_sample_of_a_stream_is_accepted() {
-    let sample = include_bytes!("../../../fuzz/corpus/page_stream/two_records");
+    let sample = include_bytes!("../../../../fuzz/corpus/page_stream/two_records");
     assert!(fuzz::stream(sample));
     assert!(!fuzz::stream(&sample[..sample.len() - 600]));
 }

@@ -8,13 +8,13 @@
 //! batch, since each earlier one was durable before the next began, and zeros after it as far as a torn batch could
 //! reach.
 
-use crate::io::buffer::ALIGNMENT;
-use crate::io::disk::{Disk, FileId, OpenMode, Operation};
 use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
 use crate::wal::segment::{SegmentByteChunk, SegmentScanResult};
 use crate::wal::{Error, Options};
+use ringd_base::io::buffer::ALIGNMENT;
+use ringd_base::io::disk::{Disk, FileId, OpenMode, Operation};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 

@@ -6,12 +6,12 @@ use super::{
     WalRecordPayload, allocate, decode_payload, first_contiguous, is_temporary, remove_leftovers, rename, sync,
     sync_directory, synced_names, write_zeros,
 };
-use crate::io::buffer::{ALIGNMENT, AlignedBuffer};
-use crate::io::disk::{Disk, OpenMode, Operation};
 use crate::wal::frame::{BatchMarkerSecret, FrameWriter};
 use crate::wal::record::{HardState, Metadata, RecordKind, Snapshot};
 use crate::wal::segment::{SegmentName, write_head};
 use crate::wal::{Error, Options, StoredTerm};
+use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
+use ringd_base::io::disk::{Disk, OpenMode, Operation};
 use std::path::Path;
 
 /// Appended to the name of a corrupt file that is kept for the operator.

@@ -1,12 +1,12 @@
 //! After a failed sync, reads may still return the dropped bytes. No later startup may treat them as durable.
 
 use super::*;
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{OpenMode, Operation};
-use crate::io::faulty::DiskFaultRule;
 use crate::wal::frame::{BatchMarkerSecret, FRAME_HEADER, FrameWriter};
 use crate::wal::record::RecordKind;
 use crate::wal::segment::{SegmentName, write_head};
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{OpenMode, Operation};
+use ringd_base::io::faulty::DiskFaultRule;
 
 /// Fails a recovery at the segment sync after `skip` successful ones. Only the process dies, so the dropped bytes stay
 /// readable in the page cache.

@@ -14,10 +14,10 @@ use super::{
     AppendDurabilityTicket, Entry, Error, HardState, Metadata, Options, PersistedBatch, RecoveredWal, Writer, create,
     recover,
 };
-use crate::io::disk::{Disk, DiskCompletion};
-use crate::io::faulty::FaultyDisk;
-use crate::io::medium::SeededRng;
 use bytes::Bytes;
+use ringd_base::io::disk::{Disk, DiskCompletion};
+use ringd_base::io::faulty::FaultyDisk;
+use ringd_base::io::medium::SeededRng;
 use std::path::Path;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Freeing the blocks of purged segments in steps.
 
 use super::*;
-use crate::io::faulty::DiskFaultRule;
 use crate::limits::{WAL_SHRINK_BYTES, WAL_SHRINK_INTERVAL};
+use ringd_base::io::faulty::DiskFaultRule;
 
 const STEPS: u64 = 4;
 const ENTRY_BYTES: usize = 1 << 20;

@@ -1,8 +1,8 @@
 //! Disk space: running out of it, preallocation, and purging segments.
 
 use super::*;
-use crate::io::faulty::{CompletedDiskOp, DiskFaultRule};
 use crate::wal::segment::SegmentName;
+use ringd_base::io::faulty::{CompletedDiskOp, DiskFaultRule};
 
 #[test]
 fn failed_preallocation_is_reported_and_retried_until_space_returns() {

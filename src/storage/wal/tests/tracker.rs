@@ -1,9 +1,9 @@
 //! Tests of the file that tracks the newest segment: startup refuses a WAL whose end is lost, but never after a crash.
 
 use super::*;
-use crate::io::disk::Operation;
-use crate::io::faulty::DiskFaultRule;
 use crate::wal::{IncompleteWalError, NewestSegmentFile, StoredTerm};
+use ringd_base::io::disk::Operation;
+use ringd_base::io::faulty::DiskFaultRule;
 
 const SNAP: &str = "/snap";
 

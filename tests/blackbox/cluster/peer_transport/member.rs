@@ -5,10 +5,10 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Mes
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 use ringd::mvcc::watch::ProgressHintMessage;
+use ringd::peer_protocol::validate::{RaftState, against_raft_state};
+use ringd::peer_protocol::wire;
 use ringd::peers::transport::counters::TransportMetrics;
 use ringd::peers::transport::identity::LocalMemberIdentity;
-use ringd::peers::transport::validate::{RaftState, against_raft_state};
-use ringd::peers::transport::wire;
 use ringd::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, SnapshotSource, Transport};
 use ringd::reactor::serve::{self, ReactorThreadOptions, ServeCore, SocketStream};
 use std::cell::RefCell;

@@ -11,6 +11,7 @@ use crate::support::server::{Program, Server};
 use crate::support::{number_from_environment, skipped};
 use rand::{Rng, SeedableRng};
 use ringd::conversion::{ImportExportRecovery, SnapAndWalDirs, imported_from, recover};
+use ringd::reactor::disk::OsFileSystem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -102,7 +103,7 @@ fn killed_conversions_leave_a_directory_that_starts_with_every_write() {
         Program::Reference,
         &["--heartbeat-interval=10", "--election-timeout=100"],
     );
-    let directories = SnapAndWalDirs::new(&server.data_directory(), &member_path(&server, "wal"));
+    let directories = SnapAndWalDirs::new(OsFileSystem, &server.data_directory(), &member_path(&server, "wal"));
     let (mut keys, mut states) = (20, BTreeMap::new());
     while states.values().sum::<u64>() < kills {
         match kill_conversion(&server, &directories, random.random_range(1..CHANGES_MAX), random) {
@@ -161,17 +162,18 @@ fn stored_plan_and_import_record_are_read() {
         fs::copy(samples.join(name), snap.join("converting").join(name)).expect("a sample");
     }
     fs::write(snap.join("db"), "ringd data directory\n").expect("a guard");
-    let wrong = recover(&SnapAndWalDirs::new(data.path(), &wal)).expect_err("the WAL directory is missing");
+    let wrong =
+        recover(&SnapAndWalDirs::new(OsFileSystem, data.path(), &wal)).expect_err("the WAL directory is missing");
     assert!(wrong.to_string().contains("/var/lib/etcd/member/wal"), "{wrong}");
     fs::create_dir_all(wal.join("converting")).expect("a directory");
     fs::write(wal.join(FIRST_SEGMENT), "old").expect("a segment");
     fs::write(wal.join("converting").join(FIRST_SEGMENT), "new").expect("a segment");
     assert_eq!(
-        recover(&SnapAndWalDirs::new(data.path(), &wal)).ok(),
+        recover(&SnapAndWalDirs::new(OsFileSystem, data.path(), &wal)).ok(),
         Some(ImportExportRecovery::Completed)
     );
     let read = |directory: &Path| fs::read_to_string(directory.join(FIRST_SEGMENT)).expect("a segment");
     assert_eq!([read(&wal), read(&wal.join("saved-1-etcd"))], ["new", "old"]);
-    let version = imported_from(data.path()).expect("a valid record");
+    let version = imported_from(OsFileSystem, data.path()).expect("a valid record");
     assert_eq!(version.expect("a version").short(), "3.5");
 }

@@ -8,6 +8,7 @@ use crate::support::conversion::{describe, expect_same, export, populate, ringct
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
 use ringd::conversion::imported_from;
+use ringd::reactor::disk::OsFileSystem;
 use ringd::wal::SegmentName;
 use ringd::wal::offline::SegmentWriter;
 use std::fs;
@@ -22,7 +23,7 @@ fn check_rebuild(program: Program, flags: &[&str], lose: impl FnOnce(&Server)) {
     restart_as(&mut server, Program::Ringd);
     expect_same(&describe(&server), &wanted);
     assert!(server.log().contains("the data is rebuilt from the WAL"));
-    let origin = imported_from(&server.data_directory()).expect("a valid record");
+    let origin = imported_from(OsFileSystem, &server.data_directory()).expect("a valid record");
     assert_eq!(origin.expect("a version").short(), version_of(program));
     server.stop();
     export(&mut server, program);

@@ -10,9 +10,9 @@ use ringd::io::buffer::AlignedBuffer;
 use ringd::io::disk::{Disk, DiskCompletion, DiskError, DiskOpOutcome, OpenMode, Operation};
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::file_system::{FileLock, FileStatus, FileSystem};
-use ringd::limits::WAL_SEGMENT_BYTES;
 use ringd::pages::CompressionOptions;
 use ringd::state::version::MinorVersion;
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ impl Simulation {
     }
 
     fn directories(&self) -> SnapAndWalDirs {
-        SnapAndWalDirs::on(Arc::new(self.clone()), Path::new(DATA), Path::new(WAL))
+        SnapAndWalDirs::new(self.clone(), Path::new(DATA), Path::new(WAL))
     }
 
     /// Imports or exports, whichever the directory needs.

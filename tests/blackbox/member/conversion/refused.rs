@@ -10,6 +10,7 @@ use crate::support::server::{InitialCluster, Program, Server, tool};
 use crate::support::{http, incompressible};
 use ringd::conversion::{self, ConfiguredMember, ConversionError, EtcdImportOptions, SnapAndWalDirs};
 use ringd::pages::CompressionOptions;
+use ringd::reactor::disk::OsFileSystem;
 use std::ffi::OsStr;
 use std::fs;
 use std::ops::ControlFlow;
@@ -154,7 +155,7 @@ fn running_servers_keep_their_directory() {
 #[test]
 fn import_gives_way_when_it_is_stopped_or_etcd_runs_meanwhile() {
     let mut server = killed_etcd(Program::Reference, &[]);
-    let directories = SnapAndWalDirs::new(&server.data_directory(), &member_path(&server, "wal"));
+    let directories = SnapAndWalDirs::new(OsFileSystem, &server.data_directory(), &member_path(&server, "wal"));
     let options = EtcdImportOptions {
         compression: CompressionOptions::enabled(true),
         lock_timeout: Duration::ZERO,
@@ -246,7 +247,7 @@ fn wal_of_another_member_is_refused() {
             peer_urls: &peer_urls,
         }),
     };
-    let directories = SnapAndWalDirs::new(&own.data_directory(), &member_path(&own, "wal"));
+    let directories = SnapAndWalDirs::new(OsFileSystem, &own.data_directory(), &member_path(&own, "wal"));
     conversion::import(&directories, options, &mut |_, _| ControlFlow::Continue(())).expect("an import");
 }
 

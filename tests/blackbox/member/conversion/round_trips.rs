@@ -15,6 +15,7 @@ use crate::support::server::{Program, Server};
 use crate::support::{block_on, skipped, wait};
 use ringd::conversion::imported_from;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd::reactor::disk::OsFileSystem;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 
@@ -51,7 +52,7 @@ fn check_round_trip(program: Program) {
             .join(path.file_name().expect("a name"));
         assert_eq!(after.get(&saved), Some(file), "{saved:?}");
     }
-    let origin = imported_from(&server.data_directory()).expect("a valid record");
+    let origin = imported_from(OsFileSystem, &server.data_directory()).expect("a valid record");
     assert_eq!(origin.expect("a version").short(), version_of(program));
 
     keys.extend(block_on(async {

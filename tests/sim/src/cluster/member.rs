@@ -17,14 +17,16 @@ use ringd::io::faulty::{DiskFaultRule, FaultyDisk};
 use ringd::io::medium::SeededRng;
 use ringd::limits::repair::STARTUP_REPAIRS_MAX;
 use ringd::log_core::RepairAllowance;
+use ringd::log_core::boot::directory::INSTALLING_FILE;
 use ringd::log_core::boot::repair::{self, RepairPlan};
 use ringd::log_core::boot::{BootError, BootOptions, RepairOptions, applied, start};
 use ringd::log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::{Reply, Request};
 use ringd::mvcc::readers::ActiveReadRevisions;
 use ringd::pages::{CompressionOptions, PageStore};
-use ringd::peers::messages::{RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent, VersionQuery};
-use ringd::peers::snapshot_receiver::INSTALLING_FILE;
+use ringd::peer_protocol::messages::{
+    RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent, VersionQuery,
+};
 use ringd::state::backend::EtcdDbExporter;
 use ringd::state::features::FeatureSet;
 use ringd::state::lease::DelegatedRenewer;

@@ -45,7 +45,7 @@ use ringd::injected_bug::{self, ServerBug};
 use ringd::io::medium::SeededRng;
 use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::MemberChange;
-use ringd::peers::messages::TransportEvent;
+use ringd::peer_protocol::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use snapshots::SnapshotTransfer;
 use space::KeyIndexSizeSample;

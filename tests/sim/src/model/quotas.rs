@@ -1,6 +1,6 @@
 //! The reference model of quotas by prefix. It counts all live keys again for every decision.
 
-use ringd::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTA_KEY_GROWTH_BYTES_MAX};
+use ringd_state_machine::limits::quotas::{QUOTA_KEY_GROWTH_BYTES, QUOTA_KEY_GROWTH_BYTES_MAX};
 use std::collections::BTreeMap;
 
 const ALLOWANCE: i64 = QUOTA_KEY_GROWTH_BYTES as i64;

@@ -5,9 +5,9 @@
 use crate::model::{Op, Put};
 use crate::run::SimulationRun;
 use crate::run::serve::{NO_WAITER, is_full};
-use ringd::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::Request;
+use ringd_storage::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 use std::time::Duration;
 
 /// The most loop iterations that a compaction or checkpoint may take, however much data it handles.

@@ -10,7 +10,6 @@ use crate::kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryP
 use crate::kubernetes::stages::{ObjectChange, Stage};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
-use ringd::proto::keys::printable;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::{
     CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter, SkipReason,
@@ -18,6 +17,7 @@ use ringd_backup::revert::{
 use ringd_client::Bytes;
 use ringd_client::proto::compare::CompareResult;
 use ringd_client::proto::{Compare, DeleteRangeRequest, RangeRequest, TxnRequest};
+use ringd_proto::keys::printable;
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -3,11 +3,11 @@
 use crate::online::connect::{Connector, Credentials, DestinationTlsFlags};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
-use ringd::limits::standby::STANDBY_NUMBER_MAX;
-use ringd::proto::keys::printable;
-use ringd::state::standby::normalize_prefixes;
 use ringd_backup::standby::Clusters;
 use ringd_client::Bytes;
+use ringd_proto::keys::printable;
+use ringd_state_machine::limits::standby::STANDBY_NUMBER_MAX;
+use ringd_state_machine::state::standby::normalize_prefixes;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;

@@ -3,8 +3,8 @@
 use crate::columns::align;
 use crate::online::failure::{Failure, Result};
 use crate::table::size;
-use ringd::proto::keys::printable;
-use ringd::proto::ringdpb::{LaggingWatch, LoadRequest, LoadResponse, LoadRow, MemberProgress};
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{LaggingWatch, LoadRequest, LoadResponse, LoadRow, MemberProgress};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

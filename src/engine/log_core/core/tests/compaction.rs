@@ -81,7 +81,7 @@ fn propose_put(harness: &mut RaftLoopHarness) {
 
 #[test]
 fn removal_pauses_only_on_a_busy_member() {
-    use crate::limits::flow::LOAD_INTERVAL;
+    use ringd_flow::limits::LOAD_INTERVAL;
     for (puts, pauses) in [(1, false), (2000, true)] {
         let mut harness = with_history(2);
         (0..10).for_each(|_| pass(&mut harness, LOAD_INTERVAL));

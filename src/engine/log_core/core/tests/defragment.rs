@@ -1,8 +1,8 @@
 //! A defragmentation beside the log core's other work: writes, compactions, a full disk and a shutdown.
 
 use super::*;
-use crate::io::faulty::{DiskFaultRule, FaultyDisk};
-use crate::pages::DefragmentationError;
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_storage::pages::DefragmentationError;
 
 const SECRET: &[u8] = b"correct horse battery staple";
 const TOKEN: u64 = u64::MAX;

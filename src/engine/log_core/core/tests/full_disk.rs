@@ -2,8 +2,8 @@
 //! release that reserved no space for tombstones.
 
 use super::*;
-use crate::io::faulty::{DiskFaultRule, FaultyDisk};
-use crate::limits::overload::APPLY_STALL;
+use crate::limits::APPLY_STALL;
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
 
 const KEYS: usize = 4000;
 
@@ -140,7 +140,7 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
             put,
             ..Default::default()
         };
-        let cost = crate::state::quota::entry_bytes(&request);
+        let cost = ringd_state_machine::state::quota::entry_bytes(&request);
         harness
             .request(request, cost)
             .is_ok_and(|outcome| outcome.result.is_ok())
@@ -162,7 +162,7 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         // The tombstones never take the index's whole share, but on a full disk one revision must be enough.
         assert_eq!(small_put(&mut harness), !is_disk_full);
         harness.compact().unwrap().result.unwrap();
-        harness.pass(crate::limits::flow::LOAD_INTERVAL);
+        harness.pass(ringd_flow::limits::LOAD_INTERVAL);
         assert_eq!(harness.core.state().keys().keys(), 1);
     }
 }

@@ -1,8 +1,8 @@
 //! Tests that the raft log, apply and checkpoints stay within their memory limits.
 
 use super::*;
-use crate::io::disk::{DiskCompletion, Operation};
 use crate::limits::{APPLY_SLICE_BYTES, CHECKPOINT_INTERVAL, LOADER_READS};
+use ringd_base::io::disk::{DiskCompletion, Operation};
 use std::collections::HashSet;
 
 fn put(key: &str, value: usize) -> InternalRaftRequest {

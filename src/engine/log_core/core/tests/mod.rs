@@ -14,26 +14,26 @@ mod scrub;
 mod space;
 
 use super::{LogCore, Options};
-use crate::config::values::AutoCompaction;
 use crate::consensus::replica::{Identity, ReplicaOptions};
-use crate::io::disk::{Disk, Operation};
-use crate::io::memory::MemoryDisk;
 use crate::log_core::boot::{BootOptions, start};
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::memory::MemoryLimits;
-use crate::mvcc::readers::ActiveReadRevisions;
-use crate::mvcc::view::View;
-use crate::proto::etcdserverpb::{
+use prost::Message;
+use ringd_base::io::disk::{Disk, Operation};
+use ringd_base::io::memory::MemoryDisk;
+use ringd_config::values::AutoCompaction;
+use ringd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest, RequestOp,
     TxnRequest, compare, request_op,
 };
-use crate::state::StateError;
-use crate::state::features::FeatureSet;
-use crate::state::lease::LessorConfig;
-use crate::state::members::Member;
-use crate::state::outcome::{ApplyResponse, Outcome};
-use crate::{pages, wal};
-use prost::Message;
+use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
+use ringd_state_machine::mvcc::view::View;
+use ringd_state_machine::state::StateError;
+use ringd_state_machine::state::features::FeatureSet;
+use ringd_state_machine::state::lease::LessorConfig;
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
+use ringd_storage::{pages, wal};
 use std::time::Duration;
 
 /// How many steps the checkpoint runs before `checkpoint_commits_during_a_large_entry` proposes its entry.
@@ -66,13 +66,13 @@ fn boot() -> BootOptions {
         pages: pages::Options {
             // The tests fill disks and quotas with repetitive values.
             compression: pages::CompressionOptions::enabled(false),
-            ..pages::Options::new(100..100 + crate::limits::pages::OPERATIONS as u64)
+            ..pages::Options::new(100..100 + ringd_storage::limits::pages::OPERATIONS as u64)
         },
         decoders: 2,
         loader_tokens: 10_000..10_000 + crate::limits::LOADER_READS,
         options: Options {
             features: FeatureSet::ALL,
-            value_deltas: crate::config::value_deltas::ValueDeltas::Auto,
+            value_deltas: ringd_config::value_deltas::ValueDeltas::Auto,
             tick: TICK,
             election_timeout: 10 * TICK,
             first_id: 7 << 48,
@@ -438,7 +438,7 @@ fn foreign_data_is_refused_untouched() {
         disk.call(Operation::CreateDirectory { path: path.into() }).unwrap();
     }
     let path = std::path::Path::new("/data/member/snap/db");
-    disk.open(path, crate::io::disk::OpenMode::CreateNew).unwrap();
+    disk.open(path, ringd_base::io::disk::OpenMode::CreateNew).unwrap();
     let error = start(&mut disk, boot(), || Duration::ZERO)
         .err()
         .expect("refused")
@@ -465,14 +465,16 @@ fn files(disk: &MemoryDisk) -> Vec<(String, Vec<u8>)> {
 
 fn replace(disk: &mut MemoryDisk, path: &str, text: &[u8]) {
     let _ = disk.call(Operation::Remove { path: path.into() });
-    let (file, _) = disk.open(path.as_ref(), crate::io::disk::OpenMode::CreateNew).unwrap();
+    let (file, _) = disk
+        .open(path.as_ref(), ringd_base::io::disk::OpenMode::CreateNew)
+        .unwrap();
     overwrite(disk, file, text);
 }
 
 /// Writes a file from offset 0 and closes it.
-fn overwrite(disk: &mut impl Disk, file: crate::io::disk::FileId, bytes: &[u8]) {
-    let length = bytes.len().next_multiple_of(crate::io::buffer::ALIGNMENT);
-    let mut buffer = crate::io::buffer::AlignedBuffer::zeroed(length);
+fn overwrite(disk: &mut impl Disk, file: ringd_base::io::disk::FileId, bytes: &[u8]) {
+    let length = bytes.len().next_multiple_of(ringd_base::io::buffer::ALIGNMENT);
+    let mut buffer = ringd_base::io::buffer::AlignedBuffer::zeroed(length);
     buffer[..bytes.len()].copy_from_slice(bytes);
     disk.call(Operation::Write {
         file,

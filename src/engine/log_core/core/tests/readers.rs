@@ -1,9 +1,9 @@
 //! Compaction concurrent with reads of the revisions that it would remove.
 
 use super::*;
-use crate::mvcc::readers::CompactionGuard;
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::state::outcome::{RangeOutcome, TxnOperationOutcome};
+use ringd_proto::etcdserverpb::RangeRequest;
+use ringd_state_machine::mvcc::readers::CompactionGuard;
+use ringd_state_machine::state::outcome::{RangeOutcome, TxnOperationOutcome};
 
 /// How many versions of the one key each test has: main revisions 2 to 11.
 const VERSIONS: i64 = 10;

@@ -1,13 +1,13 @@
 //! The scrubber on a running member, and the rewrites that follow its findings.
 
 use super::*;
-use crate::io::disk::DiskError;
-use crate::io::faulty::{DiskFaultRule, FaultyDisk};
-use crate::io::medium::SeededRng;
-use crate::io::volume::{InMemoryFileSystem, errno};
-use crate::limits::pages::PAGE_BYTES;
 use crate::log_core::mailbox::scrub::RewritableCorruption;
 use crate::log_core::scrub::{ScrubStep, Scrubber};
+use ringd_base::io::disk::DiskError;
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_base::io::medium::SeededRng;
+use ringd_base::io::volume::{InMemoryFileSystem, errno};
+use ringd_storage::limits::pages::PAGE_BYTES;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 

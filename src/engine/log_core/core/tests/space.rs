@@ -2,11 +2,11 @@
 //! automatically. Also covers unreadable pages.
 
 use super::*;
-use crate::io::faulty::{DiskFaultRule, FaultyDisk};
 use crate::limits::CHECKPOINT_INTERVAL;
-use crate::peers::messages::TransportEvent;
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
+use crate::peer_protocol::messages::TransportEvent;
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
+use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
+use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use std::path::Path;
 
 const PAGE_FILE: &str = "/data/member/snap/db.ringd";
@@ -436,7 +436,7 @@ fn compaction_retries_a_failed_read_without_an_alarm() {
 fn compaction_of_a_corrupt_page_raises_the_alarm_and_is_not_fatal() {
     let mut harness = stored();
     harness.disk.tamper(Path::new(PAGE_FILE), |contents| {
-        let first_data = 2 * crate::limits::pages::PAGE_BYTES as u64;
+        let first_data = 2 * ringd_storage::limits::pages::PAGE_BYTES as u64;
         contents.write_zeros(first_data, contents.length() - first_data);
     });
     harness.compact().unwrap().result.unwrap();

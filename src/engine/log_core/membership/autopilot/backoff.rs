@@ -3,7 +3,7 @@
 
 use crate::consensus::node::Node;
 use crate::limits::{LEADER_BACKOFF_DOUBLINGS_MAX, LEADER_BACKOFF_RESET};
-use crate::state::members::Members;
+use ringd_state_machine::state::members::Members;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

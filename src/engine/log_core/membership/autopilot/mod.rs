@@ -21,20 +21,20 @@ mod tests;
 
 pub use plan::AutopilotAction;
 
-use crate::config::membership::MembershipConfig;
 use crate::consensus::node::Node;
-use crate::injected_bug::is_injected;
 use crate::log_core::mailbox::profile::{AutopilotCounts, MemberRole, MembershipStatus, Profile, SpaceReport};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
-use crate::state::State;
-use crate::state::members::Members;
 use backoff::LeadershipBackoff;
 use notices::LoggedMembershipNotices;
 use observations::Observations;
 use plan::MembershipChangePlanner;
 use profiles::Profiles;
 use raft::eraftpb::Message;
+use ringd_base::injected_bug::is_injected;
+use ringd_config::membership::MembershipConfig;
+use ringd_state_machine::state::State;
+use ringd_state_machine::state::members::Members;
 use std::time::Duration;
 
 /// Decides on automatic membership changes and leadership transfers.

@@ -2,9 +2,9 @@
 
 use super::plan::AutopilotObstacle;
 use super::profiles::Profiles;
-use crate::config::membership::LearnerRole;
 use crate::log_core::mailbox::profile::{MemberRole, Profile};
-use crate::state::members::Members;
+use ringd_config::membership::LearnerRole;
+use ringd_state_machine::state::members::Members;
 use std::collections::BTreeMap;
 
 /// The member roles and the limitations of automatic membership changes already logged, so that each is logged once.

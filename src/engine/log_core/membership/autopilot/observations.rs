@@ -3,8 +3,8 @@
 //! Lag is a time rather than a number of entries, so that one limit suits every write rate and entry size.
 
 use crate::consensus::node::{Node, quorum};
-use crate::state::members::Members;
 use raft::eraftpb::{Message, MessageType};
+use ringd_state_machine::state::members::Members;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

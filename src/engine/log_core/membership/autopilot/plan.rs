@@ -8,12 +8,12 @@
 use super::backoff::LeadershipBackoff;
 use super::observations::Observations;
 use super::profiles::Profiles;
-use crate::config::membership::{LearnerRole, MembershipConfig};
 use crate::consensus::node::quorum;
-use crate::injected_bug::is_injected;
 use crate::log_core::mailbox::profile::Profile;
-use crate::state::alarm::Alarms;
-use crate::state::members::{Member, Members};
+use ringd_base::injected_bug::is_injected;
+use ringd_config::membership::{LearnerRole, MembershipConfig};
+use ringd_state_machine::state::alarm::Alarms;
+use ringd_state_machine::state::members::{Member, Members};
 use std::time::Duration;
 
 /// A membership change or leadership transfer that the leader makes automatically.

@@ -1,8 +1,8 @@
 //! The last known profile of each member.
 
 use crate::log_core::mailbox::profile::{MemberRole, Profile};
-use crate::state::alarm::Alarms;
-use crate::state::members::{Member, Members};
+use ringd_state_machine::state::alarm::Alarms;
+use ringd_state_machine::state::members::{Member, Members};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

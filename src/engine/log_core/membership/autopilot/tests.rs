@@ -1,12 +1,12 @@
 //! The planner's choices among members that have alarms or are out of space.
 
 use super::*;
-use crate::config::membership::LearnerRole;
 use crate::log_core::mailbox::profile::SpaceShortage;
-use crate::proto::etcdserverpb::{AlarmMember, AlarmType};
-use crate::state::alarm::Alarms;
-use crate::state::members::Member;
 use AutopilotAction::{PromoteLearner, PromoteStandby, RemoveVoter, TransferLeadership};
+use ringd_config::membership::LearnerRole;
+use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
+use ringd_state_machine::state::alarm::Alarms;
+use ringd_state_machine::state::members::Member;
 
 const NOW: Duration = Duration::from_secs(100);
 

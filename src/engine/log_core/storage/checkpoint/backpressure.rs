@@ -3,7 +3,7 @@
 use super::CheckpointScheduler;
 use crate::consensus::node::Node;
 use crate::limits::CHECKPOINT_LAG_FACTOR;
-use crate::state::State;
+use ringd_state_machine::state::State;
 use std::time::Duration;
 
 impl CheckpointScheduler {

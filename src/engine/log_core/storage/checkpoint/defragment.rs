@@ -6,7 +6,7 @@ use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::cut::PendingCompactionDeletes;
-use crate::pages::{CheckpointAbortReason, DefragmentationError, DefragmentationProgress, DurableCheckpoint};
+use ringd_storage::pages::{CheckpointAbortReason, DefragmentationError, DefragmentationProgress, DurableCheckpoint};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Decides when a checkpoint is due, and paces those that only delete, migrate or free space.
 
 use super::{CheckpointScheduler, PendingCheckpoint, StorageSpaceShortage};
-use crate::flow::BackgroundBudget;
 use crate::limits::{
     CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE,
     CHECKPOINT_SPACE_RETRY,
 };
-use crate::state::State;
+use ringd_flow::BackgroundBudget;
+use ringd_state_machine::state::State;
 use std::time::Duration;
 
 impl CheckpointScheduler {

@@ -1,7 +1,6 @@
 //! HTTP handlers for `/raft/native` and the paths below it.
 
 use super::{admit, check_compatible, finish, header, not_allowed, read_snapshot_message, sender, validate_message};
-use crate::http::http1::Request;
 use crate::limits::transport::{RAFT_RESPONSE_BYTES_MAX, SNAPSHOT_IO_TIMEOUT};
 use crate::peers::transport::driver::served::{IncomingConnection, ShortHttpResponse};
 use crate::peers::transport::driver::{NativeSnapshotHandler, SnapshotSource, Transport, TransportState};
@@ -10,6 +9,7 @@ use crate::peers::transport::native::{
     FetchRequest, NATIVE_SNAPSHOTS, NativeMessage, OFFER_PATH, Offer, PAGES_PATH, PROBE_PATH, SNAPSHOT_FIELD,
 };
 use raft::eraftpb::Message;
+use ringd_rpc::http::http1::Request;
 use std::io;
 use std::rc::Rc;
 

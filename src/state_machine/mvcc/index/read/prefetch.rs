@@ -7,7 +7,7 @@ use crate::mvcc::index::KeyVersionMetadata;
 use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::node::{IndexTreeNode, NodeKind, SEARCHED_BYTES};
 use crate::mvcc::index::read::IndexTreeRoot;
-use crate::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
+use ringd_storage::pages::prefetch::{LINE_BYTES, PREFETCH_BATCH, prefetch_all};
 use std::ptr::from_ref;
 
 /// Cache lines of a node that a search reads. An allocation may start up to 48 bytes into its first line.

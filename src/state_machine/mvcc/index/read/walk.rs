@@ -7,7 +7,7 @@ use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::list::KeyRevisions;
 use crate::mvcc::index::node::{IndexTreeNode, NodeKind};
 use crate::mvcc::index::read::IndexTreeRoot;
-use crate::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
+use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use std::ops::ControlFlow;
 
 impl IndexTreeRoot<'_> {

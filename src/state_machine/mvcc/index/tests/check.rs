@@ -3,7 +3,7 @@
 use super::model::ReferenceKeyIndex;
 use crate::mvcc::index::node::{INNER_CHILDREN, IndexTreeNode, NodeKind};
 use crate::mvcc::index::{IndexWriter, KeyIndexReader, KeyIndexTree, KeyVersionMetadata};
-use crate::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
 /// Reads a whole key range by repeating bounded index reads, each from the previous one's resume key.

@@ -3,9 +3,9 @@
 use super::check::{IndexRangeReader, check_invariants};
 use crate::mvcc::index::{IndexWriter, KeyIndexTree, KeyVersionMetadata, NEWEST, SharedKeyIndex};
 use crate::mvcc::revision::Revision;
-use crate::proto::interval::RangeEnd;
 use rand::prelude::*;
 use rand_chacha::ChaCha8Rng;
+use ringd_proto::interval::RangeEnd;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -3,7 +3,7 @@
 use crate::mvcc::index::{IndexRebuildBatch, KeyIndexTree, KeyVersionMetadata};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
 
 /// One record of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]

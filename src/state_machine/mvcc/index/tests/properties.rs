@@ -4,10 +4,10 @@ use super::check::{IndexRangeReader, check_invariants, published_equals_own, sam
 use super::model::ReferenceKeyIndex;
 use crate::mvcc::index::{IndexPutResult, IndexWriter, KeyIndexTree, NEWEST};
 use crate::mvcc::revision::Revision;
-use crate::proto::interval::RangeEnd;
 use proptest::prelude::*;
 use rand::prelude::*;
 use rand_chacha::ChaCha8Rng;
+use ringd_proto::interval::RangeEnd;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]

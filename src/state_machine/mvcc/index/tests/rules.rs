@@ -7,7 +7,7 @@ use crate::mvcc::index::node::NodeKeys;
 use crate::mvcc::index::{IndexRebuildBatch, IndexWriter, KeyIndexTree, KeyVersionMetadata, NEWEST, RestoreError};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::interval::RangeEnd;
+use ringd_proto::interval::RangeEnd;
 use std::sync::Arc;
 
 fn at(main: i64, sub: u32) -> Revision {

@@ -5,7 +5,7 @@
 
 use super::super::entry::Entry;
 use crate::limits::INDEX_CACHE_BYTES_MAX;
-use crate::pages::prefetch::prefetch_all;
+use ringd_storage::pages::prefetch::prefetch_all;
 use rustc_hash::FxBuildHasher;
 use std::hash::BuildHasher;
 

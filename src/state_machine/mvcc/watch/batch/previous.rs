@@ -6,9 +6,9 @@ use crate::mvcc::view::View;
 use crate::mvcc::watch::change::PrevKvLocation;
 use crate::mvcc::watch::message::{put_event_head, put_previous_head};
 use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, with_corruption};
-use crate::pages::prefetch::PREFETCH_BATCH;
-use crate::pages::{PageAddress, PrefetchedLeafHints, ReadFailure, RecordId};
 use bytes::BytesMut;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
+use ringd_storage::pages::{PageAddress, PrefetchedLeafHints, ReadFailure, RecordId};
 
 /// Prefetches the page store leaves of the first pending previous records, so that their CPU cache misses overlap.
 fn prefetch(

@@ -1,6 +1,5 @@
 //! Event delivery: sends new events to the synced watches, lets unsynced ones catch up, and reports progress.
 
-use crate::flow::Flow;
 use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SHORT_BATCH_BYTES, WATCH_SLICE_BYTES};
 use crate::mvcc::view::View;
 use crate::mvcc::watch::batch::{EventBatchProgress, EventBatchStage, EventCollectionInputs, WatchEventBatch};
@@ -9,7 +8,8 @@ use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
 use crate::mvcc::watch::set::WatchSet;
 use crate::mvcc::watch::watch::{SYNCED, StreamId, WatchDeliveryState};
 use crate::mvcc::watch::{EventDeliveryResult, EventHistoryReadError, EventHistorySources, WatchResponseSink};
-use crate::pages::ReadFailure;
+use ringd_flow::Flow;
+use ringd_storage::pages::ReadFailure;
 use std::ops::Range;
 use std::time::Duration;
 

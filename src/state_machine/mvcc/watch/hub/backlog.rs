@@ -5,12 +5,12 @@
 //! neither does a replay of old history that gains on the writes.
 
 use super::WatchHub;
-use crate::flow::WatchPressure;
 use crate::limits::{
     WATCH_BACKLOG_BRIEF, WATCH_BACKLOG_GROUPS, WATCH_BACKLOG_LAG_PART, WATCH_BACKLOG_STUCK, WATCH_BACKLOG_SYNCED,
     WATCH_BACKLOG_TIME, WATCH_BACKLOG_UNSYNCED,
 };
 use crate::mvcc::watch::watch::SYNCED;
+use ringd_flow::WatchPressure;
 use std::time::Duration;
 
 /// Tracks whether a watch group's lag behind the store revision keeps growing.

@@ -6,15 +6,15 @@
 
 use super::WatchHub;
 use super::advance::EventDeliveryContext;
-use crate::limits::GRPC_SEND_BYTES_MAX;
 use crate::mvcc::watch::message::{Message, WatchResponsePrefix};
 use crate::mvcc::watch::transfer::{
     EventStreamingError, EventStreamingProgress, EventStreamingSources, LargeRevisionStreamer,
 };
 use crate::mvcc::watch::watch::{StreamId, Watch, WatchDeliveryState};
 use crate::mvcc::watch::{EventHistoryReadError, EventHistorySources, WatchResponseSink};
-use crate::pages::ReadFailure;
 use bytes::Bytes;
+use ringd_base::limits::GRPC_SEND_BYTES_MAX;
+use ringd_storage::pages::ReadFailure;
 use std::collections::VecDeque;
 use std::ops::Range;
 

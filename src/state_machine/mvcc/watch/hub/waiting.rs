@@ -3,8 +3,8 @@
 //! Flows take turns by their fair shares. Groups merge only within a flow, or a flow's watches would be slowed by those
 //! of another. A group that sends little costs mostly its scan, so it waits in the default flow, where all can merge.
 
-use crate::flow::{FairQueue, Flow};
 use crate::limits::WATCH_MERGE_LAG_PART;
+use ringd_flow::{FairQueue, Flow};
 use std::collections::BTreeSet;
 
 /// The number of batches that a flow has begun, and the revision below which its round robin continues.

@@ -188,6 +188,6 @@ fn a_replay_advances_between_a_longer_one_and_constant_newcomers() {
 
 impl EventDeliveryResult {
     fn is_overloaded(&self) -> bool {
-        self.pressure != crate::flow::WatchPressure::None
+        self.pressure != ringd_flow::WatchPressure::None
     }
 }

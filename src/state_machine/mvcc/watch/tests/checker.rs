@@ -2,8 +2,8 @@
 //! span from its start on, in order, once, in complete main revisions; progress never runs ahead or goes backwards.
 
 use super::*;
-use crate::proto::interval::RangeEnd;
-use crate::proto::mvccpb;
+use ringd_proto::interval::RangeEnd;
+use ringd_proto::mvccpb;
 
 /// A watch as the client requested it.
 #[derive(Clone, Debug)]

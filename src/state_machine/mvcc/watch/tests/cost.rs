@@ -290,7 +290,7 @@ fn flows_share_the_catch_up_equally() {
     let (mut hub, mut sink) = (WatchHub::new(CONFIG, world.revision), MockWatchStreams::default());
     for stream in 0..=100 {
         hub.open(stream, now());
-        let flow = crate::flow::Flow {
+        let flow = ringd_flow::Flow {
             id: 1 + stream.min(1),
             weight: 1,
         };

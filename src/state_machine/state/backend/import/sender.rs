@@ -4,12 +4,12 @@
 //! the old cluster's members, and a live member can be in `members_removed`.
 
 use super::{EtcdDbImportError, EtcdDbImporter, membership};
-use crate::bbolt::ValueOrBucket;
-use crate::io::disk::Disk;
 use crate::state::backend::names;
 use crate::state::backend::row::{ConfState, Row};
 use crate::state::legacy::V2Store;
 use crate::state::members::Member;
+use ringd_base::io::disk::Disk;
+use ringd_storage::bbolt::ValueOrBucket;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};

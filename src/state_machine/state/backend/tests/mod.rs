@@ -5,18 +5,18 @@ mod rejected;
 mod round_trip;
 
 use super::*;
-use crate::bbolt::{File, FileSizingPass, ValueOrBucket, Writer};
-use crate::io::buffer::AlignedBuffer;
-use crate::io::disk::{Disk, OpenMode, Operation};
-use crate::io::memory::MemoryDisk;
-use crate::pages::{
+use crate::state::members::{DowngradeInfo, Member};
+use bytes::Bytes;
+use ringd_base::io::buffer::AlignedBuffer;
+use ringd_base::io::disk::{Disk, OpenMode, Operation};
+use ringd_base::io::memory::MemoryDisk;
+use ringd_proto::etcdserverpb::AlarmMember;
+use ringd_proto::leasepb::Lease;
+use ringd_storage::bbolt::{File, FileSizingPass, ValueOrBucket, Writer};
+use ringd_storage::pages::{
     self, CheckpointInput, KeyVersionScan, KeyVersionToStore, MetadataTreeScan, PageCache, PageStore, ReadFailure,
     RecordId, Root, StateMachineMetadata, TreeId, TreeScanProgress, TreeUpdates,
 };
-use crate::proto::etcdserverpb::AlarmMember;
-use crate::proto::leasepb::Lease;
-use crate::state::members::{DowngradeInfo, Member};
-use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;

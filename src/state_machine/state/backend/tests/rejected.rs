@@ -3,9 +3,9 @@
 use super::*;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::proto::authpb;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use ringd_proto::authpb;
 
 fn key(main: i64, tombstone: bool) -> Vec<u8> {
     let (bytes, length) = Revision::new(main, 0).to_bytes(tombstone);

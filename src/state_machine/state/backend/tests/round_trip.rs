@@ -1,12 +1,12 @@
 //! Exporting and importing a store preserves it, and the file in between has etcd's layout.
 
 use super::*;
-use crate::proto::authpb;
-use crate::proto::ringdpb::{StandbySource, StandbyState};
 use crate::state::members::RecordedSupport;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
+use ringd_proto::authpb;
+use ringd_proto::ringdpb::{StandbySource, StandbyState};
 
 fn fields() -> StateMachineMetadata {
     StateMachineMetadata {

@@ -8,7 +8,7 @@ use crate::deltas::request_in;
 use raft::eraftpb::{Entry, Message, MessageType};
 use ringd::io::medium::SeededRng;
 use ringd::log_core::mailbox::messages::Request;
-use ringd::peers::messages::TransportEvent;
+use ringd::peer_protocol::messages::TransportEvent;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

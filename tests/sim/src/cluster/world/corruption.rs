@@ -14,7 +14,7 @@ use ringd::log_core::core::{LogCore, RepairRestart};
 use ringd::log_core::mailbox::messages::Request;
 use ringd::log_core::mailbox::scrub::ScrubTargets;
 use ringd::log_core::scrub::{ScrubStep, Scrubber};
-use ringd::peers::messages::{RepairFailure, RepairRequest, TransportEvent};
+use ringd::peer_protocol::messages::{RepairFailure, RepairRequest, TransportEvent};
 use ringd::proto::etcdserverpb::AlarmType;
 use ringd::state_table::MemberState;
 use ringd::wal::SegmentName;

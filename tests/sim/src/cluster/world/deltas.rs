@@ -2,7 +2,7 @@
 
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use raft::eraftpb::{Entry, Message};
-use ringd::peers::messages::TransportEvent;
+use ringd::peer_protocol::messages::TransportEvent;
 use ringd::proto::delta::{has_delta_entry, is_delta_entry};
 use ringd::state::features::ClusterFeature;
 

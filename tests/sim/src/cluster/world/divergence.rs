@@ -19,7 +19,7 @@ use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::Request;
 use ringd::mvcc::record::KeyValueView;
 use ringd::pages::PageStore;
-use ringd::peers::messages::{TransportEvent, VersionQuery, VersionReply};
+use ringd::peer_protocol::messages::{TransportEvent, VersionQuery, VersionReply};
 use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
 use ringd::state::backend::EtcdDbExporter;
 use ringd::state::delta::find_version;

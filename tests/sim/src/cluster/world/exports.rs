@@ -10,10 +10,10 @@ use ringd::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
 use ringd::io::faulty::FaultyDisk;
 use ringd::io::file_system::{FileLock, FileStatus, FileSystem};
 use ringd::io::medium::SeededRng;
-use ringd::limits::WAL_SEGMENT_BYTES;
 use ringd::state::version::MinorVersion;
 use ringd::wal::offline::SegmentReader;
 use ringd::wal::{Entry, WalRecordPayload};
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -122,7 +122,7 @@ fn export(mut disk: FaultyDisk, wal: &Path) -> Option<(ImportExportSummary, Faul
         source.tamper(last, |contents| contents.truncate(WAL_SEGMENT_BYTES));
     }
     let files = CopiedFiles(Arc::new(Mutex::new(disk)));
-    let directories = SnapAndWalDirs::on(Arc::new(files.clone()), &data_directory(), wal);
+    let directories = SnapAndWalDirs::new(files.clone(), &data_directory(), wal);
     let progress = &mut |_, _| ControlFlow::Continue(());
     let summary = conversion::export(&mut source, &directories, MinorVersion::ours(), progress).ok()?;
     Some((summary, files.lock().clone()))

@@ -8,10 +8,10 @@ use raft::eraftpb::Message;
 use ringd::consensus::position::EntryIndexAndTerm;
 use ringd::io::disk::{Disk, DiskCompletion, Operation};
 use ringd::io::faulty::FaultyDisk;
+use ringd::log_core::boot::directory::RECEIVED_FILE;
 use ringd::pages::{CheckpointInput, Options, PageStore, PageStreamExporter, PageStreamStep};
-use ringd::peers::messages::{StoredCheckpoint, TransportCommand, TransportEvent};
+use ringd::peer_protocol::messages::{StoredCheckpoint, TransportCommand, TransportEvent};
 use ringd::peers::native::file::{NativeReceiveError, NativeReceiver, SnapshotRequirements, discard_partial};
-use ringd::peers::snapshot_receiver::RECEIVED_FILE;
 use ringd::peers::transport::native::PageStreamHead;
 
 /// How long the receiver waits for a source that makes no progress.

@@ -6,7 +6,7 @@ use crate::load::SHORT_LEASES;
 use ringd::injected_bug::ServerBug;
 use ringd::io::faulty::DiskFaultRule;
 use ringd::io::medium::SeededRng;
-use ringd::peers::messages::TransportEvent;
+use ringd::peer_protocol::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -10,11 +10,11 @@ use raft::eraftpb::Message;
 use ringd::io::faulty::FaultyDisk;
 use ringd::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_STEP_RECORDS};
 use ringd::pages::{PageCache, ReadFailure};
-use ringd::peers::messages::{
+use ringd::peer_protocol::messages::{
     ReceivedSnapshot, RepairFailure, RepairRequest, SnapshotInstallDecision, SnapshotStagingResult, TransportEvent,
 };
+use ringd::peer_protocol::validate;
 use ringd::peers::snapshot_receiver::{self, SnapshotReceiver};
-use ringd::peers::transport::validate;
 use ringd::state::backend::{EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter};
 use std::path::PathBuf;
 

@@ -1,12 +1,12 @@
 //! Delta entries: their bases at apply, and members that cannot read them.
 
 use super::*;
-use crate::config::value_deltas::ValueDeltas;
 use crate::log_core::core::FatalError;
-use crate::proto::delta::{has_delta_entry, is_delta_entry};
-use crate::state::delta::tests::{encode, letters, update};
-use crate::state::features::ClusterFeature;
 use bytes::Bytes;
+use ringd_config::value_deltas::ValueDeltas;
+use ringd_proto::delta::{has_delta_entry, is_delta_entry};
+use ringd_state_machine::state::delta::fixtures::{encode, letters, update};
+use ringd_state_machine::state::features::ClusterFeature;
 
 const LENGTH: usize = 8000;
 

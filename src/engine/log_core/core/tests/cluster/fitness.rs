@@ -3,7 +3,7 @@
 use super::*;
 use crate::log_core::mailbox::profile::SpaceShortage;
 use crate::log_core::storage::space;
-use crate::proto::etcdserverpb::AlarmType;
+use ringd_proto::etcdserverpb::AlarmType;
 
 impl Cluster {
     fn member(&mut self, id: u64) -> &mut LogCore {

@@ -14,7 +14,7 @@ mod snapshots;
 
 use super::*;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
-use crate::peers::messages::{TransportCommand, TransportEvent};
+use crate::peer_protocol::messages::{TransportCommand, TransportEvent};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -49,7 +49,7 @@ struct Cluster {
     in_flight: VecDeque<RaftMessage>,
     replies: Vec<(u64, Reply)>,
     /// Snapshots that were sent and not delivered.
-    snapshots: Vec<(RaftMessage, crate::pages::Root)>,
+    snapshots: Vec<(RaftMessage, ringd_storage::pages::Root)>,
     next_token: u64,
 }
 
@@ -202,7 +202,7 @@ impl Cluster {
         };
         let header_id = self.next_token + 1;
         let request = InternalRaftRequest {
-            header: Some(crate::proto::etcdserverpb::RequestHeader {
+            header: Some(ringd_proto::etcdserverpb::RequestHeader {
                 id: header_id,
                 ..Default::default()
             }),

@@ -1,7 +1,7 @@
 //! Members with different quotas.
 
 use super::*;
-use crate::proto::etcdserverpb::AlarmType;
+use ringd_proto::etcdserverpb::AlarmType;
 
 #[test]
 fn follower_over_its_quota_raises_nospace_on_apply() {

@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::io::disk::OpenMode;
 use crate::limits::SNAPSHOT_CATCHUP_TIME;
+use crate::log_core::boot::directory::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
 use crate::log_core::core::FatalError;
-use crate::pages::{PageCache, ReadFailure, Root};
-use crate::peers::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult};
-use crate::peers::snapshot_receiver::{INSTALLING_FILE, RECEIVED_FILE, SNAPSHOT_FILE};
-use crate::state::backend::{
+use crate::peer_protocol::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult};
+use ringd_base::io::disk::OpenMode;
+use ringd_state_machine::state::backend::{
     EtcdDbExportError, EtcdDbExportProgress, EtcdDbExporter, EtcdDbImportProgress, EtcdDbImporter,
 };
+use ringd_storage::pages::{PageCache, ReadFailure, Root};
 use std::path::{Path, PathBuf};
 
 fn snap(name: &str) -> PathBuf {
@@ -40,7 +40,7 @@ fn export(leader: &mut RaftLoopHarness, root: Root) -> Vec<u8> {
 fn import(disk: &mut MemoryDisk, bytes: &[u8]) -> EntryIndexAndTerm {
     let (file, _) = disk.open(&snap(SNAPSHOT_FILE), OpenMode::CreateNew).unwrap();
     overwrite(disk, file, bytes);
-    let options = pages::Options::new(0..crate::limits::pages::OPERATIONS as u64);
+    let options = pages::Options::new(0..ringd_storage::limits::pages::OPERATIONS as u64);
     let mut import = EtcdDbImporter::new(disk, &snap(SNAPSHOT_FILE), &snap(RECEIVED_FILE), options).unwrap();
     loop {
         if let EtcdDbImportProgress::Done(imported) = import.step(disk).unwrap() {
@@ -404,11 +404,11 @@ impl Disk for RecordingDisk {
         self.disk.submit(token, operation);
     }
 
-    fn poll(&mut self, completions: &mut Vec<crate::io::disk::DiskCompletion>) {
+    fn poll(&mut self, completions: &mut Vec<ringd_base::io::disk::DiskCompletion>) {
         self.disk.poll(completions);
     }
 
-    fn wait(&mut self, completions: &mut Vec<crate::io::disk::DiskCompletion>) {
+    fn wait(&mut self, completions: &mut Vec<ringd_base::io::disk::DiskCompletion>) {
         self.disk.wait(completions);
     }
 }

@@ -1,0 +1,10 @@
+//! What every other crate of the server may use: the disk interface, checksums, varints, metrics and injected bugs.
+
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+
+pub mod cgroup;
+pub mod injected_bug;
+pub mod io;
+pub mod limits;
+pub mod metrics;

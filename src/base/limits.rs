@@ -1,0 +1,29 @@
+//! The bounds of metrics, and those that crates share which do not depend on each other.
+
+use std::time::Duration;
+
+/// The longest response message, as in etcd.
+pub const GRPC_SEND_BYTES_MAX: usize = i32::MAX as usize;
+
+/// Receive window of a connection, in bytes.
+pub const HTTP_CONNECTION_WINDOW: u32 = 4 << 20;
+
+/// Distinct client API versions that each serve core counts.
+pub const METRICS_CLIENT_VERSIONS: usize = 16;
+
+/// The first byte of a delta entry. No protobuf message starts with it, so a program that does not know delta entries
+/// fails on one. It would skip an unknown field, and with it the write.
+pub const DELTA_TAG: u8 = 0;
+
+/// Maximum depth and byte length of a key prefix in diagnostics. Keys below a longer prefix count for its parent.
+pub const PREFIX_DEPTH_MAX: usize = 16;
+pub const PREFIX_BYTES_MAX: usize = 128;
+/// Maximum distinct values of the `prefix` metrics label, and maximum patterns in `--metrics-prefixes`.
+pub const METRICS_PREFIXES_MAX: usize = 256;
+pub const METRICS_PATTERNS_MAX: usize = 32;
+
+/// The same after a write that has taken this long, because the sync is then what limits the rate.
+pub const WAL_SLOW_BATCH_BYTES_MAX: usize = 3 << 20;
+pub const WAL_SLOW_WRITE_TIME: Duration = Duration::from_millis(100);
+/// Buffers of written WAL batches are kept for reuse up to this size.
+pub const WAL_SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;

@@ -1,0 +1,18 @@
+//! The bounds that flags are checked against.
+
+use std::time::Duration;
+
+/// The largest `--member-max-lag`. The leader keeps one commit index per tick for that long.
+pub const MEMBER_LAG_MAX: Duration = Duration::from_secs(60);
+
+/// Minimum value of `--memory-budget`.
+pub const MEMORY_BUDGET_MIN: u64 = 64 << 20;
+
+/// Default TTL of a simple token, counted from its last use. Same as etcd.
+pub const SIMPLE_TOKEN_TTL: Duration = Duration::from_secs(300);
+/// Default TTL of a JWT. Same as etcd.
+pub const JWT_TTL: Duration = Duration::from_secs(300);
+
+/// The entries of `--flow-weights` and of `--flow-rate-limits`, and the highest weight.
+pub const FLOW_RULES_MAX: usize = 256;
+pub const FLOW_WEIGHT_MAX: u32 = 100;

@@ -1,0 +1,238 @@
+//! The bounds of raft, the log core and the memory budget.
+
+pub mod conversion;
+pub mod pages;
+pub mod repair;
+
+use ringd_storage::limits::WAL_READ_BACK_BYTES;
+use ringd_storage::limits::pages::RELOCATE_FREE_PERCENT;
+use std::time::Duration;
+
+/// Election timeouts after which a corrupt member proposes its alarm again, or tries another leadership transfer.
+pub const CORRUPT_ALARM_RETRY_ELECTIONS: u32 = 2;
+/// Election timeouts for which a member keeps running after apply has needed a corrupt page: enough for one retry.
+pub const CORRUPT_EXIT_ELECTIONS: u32 = CORRUPT_ALARM_RETRY_ELECTIONS + 1;
+
+/// Load measurements that may run at once, and the bounds of their duration.
+pub const LOAD_MEASUREMENTS_MAX: usize = 8;
+pub const LOAD_DURATION_MIN: Duration = Duration::from_millis(100);
+pub const LOAD_DURATION_MAX: Duration = Duration::from_secs(60);
+
+/// The most prefixes that have series in `/metrics`, apart from the fullest of each quota.
+pub const QUOTA_METRICS_PREFIXES_MAX: usize = 100;
+/// How long scrapes share a report, for each prefix that the log core visited for it. A visit takes far less.
+pub const QUOTA_METRICS_REUSE: Duration = Duration::from_micros(10);
+
+/// The longest changes in one batch, unless `--max-request-bytes` allows less.
+pub const STANDBY_BATCH_BYTES: usize = 1 << 20;
+
+// Limits of raft message batching, with etcd's values.
+
+/// Bytes of entries in one append message.
+pub const RAFT_MESSAGE_BYTES_MAX: u64 = 1 << 20;
+const _: () = assert!(WAL_READ_BACK_BYTES == RAFT_MESSAGE_BYTES_MAX);
+/// In-flight append messages per follower.
+pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 512;
+/// In-flight entry bytes per follower. Limits how much a leader sends at once to a lagging follower while it also
+/// serves clients.
+pub const RAFT_INFLIGHT_BYTES_MAX: usize = 8 << 20;
+/// Bytes of committed entries returned by one Ready.
+pub const RAFT_COMMITTED_BYTES_PER_READY_MAX: u64 = 16 << 20;
+
+/// Forwarded membership changes that the leader queues while another is pending. Further ones are dropped.
+pub const FORWARDED_CHANGES_MAX: usize = 64;
+/// Maximum size of a forwarded membership change that the leader queues.
+pub const FORWARDED_CHANGE_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of checkpointed entries kept in memory for lagging followers. Older entries are read back from the WAL.
+pub const RAFT_CATCHUP_BYTES_MAX: usize = 64 << 20;
+/// WAL bytes retained for a follower that is receiving a snapshot: 90 s of writes at 100 MB/s.
+pub const SNAPSHOT_CATCHUP_BYTES_MAX: u64 = 8 << 30;
+/// How long a follower may take to load a received snapshot and resume replication.
+pub const SNAPSHOT_CATCHUP_TIME: Duration = Duration::from_secs(300);
+/// Uncommitted entry bytes above which the leader drops proposals. Exceeds what the clients of five members can have in
+/// flight; the limit is needed because, without a quorum, forwarded proposals time out and are retried.
+pub const RAFT_UNCOMMITTED_BYTES_MAX: u64 = 512 << 20;
+/// Unapplied entry bytes above which a follower accepts no more entries.
+pub const RAFT_UNAPPLIED_BYTES_MAX: usize = 128 << 20;
+/// A WAL write that takes longer is logged as slow. Same as etcd.
+pub const LOG_WRITE_SLOW: Duration = Duration::from_secs(1);
+/// An unconfirmed ReadIndex request is retried after this many ticks.
+pub const RAFT_READ_RETRY_TICKS: u32 = 5;
+/// Attempts of one ReadIndex round whose responses are still accepted. Responses to older attempts are ignored.
+pub const RAFT_READ_CONTEXTS: usize = 16;
+/// Minimum interval between log lines about rejected peer messages.
+pub const RAFT_REFUSAL_REPORT: Duration = Duration::from_secs(10);
+/// A member concludes that it has lost its log after this many consecutive heartbeats refer to entries beyond its end.
+pub const LOG_LOST_HEARTBEATS: u32 = 3;
+/// A peer counts as connected once it has been active for this long. Same as etcd.
+pub const MEMBER_CONNECTED_MIN: Duration = Duration::from_secs(5);
+/// A learner can be promoted once it has replicated this percentage of the leader's log. Same as etcd.
+pub const PROMOTION_MATCH_PERCENT: u64 = 90;
+/// How often the wait before an automatic leadership transfer doubles if the transferee keeps losing leadership.
+pub const LEADER_BACKOFF_DOUBLINGS_MAX: u32 = 6;
+/// The backoff between automatic leadership transfers is reset once the member has not lost leadership for this long.
+pub const LEADER_BACKOFF_RESET: Duration = Duration::from_secs(900);
+/// A removed member keeps running for this long, so that the others learn of the removal.
+pub const REMOVED_MEMBER_LINGER: Duration = Duration::from_secs(1);
+/// How long a member that learned of its removal from a peer waits, at most, for a quorum to learn of it too.
+pub const REMOVED_MEMBER_LINGER_MAX: Duration = Duration::from_secs(60);
+/// How long a proposal waits for a leader, or for its entry to come back from the leader, in addition to two election
+/// timeouts. The sum is etcd's request timeout, after which the caller gets an error.
+pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+// Limits of the log core, the thread that runs raft, applies entries and writes checkpoints.
+
+/// Size of the page cache for the stored values that applying entries needs. A small memory budget lowers it.
+pub const LOG_CORE_CACHE_BYTES: usize = 8 << 20;
+/// Key-value pairs of a metadata tree (leases, users, ...) restored per step, between loads of missing pages.
+pub const RESTORE_SLICE: usize = 4096;
+/// At startup, a batch of records is inserted into the key index once its keys reach this size. Matters for keys that
+/// are too long to be stored in a leaf page.
+pub const RESTORE_KEY_BYTES: usize = 8 << 20;
+/// Bytes of entries applied since the last checkpoint that trigger the next. A small memory budget lowers it.
+pub const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
+/// Writes are throttled while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
+pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
+/// Maximum interval between checkpoints while there are changes.
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// Queued record deletions, left over from earlier checkpoints, that trigger a checkpoint.
+pub const CHECKPOINT_REMOVED_MAX: usize = 10_000;
+/// Records that one checkpoint deletes, in addition to twice as many as it has new revisions.
+pub const CHECKPOINT_DELETES_MAX: usize = 64 << 10;
+/// Retry delay for a checkpoint that ran out of disk space.
+pub const CHECKPOINT_RETRY: Duration = Duration::from_millis(500);
+/// How often the checkpoint retry delay doubles while checkpoints keep failing.
+pub const CHECKPOINT_RETRY_DOUBLINGS: u32 = 4;
+/// Retry delay for a compaction that failed to read a page.
+pub const COMPACTION_RETRY: Duration = Duration::from_secs(10);
+/// While the disk is full, checkpoints run at least this often, even if there is little to write.
+pub const CHECKPOINT_SPACE_RETRY: Duration = Duration::from_secs(2);
+/// When the database size is within 1/N of the backend quota, checkpoints are run to reclaim space.
+pub const CHECKPOINT_QUOTA_MARGIN: u64 = 8;
+/// Interval between the checkpoints that reclaim space near the quota. Doubles after each that reclaims nothing, up to
+/// [`CHECKPOINT_INTERVAL`].
+pub const CHECKPOINT_QUOTA_PAUSE: Duration = Duration::from_millis(100);
+/// Percentage of the page file that must be garbage for a checkpoint to be run to reclaim space: slightly above what
+/// the page store tolerates.
+pub const CHECKPOINT_GARBAGE_PERCENT: u64 = RELOCATE_FREE_PERCENT as u64 + 5;
+/// After this many consecutive checkpoints that reclaim no disk space, further ones are not expected to reclaim any.
+pub const CHECKPOINT_NO_PROGRESS_MAX: u32 = 5;
+/// Bytes of entries applied but not checkpointed at which apply pauses. A small memory budget lowers it.
+pub const UNSTORED_BYTES_MAX: u64 = 8 * CHECKPOINT_DIRTY_BYTES;
+/// Approximate memory use of a lease, excluding its attached keys.
+pub const LEASE_BYTES: usize = 256;
+/// Concurrent page reads that load the stored values needed to apply a raft entry.
+pub const LOADER_READS: u64 = 64;
+/// MVCC records scanned ahead while values are loaded to apply a raft entry, so that page reads can be batched.
+pub const LOADER_AHEAD_RECORDS: usize = 256;
+/// Record bytes written or fetched after which one step of applying entries ends.
+pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
+/// Maximum raft entries applied before their changes are made visible to readers.
+pub const APPLY_BATCH_ENTRIES: usize = 1024;
+/// Records visited in one incremental step of an MVCC compaction.
+pub const COMPACTION_SLICE_RECORDS: usize = 1000;
+/// Entry capacity that the in-memory raft log retains when it shrinks, at about 100 bytes per entry.
+pub const LOG_ENTRIES_CAPACITY: usize = 8192;
+/// Bytes of proposals that may wait to be applied. A small memory budget lowers it.
+pub const PROPOSALS_PENDING_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(RAFT_UNCOMMITTED_BYTES_MAX > 5 * PROPOSALS_PENDING_BYTES_MAX as u64);
+/// Lease revocations proposed per loop iteration.
+pub const LEASE_REVOKES_PER_TURN: usize = 500;
+/// Maximum leases whose remaining TTL one lease checkpoint proposal records.
+pub const LEASE_CHECKPOINTS_PER_TURN: usize = 1000;
+
+const _: () = assert!(UNSTORED_BYTES_MAX > CHECKPOINT_DIRTY_BYTES);
+
+// Limits of the server's mailboxes, snapshots, memory budget and shutdown.
+
+/// Bound proposals of one sender that a leader accepts beyond a missing one. Later ones must be sent again.
+pub const BOUND_PROPOSAL_GAPS_MAX: usize = 1 << 16;
+/// Processes of one member whose bound proposals a leader remembers.
+pub const BOUND_PROPOSAL_SENDERS_MAX: usize = 16;
+/// The time between the campaigns of two voters that have found the leader's process gone.
+pub const LEADER_LOSS_TURN: Duration = Duration::from_millis(10);
+/// How long such a voter grants pre-votes before it follows that leader again, and how long any member may be without a
+/// leader before it refuses the calls that require one.
+pub const LEADER_LOSS_WINDOW: Duration = Duration::from_millis(200);
+/// The most election timeouts that a member adds to its own while it waits for votes from slow disks.
+pub const VOTE_GRACE_ELECTIONS_MAX: usize = 3;
+/// The syncs in a row that a change of leader takes: the candidate's vote, the voters', and the new leader's entry.
+pub const HANDOVER_SYNCS: u32 = 3;
+/// The most election timeouts that a leader with a stalled WAL assumes each of those syncs to take.
+pub const HANDOVER_SYNC_ELECTIONS_MAX: u32 = 2;
+/// Ticks for which a follower waits for the leader to turn on the cluster features, before it proposes them itself.
+pub const FEATURE_REPAIR_TICKS: u32 = 30;
+/// Entries that a member with a stalled WAL write receives and applies beyond its last durable one.
+pub const STALLED_WAL_ENTRIES_MAX: u64 = 1 << 16;
+/// How long to wait for the log core to accept or reject a received snapshot, and how often to poll.
+pub const SNAPSHOT_ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
+pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum size of the event window, regardless of the memory budget. Older records are served from the page caches.
+/// With a window four times as large, gets after many writes use 20% less CPU, but a million small keys use twice the
+/// memory.
+pub const WINDOW_BYTES_MAX: usize = 96 << 20;
+/// Maximum total size of the serve cores' page caches, unless the quota is larger.
+pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;
+/// Minimum total size of the page caches, or half of the memory budget's share for pages if that is less.
+pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
+/// Bytes by which a gRPC message may exceed `--max-request-bytes`.
+pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
+/// Time allowed at shutdown for pending proposals to commit.
+pub const SHUTDOWN_COMMIT: Duration = Duration::from_secs(1);
+
+/// A read that pins an old page store commit for longer is aborted, if it also holds over [`PIN_OLD_BYTES_MAX`].
+pub const PIN_AGE_MAX: Duration = Duration::from_secs(600);
+/// A reader that blocks reuse of more than this many bytes of the page file is aborted.
+pub const PIN_BYTES_MAX: u64 = 4 << 30;
+/// Replaces [`PIN_BYTES_MAX`] for readers older than [`PIN_AGE_MAX`]. Age alone is no reason to abort, since backups
+/// can be slow.
+pub const PIN_OLD_BYTES_MAX: u64 = 1 << 30;
+
+// The tuning constants of flow control (`flow`), and its bounds.
+
+/// The log core has no clock within a loop iteration, so it counts a slice of a compaction as this long.
+pub const COMPACTION_SLICE_TIME: Duration = Duration::from_millis(1);
+/// From this load on, free pages stay in the page file, because new records will soon fill them.
+pub const KEEP_FREE_PAGES_LOAD_PERCENT: u32 = 12;
+const _: () = assert!(2 * ringd_flow::limits::WINDOW_BYTES_MAX <= PROPOSALS_PENDING_BYTES_MAX as u64);
+
+// Hard bounds for a member that is stalled or full.
+
+/// Writes that wait this long while apply makes no progress fail `/readyz`.
+pub const APPLY_STALL: Duration = Duration::from_secs(60);
+/// The largest put that an empty store accepts despite NOSPACE. A compaction keeps the tombstones of its own revision,
+/// so they can be freed only after one more write.
+pub const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
+/// The tombstones that a compaction keeps count as 1/N of the index's memory share less than they take, and never as
+/// more than the rest of it. The index can exceed its share by that much until the next compaction.
+pub const KEPT_TOMBSTONES_INDEX_MARGIN: usize = 4;
+// Otherwise they could keep NOSPACE from being disarmed.
+const _: () = assert!((KEPT_TOMBSTONES_INDEX_MARGIN as u64) < CHECKPOINT_QUOTA_MARGIN);
+
+// Limits for the peer transport.
+
+/// Largest message accepted from a peer by stream or pipeline. etcd accepts 512 MiB, but members send appends of about
+/// 1 MiB, or a single entry of at most the request size limit.
+pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Maximum entries per message. Exceeds the number of minimal entries that fit in a 1 MiB append.
+pub const MESSAGE_ENTRIES_MAX: usize = 1 << 18;
+/// Maximum size of a message or ReadIndex context. etcd uses 8-byte IDs and strings of up to 16 bytes.
+pub const CONTEXT_BYTES_MAX: usize = 1024;
+/// Maximum members in a raft configuration.
+pub const CONFIGURATION_MEMBERS_MAX: usize = 1024;
+/// Highest accepted term or index. Far from overflow, and unreachable by counting.
+pub const POSITION_MAX: u64 = 1 << 62;
+
+const _: () = assert!(RAFT_MESSAGE_BYTES_MAX < MESSAGE_BYTES_MAX as u64);
+
+// Limits of `mvcc::watch`: the work of one round of event delivery, and the size of a batch of events. A batch ends at
+
+/// Applying more key changes than this at once wakes every thread that has watches, whatever the keys.
+pub const WATCH_FILTERED_RECORDS_MAX: usize = 32;
+/// Bytes of changes to unwatched keys after which a thread with watches is woken to move their cursor past them.
+pub const WATCH_SKIPPED_BYTES_MAX: u64 = 1 << 20;
+/// Progress hints in one message between cores or members.
+pub const PROGRESS_HINTS_PER_MESSAGE: usize = 128;
+/// How long a serve core or member gets progress hints after it has subscribed.
+pub const PROGRESS_HINT_SUBSCRIPTION: Duration = Duration::from_secs(600);

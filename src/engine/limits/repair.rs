@@ -1,0 +1,25 @@
+//! The bounds of self-repair. Most times are in election timeouts.
+
+use std::time::Duration;
+
+/// How long a corrupt leader tries to hand over before it fetches a snapshot anyway.
+pub const HANDOVER_ELECTIONS: u32 = 2;
+/// The pause after a failed fetch doubles up to this length.
+pub const RETRY_ELECTIONS_MAX: u32 = 4;
+/// How often a member must find that it has no healthy peer before it raises CORRUPT.
+pub const HOPELESS_ATTEMPTS: u32 = 3;
+/// The time between two requests for a new term. A leader abandons a leadership transfer after one election timeout.
+pub const NEW_TERM_RETRY_ELECTIONS: u32 = 2;
+/// How many leadership transfers a member requests before it makes the leader step down.
+pub const NEW_TERM_TRANSFERS: u32 = 2;
+/// How long a silent member may hear no leader before it concludes that the others need it for their quorum.
+pub const LEADERLESS_ELECTIONS: u32 = 4;
+/// How often a member that has lost entries logs that it has no leader.
+pub const LOST_ENTRIES_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// Two failed reads of the log core within this time begin a repair. It is longer than the pauses between its retries.
+pub const READ_ERROR_PERIOD: Duration = Duration::from_secs(60);
+/// How long apply waits for a peer's base before the member considers a snapshot instead.
+pub const BASE_WAIT_ELECTIONS: u32 = 1;
+/// How long after a dispute about a base a member takes no snapshot from its leader. A diverged member needs less to
+/// find that out, and to stop sending any.
+pub const DISPUTE_SNAPSHOT_PAUSE_ELECTIONS: u32 = 3;

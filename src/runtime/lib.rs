@@ -1,0 +1,10 @@
+//! Everything that waits for the kernel: event loops, real disks, sockets, TLS and client connections.
+
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+
+pub mod limits;
+pub mod net;
+#[allow(unsafe_code)]
+pub mod reactor;
+pub mod tls;

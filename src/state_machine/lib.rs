@@ -1,0 +1,10 @@
+//! The replicated state: users, revisions, watches, leases and membership, and how a log entry changes them.
+
+// Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
+#![deny(unsafe_code, clippy::unwrap_used)]
+
+pub mod auth;
+pub mod limits;
+pub mod mvcc;
+pub mod state;
+pub mod state_table;

@@ -1,0 +1,99 @@
+//! The bounds of the key index, the event window, leases and apply.
+
+pub mod deltas;
+pub mod quotas;
+pub mod standby;
+mod watch;
+
+pub use watch::*;
+
+use std::time::Duration;
+
+/// Key prefixes that a scan of storage usage tracks at once.
+pub const USAGE_PREFIXES_MAX: usize = 8192;
+/// The length of a usage scan's lists of keys, and of each key in them.
+pub const USAGE_KEYS_MAX: usize = 100;
+pub const USAGE_KEY_BYTES_MAX: usize = 512;
+
+// Limits of the in-memory key index (`mvcc::index`).
+
+/// Keys that one step of a key index scan visits before it returns a key to resume from: under 1 ms of work.
+pub const INDEX_SLICE_ENTRIES: usize = 4096;
+/// Maximum size of the log core's hash table of index entries, which suffices for two million keys.
+pub const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
+/// Unused key index allocations freed (about 50 µs) after each batch of applied entries, unless the batch retired more.
+pub const INDEX_FREE_PIECES: usize = 1024;
+
+// Limits of leases and their expiry.
+
+/// A lease keeps up to this many keys in a list, and more in a tree.
+pub const LEASE_KEYS_IN_LIST: usize = 32;
+/// Stale lease timer entries are not purged while there are fewer than this.
+pub const LEASE_STALE_ENTRIES_MIN: usize = 1024;
+/// Lease timer entries examined per loop iteration.
+pub const LEASE_TIMER_BUDGET: usize = 4096;
+/// Rate limit for the leader's lease revocations. With at least this many leases, a new leader spreads out expiries.
+pub const LEASE_REVOKE_RATE_PER_SECOND: usize = 1000;
+/// Lease expiries per second that a new leader schedules when it spreads them over time.
+pub const LEASE_EXPIRIES_PER_SECOND: usize = 750;
+/// How long after proposing a revocation the lease timer ignores that lease.
+pub const LEASE_REVOKE_RETRY: Duration = Duration::from_secs(3);
+
+const _: () = assert!(LEASE_EXPIRIES_PER_SECOND < LEASE_REVOKE_RATE_PER_SECOND);
+
+// Limits of the event window, which keeps the most recent MVCC records in memory (`mvcc::window`).
+
+/// Bytes of recent records in one block of the in-memory event window; a larger record has a block of its own.
+pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
+/// The event window keeps its dropped blocks for reuse, up to 1/N of its memory limit.
+pub const WINDOW_SPARE_PART: usize = 16;
+/// Minimum number of record headers allocated for one block of the event window.
+pub const WINDOW_BLOCK_RECORDS_MIN: usize = 512;
+/// Initial estimate of the record size, which sizes the first block's header table in the in-memory event window.
+pub const WINDOW_RECORD_BYTES_MIN: usize = 64;
+
+// Limits of the log core, the thread that runs raft, applies entries and writes checkpoints.
+
+/// MVCC records written or fetched in one step of applying entries, before the log core turns to other work.
+pub const APPLY_SLICE_RECORDS: usize = 1000;
+/// Main revisions whose removed records are sorted together.
+pub const COMPACTION_BUCKET_REVISIONS: i64 = 4096;
+/// A compaction walks all keys instead of looking up the key of each record, if it has at least this many revisions and
+/// the index has at most this many keys for each. That is an estimate of a lookup's cost in walked keys.
+pub const COMPACTION_WALK_REVISIONS_MIN: u64 = 16;
+pub const COMPACTION_WALK_KEYS_PER_REVISION: u64 = 16;
+/// The bitmap of the records that a compaction keeps also covers this many older revisions per key: 8 bytes.
+pub const COMPACTION_BITMAP_REVISIONS_PER_KEY: u64 = 64;
+/// The most revisions that this bitmap covers: 32 MiB. A bump leaves a gap of any size between two compactions.
+pub const COMPACTION_BITMAP_REVISIONS_MAX: i64 = 1 << 28;
+
+// Limits of applying raft entries to the state machine (`state::apply`).
+
+/// Keys that a range deletion collects per step before it deletes them.
+pub const APPLY_SLICE_KEYS: usize = 1024;
+/// Cost of one step of a key index scan, against the work budget for applying raft entries. Writing a key costs 1.
+pub const APPLY_SLICE_COST: usize = 128;
+/// Applying a put costs one more unit of the work budget for every this many bytes of its encoded `KeyValue`.
+pub const APPLY_BYTES_PER_COST: usize = 4096;
+/// Largest main revision accepted in a stored record. Leaves headroom for 2^16 more revisions.
+pub const RESTORE_REVISION_MAX: i64 = i64::MAX - (1 << 16);
+
+// Limits of exporting and importing etcd's backend database (`state::backend`).
+
+/// Size of one chunk of records exported to etcd's database format. A larger record is a chunk of its own.
+pub const EXPORT_CHUNK_BYTES: usize = 64 << 10;
+/// Bytes of records and bucket entries that an import batches per checkpoint. A larger record is a batch of its own.
+pub const IMPORT_BATCH_BYTES: usize = 16 << 20;
+/// How many of the unknown bbolt entries that an import skips are named in its report.
+pub const IMPORT_SKIPPED_MAX: usize = 16;
+
+// Version monitoring and corruption checks.
+
+/// Compaction hashes retained. Same as etcd.
+pub const COMPACTION_HASHES_KEPT: usize = 10;
+/// The records that survive a compaction are summarized, for the next compaction's hash, as checksums over spans of
+/// about this size. Spans grow if there would be too many. A compaction rereads each span that it removes records from.
+pub const COMPACTION_SPAN_BYTES: u64 = 128 << 10;
+pub const COMPACTION_SPANS_MAX: usize = 64 << 10;
+/// Checksums of record ranges that one step of computing a compaction hash combines.
+pub const COMPACTION_SPANS_SLICE: usize = 1024;

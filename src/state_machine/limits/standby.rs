@@ -1,0 +1,20 @@
+//! Limits of standby clusters and fences. Apply depends on the first six, so members must not differ in them.
+
+use ringd_storage::limits::pages::VALUE_MAX_BYTES;
+
+/// The most prefixes that a standby cluster copies, and the most over all fences of a cluster.
+pub const STANDBY_PREFIXES_MAX: usize = 64;
+/// The longest such prefix, in bytes.
+pub const STANDBY_PREFIX_BYTES_MAX: usize = 512;
+/// The most bytes of changes that are applied at once, and so the size of the largest revision that can be replicated.
+pub const STANDBY_CHANGES_BYTES_MAX: usize = 128 << 20;
+/// The most batches that those changes can be split into.
+pub const STANDBY_PARTS_MAX: usize = 1 << 16;
+/// The highest revision, key version and auth revision that a replicator or a bump can set. Counting on from there
+/// never overflows.
+pub const STANDBY_NUMBER_MAX: i64 = 1 << 62;
+/// The TTL, in seconds, of a lease that a record names before the replicator has looked the lease up.
+pub const STANDBY_UNKNOWN_LEASE_TTL_S: i64 = 60;
+
+const _: () = assert!(STANDBY_NUMBER_MAX < super::RESTORE_REVISION_MAX);
+const _: () = assert!(STANDBY_CHANGES_BYTES_MAX <= VALUE_MAX_BYTES);

@@ -1,0 +1,30 @@
+//! The bounds of the WAL, the page store and bbolt files.
+
+pub mod bbolt;
+pub mod pages;
+mod wal;
+
+pub use wal::*;
+
+// Limits of the scrubber.
+
+/// Bytes that one step verifies, unless a single extent is larger: well under 1 ms of work.
+pub const SCRUB_STEP_BYTES: usize = 512 << 10;
+/// Bytes are corrupt once this many reads of them have failed.
+pub const SCRUB_FAILED_READS: u32 = 2;
+/// Attempts to read the meta pages between two checkpoints. If all collide with one, the pages are being rewritten.
+pub const SCRUB_META_ATTEMPTS: u32 = 8;
+
+const _: () = assert!(SCRUB_STEP_BYTES.is_multiple_of(4096));
+const _: () = assert!(SCRUB_FAILED_READS <= SCRUB_META_ATTEMPTS);
+
+// Limits of native snapshots.
+
+/// Bytes of a page stream that its source produces between two yields: well under 1 ms of work.
+pub const STREAM_PART_BYTES: usize = 256 << 10;
+/// Nodes and extents that one step of a page stream's source visits at most, if it only skips them.
+pub const STREAM_STEP_ITEMS: usize = 512;
+/// Bytes of upcoming pages that the source of a page stream reads together.
+pub const STREAM_READ_BYTES: usize = 2 << 20;
+/// Dictionaries that a page stream may refer to: more than a share of 1 GiB holds.
+pub const STREAM_DICTIONARIES_MAX: usize = 1 << 22;

@@ -1,0 +1,222 @@
+//! Limits of the page store.
+
+/// Size of a page, the unit of allocation and of every tree node. Part of the file format.
+pub const PAGE_BYTES: usize = 8192;
+/// The maximum key length in the metadata trees (leases, users, ...), which hold all state but the MVCC records. A
+/// record's user key is stored in its leaf up to this length.
+pub const KEY_MAX_BYTES: usize = 1024;
+/// Longest value stored in a leaf; longer ones go into an extent, a run of contiguous overflow pages.
+pub const INLINE_VALUE_MAX_BYTES: usize = 512;
+/// Maximum size of an extent (overflow pages) that several values share. Values of up to half this size are packed.
+pub const EXTENT_PACK_BYTES: usize = 32 << 10;
+/// Values are packed into shared overflow pages until these are well filled and this large. Reading one reads them all.
+pub const EXTENT_TARGET_BYTES: usize = 16 << 10;
+/// Largest value the store accepts; the request size limit is far lower.
+pub const VALUE_MAX_BYTES: usize = 1 << 30;
+/// Maximum tree height, including leaves. A tree this high would not fit in a file.
+pub const HEIGHT_MAX: u8 = 12;
+/// Maximum size of the opaque conf state and membership in a meta page.
+pub const MEMBERSHIP_MAX_BYTES: usize = 4096;
+
+/// Longer values are compressed. That includes a node's Lease object, which makes up most of a large cluster's history.
+pub const UNCOMPRESSED_VALUE_MAX_BYTES: usize = 384;
+/// Longest compression dictionary, which is LZ4's window. Longer values are not sampled. Part of the file format.
+pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
+/// A compression dictionary built from several sample values drops its oldest bytes beyond this size, so that LZ4's
+/// window still reaches all of it.
+pub const DICTIONARY_TARGET_BYTES: usize = 48 << 10;
+/// Memory for a store's compression dictionaries where no memory budget is known.
+pub const DICTIONARIES_BYTES: usize = 64 << 20;
+/// Longest key prefix for which a compression dictionary is built. Part of the file format.
+pub const DICTIONARY_NAME_BYTES_MAX: usize = 255;
+/// CPU cache lines of an LZ4 block and of its dictionary that are prefetched before the block is decompressed.
+pub const DECODE_PREFETCH_LINES: usize = 256;
+/// Cache lines of each stored value that are prefetched for a whole batch of records. Most compressed pods are shorter.
+pub const BATCH_VALUE_PREFETCH_LINES: usize = 16;
+/// How many buffers for decompressed values each thread keeps for reuse, and their maximum size.
+pub const DECODE_SPARE_BUFFERS: usize = 8;
+pub const DECODE_SPARE_BYTES: usize = 64 << 10;
+/// Bytes of one read when the compression dictionaries are loaded at startup.
+pub const DICTIONARY_READ_BYTES: usize = 256 << 10;
+/// Maximum key classes (prefixes such as `/registry/pods/`) that the compression encoder tracks.
+pub const CLASSES_MAX: usize = 128;
+/// Shorter values are compressed only with their resource type's dictionary, not with one built for sibling keys.
+pub const FAMILY_VALUE_BYTES_MIN: usize = 2 << 10;
+/// Groups of sibling keys that may have a candidate compression dictionary, and a group's longest backoff, in values.
+pub const FAMILY_CANDIDATES_MAX: usize = 128;
+pub const FAMILY_BACKOFF_MAX: u32 = 128;
+/// A group of sibling keys drops its compression dictionary after this many consecutive values compress poorly.
+pub const FAMILY_POOR_RUN: u32 = 8;
+/// Values that a candidate compression dictionary is tried on, and how much smaller they must get for its adoption.
+pub const TRIAL_VALUES: usize = 16;
+pub const TRIAL_GAIN_PERCENT: usize = 8;
+/// Values under a key prefix before a new compression dictionary is tried. Doubles after each trial, up to a maximum.
+pub const TRIAL_INTERVAL_MIN: usize = 4;
+pub const TRIAL_INTERVAL_MAX: usize = 64 << 10;
+/// Key families and classes whose values the survey before a copy counts. Their hash table has at most 17 MiB.
+pub const SURVEY_GROUPS_MAX: usize = 400_000;
+/// How often a survey reads all values. It repeats only for groups whose samples did not fit in memory.
+pub const SURVEY_PASSES_MAX: usize = 4;
+/// A survey's samples take as much memory as the dictionaries may, but at least this much.
+pub const SURVEY_SAMPLE_BYTES_MIN: usize = 4 << 20;
+/// The values that a survey samples from a family, and from a class, and the total length of the latter.
+pub const SURVEY_FAMILY_SAMPLES: usize = 8;
+pub const SURVEY_CLASS_SAMPLES: usize = 256;
+pub const SURVEY_CLASS_SAMPLE_BYTES: usize = 4 * DICTIONARY_BYTES_MAX;
+/// The samples that a survey tries in the dictionary of a family, and of a class.
+pub const SURVEY_FAMILY_TRIALS: u64 = 3;
+pub const SURVEY_CLASS_TRIALS: u64 = 64;
+/// How much a sample must save to enter the dictionary of a family, which costs more memory in all, or of a class.
+pub const SURVEY_FAMILY_GAIN_PERCENT: u64 = 4;
+pub const SURVEY_CLASS_GAIN_PERCENT: u64 = 1;
+/// A sample that the dictionary already compresses by this factor is not tried.
+pub const SURVEY_COVERED_RATIO: usize = 16;
+/// In a copy, only a family with this many values learns dictionaries besides the one that the survey chose.
+pub const SURVEY_LEARNING_VALUES: u32 = 32;
+/// After this many incompressible values in a row under a key prefix, only one value per interval is tried.
+pub const INCOMPRESSIBLE_RUN: u64 = 8;
+pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
+/// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
+pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
+/// CPU cache lines of the next value that are prefetched while one value is compressed.
+pub const COMPRESS_PREFETCH_LINES: usize = 32;
+/// Values that the compression thread sorts by dictionary at a time.
+pub const COMPRESS_BATCH_VALUES: usize = 8192;
+/// A range of records queued for compression ends at this size, or after this many records that need no compression.
+pub const MIGRATION_RANGE_BYTES: usize = 1 << 20;
+pub const MIGRATION_GAP_RECORDS: usize = 256;
+/// Bytes of values after which one step of a page store scan ends.
+pub const SCAN_STEP_BYTES: usize = 1 << 20;
+
+/// Slots that are allocated together in the table of resident pages, which all threads share.
+pub const RESIDENT_SEGMENT_SLOTS: usize = 1024;
+/// Bytes removed from the shared set of resident pages after which epoch-based memory reclamation is run.
+pub const RESIDENT_FLUSH_BYTES: usize = 256 << 10;
+/// Bytes that one step of preloading pages into memory after startup covers.
+pub const PRELOAD_STEP_BYTES: usize = 2 << 20;
+/// The most times that the preload starts over, twice as far back in the history, to fill the resident set.
+pub const PRELOAD_PASSES_MAX: u32 = 16;
+/// Longest read that covers several pages, in the preload and in the read-ahead of a scan.
+pub const MERGED_READ_BYTES: usize = 512 << 10;
+/// The most pages that a scan reads ahead, and the part (1/N) of its cache that they may take.
+pub const SCAN_READ_AHEAD_PAGES: usize = 128;
+pub const SCAN_READ_AHEAD_CACHE_PART: usize = 4;
+/// Size of the private page cache of a scan that runs once in the background.
+pub const SCAN_CACHE_BYTES: usize = SCAN_READ_AHEAD_CACHE_PART * SCAN_READ_AHEAD_PAGES * PAGE_BYTES;
+/// The memory that the resident set has borrowed is adjusted in steps of this size.
+pub const RESIDENT_CAPACITY_STEP_BYTES: usize = 1 << 20;
+
+/// Consecutive pages a checkpoint reserves at once and writes with one operation.
+pub const CHUNK_PAGES: u32 = 32;
+/// Bytes of a checkpoint that are queued or being written.
+pub const IN_FLIGHT_BYTES: usize = 4 << 20;
+/// The part of [`IN_FLIGHT_BYTES`] that is submitted to the disk. Higher values doubled the WAL's tail latency.
+pub const WRITING_BYTES: usize = 512 << 10;
+/// The same while checkpoints fall behind: the WAL writes this much in one loop iteration.
+pub const CATCH_UP_WRITING_BYTES: usize = 2 << 20;
+/// Pages by which one write extends the file while checkpoints fall behind. Such writes go to the disk one at a time.
+pub const CATCH_UP_GROWTH_PAGES: u32 = (CATCH_UP_WRITING_BYTES / PAGE_BYTES) as u32;
+/// Buffers of completed writes that a checkpoint keeps for reuse.
+pub const SPARE_WRITE_BUFFERS: usize = CATCH_UP_WRITING_BYTES / WRITE_BYTES;
+/// Size of one disk write of a large value's overflow pages.
+pub const WRITE_BYTES: usize = 256 << 10;
+/// Disk operations a checkpoint has in flight.
+pub const OPERATIONS: usize = 64;
+/// Units of work (merging a leaf, appending some records) per checkpoint step: a few hundred microseconds.
+pub const STEP_UNITS: usize = 8;
+/// Records that a checkpoint appends in one unit of work.
+pub const APPEND_UNIT_RECORDS: usize = 32;
+/// Runs of contiguous freed pages that one unit of checkpoint work makes available for reuse.
+pub const RECLAIM_UNIT_RUNS: usize = 32;
+/// Pages read ahead by an export, and by a checkpoint with the smallest cache.
+pub const READ_AHEAD: usize = 32;
+/// Leaves in which a checkpoint looks for pages to read ahead.
+pub const READ_AHEAD_LEAVES: usize = 64;
+/// Default and minimum size of the checkpoint's own page cache.
+pub const WRITER_CACHE_BYTES: usize = 8 << 20;
+pub const WRITER_CACHE_BYTES_MIN: usize = 4 * READ_AHEAD * PAGE_BYTES;
+/// Entries a page cache keeps even above its capacity, so that a read can finish: a root-to-leaf path and two values.
+pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
+/// How many of a page cache's [`CACHE_MIN_ENTRIES`] may be values larger than [`EXTENT_PACK_BYTES`]: those of a record
+/// and of its previous version.
+pub const CACHE_MIN_LARGE_EXTENTS: usize = 2;
+/// A page cache is shrunk once it exceeds the store's used size by a quarter plus this many bytes.
+pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
+/// Pages evicted per step of shrinking a page cache: under 1 ms of work.
+pub const CACHE_SHED_ENTRIES: usize = 2048;
+
+/// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
+pub const DELETE_PAGES: u32 = 4096;
+/// Disk reads after which a checkpoint deletes no more, since new records wait for it and gets share the disk.
+pub const DELETE_READS: usize = 512;
+/// Default number of pages reserved for the checkpoint and the compaction that run when the disk is full.
+pub const RESERVE_PAGES: u32 = 2048;
+/// Free pages preallocated beyond the disk space reserve, so that a small checkpoint does not grow the file.
+pub const HEADROOM_PAGES: u32 = 256;
+/// Pages relocated towards the start of the file by one checkpoint.
+pub const RELOCATE_PAGES: u32 = 512;
+/// Pages are moved towards the start of the file once this percentage of those below the highest used page is free.
+pub const RELOCATE_FREE_PERCENT: u32 = 20;
+/// Shortest run of contiguous free pages that is worth punching a hole for.
+pub const PUNCH_MIN_PAGES: u32 = 128;
+/// Maximum free pages returned to the file system by hole punching after one checkpoint.
+pub const PUNCH_PAGES: u32 = 8192;
+/// Maximum hole punches after one checkpoint.
+pub const PUNCH_OPERATIONS: usize = 16;
+/// Maximum hole punches after one checkpoint on a full disk, where even single free pages are returned.
+pub const PUNCH_OPERATIONS_URGENT: usize = 4096;
+/// Maximum runs of free pages that get disk blocks for the reserve after one checkpoint.
+pub const PREALLOCATE_OPERATIONS: usize = 1024;
+/// When a value finds no contiguous free pages on a full disk, free page ranges shorter than this many times its length
+/// are exchanged for one long range. Values of that length waste at most a fifth of a longer range.
+pub const SCATTERED_RUN_FACTOR: u32 = 4;
+
+/// A step of a defragmentation rewrites this part (1/N) of the pages in use, within these bounds. It borrows disk space
+/// for about three steps.
+pub const DEFRAGMENT_STEP_PART: u32 = 16;
+pub const DEFRAGMENT_STEP_PAGES_MIN: u32 = 64;
+pub const DEFRAGMENT_STEP_PAGES_MAX: u32 = 1024;
+/// A phase of a defragmentation gives up when this many of its steps have run out of space.
+pub const DEFRAGMENT_ABORTS_MAX: u32 = 8;
+/// How long a step of a defragmentation waits for the readers of an old commit, such as a backup.
+pub const DEFRAGMENT_READER_WAIT_MS: u64 = 60_000;
+/// The work of a sweep, in bytes written: a value that is compressed again counts with this part (1/N) of its length,
+/// and finding an extent's place counts as this many bytes.
+pub const SWEEP_DECODED_PART: usize = 4;
+pub const SWEEP_EXTENT_OVERHEAD_BYTES: usize = 256;
+/// A defragmentation packs the file until its free pages are at most this percentage of those in use, plus a few.
+pub const PACK_FREE_PERCENT: u32 = 3;
+pub const PACK_SLACK_PAGES: u32 = 2;
+/// The start of the file is not moved while its holes add up to at most this percentage of the pages in use.
+pub const PACK_KEPT_FREE_PERCENT: u32 = 1;
+/// The most times that a defragmentation slides the file's pages. Concurrent writes can keep making holes.
+pub const PACK_SLIDES_MAX: u32 = 3;
+/// A step moves at most one extent for every N pages in use, but may always move a few.
+pub const PACK_EXTENTS_PART: u32 = 64;
+pub const PACK_EXTENTS_MIN: u32 = 8;
+/// Free pages that a defragmentation reads at once to erase them, and such reads between two checkpoints.
+pub const ERASE_READ_PAGES: u32 = 64;
+pub const ERASE_READS: u32 = 32;
+
+/// Leaves per batch when the index is rebuilt at startup: the default, and the minimum for a small memory budget.
+pub const BOOT_LEAVES: usize = 1024;
+pub const BOOT_LEAVES_MIN: usize = 64;
+/// Longest read of the startup scan.
+pub const BOOT_READ_BYTES: usize = 1 << 20;
+/// Reads that the startup scan has in flight.
+pub const BOOT_READS: usize = 64;
+/// Longest gap of unneeded pages that the startup scan reads in order to merge two reads.
+pub const BOOT_GAP_PAGES: u32 = 4;
+
+const _: () = assert!(PAGE_BYTES.is_multiple_of(4096));
+// Four of the largest entries fit into a node, so that a node splits evenly.
+const _: () = assert!(4 * (KEY_MAX_BYTES + INLINE_VALUE_MAX_BYTES + 128) <= PAGE_BYTES - 32);
+const _: () = assert!(EXTENT_PACK_BYTES.is_multiple_of(PAGE_BYTES));
+const _: () = assert!(EXTENT_PACK_BYTES / PAGE_BYTES <= CHUNK_PAGES as usize);
+const _: () = assert!(WRITE_BYTES == CHUNK_PAGES as usize * PAGE_BYTES);
+const _: () = assert!(IN_FLIGHT_BYTES >= 4 * WRITE_BYTES);
+const _: () = assert!(WRITING_BYTES < IN_FLIGHT_BYTES);
+const _: () = assert!(PACK_KEPT_FREE_PERCENT < PACK_FREE_PERCENT);
+const _: () = assert!(READ_AHEAD < OPERATIONS);
+const _: () = assert!(WRITER_CACHE_BYTES >= WRITER_CACHE_BYTES_MIN);
+const _: () = assert!(BOOT_READ_BYTES.is_multiple_of(PAGE_BYTES) && (BOOT_READ_BYTES / PAGE_BYTES).is_power_of_two());
