@@ -2,11 +2,12 @@
 //!
 //! `docs/wal.md` describes the format, and `state::delta` compresses and expands the value.
 
-use super::wire::{put_varint, take_bytes, take_varint};
+use super::wire::take_bytes;
 use crate::limits::DELTA_EXPANDED_BYTES_MAX;
 use bytes::BufMut;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use ringd_base::limits::DELTA_TAG;
+use ringd_base::varint::{put_varint, take_varint};
 use std::ops::Range;
 
 /// The most bytes of the tag, five sizes, the revision and the checksum.

@@ -14,9 +14,9 @@ use crate::etcdserverpb::TxnRequest;
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 use crate::plain::{self, FastDecodableMessage};
 use crate::schema::{Field, HasSchema, Schema};
-use crate::wire::take_varint;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use ringd_base::varint::take_varint;
 use std::ops::Range;
 
 /// Why a message cannot be decoded.

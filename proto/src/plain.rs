@@ -186,11 +186,11 @@ impl FastDecodableMessage for InternalRaftRequest {
 mod tests {
     use super::*;
     use crate::schema::{HasSchema, Kind, Schema};
-    use crate::wire::put_varint;
     use prost::Message;
     use rand::rngs::StdRng;
     use rand::seq::IteratorRandom;
     use rand::{Rng, SeedableRng};
+    use ringd_base::varint::put_varint;
     use std::collections::BTreeSet;
     use std::fmt::Debug;
 

@@ -3,12 +3,13 @@
 use super::read::records::Records;
 use bytes::Bytes;
 use prost::Message;
+use ringd_base::varint::{put_varint, varint_length};
 use ringd_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse, request_op::Request, response_op::Response,
 };
 use ringd_proto::mvccpb::KeyValue;
-use ringd_proto::wire::{EncodedResponseHeader, put_varint, varint_length};
+use ringd_proto::wire::EncodedResponseHeader;
 use ringd_state_machine::mvcc::index::KeyIndexReader;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -36,7 +37,7 @@ impl Identity {
         }
     }
 
-    /// The response header for a store view.
+    /// The response header for a view.
     pub fn header_of(self, view: &View) -> ResponseHeader {
         self.header(view.revision, view.term)
     }

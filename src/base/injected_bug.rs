@@ -43,7 +43,7 @@ pub enum ServerBug {
     /// A proposal that its client has withdrawn is proposed all the same.
     IgnoresWithdrawals,
     /// A member that lacks a cluster feature is sent entries and snapshots like any other.
-    OpensFeatureGate,
+    IgnoresMissingFeature,
     /// A member applies the writes that a fence refuses.
     IgnoresFences,
     /// A member that has lost entries takes part in elections.

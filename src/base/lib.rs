@@ -8,3 +8,4 @@ pub mod injected_bug;
 pub mod io;
 pub mod limits;
 pub mod metrics;
+pub mod varint;

@@ -19,6 +19,6 @@ pub const STALE_INPUT_TIME: Duration = Duration::from_secs(1);
 /// For this long after a stall, proposals are held in any case: a round trip, and time for the client to write.
 pub const STALE_INPUT_REFILL_TIME: Duration = Duration::from_millis(200);
 /// Proposals from stale input are held until this many loop iterations in a row have had no input, within a maximum.
-pub const STALE_INPUT_QUIET_TURNS: u32 = 3;
-pub const STALE_INPUT_TURNS_MAX: u32 = 256;
+pub const STALE_INPUT_QUIET_ITERATIONS: u32 = 3;
+pub const STALE_INPUT_ITERATIONS_MAX: u32 = 256;
 const _: () = assert!(WRITES_IN_FLIGHT_MAX < PROPOSALS_PENDING_MAX / 2);

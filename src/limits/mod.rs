@@ -190,7 +190,7 @@ pub const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a peer's member list response, in bytes.
 pub const MEMBER_LIST_BYTES_MAX: u64 = 4 << 20;
 /// Requests that the log core dequeues from one sender per loop iteration.
-pub const LOG_REQUESTS_PER_TURN: usize = 4096;
+pub const LOG_REQUESTS_PER_ITERATION: usize = 4096;
 /// Maximum connections per serve core.
 pub const CONNECTIONS_PER_CORE: usize = 50_000;
 /// Time allowed at shutdown for connections to close gracefully.

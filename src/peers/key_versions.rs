@@ -4,7 +4,8 @@
 
 use super::messages::{VersionQuery, VersionReply};
 use bytes::Bytes;
-use ringd_proto::wire::{put_varint, take_bytes, take_varint};
+use ringd_base::varint::{put_varint, take_varint};
+use ringd_proto::wire::take_bytes;
 
 pub const PATH: &str = "/members/key-versions";
 pub const REQUEST_LINE: &str = "POST /members/key-versions";

@@ -10,8 +10,8 @@ use super::{MainThreadEvent, ServerError};
 use crate::api::core::reads::store::MvccStoreHandle;
 use crate::limits::repair::STARTUP_REPAIRS_MAX;
 use crate::limits::{
-    LOG_REQUESTS_PER_TURN, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG, SHUTDOWN_TRANSFER,
-    SHUTDOWN_TRANSFER_POLL_INTERVAL,
+    LOG_REQUESTS_PER_ITERATION, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG,
+    SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use ringd_base::io::disk::{Disk, DiskError};
 use ringd_engine::consensus::replica::Identity;
@@ -325,8 +325,8 @@ fn serve(
     // After a write burst, checkpoint the changes that it left in memory, then return the freed memory to the OS.
     let (mut bursts, mut needs_trim, mut stored_at) = (WorkBurstEndDetector::new(BURST_BYTES), false, None);
     loop {
-        reactor.begin_turn();
-        activity.turns.add(1);
+        reactor.begin_iteration();
+        activity.iterations.add(1);
         let now = began.elapsed();
         let was_stopping = shutdown.is_in_progress();
         // Raft messages have priority (safety rule 18).
@@ -336,10 +336,10 @@ fn serve(
         for completion in completions.drain(..) {
             core.completed(completion)?;
         }
-        busy |= core.turn(reactor.disk(), now)?;
+        busy |= core.iterate(reactor.disk(), now)?;
         send_replies(core, &mut ports.cores);
         send_to_peers(core, &mut ports.peers);
-        reactor.end_turn();
+        reactor.end_iteration();
         if core.is_ready() {
             on_ready();
         }
@@ -359,7 +359,7 @@ fn serve(
                 needs_trim = true;
             }
             if needs_trim && core.is_checkpoint_done() {
-                // Memory held by readers of old store views is freed slightly later.
+                // Memory held by readers of old views is freed slightly later.
                 let since = *stored_at.get_or_insert(now);
                 if now >= since + 4 * BURST_POLL_INTERVAL {
                     allocator::trim();
@@ -396,7 +396,7 @@ fn exchange_compression(core: &mut LogCore, thread: &mut Option<CompressionThrea
 
 /// Handles a batch of events from the peer transport. Returns whether more are queued.
 fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now: Duration) -> bool {
-    for _ in 0..LOG_REQUESTS_PER_TURN {
+    for _ in 0..LOG_REQUESTS_PER_ITERATION {
         match port.events.pop() {
             Some(event) => core.handle_peer(event, now),
             None => return false,
@@ -429,7 +429,7 @@ fn handle_requests(core: &mut LogCore, ports: &mut [ServeCoreMailboxes], now: Du
     let mut has_more = false;
     for (number, port) in ports.iter_mut().enumerate() {
         for taken in 0.. {
-            if taken == LOG_REQUESTS_PER_TURN {
+            if taken == LOG_REQUESTS_PER_ITERATION {
                 has_more = true;
                 break;
             }
@@ -455,7 +455,7 @@ fn send_replies(core: &mut LogCore, ports: &mut [ServeCoreMailboxes]) {
     for (number, reply) in core.take_replies() {
         let port = &mut ports[number];
         if matches!(reply, Reply::Published) {
-            // If the mailbox's notification queue is full, an unread notification covers this store view.
+            // If the mailbox's notification queue is full, an unread notification covers this view.
             let _ = port.replies.push(PUBLISHED_LANE, reply);
             continue;
         }

@@ -46,7 +46,7 @@ impl RequestHandler for EchoHandler {
 
     fn writable(&mut self, _: &mut Net, _: Call, _: u64) {}
 
-    fn turn_end(&mut self, net: &mut Net) {
+    fn iteration_end(&mut self, net: &mut Net) {
         self.0.sends.store(net.statistics().sends, Ordering::Relaxed);
     }
 

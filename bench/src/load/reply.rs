@@ -1,5 +1,7 @@
 //! Extracts the few response fields that workloads and their checks need, without decoding the whole message.
 
+use ringd_base::varint::take_varint;
+
 /// The fields parsed from the start of a response message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ParsedResponse {
@@ -68,15 +70,8 @@ fn field(bytes: &[u8]) -> Option<((u64, ProtobufValue<'_>), &[u8])> {
     Some(((tag >> 3, value), rest))
 }
 
-fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut number = 0;
-    for (index, byte) in bytes.iter().enumerate().take(10) {
-        number |= u64::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return Some((number, &bytes[index + 1..]));
-        }
-    }
-    None
+fn varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
+    take_varint(&mut bytes).map(|number| (number, bytes))
 }
 
 #[cfg(test)]

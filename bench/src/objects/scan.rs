@@ -2,7 +2,8 @@
 //! arrive and skips values without copying them, so a client's cost per byte is only the socket read.
 
 use crate::wire::PREFIX_LENGTH;
-use ringd_proto::wire::{Value, take_field, take_varint};
+use ringd_base::varint::take_varint;
+use ringd_proto::wire::{Value, take_field};
 use std::io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,8 @@
 //! Parses only the `WatchResponse` fields needed to count events. Field numbers are from etcd's `rpc.proto` and
 //! `kv.proto`.
 
+use ringd_base::varint::take_varint;
+
 /// The revision and value of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event<'a> {
@@ -47,15 +49,7 @@ fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u64, ProtobufField<'a>)
 
 #[inline]
 fn varint(rest: &mut &[u8]) -> Result<u64, MalformedResponse> {
-    let mut value = 0;
-    for (index, byte) in rest.iter().enumerate().take(10) {
-        value |= u64::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            *rest = &rest[index + 1..];
-            return Ok(value);
-        }
-    }
-    Err(MalformedResponse)
+    take_varint(rest).ok_or(MalformedResponse)
 }
 
 /// Parses a response and calls `event` for each event.

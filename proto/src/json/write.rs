@@ -3,6 +3,7 @@
 use super::BASE64;
 use crate::schema::{Field, FieldInfo, Kind, Schema};
 use base64::Engine;
+use ringd_base::varint::take_varint;
 use std::fmt::Write;
 
 /// A streaming transcoder for messages that the server itself encoded: fields in order, repeated values adjacent and no
@@ -196,15 +197,8 @@ fn split_head(wire: &[u8]) -> Option<(u32, usize, &[u8])> {
     Some((u32::try_from(key >> 3).ok()?, usize::try_from(length).ok()?, content))
 }
 
-fn split_varint(wire: &[u8]) -> Option<(u64, &[u8])> {
-    let mut number = 0;
-    for (index, byte) in wire.iter().take(10).enumerate() {
-        number |= u64::from(byte & 0x7f) << (7 * index);
-        if *byte < 0x80 {
-            return Some((number, &wire[index + 1..]));
-        }
-    }
-    None
+fn split_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
+    take_varint(&mut bytes).map(|number| (number, bytes))
 }
 
 fn write_packed(info: &FieldInfo, mut packed: &[u8], out: &mut String) {

@@ -1,7 +1,7 @@
 //! Splits a protobuf message into its fields, without a schema.
 
 use super::limits::{DecodeError, FIELDS_MAX};
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{WireType, decode_key};
 
 const WRONG_TYPE: DecodeError = DecodeError::Protobuf("a field has the wrong wire type");
 const TRUNCATED: DecodeError = DecodeError::Protobuf("a field is truncated");
@@ -90,7 +90,7 @@ impl<'a> WireMessage<'a> {
 }
 
 pub fn take_varint(rest: &mut &[u8]) -> Result<u64, DecodeError> {
-    decode_varint(rest).map_err(|_| TRUNCATED)
+    ringd_base::varint::take_varint(rest).ok_or(TRUNCATED)
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: u64) -> Result<&'a [u8], DecodeError> {

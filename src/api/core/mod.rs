@@ -181,7 +181,7 @@ pub trait RequestHandlers {
     fn store_replaced(&self, core: &mut ApiCore);
 
     /// Processes the work that was batched during this loop iteration.
-    fn turn_end(&self, core: &mut ApiCore, net: &mut Net);
+    fn iteration_end(&self, core: &mut ApiCore, net: &mut Net);
 }
 
 /// The API state of one serve core.
@@ -340,7 +340,7 @@ impl ApiCore {
         }
     }
 
-    /// A response header for the newest store view.
+    /// A response header for the newest view.
     pub(super) fn header(&self) -> ResponseHeader {
         self.settings.identity.header_of(self.reads.index.pin().view())
     }

@@ -47,7 +47,7 @@ impl CompactionHashSource for RevisionsKeptByCompaction<'_> {
 
     async fn read(&self, from: Revision, visit: &mut dyn FnMut(&KeyVersionToHash<'_>) -> bool) -> Result<(), TaskExit> {
         self.pace().await;
-        // The revision is pinned against compaction, so each batch can read from the newest store view.
+        // The revision is pinned against compaction, so each batch can read from the newest view.
         let view = self.history.index.pin().view().clone();
         let Revision { main, sub } = from;
         self.history

@@ -1,4 +1,4 @@
-//! HashKV and Hash: hashes of the whole key-value history of one store view, read incrementally from the page store and
+//! HashKV and Hash: hashes of the whole key-value history of one view, read incrementally from the page store and
 //! the in-memory event window.
 
 pub mod compaction;
@@ -123,7 +123,7 @@ fn stored_bytes<'b>(
     KeyValueHashInput::Bytes(buffer)
 }
 
-/// The whole key-value history of one store view, read incrementally.
+/// The whole key-value history of one view, read incrementally.
 pub(super) struct KvHistoryReader<'a> {
     pages: &'a PageReader,
     read_ahead: ScanReadAhead,
@@ -169,7 +169,7 @@ impl<'a> KvHistoryReader<'a> {
         Ok(hasher.finish())
     }
 
-    /// Visits the store view's records in revision order, starting at `from`, until `visit` returns false.
+    /// Visits the view's records in revision order, starting at `from`, until `visit` returns false.
     pub async fn records(
         &self,
         view: &View,

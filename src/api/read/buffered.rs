@@ -53,7 +53,7 @@ pub(in crate::api) fn read_txn(
     serve_read_txn(core, net, caller, request, API_SMALL_LOADS)
 }
 
-/// Serves a read-only transaction from the newest store view. On a page cache miss, loads the page and retries, up to
+/// Serves a read-only transaction from the newest view. On a page cache miss, loads the page and retries, up to
 /// `loads` times.
 fn serve_read_txn(
     core: &mut ApiCore,

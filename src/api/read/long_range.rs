@@ -14,9 +14,10 @@ use crate::api::read::records::Records;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
 use bytes::Bytes;
+use ringd_base::varint::{put_varint, varint_length};
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
-use ringd_proto::wire::{EncodedResponseHeader, put_varint, varint_length};
+use ringd_proto::wire::EncodedResponseHeader;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Net;
 use ringd_runtime::reactor::serve;
@@ -60,7 +61,7 @@ pub(in crate::api) fn range_stream(
     range_stream_now(core, net, caller, &request)
 }
 
-/// Serves a `RangeStream` from the published store view.
+/// Serves a `RangeStream` from the published view.
 pub(in crate::api) fn range_stream_now(
     core: &mut ApiCore,
     net: &mut Net,

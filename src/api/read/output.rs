@@ -129,7 +129,7 @@ impl ResponsePartWriter<'_> {
             left -= 1;
             let length = encode::kv_length(row_length(cx, seen, &row, walk.projection, &mut buffer).await?);
             if length > self.available() {
-                // Do not hold a store view while waiting for the client.
+                // Do not hold a view while waiting for the client.
                 view = None;
                 walk.batch.release_pages();
                 self.next_part(length).await?;

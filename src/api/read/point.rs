@@ -54,7 +54,7 @@ pub(in crate::api) fn serve_gets(core: &mut ApiCore, net: &mut Net) {
     core.reads.gets = gets;
 }
 
-/// Serves ranges from the published store view.
+/// Serves ranges from the published view.
 pub(in crate::api) fn serve_ranges(core: &mut ApiCore, net: &mut Net, ranges: &[(Caller, RangeRequest)]) {
     let index = core.reads.index.clone();
     let pinned = index.pin();
@@ -151,7 +151,7 @@ fn reply_get(core: &mut ApiCore, net: &mut Net, caller: Caller, length: usize, w
     core.reply(net, caller, length, write);
 }
 
-/// Looks up each key at the store view's revision and prefetches its record if that is in the page cache. Also
+/// Looks up each key at the view's revision and prefetches its record if that is in the page cache. Also
 /// returns the leaf pages that it found.
 fn look_up(
     core: &ApiCore,

@@ -35,7 +35,7 @@ async fn run(store: Arc<MvccStoreHandle>) {
                 bytes += length;
             }
         }
-        serve::next_turn().await;
+        serve::next_iteration().await;
     }
     if bytes > 0 {
         tracing::info!(bytes, took = ?started_at.elapsed(), "preloaded database pages into memory");

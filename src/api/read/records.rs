@@ -261,14 +261,14 @@ pub(super) fn encoded_length(head: &KeyVersionHeader<'_>, value_length: usize) -
     KeyValueView::of_head(head).encoded_length_with(value_length)
 }
 
-/// The records of one store view: the recent ones in memory, and those fetched from the page store so far.
+/// The records of one view: the recent ones in memory, and those fetched from the page store so far.
 pub struct Records<'v> {
     view: &'v View,
     fetched: FxHashMap<Revision, Bytes>,
 }
 
 impl<'v> Records<'v> {
-    /// Creates a record set that has only the store view's recent records, which are in memory.
+    /// Creates a record set that has only the view's recent records, which are in memory.
     pub fn resident(view: &'v View) -> Records<'v> {
         Records {
             view,
@@ -371,7 +371,7 @@ mod tests {
 
     const BOUND: Duration = Duration::from_secs(20);
 
-    /// A store view whose only record is in the page file.
+    /// A view whose only record is in the page file.
     fn stored_view() -> View {
         let mut disk = MemoryDisk::new();
         let mut store = PageStore::create(&mut disk, Path::new("/db"), Options::new(0..64)).unwrap();
@@ -435,7 +435,7 @@ mod tests {
         found
     }
 
-    /// A store view whose records 2 to 301 are only in the page file, and that file.
+    /// A view whose records 2 to 301 are only in the page file, and that file.
     fn stored_history() -> (View, tempfile::NamedTempFile) {
         let mut disk = MemoryDisk::new();
         let options = Options {

@@ -69,7 +69,7 @@ pub(in crate::api) fn finish_cached<T>(
     }
 }
 
-/// Serves a range from the published store view: immediately if it is short and in memory, otherwise from a task. A
+/// Serves a range from the published view: immediately if it is short and in memory, otherwise from a task. A
 /// medium range is also encoded whole, in a long task: measuring and then streaming it would take 50 % longer.
 pub(in crate::api) fn serve_range(
     core: &mut ApiCore,

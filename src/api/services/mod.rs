@@ -90,7 +90,7 @@ impl RequestHandlers for ApiRouter {
         }
     }
 
-    fn turn_end(&self, core: &mut ApiCore, net: &mut Net) {
+    fn iteration_end(&self, core: &mut ApiCore, net: &mut Net) {
         point::serve_gets(core, net);
         watch::advance(core, net);
     }

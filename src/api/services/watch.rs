@@ -1,6 +1,6 @@
 //! The Watch service, on top of each serve core's watch hub, which matches events to watches.
 //!
-//! Event delivery runs at the end of a loop iteration, after a new store view, a request, new send capacity or a
+//! Event delivery runs at the end of a loop iteration, after a new view, a request, new send capacity or a
 //! timer. A task loads the pages that unsynced watches need, and then schedules event delivery again.
 
 use crate::api::core::{ApiCore, Caller, WatchesRequest};
@@ -122,7 +122,7 @@ fn schedule_advance(core: &mut ApiCore, view: View, missing: Vec<PageAddress>) {
                 Vec::new()
             }
         };
-        serve::next_turn().await;
+        serve::next_iteration().await;
         connections.with(|core, _| {
             // The page addresses are meaningless if a raft snapshot has replaced the store and its page file.
             let is_same = Arc::ptr_eq(&store, &core.reads.store);

@@ -138,9 +138,9 @@ pub const LOG_ENTRIES_CAPACITY: usize = 8192;
 pub const PROPOSALS_PENDING_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(RAFT_UNCOMMITTED_BYTES_MAX > 5 * PROPOSALS_PENDING_BYTES_MAX as u64);
 /// Lease revocations proposed per loop iteration.
-pub const LEASE_REVOKES_PER_TURN: usize = 500;
+pub const LEASE_REVOKES_PER_ITERATION: usize = 500;
 /// Maximum leases whose remaining TTL one lease checkpoint proposal records.
-pub const LEASE_CHECKPOINTS_PER_TURN: usize = 1000;
+pub const LEASE_CHECKPOINTS_PER_ITERATION: usize = 1000;
 
 const _: () = assert!(UNSTORED_BYTES_MAX > CHECKPOINT_DIRTY_BYTES);
 

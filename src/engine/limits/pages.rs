@@ -19,5 +19,5 @@ pub const TOMBSTONE_OVERHEAD_BYTES: usize = 48;
 pub const BOOT_READS_AFTER_SNAPSHOT: usize = 2;
 /// After this many idle iterations the startup loop is only waiting for a retry timer, and sleeps for `BOOT_IDLE_SLEEP`
 /// between iterations.
-pub const BOOT_IDLE_TURNS: u32 = 16;
+pub const BOOT_IDLE_ITERATIONS: u32 = 16;
 pub const BOOT_IDLE_SLEEP: Duration = Duration::from_millis(10);

@@ -37,7 +37,7 @@ impl LeaderChangeCause {
 
 /// The log core's metrics counters, as totals since the process started.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RaftLoopCounters {
+pub struct LogCoreCounters {
     /// Leader changes seen.
     pub leader_changes: u64,
     /// New leaders seen, indexed by [`LeaderChangeCause`].
@@ -98,9 +98,9 @@ pub struct RaftLoopCounters {
     pub lease_ttls: Histogram,
 }
 
-impl Default for RaftLoopCounters {
-    fn default() -> RaftLoopCounters {
-        RaftLoopCounters {
+impl Default for LogCoreCounters {
+    fn default() -> LogCoreCounters {
+        LogCoreCounters {
             leader_changes: 0,
             leader_changes_by_cause: [0; 4],
             reads_timed_out: 0,
@@ -178,7 +178,7 @@ impl EntryOperationCounts {
     }
 }
 
-impl RaftLoopCounters {
+impl LogCoreCounters {
     /// Counts a delta entry of `length` bytes that apply has expanded.
     pub fn count_delta(&mut self, length: usize, expanded_length: usize) {
         self.delta_entries += 1;
@@ -266,7 +266,7 @@ mod tests {
         }
     }
 
-    fn numbers(counters: &RaftLoopCounters) -> [u64; 5] {
+    fn numbers(counters: &LogCoreCounters) -> [u64; 5] {
         [
             counters.puts,
             counters.put_bytes,
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn only_successful_operations_are_counted() {
-        let mut counters = RaftLoopCounters::default();
+        let mut counters = LogCoreCounters::default();
         let entry = InternalRaftRequest {
             put: Some(put(false)),
             ..Default::default()
@@ -338,10 +338,10 @@ mod tests {
             txn: Some(request),
             ..Default::default()
         };
-        let mut counters = RaftLoopCounters::default();
+        let mut counters = LogCoreCounters::default();
         counters.applied(&entry, &outcome(ApplyResponse::Txn(taken)));
         assert_eq!(numbers(&counters), [1, 8, 1, 3, 2]);
-        let mut revoked = RaftLoopCounters::default();
+        let mut revoked = LogCoreCounters::default();
         revoked.applied(&entry, &outcome(ApplyResponse::LeaseGrant { id: 1, ttl_s: 60 }));
         revoked.applied(&entry, &outcome(ApplyResponse::LeaseRevoke { id: 1, deleted: 2 }));
         assert_eq!((revoked.leases_granted, revoked.leases_revoked), (1, 1));

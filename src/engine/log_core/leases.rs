@@ -1,13 +1,13 @@
 //! The leader's lease work: renewals, revoking expired leases, and lease checkpoints, which persist the remaining TTL
 //! of long leases.
 
-use super::counters::RaftLoopCounters;
+use super::counters::LogCoreCounters;
 use super::mailbox::messages::Reply;
 use super::mailbox::replies::{Replies, Waiter};
 use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use crate::consensus::node::Node;
-use crate::limits::{LEASE_CHECKPOINTS_PER_TURN, LEASE_REVOKES_PER_TURN};
+use crate::limits::{LEASE_CHECKPOINTS_PER_ITERATION, LEASE_REVOKES_PER_ITERATION};
 use ringd_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
@@ -33,7 +33,7 @@ impl Leases {
         waiter: Waiter,
         lessor: &mut Lessor,
         replies: &mut Replies,
-        counters: &mut RaftLoopCounters,
+        counters: &mut LogCoreCounters,
         now: Duration,
     ) -> Option<InternalRaftRequest> {
         let (ttl_s, renewer) = match lessor.renew(id, now) {
@@ -67,7 +67,7 @@ impl Leases {
         reads: &mut ReadIndexRounds,
         node: &Node,
         proposals: &mut Proposals,
-        counters: &mut RaftLoopCounters,
+        counters: &mut LogCoreCounters,
         now: Duration,
     ) {
         // No other leader can have renewed a lease if this member was still the leader after it expired (safety rule
@@ -77,7 +77,7 @@ impl Leases {
         if next.is_some_and(|next| next <= now && next > led_until) {
             reads.request_round();
         }
-        for id in state.expired_leases(led_until, LEASE_REVOKES_PER_TURN) {
+        for id in state.expired_leases(led_until, LEASE_REVOKES_PER_ITERATION) {
             counters.leases_expired += 1;
             let request = InternalRaftRequest {
                 header: root_header.clone(),
@@ -86,7 +86,7 @@ impl Leases {
             };
             proposals.add_leader_only(request, now);
         }
-        let due = state.lessor_mut().due_checkpoints(now, LEASE_CHECKPOINTS_PER_TURN);
+        let due = state.lessor_mut().due_checkpoints(now, LEASE_CHECKPOINTS_PER_ITERATION);
         if !due.is_empty() {
             proposals.add_leader_only(checkpoints(due), now);
         }

@@ -8,7 +8,7 @@ pub const UPLOAD_BYTES_MIN: usize = 32 << 10;
 pub const DEFERRED_UPLOADS_BYTES_MAX: usize = 16 << 20;
 
 /// A serve core handles its connections' input for this long before it sends responses and polls again.
-pub const TURN_INPUT_TIME: Duration = Duration::from_micros(500);
+pub const ITERATION_INPUT_TIME: Duration = Duration::from_micros(500);
 /// On a busy serve core, long tasks get this part (1/N) of the time that everything else takes.
 pub const LONG_TASK_PART: u32 = 4;
 /// Within a flow, a long task counts as having arrived later by this many times its CPU time, so short ones pass it.

@@ -81,10 +81,10 @@ const _: () = assert!(ACCEPTED_QUEUE.is_power_of_two());
 /// How often connection timeouts are checked.
 pub const NET_TICK: Duration = Duration::from_millis(250);
 /// Protocol events dispatched for one connection before it yields to the other connections.
-pub const NET_EVENTS_PER_TURN: usize = 1024;
-/// Bytes compressed or decompressed that count as one event towards a connection's [`NET_EVENTS_PER_TURN`].
+pub const NET_EVENTS_PER_ITERATION: usize = 1024;
+/// Bytes compressed or decompressed that count as one event towards a connection's [`NET_EVENTS_PER_ITERATION`].
 pub const NET_COMPRESSED_BYTES_PER_EVENT: usize = 2048;
-/// Keys visited by a connection's calls that count as one event towards its [`NET_EVENTS_PER_TURN`].
+/// Keys visited by a connection's calls that count as one event towards its [`NET_EVENTS_PER_ITERATION`].
 pub const NET_KEYS_PER_EVENT: usize = 16;
 /// Bytes sent on one connection before it yields to the others.
 pub const NET_FLUSH_BYTES: usize = 1 << 20;

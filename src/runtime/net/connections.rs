@@ -26,7 +26,7 @@ pub struct Connections<H: RequestHandler> {
 
 struct SharedConnectionState<H> {
     driver: RefCell<ConnectionDriver<H>>,
-    turn: Notify,
+    iteration: Notify,
 }
 
 impl<H: RequestHandler> Clone for Connections<H> {
@@ -44,10 +44,10 @@ impl<H: RequestHandler> Connections<H> {
         let core = Connections {
             shared: Rc::new(SharedConnectionState {
                 driver: RefCell::new(ConnectionDriver { handler, net }),
-                turn: Notify::new(),
+                iteration: Notify::new(),
             }),
         };
-        serve::spawn(core.clone().run_turns());
+        serve::spawn(core.clone().run_iterations());
         serve::spawn(run_timer(Rc::downgrade(&core.shared)));
         for security in core.configs_with_crl() {
             let secured = security.clone();
@@ -60,7 +60,7 @@ impl<H: RequestHandler> Connections<H> {
     }
 
     /// Runs `act` on the request handler outside of a connection event, for example on mailbox messages. At the end of
-    /// the loop iteration, `RequestHandler::turn_end` is called and the output is flushed.
+    /// the loop iteration, `RequestHandler::iteration_end` is called and the output is flushed.
     pub fn with<R>(&self, act: impl FnOnce(&mut H, &mut Net) -> R) -> R {
         self.drive(|driver| act(&mut driver.handler, &mut driver.net))
     }
@@ -70,13 +70,13 @@ impl<H: RequestHandler> Connections<H> {
         driver.net.tick();
         let result = act(&mut driver);
         drop(driver);
-        self.shared.turn.notify();
+        self.shared.iteration.notify();
         result
     }
 
     /// Schedules a flush of the connections' output at the end of this event loop iteration.
     pub(super) fn wake(&self) {
-        self.shared.turn.notify();
+        self.shared.iteration.notify();
     }
 
     /// Receives connections from the acceptor thread until it stops.
@@ -260,17 +260,17 @@ impl<H: RequestHandler> Connections<H> {
 
     /// At the end of every loop iteration, lets the handler send its batched work and then flushes every dirty
     /// connection.
-    async fn run_turns(self) {
+    async fn run_iterations(self) {
         let mut marked = Vec::new();
         loop {
-            self.shared.turn.notified().await;
+            self.shared.iteration.notified().await;
             let driver = &mut *self.shared.driver.borrow_mut();
             if driver.net.ended {
                 return;
             }
             driver.net.tick();
             local_events::forget_dropped(driver);
-            driver.handler.turn_end(&mut driver.net);
+            driver.handler.iteration_end(&mut driver.net);
             std::mem::swap(&mut marked, &mut driver.net.dirty);
             let mut any_events = false;
             for slot in marked.drain(..) {
@@ -290,7 +290,7 @@ impl<H: RequestHandler> Connections<H> {
             }
             any_events |= driver.wake_waiting();
             if any_events || !driver.net.dirty.is_empty() {
-                self.shared.turn.notify();
+                self.shared.iteration.notify();
             }
         }
     }

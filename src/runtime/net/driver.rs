@@ -11,7 +11,7 @@ use super::stalled;
 use super::table::Net;
 use crate::limits::flow::UPLOAD_BYTES_MIN;
 use crate::limits::{
-    NET_COMPRESSED_BYTES_PER_EVENT, NET_EVENTS_PER_TURN, NET_FLUSH_BYTES, NET_LINGER, NET_SPARE_BYTES, NET_WAKE,
+    NET_COMPRESSED_BYTES_PER_EVENT, NET_EVENTS_PER_ITERATION, NET_FLUSH_BYTES, NET_LINGER, NET_SPARE_BYTES, NET_WAKE,
 };
 use crate::tls::{RevokedSerialNumbers, TlsContext};
 use bytes::Bytes;
@@ -141,7 +141,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         connection.protocol = ConnectionProtocol::Grpc(Box::new(grpc));
     }
 
-    /// Dispatches at most `NET_EVENTS_PER_TURN` events of a connection to the handler, so that other connections are
+    /// Dispatches at most `NET_EVENTS_PER_ITERATION` events of a connection to the handler, so that other connections are
     /// not starved; the rest follows in the next loop iteration. Returns whether there were any events.
     fn pump(&mut self, slot: usize) -> bool {
         let usage = self.net.connections[slot].counted;
@@ -152,7 +152,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         }
         self.net.spent = 0;
         let mut count = 0;
-        while count + self.net.spent < NET_EVENTS_PER_TURN && !self.net.connections[slot].paused {
+        while count + self.net.spent < NET_EVENTS_PER_ITERATION && !self.net.connections[slot].paused {
             if !self.next_event(slot) {
                 self.net.connections[slot].has_backlog = false;
                 return count > 0;

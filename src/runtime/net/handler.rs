@@ -89,7 +89,7 @@ pub trait RequestHandler: 'static {
 
     /// Called once per event loop iteration, after all runnable tasks: the time to send batched work to other threads.
     /// Output sent through `net` here is still flushed in this iteration.
-    fn turn_end(&mut self, net: &mut Net);
+    fn iteration_end(&mut self, net: &mut Net);
 
     /// The server is shutting down. Finish the calls that would not complete by themselves. Calls that clients have
     /// sent before they learn of it still arrive.

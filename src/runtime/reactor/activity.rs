@@ -37,7 +37,7 @@ pub struct ThreadActivity {
     /// The clock of the thread's CPU time.
     pub clock: ThreadCpuClock,
     /// Iterations of the thread's event loop.
-    pub turns: Arc<Cell>,
+    pub iterations: Arc<Cell>,
 }
 
 impl ThreadActivity {
@@ -45,7 +45,7 @@ impl ThreadActivity {
     pub fn of_this_thread() -> ThreadActivity {
         ThreadActivity {
             clock: ThreadCpuClock::of_this_thread(),
-            turns: Arc::default(),
+            iterations: Arc::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The event loop of the log core, the thread that runs raft and writes the WAL: one disk, one wait.
 //!
-//! Each loop iteration ("turn") drains mailboxes, reaps completions and does its work between
-//! [`LogReactor::begin_turn`] and [`LogReactor::end_turn`]. When idle, the loop calls [`LogReactor::wait`], which
+//! Each loop iteration drains mailboxes, reaps completions and does its work between
+//! [`LogReactor::begin_iteration`] and [`LogReactor::end_iteration`]. When idle, the loop calls [`LogReactor::wait`], which
 //! sleeps until a disk completion, another thread's wakeup or a timeout. It never spins and never touches a socket.
 
 use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
@@ -79,7 +79,7 @@ impl Disk for DiskIoDriver {
 /// The event loop of the log core. Bound to the thread that created it.
 pub struct LogReactor {
     disk: DiskIoDriver,
-    turn_began: Instant,
+    iteration_began: Instant,
     disk_checked: Instant,
     disk_wait: stall::StalledWaitMonitor,
 }
@@ -93,7 +93,7 @@ impl LogReactor {
         };
         Ok(LogReactor {
             disk,
-            turn_began: Instant::now(),
+            iteration_began: Instant::now(),
             disk_checked: Instant::now(),
             disk_wait: stall::StalledWaitMonitor::new(STALL_REPORT),
         })
@@ -124,14 +124,14 @@ impl LogReactor {
     }
 
     /// Starts timing a loop iteration. Earlier work, such as startup, is not counted.
-    pub fn begin_turn(&mut self) {
-        self.turn_began = Instant::now();
+    pub fn begin_iteration(&mut self) {
+        self.iteration_began = Instant::now();
         self.check_disk();
     }
 
     /// Ends a loop iteration and returns its duration. Logs a stall if it took too long.
-    pub fn end_turn(&mut self) -> Duration {
-        let took = self.turn_began.elapsed();
+    pub fn end_iteration(&mut self) -> Duration {
+        let took = self.iteration_began.elapsed();
         stall::report(took, &"an event loop iteration of the log core");
         took
     }
@@ -145,12 +145,12 @@ impl LogReactor {
 
     /// Logs a stall warning for a slow disk operation still in flight. The disk logs it again on completion.
     fn check_disk(&mut self) {
-        if self.turn_began.duration_since(self.disk_checked) < STALL_REPORT {
+        if self.iteration_began.duration_since(self.disk_checked) < STALL_REPORT {
             return;
         }
-        self.disk_checked = self.turn_began;
+        self.disk_checked = self.iteration_began;
         if let Some((label, since)) = self.disk.oldest() {
-            let waited = self.turn_began.saturating_duration_since(since);
+            let waited = self.iteration_began.saturating_duration_since(since);
             let label = format_args!("{label}, which is still in flight");
             self.disk_wait.report(waited, &label);
         }
@@ -167,7 +167,7 @@ mod tests {
 
     /// Neither the time before the first iteration nor back-to-back iterations count as one long iteration.
     #[test]
-    fn turn_duration_excludes_earlier_time() {
+    fn iteration_duration_excludes_earlier_time() {
         const LONG: Duration = Duration::from_secs(60);
         let doorbell = Doorbell::new("log").unwrap();
         let mut reactor = LogReactor::new(DiskBackend::Threads, DiskOptions::default(), &doorbell).unwrap();
@@ -176,14 +176,14 @@ mod tests {
                 .checked_sub(LONG)
                 .expect("the machine is up for that long")
         };
-        reactor.turn_began = long_ago();
+        reactor.iteration_began = long_ago();
         for _ in 0..2 {
-            reactor.begin_turn();
-            assert!(reactor.end_turn() < LONG, "earlier time was counted");
+            reactor.begin_iteration();
+            assert!(reactor.end_iteration() < LONG, "earlier time was counted");
             // Pretend that the loop iteration that just ended began long ago.
-            reactor.turn_began = long_ago();
+            reactor.iteration_began = long_ago();
         }
-        assert!(reactor.end_turn() >= LONG);
+        assert!(reactor.end_iteration() >= LONG);
     }
 
     /// One event loop serves a mailbox, a disk and a timer, with each disk backend.

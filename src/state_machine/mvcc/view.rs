@@ -1,4 +1,4 @@
-//! The store view: a consistent snapshot of the store, published after every batch of applied raft entries.
+//! The view: a consistent snapshot of the store, published after every batch of applied raft entries.
 
 use super::revision::Revision;
 use super::window::EventWindowSnapshot;

@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 /// The bucket that holds the history.
 pub(super) const KEY_BUCKET: &[u8] = b"key";
 
-/// A HashKV computation in progress. The index need not stay pinned between calls, but they must use one store view.
+/// A HashKV computation in progress. The index need not stay pinned between calls, but they must use one view.
 #[derive(Clone, Debug)]
 pub struct KvHasher {
     crc: u32,

@@ -164,7 +164,7 @@ pub enum TxnOperationOutcome {
 /// The result of a range that went through the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RangeOutcome {
-    /// The range is not evaluated yet. The caller runs it at revision `at_main` on the store view that accompanies the
+    /// The range is not evaluated yet. The caller runs it at revision `at_main` on the view that accompanies the
     /// outcome (`RangeEvaluator::resolved`), even if that view reports the revision as compacted.
     Deferred {
         /// The revision in the response header.

@@ -285,7 +285,7 @@ pub fn decide_read_only(
 }
 
 /// Plans a read-only transaction whose range compares are already evaluated. `comparing` must have been created from
-/// this same `request` and stepped to completion at the store view's revision.
+/// this same `request` and stepped to completion at the view's revision.
 pub fn decide_compared(
     request: &TxnRequest,
     comparing: &TxnRangeCompareEvaluator,

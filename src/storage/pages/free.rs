@@ -4,10 +4,10 @@
 //! later commit, and no live root older than G references it; then it becomes `available`. The free list stored with a
 //! commit has two parts: the pages that are free in both meta pages, and the pages that this commit freed.
 
-use super::codec::{put_varint, take_varint};
 use super::page::FIRST_DATA_PAGE;
 use super::runs::PageRangeSet;
 use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES};
+use ringd_base::varint::{put_varint, take_varint};
 use std::ops::Range;
 
 /// Page numbers are 32-bit, which limits the file to 32 TiB.

@@ -3,7 +3,7 @@
 //! The head of a leaf entry holds what the index needs: the user key and metadata. A short value follows inline; a long
 //! one overflows into an extent. A user key that is too long for a leaf also goes into the extent, before the value.
 
-use super::codec::{put_varint, take, take_u8, take_u32, take_u64, take_varint};
+use super::codec::{take, take_u8, take_u32, take_u64};
 use super::compression::{Dictionaries, EXPANSION_MAX, decompress};
 use super::node::{LeafEntry, Node};
 use super::page::{Corrupt, PageAddress};
@@ -14,6 +14,7 @@ use crate::limits::pages::{
     VALUE_MAX_BYTES,
 };
 use bytes::Bytes;
+use ringd_base::varint::{put_varint, take_varint};
 use std::cell::RefCell;
 
 /// Bytes of an encoded `RecordId`.

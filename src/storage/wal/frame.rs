@@ -13,9 +13,10 @@
 //! * `V`: the **version** of the rest of the segment, if that is above 1. Its complement follows, since no
 //!   checksum covers these records.
 
-use super::record::{RawRecord, RecordKind, varint_length};
+use super::record::{RawRecord, RecordKind};
 use ringd_base::io::buffer::is_zero;
 use ringd_base::io::crc::{crc32c, crc32c_append};
+use ringd_base::varint::varint_length;
 
 /// Size of the length field that precedes each WAL record.
 pub const FRAME_HEADER: usize = 8;
@@ -447,7 +448,7 @@ mod tests {
         );
         assert_eq!(
             reason(&[8, 0, 0, 0, 0, 0, 0, 0, 8, 1, 8, 1, 8, 1, 8, 0x80]),
-            "malformed record: unterminated varint"
+            "malformed record: truncated or overlong varint"
         );
         assert_eq!(read_frame(&[0; 5], 0), FrameReadResult::End);
     }

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use ringd_base::limits::DELTA_TAG;
+use ringd_base::varint::{self, put_varint};
 use std::fmt;
 
 /// The type field of a record.
@@ -291,38 +292,13 @@ impl<'a> RawRecord<'a> {
 
 const LENGTH_DELIMITED: u64 = 2;
 
-/// Appends a varint.
-pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 fn put_field(out: &mut Vec<u8>, field: u64, number: u64) {
     put_varint(out, field << 3);
     put_varint(out, number);
 }
 
-/// Bytes of a varint.
-pub fn varint_length(number: u64) -> usize {
-    (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
-}
-
 fn take_varint(bytes: &mut &[u8]) -> Result<u64, ProtobufError> {
-    let mut number = 0u64;
-    for (position, &byte) in bytes.iter().take(10).enumerate() {
-        if position == 9 && byte > 1 {
-            return Err(ProtobufError("varint exceeds 64 bits"));
-        }
-        number |= u64::from(byte & 0x7f) << (7 * position);
-        if byte < 0x80 {
-            *bytes = &bytes[position + 1..];
-            return Ok(number);
-        }
-    }
-    Err(ProtobufError("unterminated varint"))
+    varint::take_varint(bytes).ok_or(ProtobufError("truncated or overlong varint"))
 }
 
 /// The value of a protobuf field.
@@ -477,10 +453,13 @@ mod tests {
 
     #[test]
     fn malformed_messages_report_the_reason() {
-        assert_eq!(HardState::decode(&[0x08]), Err(ProtobufError("unterminated varint")));
+        assert_eq!(
+            HardState::decode(&[0x08]),
+            Err(ProtobufError("truncated or overlong varint"))
+        );
         assert_eq!(
             HardState::decode(&[0x08, 0x80]),
-            Err(ProtobufError("unterminated varint"))
+            Err(ProtobufError("truncated or overlong varint"))
         );
         assert_eq!(
             Entry::decode(&[0x22, 5, 1]),
@@ -494,17 +473,8 @@ mod tests {
         let too_long = [0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
         assert_eq!(
             HardState::decode(&too_long),
-            Err(ProtobufError("varint exceeds 64 bits"))
+            Err(ProtobufError("truncated or overlong varint"))
         );
         assert!(ConfState::decode(&[0x0d, 1, 2, 3, 4]).is_err());
-    }
-
-    #[test]
-    fn varint_length_matches_the_encoding() {
-        for number in [0, 1, 127, 128, 16383, 16384, u64::from(u32::MAX), u64::MAX] {
-            let mut out = Vec::new();
-            put_varint(&mut out, number);
-            assert_eq!(varint_length(number), out.len(), "{number}");
-        }
     }
 }

@@ -209,7 +209,7 @@ impl OverloadRun {
         }
         let is_busy = self
             .log_core
-            .turn(&mut self.disk, now)
+            .iterate(&mut self.disk, now)
             .map_err(|error| error.to_string())?;
         let replies: Vec<_> = self.log_core.take_replies().collect();
         let cost: u64 = replies

@@ -396,8 +396,8 @@ fn older_member_that_gets_no_substitute_for_a_delta_entry_is_detected() {
 
 #[test]
 fn sending_quotas_to_an_older_member_is_detected() {
-    let run = |seed| run_with_quotas(seed, InjectedClusterBug::Server(ServerBug::OpensFeatureGate));
-    driver::assert_detected("OpensFeatureGate", 9..9 + CANARY_SEEDS, &["cannot enforce"], run);
+    let run = |seed| run_with_quotas(seed, InjectedClusterBug::Server(ServerBug::IgnoresMissingFeature));
+    driver::assert_detected("IgnoresMissingFeature", 9..9 + CANARY_SEEDS, &["cannot enforce"], run);
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub enum KeyReadingRequest<'a> {
     Txn(&'a TxnRequest),
 }
 
-/// Read access to all revisions of a store view without a permission check: for peers, and for gRPC methods whose
+/// Read access to all revisions of a view without a permission check: for peers, and for gRPC methods whose
 /// method-level permission is sufficient.
 pub fn all_readable(view: &View) -> ReadableRevisions {
     ReadableRevisions {
@@ -207,7 +207,7 @@ impl<'a> CallAuth<'a> {
         }
     }
 
-    /// Authorizes a read of the store view. The read functions take the returned value as proof, so none can skip this
+    /// Authorizes a read of the view. The read functions take the returned value as proof, so none can skip this
     /// check.
     #[inline]
     pub fn readable(self, view: &View, target: KeyReadingRequest<'_>) -> Result<ReadableRevisions, Status> {

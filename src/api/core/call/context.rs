@@ -27,7 +27,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringd_engine::limits::PIN_AGE_MAX;
 use ringd_engine::log_core::mailbox::messages::{Request, RequestDropReason};
-use ringd_engine::log_core::mailbox::rpc::{self, AppliedProposal, RaftLoopRequest};
+use ringd_engine::log_core::mailbox::rpc::{self, AppliedProposal, LogCoreRequest};
 use ringd_flow::is_too_late;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
@@ -303,16 +303,16 @@ impl Context {
     }
 
     /// Sends a query to the log core and waits for the reply.
-    pub(in crate::api) async fn query<Q: RaftLoopRequest>(&self, question: Q) -> Result<Q::Response, Status> {
+    pub(in crate::api) async fn query<Q: LogCoreRequest>(&self, question: Q) -> Result<Q::Response, Status> {
         query(&self.connections, question).await
     }
 
     /// Like [`Self::query`], without the request timeout.
-    pub(in crate::api) async fn long_query<Q: RaftLoopRequest>(&self, question: Q) -> Result<Q::Response, Status> {
+    pub(in crate::api) async fn long_query<Q: LogCoreRequest>(&self, question: Q) -> Result<Q::Response, Status> {
         long_query(&self.connections, question).await
     }
 
-    /// Waits for a ReadIndex round: afterwards the published store view contains everything committed before this call.
+    /// Waits for a ReadIndex round: afterwards the published view contains everything committed before this call.
     pub(in crate::api) async fn read_index(&self) -> Result<(), Status> {
         read_index(&self.connections).await
     }
@@ -364,7 +364,7 @@ impl Context {
     pub(in crate::api) async fn change_members(
         &self,
         change: rpc::ChangeMembers,
-    ) -> Result<<rpc::ChangeMembers as RaftLoopRequest>::Response, Status> {
+    ) -> Result<<rpc::ChangeMembers as LogCoreRequest>::Response, Status> {
         let bytes =
             (self.connections).with(|core, _| core.calls.get(self.caller).map_or(0, |call| call.request_length));
         let proposer = Proposer::Call(self.caller);
@@ -435,7 +435,7 @@ impl Context {
         Ok((header, outcome.result.map_err(|error| error::status(&error))?))
     }
 
-    /// A response header for the newest store view.
+    /// A response header for the newest view.
     pub(in crate::api) fn header(&self) -> ResponseHeader {
         self.connections.with(|core, _| core.header())
     }
@@ -450,7 +450,7 @@ impl Context {
             .with(|core, _| core.reads.index.pin().view().permissions.clone())
     }
 
-    /// The newest store view of the store that the task reads. Must not be held while waiting for the client.
+    /// The newest view of the store that the task reads. Must not be held while waiting for the client.
     pub(in crate::api) fn view(&self) -> View {
         self.index.pin().view().clone()
     }

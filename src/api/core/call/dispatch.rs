@@ -333,9 +333,9 @@ impl RequestHandler for ApiCore {
         self.try_defer_upload(connection, bytes, now)
     }
 
-    fn turn_end(&mut self, net: &mut Net) {
+    fn iteration_end(&mut self, net: &mut Net) {
         let services = self.services;
-        services.turn_end(self, net);
+        services.iteration_end(self, net);
         self.calls.flush_metrics(net.now());
         if let Some(pressure) = self.watches.changed_pressure() {
             self.log.report_watch_pressure(pressure);
@@ -357,7 +357,7 @@ impl RequestHandler for ApiCore {
         self.stopping_since = Some(net.instant());
         // Send the published events before their streams are closed.
         let services = self.services;
-        services.turn_end(self, net);
+        services.iteration_end(self, net);
         for caller in self.calls.matching(|state| state.method.is_endless()) {
             net.set_expendable(caller.call);
             self.fail(net, caller, &error::stopped());

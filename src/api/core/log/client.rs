@@ -11,11 +11,11 @@ use crate::limits::{API_LOG_CORE_GRACE, API_MAILBOX_LANE, API_PROPOSALS_BYTES, A
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ringd_base::io::ordered_slab::OrderedSlab;
+use ringd_base::varint::{put_varint, varint_length};
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_flow::limits::API_WAITING_BYTES;
 use ringd_flow::{BacklogShare, WatchPressure, WriteBacklog};
 use ringd_proto::etcdserverpb::RequestHeader;
-use ringd_proto::wire::{put_varint, varint_length};
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::ConnectionKey;
 use ringd_runtime::reactor::mailbox::{SendError, Sender};

@@ -9,7 +9,8 @@ use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
 use crate::limits::flow::{
-    STALE_INPUT_AGE, STALE_INPUT_QUIET_TURNS, STALE_INPUT_REFILL_TIME, STALE_INPUT_TIME, STALE_INPUT_TURNS_MAX,
+    STALE_INPUT_AGE, STALE_INPUT_ITERATIONS_MAX, STALE_INPUT_QUIET_ITERATIONS, STALE_INPUT_REFILL_TIME,
+    STALE_INPUT_TIME,
 };
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_runtime::net::{ConnectionKey, Connections, Net};
@@ -142,13 +143,13 @@ async fn send_after_draining(connections: Connections<ApiCore>) {
     if !refill.is_zero() {
         serve::sleep(refill).await;
     }
-    let (mut received, mut quiet_turns) = (0, 0);
-    for _ in 0..STALE_INPUT_TURNS_MAX {
-        serve::next_turn().await;
+    let (mut received, mut quiet_iterations) = (0, 0);
+    for _ in 0..STALE_INPUT_ITERATIONS_MAX {
+        serve::next_iteration().await;
         let total = connections.with(|_, net| net.statistics().received_bytes);
         let is_quiet = std::mem::replace(&mut received, total) == total && !serve::has_input();
-        quiet_turns = if is_quiet { quiet_turns + 1 } else { 0 };
-        if quiet_turns == STALE_INPUT_QUIET_TURNS {
+        quiet_iterations = if is_quiet { quiet_iterations + 1 } else { 0 };
+        if quiet_iterations == STALE_INPUT_QUIET_ITERATIONS {
             break;
         }
     }

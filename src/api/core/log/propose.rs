@@ -13,7 +13,7 @@ use crate::api::error;
 use crate::api::method::Method;
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::messages::{Request, RequestDropReason};
-use ringd_engine::log_core::mailbox::rpc::{self, Propose, RaftLoopRequest};
+use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest, Propose};
 use ringd_flow::limits::URGENT_FLOW_BYTES;
 use ringd_flow::{BacklogShare, Backpressure, Flow};
 use ringd_rpc::grpc::Status;
@@ -49,7 +49,7 @@ impl ProposalTicket {
 }
 
 /// Sends the log core the proposal of `bytes` that `build` makes, and waits for the reply.
-pub(in crate::api::core) async fn propose<Q: RaftLoopRequest>(
+pub(in crate::api::core) async fn propose<Q: LogCoreRequest>(
     connections: &Connections<ApiCore>,
     proposer: Proposer<'_>,
     (kind, bytes): (TaskRequestKind, usize),
@@ -229,7 +229,7 @@ impl ApiCore {
         })
     }
 
-    fn submit(&mut self, net: &Net, ticket: &ProposalTicket, waiter: Waiter, proposal: impl RaftLoopRequest) {
+    fn submit(&mut self, net: &Net, ticket: &ProposalTicket, waiter: Waiter, proposal: impl LogCoreRequest) {
         let token = self.log.register(net.now(), waiter, Some(ticket.share));
         let request = proposal.request(token);
         match ticket.origin {

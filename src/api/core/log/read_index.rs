@@ -1,6 +1,6 @@
 //! Batches linearizable reads into ReadIndex rounds (see `log_core::replication::read_index`).
 //!
-//! With several voters, a read must wait until the published store view contains everything that was committed before
+//! With several voters, a read must wait until the published view contains everything that was committed before
 //! the read arrived. Each serve core has one round in flight, covering the reads that were queued when it started;
 //! later reads wait for the next. Raft thus sees a few requests per round, however many reads there are.
 

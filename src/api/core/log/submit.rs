@@ -5,25 +5,25 @@ use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
 use ringd_engine::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
-use ringd_engine::log_core::mailbox::rpc::{self, RaftLoopRequest};
+use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest};
 use ringd_flow::Flow;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::{Connections, Net};
 
 /// Sends a query to the log core and waits for the reply.
-pub async fn query<Q: RaftLoopRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
+pub async fn query<Q: LogCoreRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
     round_trip(connections, question, TaskRequestKind::Query).await
 }
 
 /// Like [`query`], without the request timeout.
-pub(in crate::api::core) async fn long_query<Q: RaftLoopRequest>(
+pub(in crate::api::core) async fn long_query<Q: LogCoreRequest>(
     connections: &Connections<ApiCore>,
     question: Q,
 ) -> Result<Q::Response, Status> {
     round_trip(connections, question, TaskRequestKind::LongQuery).await
 }
 
-async fn round_trip<Q: RaftLoopRequest>(
+async fn round_trip<Q: LogCoreRequest>(
     connections: &Connections<ApiCore>,
     question: Q,
     kind: TaskRequestKind,
@@ -37,7 +37,7 @@ async fn round_trip<Q: RaftLoopRequest>(
     rpc::response::<Q>(result.wait().await?).map_err(error::dropped)
 }
 
-/// Waits until the published store view contains everything that was committed before this call.
+/// Waits until the published view contains everything that was committed before this call.
 pub async fn read_index(connections: &Connections<ApiCore>) -> Result<(), Status> {
     let result = Oneshot::new();
     connections.with(|core, net| match core.reads.is_multi_voter() {

@@ -5,8 +5,8 @@
 use crate::api::method::Method;
 use crate::limits::API_REQUEST_PREFIX_BYTES;
 use prost::encoding::{WireType, decode_key, decode_varint};
+use ringd_base::varint::take_varint;
 use ringd_proto::keys::truncated;
-use ringd_proto::wire::take_varint;
 use std::fmt::Write;
 
 /// The first bytes of an encoded request.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The store and page cache that one serve core reads from, and its queued gets.
 pub(in crate::api) struct ReadPath {
     pub store: Arc<MvccStoreHandle>,
-    /// The key index of `store`, which also holds the published store view.
+    /// The key index of `store`, which also holds the published view.
     pub index: Arc<SharedKeyIndex<View>>,
     /// Reads the page file of `store`.
     pub pages: PageReader,
@@ -74,7 +74,7 @@ impl ReadPath {
         permissions.map_or(0, |permissions| permissions.revision())
     }
 
-    /// The compact revision of the newest store view.
+    /// The compact revision of the newest view.
     pub fn compact_revision(&self) -> i64 {
         self.index.pin().view().compact_revision
     }

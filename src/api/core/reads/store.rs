@@ -17,7 +17,7 @@ use std::time::Instant;
 pub struct MvccStoreHandle {
     index: Arc<SharedKeyIndex<View>>,
     file: PageFile,
-    /// The applied index when the store was opened. A store view with a lower applied index belongs to an earlier
+    /// The applied index when the store was opened. A view with a lower applied index belongs to an earlier
     /// store.
     since: u64,
     next: OnceLock<(Arc<MvccStoreHandle>, Instant)>,

@@ -45,10 +45,10 @@ pub(in crate::api) struct Watches {
     /// The lag of the watches, and what the log core knows of it.
     pressure: WatchPressure,
     reported_pressure: WatchPressure,
-    /// Whether this thread has asked the log core to notify it of every new store view; `None` if it has sent no
+    /// Whether this thread has asked the log core to notify it of every new view; `None` if it has sent no
     /// such subscription yet.
     is_subscribed_to_all: Option<bool>,
-    /// Whether the log core has yet to respond with `Published` to a subscription to new store views. No other
+    /// Whether the log core has yet to respond with `Published` to a subscription to new views. No other
     /// subscription is sent meanwhile, so that they cannot pile up in that thread's mailbox while it is stalled.
     is_subscribing: bool,
 }
@@ -201,7 +201,7 @@ impl Watches {
         self.is_subscribing = false;
     }
 
-    /// The subscription to new store views to send to the log core, if it has changed. `has_other_waiters` says
+    /// The subscription to new views to send to the log core, if it has changed. `has_other_waiters` says
     /// whether anything else on this thread waits for the next view.
     pub(in crate::api::core) fn changed_subscription(
         &mut self,
@@ -220,7 +220,7 @@ impl Watches {
         })
     }
 
-    /// Notifies the watches that a new store view has been published.
+    /// Notifies the watches that a new view has been published.
     pub fn published(&mut self) {
         self.is_subscribing = false;
         self.is_due = true;
@@ -359,7 +359,7 @@ impl Watches {
         }
     }
 
-    /// Records the auth revision of the newest store view. Returns whether it has changed.
+    /// Records the auth revision of the newest view. Returns whether it has changed.
     pub fn update_auth_revision(&mut self, revision: Option<u64>) -> bool {
         std::mem::replace(&mut self.permitted_at, revision) != revision
     }

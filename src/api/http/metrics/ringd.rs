@@ -70,7 +70,7 @@ fn put_cores(text: &mut MetricsText, activities: &ThreadStats) {
     }
     text.family("ringd_core_turns_total", Counter, "Iterations of a core's event loop.");
     for (name, activity) in &cores {
-        text.series(&[("core", name)], activity.turns.get() as f64);
+        text.series(&[("core", name)], activity.iterations.get() as f64);
     }
 }
 

@@ -5,7 +5,7 @@ use super::auto_compaction::{Compactor, CompactorMemberState};
 use super::loader::ApplyPageLoader;
 use crate::limits::COMPACTION_SLICE_TIME;
 use crate::limits::{COMPACTION_RETRY, COMPACTION_SLICE_RECORDS};
-use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::options::Options;
@@ -25,7 +25,7 @@ pub enum CompactionStep {
     Idle,
     /// Some compacted records were removed, and more may remain.
     More,
-    /// The compaction is done. The waiting requests get their replies after the next store view is published.
+    /// The compaction is done. The waiting requests get their replies after the next view is published.
     Finished(CompactionSummary, Vec<(Waiter, Outcome)>),
     /// A required page is corrupt; holds the description.
     Corrupt(String),
@@ -169,7 +169,7 @@ impl Compaction {
     }
 
     /// Counts the MVCC records removed since the key index held `before` revisions.
-    fn count_removed(&mut self, before: usize, state: &State, counters: &mut RaftLoopCounters) {
+    fn count_removed(&mut self, before: usize, state: &State, counters: &mut LogCoreCounters) {
         let removed = before.saturating_sub(state.keys().revisions()) as u64;
         self.records_removed += removed;
         counters.records_compacted += removed;
@@ -182,7 +182,7 @@ impl Compaction {
         state: &mut State,
         store: &PageStore,
         loader: &mut ApplyPageLoader,
-        counters: &mut RaftLoopCounters,
+        counters: &mut LogCoreCounters,
         now: Duration,
     ) -> CompactionStep {
         counters.compacting(now);
@@ -220,7 +220,7 @@ impl Compaction {
         keys: Result<Option<(Vec<bytes::Bytes>, Revision)>, PageFileLoadError>,
         state: &mut State,
         store: &PageStore,
-        counters: &mut RaftLoopCounters,
+        counters: &mut LogCoreCounters,
         now: Duration,
     ) -> CompactionStep {
         match keys {

@@ -43,7 +43,7 @@ impl ApplyBatchOutcomes {
         !self.outcomes.is_empty()
     }
 
-    /// Sends all queued replies. Call it right after publishing a store view.
+    /// Sends all queued replies. Call it right after publishing a view.
     pub fn send_all(&mut self, state: &State, replies: &mut Replies, now: Duration) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
         let apply_time = self
@@ -56,7 +56,7 @@ impl ApplyBatchOutcomes {
         replies.append(&mut self.members);
     }
 
-    /// Sends replies for `outcomes`. Call it right after publishing a store view. `apply_time` is how long their batch
+    /// Sends replies for `outcomes`. Call it right after publishing a view. `apply_time` is how long their batch
     /// took to apply.
     pub fn send_outcomes(
         &mut self,

@@ -22,7 +22,7 @@ use super::storage::repair::DISK_FAILING;
 use super::storage::space;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{InitialMember, Replica, ReplicaError};
-use crate::limits::pages::{BOOT_IDLE_SLEEP, BOOT_IDLE_TURNS};
+use crate::limits::pages::{BOOT_IDLE_ITERATIONS, BOOT_IDLE_SLEEP};
 use directory::{open_empty_pages, open_pages, open_tracker, snap_directory};
 use restore::restore;
 use ringd_base::io::corruption::REMEDY;
@@ -302,7 +302,7 @@ fn run_until<D: Disk>(
     let mut completions = Vec::new();
     let mut idle_iterations = 0;
     loop {
-        let busy = core.startup_turn(disk, clock.now())?;
+        let busy = core.startup_iteration(disk, clock.now())?;
         if done(core) || core.awaited_entry().is_some() {
             return Ok(());
         }
@@ -316,7 +316,7 @@ fn run_until<D: Disk>(
         } else {
             idle_iterations + 1
         };
-        if idle_iterations > BOOT_IDLE_TURNS {
+        if idle_iterations > BOOT_IDLE_ITERATIONS {
             clock.sleep(BOOT_IDLE_SLEEP);
         }
         for completion in completions.drain(..) {

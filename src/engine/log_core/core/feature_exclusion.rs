@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The member-local state of the checks on peers.
 #[derive(Default)]
-pub(super) struct FeatureGate {
+pub(super) struct FeatureExclusion {
     /// For each stored feature: when the peers are checked next.
     next_check: [Duration; StoredFeature::ALL.len()],
     /// For each stored feature: the members whose exclusion was logged.
@@ -31,7 +31,7 @@ impl LogCore {
         let member = self.state.members().get(id);
         let is_confirmed = || member.is_some_and(|member| member.support(feature) == Some(RecordedSupport::Confirmed));
         let advertised = self.features.supports(id, feature.into());
-        is_injected!(OpensFeatureGate) || advertised.unwrap_or_else(is_confirmed)
+        is_injected!(IgnoresMissingFeature) || advertised.unwrap_or_else(is_confirmed)
     }
 
     /// Whether raft messages to and from a peer are dropped. One that is not a member yet is ahead of this member,
@@ -110,14 +110,14 @@ impl LogCore {
 
     /// Logs the members that are kept out and, on the leader, confirms those that have advertised a feature in use.
     pub(super) fn check_feature_support(&mut self, feature: StoredFeature, now: Duration) {
-        if !self.state.is_using(feature) || now < self.feature_gate.next_check[feature as usize] {
+        if !self.state.is_using(feature) || now < self.feature_exclusion.next_check[feature as usize] {
             return;
         }
         let unsupported = BTreeSet::from_iter(self.members_without(feature));
-        for id in unsupported.difference(&self.feature_gate.reported[feature as usize]) {
+        for id in unsupported.difference(&self.feature_exclusion.reported[feature as usize]) {
             log_exclusion(*id, feature);
         }
-        self.feature_gate.reported[feature as usize] = unsupported;
+        self.feature_exclusion.reported[feature as usize] = unsupported;
         let supporters = self.supporters(feature);
         let mut known = supporters.iter().filter_map(|id| self.state.members().get(*id));
         let is_any_new = known.any(|member| member.support(feature) != Some(RecordedSupport::Confirmed));
@@ -127,7 +127,7 @@ impl LogCore {
                 StoredFeature::Standby => standby::change_entry(None, supporters),
             };
             self.proposals.add_leader_only(entry, now);
-            self.feature_gate.next_check[feature as usize] = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
+            self.feature_exclusion.next_check[feature as usize] = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
         }
     }
 }

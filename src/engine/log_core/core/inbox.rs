@@ -1,6 +1,6 @@
 //! Dispatches requests from the serve cores and events from the peer transport to their handlers.
 
-use super::{LogCore, RaftLoopCounters};
+use super::{LogCore, LogCoreCounters};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::messages::{
     MemberChange, MemberChangeError, NotPrimary, QuotaQuery, Reply, Request, RequestDropReason, Status,
@@ -245,7 +245,7 @@ impl LogCore {
         self.replies.send(core, Reply::TimeToLive { token, lease });
     }
 
-    /// Completes the requests whose read index the published store view has reached.
+    /// Completes the requests whose read index the published view has reached.
     pub(super) fn complete_reads(&mut self, now: Duration) {
         while let Some(waiting) = self.reads.take_confirmed(self.views.index()) {
             for waiter in waiting {
@@ -262,7 +262,7 @@ impl LogCore {
 
     fn status(&mut self, now: Duration) -> Status {
         self.update_fitness();
-        let counters = RaftLoopCounters {
+        let counters = LogCoreCounters {
             log_bytes: self.log_bytes(),
             group_commits: self.replica.group_commits().clone(),
             ..self.counters.clone()

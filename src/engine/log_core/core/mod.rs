@@ -1,6 +1,6 @@
 //! The main loop of the log core: it makes proposals durable, applies them, publishes read snapshots and replies.
 //!
-//! Sans-IO: `handle` takes a request, `turn` runs one loop iteration, `completed` takes a disk completion, and
+//! Sans-IO: `handle` takes a request, `iterate` runs one loop iteration, `completed` takes a disk completion, and
 //! `deadline` returns the next timer. `server` drives it on a real disk, and the simulator on a simulated one. It never
 //! blocks, so a slow disk, a large entry or a checkpoint does not delay other work.
 //!
@@ -12,7 +12,7 @@ mod autopilot;
 mod batch;
 mod deltas;
 mod divergence;
-mod feature_gate;
+mod feature_exclusion;
 mod features;
 mod inbox;
 mod nospace;
@@ -31,7 +31,7 @@ use super::apply::entry::EntryApplier;
 use super::apply::loader::ApplyPageLoader;
 use super::apply::outcomes::ApplyBatchOutcomes;
 use super::apply::stall::ApplyStallDetector;
-use super::counters::RaftLoopCounters;
+use super::counters::LogCoreCounters;
 use super::leases::Leases;
 use super::mailbox::messages::{Reply, RequestDropReason};
 use super::mailbox::raft_status::SharedRaftStatus;
@@ -56,13 +56,13 @@ use super::storage::checkpoint::{CheckpointEvent, CheckpointScheduler};
 use super::storage::compression::CheckpointCompression;
 use super::storage::corruption::CorruptionAlarm;
 use super::storage::space::{self, StorageSpaceTracker};
-use super::storage::views::MvccReadViewPublisher;
+use super::storage::views::ViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::peer_protocol::messages::TransportCommand;
 use deltas::DeltaExpansion;
-use feature_gate::FeatureGate;
+use feature_exclusion::FeatureExclusion;
 use quotas::ScrapedUsage;
 use repair::SelfRepair;
 use rewrite::Rewrites;
@@ -108,11 +108,11 @@ pub struct LogCore {
     startup_bytes: usize,
 
     // Output to the serve cores.
-    views: MvccReadViewPublisher,
+    views: ViewPublisher,
     outcomes: ApplyBatchOutcomes,
     replies: Replies,
     hints: ProgressHintRelay,
-    counters: RaftLoopCounters,
+    counters: LogCoreCounters,
     scraped_quotas: ScrapedUsage,
 
     // Requests in flight.
@@ -131,7 +131,7 @@ pub struct LogCore {
     leadership: Leadership,
     leader_loss: LeaderLossDetector,
     features: FeatureSupport,
-    feature_gate: FeatureGate,
+    feature_exclusion: FeatureExclusion,
     autopilot: Autopilot,
     connected: ConnectedPeers,
     incoming: RaftMessageValidator,
@@ -177,11 +177,11 @@ impl LogCore {
             rewrites: Rewrites::default(),
             stall: ApplyStallDetector::default(),
             startup_bytes,
-            views: MvccReadViewPublisher::new(readers),
+            views: ViewPublisher::new(readers),
             outcomes: ApplyBatchOutcomes::default(),
             replies: Replies::default(),
             hints: ProgressHintRelay::default(),
-            counters: RaftLoopCounters::default(),
+            counters: LogCoreCounters::default(),
             scraped_quotas: ScrapedUsage::default(),
             writes: WriteScheduler::default(),
             watch_pressures: Vec::new(),
@@ -194,7 +194,7 @@ impl LogCore {
             leadership: Leadership::new(&options, member_id),
             leader_loss: LeaderLossDetector::default(),
             features: FeatureSupport::new(options.features),
-            feature_gate: FeatureGate::default(),
+            feature_exclusion: FeatureExclusion::default(),
             autopilot: Autopilot::new(&options, member_id),
             connected: ConnectedPeers::default(),
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
@@ -226,16 +226,16 @@ impl LogCore {
     }
 
     /// Runs one loop iteration during startup, when a failing checkpoint does not block the WAL replay.
-    pub(super) fn startup_turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
+    pub(super) fn startup_iteration<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
         self.checkpoints.is_replaying = true;
-        let busy = self.turn(disk, now);
+        let busy = self.iterate(disk, now);
         self.checkpoints.is_replaying = false;
         self.startup_bytes = self.startup_bytes.max(self.memory().total());
         busy
     }
 
     /// Runs one loop iteration. Returns true if more work is ready.
-    pub fn turn<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
+    pub fn iterate<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
         self.check_repair(now)?;
         self.removal.check(self.state.members(), self.member_id(), now)?;
         self.snapshot_install.check()?;
@@ -301,7 +301,7 @@ impl LogCore {
             if self.may(Operation::Raft) {
                 self.replica.node().tick();
             }
-            // Reclaim old store views and index nodes even while nothing is written.
+            // Reclaim old views and index nodes even while nothing is written.
             self.state.collect();
         }
         self.leader_loss.poll(self.replica.node(), now);
@@ -467,7 +467,7 @@ impl LogCore {
         Ok(())
     }
 
-    /// When `turn` must run next if no input arrives.
+    /// When `iterate` must run next if no input arrives.
     pub fn deadline(&self) -> Duration {
         if self.snapshot_install.is_in_progress() {
             // The peer transport wakes this thread when the snapshot installation advances.

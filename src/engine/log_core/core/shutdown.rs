@@ -6,7 +6,7 @@
 //! After a snapshot is installed (`replication::snapshot_install`), a new `LogCore` replaces this one in the same
 //! process and takes over its pending requests, known leader and counters. Clients and peers see only a pause.
 
-use super::{LogCore, RaftLoopCounters, Readiness};
+use super::{LogCore, LogCoreCounters, Readiness};
 use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::apply::compaction::Compaction;
 use crate::log_core::leases::Leases;
@@ -68,7 +68,7 @@ pub struct PostSnapshotState {
     connected: ConnectedPeers,
     features: FeatureSupport,
     removal: SelfRemovalTracker,
-    counters: RaftLoopCounters,
+    counters: LogCoreCounters,
     /// When a shutdown began, if one is in progress.
     shutdown_since: Option<Duration>,
     /// The leader's ID (0 for none) and the term.

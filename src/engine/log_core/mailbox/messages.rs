@@ -6,7 +6,7 @@
 use super::profile::{MembershipStatus, Profile};
 use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::consensus::node::status::RaftStatus;
-use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::memory::MemoryUse;
 use bytes::Bytes;
 use ringd_base::io::corruption::Damage;
@@ -88,7 +88,7 @@ pub enum Request {
     Quotas { token: u64, query: QuotaQuery },
     /// Report whether the cluster is a standby, and its fences. Reply: `Standby`.
     Standby { token: u64, with_accounts: bool },
-    /// Wait until the published store view contains everything that was committed when this request was made. Reply:
+    /// Wait until the published view contains everything that was committed when this request was made. Reply:
     /// `ReadIndexConfirmed` or `Dropped`.
     ReadIndex { token: u64 },
     /// Change the membership. Reply: `Members` or `Dropped`.
@@ -270,7 +270,7 @@ pub enum Reply {
         /// The error if it ended early.
         result: Result<(), DefragmentationError>,
     },
-    /// The published store view has reached the read index.
+    /// The published view has reached the read index.
     ReadIndexConfirmed { token: u64 },
     /// A membership change was applied or rejected.
     Members {
@@ -289,7 +289,7 @@ pub enum Reply {
         /// The error if the leadership transfer failed.
         result: Result<(), MoveLeaderError>,
     },
-    /// A new store view was published: watches may have events to send.
+    /// A new view was published: watches may have events to send.
     Published,
     /// Progress hints from another serve core or member.
     ProgressHints(Vec<ProgressHint>),
@@ -514,7 +514,7 @@ pub struct Status {
     /// The memory used by the raft log, the state machine and their caches.
     pub memory: MemoryUse,
     /// Counters since startup.
-    pub counters: RaftLoopCounters,
+    pub counters: LogCoreCounters,
 }
 
 impl Status {

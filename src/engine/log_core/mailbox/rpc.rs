@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A request to the log core with a typed response.
-pub trait RaftLoopRequest: Sized {
+pub trait LogCoreRequest: Sized {
     /// The response type.
     type Response;
 
@@ -32,7 +32,7 @@ pub trait RaftLoopRequest: Sized {
 }
 
 /// Converts a reply into the response to `Q`, or the reason why the request was dropped.
-pub fn response<Q: RaftLoopRequest>(reply: Reply) -> Result<Q::Response, RequestDropReason> {
+pub fn response<Q: LogCoreRequest>(reply: Reply) -> Result<Q::Response, RequestDropReason> {
     Q::response(reply).map_err(|reply| match reply {
         Reply::Dropped { reason, .. } => reason,
         // The log core always replies with the kind that matches the request.
@@ -40,7 +40,7 @@ pub fn response<Q: RaftLoopRequest>(reply: Reply) -> Result<Q::Response, Request
     })
 }
 
-/// Defines [`RaftLoopRequest`] types, each with its `Request` and `Reply` variants.
+/// Defines [`LogCoreRequest`] types, each with its `Request` and `Reply` variants.
 macro_rules! rpcs {
     ($(
         $(#[$doc:meta])*
@@ -56,7 +56,7 @@ macro_rules! rpcs {
                 $(pub $field: $type,)*
             }
 
-            impl RaftLoopRequest for $name {
+            impl LogCoreRequest for $name {
                 type Response = $response;
 
                 fn request(self, token: u64) -> Request {
@@ -80,7 +80,7 @@ macro_rules! rpcs {
 pub struct AppliedProposal {
     /// The entry's outcome.
     pub outcome: Outcome,
-    /// The store view published after the entry's batch was applied.
+    /// The view published after the entry's batch was applied.
     pub view: Arc<View>,
     /// Keeps compaction from removing the revisions that the outcome's ranges will read.
     pub hold: Option<CompactionGuard>,
@@ -120,7 +120,7 @@ rpcs! {
     Quotas { query: super::messages::QuotaQuery } -> super::messages::QuotaReport { Quotas { report } => *report }
     /// Reports whether the cluster is a standby, and its fences.
     Standby { with_accounts: bool } -> super::messages::StandbyReport { Standby { report } => *report }
-    /// Waits until the published store view is recent enough for a linearizable read.
+    /// Waits until the published view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.
     ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> }

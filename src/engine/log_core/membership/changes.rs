@@ -4,7 +4,7 @@
 use super::conf_change::{self, AppliedConfChange};
 use crate::consensus::node::{Node, quorum};
 use crate::limits::PROMOTION_MATCH_PERCENT;
-use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, RequestDropReason};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
@@ -186,7 +186,7 @@ fn may_promote(id: u64, node: &Node, members: &Members) -> Result<(), MemberChan
 }
 
 /// Counts a promotion that was requested on this member.
-pub fn count_promotion(result: Result<(), MemberChangeError>, counters: &mut RaftLoopCounters) {
+pub fn count_promotion(result: Result<(), MemberChangeError>, counters: &mut LogCoreCounters) {
     let Err(error) = result else {
         counters.promotions += 1;
         return;

@@ -51,7 +51,7 @@ impl LeaderLossDetector {
         if let Some(suspicion) = self.suspicion.as_mut().filter(|suspicion| now >= suspicion.campaign_at) {
             suspicion.campaign_at = now + suspicion.round;
             if node.may_campaign() {
-                // raft refuses while a membership change is not applied; a later turn tries again.
+                // raft refuses while a membership change is not applied; a later round tries again.
                 let _ = node.campaign();
             }
         }

@@ -6,7 +6,7 @@ use super::leader_change::LeaderChangeEvidence;
 use crate::consensus::node::{Node, quorum};
 use crate::consensus::replica::Replica;
 use crate::limits::{CORRUPT_ALARM_RETRY_ELECTIONS, HANDOVER_SYNC_ELECTIONS_MAX, HANDOVER_SYNCS};
-use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::{LeaderAddress, MoveLeaderError, Reply, RequestDropReason};
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
@@ -97,7 +97,7 @@ impl Leadership {
     }
 
     /// Logs and counts a change of leader.
-    pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut RaftLoopCounters, now: Duration) {
+    pub fn update_leader(&mut self, node: &Node, members: &Members, counters: &mut LogCoreCounters, now: Duration) {
         let leader = node.leader();
         if leader != self.leader {
             counters.leader_changes += u64::from(leader != 0);

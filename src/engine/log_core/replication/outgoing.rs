@@ -1,7 +1,7 @@
 //! Queues commands for the peer transport: raft messages, snapshots and member updates.
 
 use crate::consensus::node::Node;
-use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::storage::conf_state;
 use crate::peer_protocol::messages::{
     CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand, VersionQuery,
@@ -46,7 +46,7 @@ impl PeerTransportCommands {
         node: &mut Node,
         (stored, removed): (&Root, &RemovedRecords),
         state: &State,
-        counters: &mut RaftLoopCounters,
+        counters: &mut LogCoreCounters,
         now: Duration,
     ) {
         let messages = node.take_messages();
@@ -84,7 +84,7 @@ impl PeerTransportCommands {
         &mut self,
         messages: &[Message],
         is_leader: bool,
-        counters: &mut RaftLoopCounters,
+        counters: &mut LogCoreCounters,
         now: Duration,
     ) {
         if !is_leader {

@@ -15,7 +15,7 @@
 
 use crate::consensus::node::Node;
 use crate::limits::{RAFT_READ_CONTEXTS, RAFT_READ_RETRY_TICKS};
-use crate::log_core::counters::RaftLoopCounters;
+use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
@@ -75,7 +75,7 @@ pub struct ReadIndexRounds {
     timeout: Duration,
     waiting: Vec<TimedWaiter>,
     round: Option<ReadIndexRound>,
-    /// Confirmed ReadIndex rounds, each waiting for a store view that contains its read index.
+    /// Confirmed ReadIndex rounds, each waiting for a view that contains its read index.
     confirmed: VecDeque<(u64, Vec<TimedWaiter>)>,
     /// When the last confirmed ReadIndex request was sent: this member still led `confirmed_term` after that time.
     confirmed_at: Duration,
@@ -142,7 +142,7 @@ impl ReadIndexRounds {
 
     /// Collects raft's confirmations, then starts or resends a ReadIndex round if needed. `applied_term` is the term of
     /// the last applied entry.
-    pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut RaftLoopCounters, now: Duration) {
+    pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut LogCoreCounters, now: Duration) {
         let (is_leader, term) = (node.is_leader(), node.term());
         let leader_and_term = (node.leader(), term);
         for read_index in node.take_read_indexes() {
@@ -204,7 +204,7 @@ impl ReadIndexRounds {
     }
 
     /// Fails the requests that have waited too long for a leader or a quorum.
-    pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut RaftLoopCounters, now: Duration) {
+    pub fn expire_waiters(&mut self, replies: &mut Replies, counters: &mut LogCoreCounters, now: Duration) {
         let timeout = self.timeout;
         let is_expired = |(since, _): &mut TimedWaiter| *since + timeout <= now;
         let mut expired: Vec<TimedWaiter> = self.waiting.extract_if(.., is_expired).collect();

@@ -20,7 +20,7 @@ use super::conf_state;
 use super::cut::PendingCompactionDeletes;
 use super::retention::LogRetention;
 use super::shrink::BackgroundShrink;
-use super::views::MvccReadViewPublisher;
+use super::views::ViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
@@ -499,7 +499,7 @@ impl CheckpointScheduler {
     pub fn conclude(
         &mut self,
         committed: &CommittedCheckpoint,
-        views: Option<&mut MvccReadViewPublisher>,
+        views: Option<&mut ViewPublisher>,
         replica: &mut Replica,
         state: &mut State,
         pressure: StorageSpaceShortage,

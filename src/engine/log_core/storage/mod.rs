@@ -1,4 +1,4 @@
-//! Checkpoints of the state into the page file, WAL retention, space accounting and publishing store views.
+//! Checkpoints of the state into the page file, WAL retention, space accounting and publishing views.
 
 pub mod checkpoint;
 pub mod compression;

@@ -9,20 +9,20 @@ use ringd_state_machine::state::State;
 use ringd_storage::pages::Root;
 
 /// Publishes read snapshots of the state, and tracks the revisions that reads in progress are using.
-pub struct MvccReadViewPublisher {
+pub struct ViewPublisher {
     /// The revisions that reads in progress are using.
     readers: ActiveReadRevisions,
-    /// The applied index of the newest store view.
+    /// The applied index of the newest view.
     index: u64,
     /// Whether the serve cores still have to be notified of the newest read snapshot.
     is_new: bool,
     subscriptions: StoreUpdateSubscribers,
 }
 
-impl MvccReadViewPublisher {
-    /// Creates a publisher that has not published a store view yet.
-    pub fn new(readers: ActiveReadRevisions) -> MvccReadViewPublisher {
-        MvccReadViewPublisher {
+impl ViewPublisher {
+    /// Creates a publisher that has not published a view yet.
+    pub fn new(readers: ActiveReadRevisions) -> ViewPublisher {
+        ViewPublisher {
             subscriptions: StoreUpdateSubscribers::new(readers.cores()),
             readers,
             index: 0,
@@ -50,7 +50,7 @@ impl MvccReadViewPublisher {
         self.is_new = true;
     }
 
-    /// The applied index of the newest store view.
+    /// The applied index of the newest view.
     pub fn index(&self) -> u64 {
         self.index
     }

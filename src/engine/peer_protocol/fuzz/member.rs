@@ -55,7 +55,7 @@ impl InMemoryMember {
     }
 
     /// Handles all `Ready`s without marking them as persisted.
-    pub fn turn(&mut self) {
+    pub fn iterate(&mut self) {
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             self.sent.extend(ready.take_messages());
@@ -91,10 +91,10 @@ impl InMemoryMember {
 
     /// Persists all `Ready`s, including those that persisting causes.
     pub fn persist_all(&mut self) {
-        self.turn();
+        self.iterate();
         while !self.unpersisted.is_empty() {
             self.persist();
-            self.turn();
+            self.iterate();
         }
     }
 

@@ -114,7 +114,7 @@ pub fn validation(input: &[u8]) {
                 let _ = member.receive(message);
             }
         }
-        member.turn();
+        member.iterate();
         if member.sent.len() > 64 {
             member.sent.clear();
         }

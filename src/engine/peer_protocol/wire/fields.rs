@@ -2,6 +2,7 @@
 
 use super::WireError;
 use bytes::{Buf, Bytes};
+use ringd_base::varint::take_varint;
 
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
@@ -91,18 +92,10 @@ impl ProtobufFieldReader {
 }
 
 fn read_varint(bytes: &mut Bytes) -> Result<u64, WireError> {
-    let mut number = 0u64;
-    for (position, &byte) in bytes.iter().take(10).enumerate() {
-        if position == 9 && byte > 1 {
-            return Err(WireError::Malformed("varint overflows 64 bits"));
-        }
-        number |= u64::from(byte & 0x7f) << (7 * position);
-        if byte < 0x80 {
-            bytes.advance(position + 1);
-            return Ok(number);
-        }
-    }
-    Err(WireError::Malformed("truncated varint"))
+    let mut rest = &bytes[..];
+    let number = take_varint(&mut rest).ok_or(WireError::Malformed("truncated or overlong varint"))?;
+    bytes.advance(bytes.len() - rest.len());
+    Ok(number)
 }
 
 /// A buffer or byte counter for protobuf output. Both get the same calls, so computed lengths match the output.

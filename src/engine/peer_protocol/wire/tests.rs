@@ -115,7 +115,7 @@ fn packed_repeated_fields_are_decoded() {
 #[test]
 fn malformed_input_returns_specific_errors() {
     let cases: [(&[u8], WireError); 10] = [
-        (&[0x08], WireError::Malformed("truncated varint")),
+        (&[0x08], WireError::Malformed("truncated or overlong varint")),
         (&[0x3a, 5, 0], WireError::Malformed("field is longer than its message")),
         (&[0x00, 0], WireError::Malformed("field number out of range")),
         (&[0x0b], WireError::Malformed("unsupported wire type")),
@@ -126,7 +126,7 @@ fn malformed_input_returns_specific_errors() {
         (&[0x4d, 0, 0, 0, 0], WireError::FieldType("snapshot")),
         (
             &[0x20, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02],
-            WireError::Malformed("varint overflows 64 bits"),
+            WireError::Malformed("truncated or overlong varint"),
         ),
     ];
     for (bytes, error) in cases {

@@ -29,7 +29,7 @@ struct EchoServerCounters {
     started: AtomicUsize,
     cancelled: AtomicUsize,
     gone: AtomicUsize,
-    turns: AtomicUsize,
+    iterations: AtomicUsize,
     endless_bytes: AtomicUsize,
     max_buffered: AtomicUsize,
     requests_held: AtomicUsize,
@@ -161,11 +161,11 @@ impl RequestHandler for EchoHandler {
         spawn(http1::count_body(stream, connection));
     }
 
-    fn turn_end(&mut self, net: &mut Net) {
+    fn iteration_end(&mut self, net: &mut Net) {
         for exchange in self.exchanges.drain(..) {
             net.respond(exchange, 200, &[], b"later").unwrap();
         }
-        self.seen.turns.fetch_add(1, Ordering::Relaxed);
+        self.seen.iterations.fetch_add(1, Ordering::Relaxed);
         for (call, message) in self.later.drain(..) {
             net.reply(call, message.len(), |out| out.extend_from_slice(&message))
                 .unwrap();
@@ -373,7 +373,7 @@ fn paused_connection_is_not_read_until_resumed() {
 }
 
 #[test]
-fn unary_calls_complete_immediately_or_at_turn_end() {
+fn unary_calls_complete_immediately_or_at_iteration_end() {
     let server = EchoServer::start(options());
     with_client(&server, |mut client| async move {
         for path in ["/echo/Unary", "/echo/Later"] {
@@ -395,7 +395,7 @@ fn unary_calls_complete_immediately_or_at_turn_end() {
 
 /// A batch of calls that arrives in one read needs few sends for its responses.
 #[test]
-fn responses_of_a_turn_are_batched() {
+fn responses_of_an_iteration_are_batched() {
     const CALLS: usize = 200;
     let server = EchoServer::start(options());
     with_client(&server, |mut client| async move {

@@ -23,7 +23,7 @@ impl RequestHandler for CrossThreadRelay {
     fn half_closed(&mut self, _: &mut Net, _: Call, _: u64) {}
     fn cancelled(&mut self, _: &mut Net, _: Call, _: u64) {}
     fn writable(&mut self, _: &mut Net, _: Call, _: u64) {}
-    fn turn_end(&mut self, _: &mut Net) {
+    fn iteration_end(&mut self, _: &mut Net) {
         self.requests.ring();
     }
     fn shutting_down(&mut self, _: &mut Net) {}

@@ -1,6 +1,6 @@
 //! The single-threaded async executor of each serve core: tasks, timers and I/O.
 //!
-//! Each loop iteration ("turn") runs the runnable tasks, then enters the kernel once for all the I/O that they
+//! Each loop iteration runs the runnable tasks, then enters the kernel once for all the I/O that they
 //! requested. If nothing is runnable, the thread sleeps in that same system call. While it is awake it needs no
 //! wakeups: it checks its doorbells in every iteration, and senders make a system call only during a sleep.
 
@@ -9,7 +9,7 @@ use super::operations::IoOperationTable;
 use super::tasks::{AsyncTaskTable, TaskRunQueueKind};
 use super::timers::Timers;
 use crate::limits::SERVE_ROUNDS;
-use crate::limits::flow::{LONG_TASK_PART, TURN_INPUT_TIME};
+use crate::limits::flow::{ITERATION_INPUT_TIME, LONG_TASK_PART};
 use crate::reactor::activity::ThreadActivity;
 use crate::reactor::{Doorbell, start};
 use ringd_flow::{BackgroundBudget, Flow};
@@ -81,7 +81,7 @@ impl AsyncTaskExecutor {
         EXECUTOR.set(Some(self));
         with(|core| {
             while !ended.get() {
-                core.turn();
+                core.iterate();
             }
             // Dropping a task cancels its operations and timers, so the executor must still exist.
             core.tasks.clear();
@@ -107,8 +107,8 @@ impl AsyncTaskExecutor {
         self.deferred.borrow_mut().push(task.clone());
     }
 
-    fn turn(&self) {
-        self.activity.turns.add(1);
+    fn iterate(&self) {
+        self.activity.iterations.add(1);
         self.poll_mailboxes();
         self.deferred.borrow_mut().drain(..).for_each(Waker::wake);
         self.run_due();
@@ -152,7 +152,7 @@ impl AsyncTaskExecutor {
         let long_tasks_wait = self.tasks.due(TaskRunQueueKind::Long) > 0;
         let began = Instant::now();
         let mut now = began;
-        while self.tasks.due(TaskRunQueueKind::Input) > 0 && now < began + TURN_INPUT_TIME {
+        while self.tasks.due(TaskRunQueueKind::Input) > 0 && now < began + ITERATION_INPUT_TIME {
             now = self.tasks.run_next(TaskRunQueueKind::Input, now);
         }
         for _ in 0..SERVE_ROUNDS {
@@ -168,7 +168,7 @@ impl AsyncTaskExecutor {
     /// Runs slices of long tasks while they have credit, or one if nothing else is runnable. They earn credit in
     /// proportion to the time that the other tasks `took`, so long iterations do not starve short slices.
     fn run_long(&self, took: Duration, mut now: Instant) {
-        let mut credit = (self.credit.get() + took / LONG_TASK_PART).min(2 * TURN_INPUT_TIME);
+        let mut credit = (self.credit.get() + took / LONG_TASK_PART).min(2 * ITERATION_INPUT_TIME);
         let mut is_due = !self.has_short_work() || !credit.is_zero();
         while is_due {
             let slice_began = now;

@@ -121,11 +121,11 @@ pub async fn yield_now() {
 }
 
 /// Yields until the executor has polled for I/O and has run the tasks that the poll woke.
-pub async fn next_turn() {
-    let began = executor::with(|core| core.activity.turns.get());
+pub async fn next_iteration() {
+    let began = executor::with(|core| core.activity.iterations.get());
     poll_fn(|context| {
         executor::with(|core| {
-            if core.activity.turns.get() != began {
+            if core.activity.iterations.get() != began {
                 return Poll::Ready(());
             }
             core.defer(context.waker());

@@ -53,7 +53,7 @@ with_each_driver!(
     tls_transfers_all_data_in_both_directions,
     data_sent_with_the_handshake_is_received,
     tasks_are_scheduled_not_run_at_once,
-    next_turn_polls_sockets_without_sleeping,
+    next_iteration_polls_sockets_without_sleeping,
     pending_tasks_are_dropped_when_the_core_exits,
     more_waits_than_the_ring_has_entries,
     blocking_calls_keep_their_order,
@@ -199,7 +199,7 @@ fn background_tasks_do_not_starve_foreground_tasks(driver: IoBackendKind) {
 }
 
 fn long_iterations_do_not_starve_short_background_slices(driver: IoBackendKind) {
-    const TURNS: usize = 10;
+    const ITERATIONS: usize = 10;
     let slices = on_core(driver, move || async move {
         let slices = Rc::new(std::cell::Cell::new(0));
         let counter = slices.clone();
@@ -209,14 +209,14 @@ fn long_iterations_do_not_starve_short_background_slices(driver: IoBackendKind) 
                 yield_now().await;
             }
         });
-        for _ in 0..TURNS {
+        for _ in 0..ITERATIONS {
             let began = Instant::now();
             while began.elapsed() < Duration::from_millis(4) {}
-            next_turn().await;
+            next_iteration().await;
         }
         slices.get()
     });
-    assert!(slices > 3 * TURNS, "{slices}");
+    assert!(slices > 3 * ITERATIONS, "{slices}");
 }
 
 /// Round robin would give the flow with one task a hundredth of the time of the flow with a hundred.
@@ -248,7 +248,7 @@ fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
                 }
             }
             while used[1].get() < Duration::from_millis(400) {
-                next_turn().await;
+                next_iteration().await;
             }
             [used[0].get(), used[1].get()]
         });
@@ -350,12 +350,12 @@ fn mailbox_task_is_not_polled_until_its_doorbell_rings(driver: IoBackendKind) {
         });
         for _ in 0..5 {
             sleep(Duration::from_millis(1)).await;
-            next_turn().await;
+            next_iteration().await;
         }
         log.borrow_mut().push("rung");
         // The thread is awake, so no eventfd is signalled.
         doorbell.ring();
-        next_turn().await;
+        next_iteration().await;
         log.take()
     });
     assert_eq!(log, ["polled", "rung", "woken"]);
@@ -558,7 +558,7 @@ fn continuous_reads_do_not_livelock_the_core(driver: IoBackendKind) {
     });
 }
 
-fn next_turn_polls_sockets_without_sleeping(driver: IoBackendKind) {
+fn next_iteration_polls_sockets_without_sleeping(driver: IoBackendKind) {
     let received = on_core(driver, || async {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
@@ -567,10 +567,10 @@ fn next_turn_polls_sockets_without_sleeping(driver: IoBackendKind) {
         spawn(async move { drop(kept.replace(stream.receive().await.ok())) });
         // If each event loop iteration slept until the next timer, these yields would take minutes.
         for _ in 0..1000 {
-            next_turn().await;
+            next_iteration().await;
         }
         theirs.write_all(b"get").unwrap();
-        next_turn().await;
+        next_iteration().await;
         received.take()
     });
     assert_eq!(received.as_deref(), Some(&b"get"[..]));

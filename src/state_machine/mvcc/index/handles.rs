@@ -16,7 +16,7 @@ use std::marker::PhantomData;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
-/// One published state of the index: the B+tree root, and the store view published with it.
+/// One published state of the index: the B+tree root, and the view published with it.
 struct PublishedKeyIndex<V> {
     root: *mut IndexTreeNode,
     /// Main revision of the newest change under this tree root. The keys' revision lists may hold newer ones by now.
@@ -68,7 +68,7 @@ pub struct PinnedIndex<'i, V> {
 }
 
 impl<V> PinnedIndex<'_, V> {
-    /// The store view that was published with this state of the index.
+    /// The view that was published with this state of the index.
     pub fn view(&self) -> &V {
         &self.published().view
     }
@@ -211,7 +211,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.free(INDEX_FREE_PIECES.max(2 * retired));
     }
 
-    /// Drops the store views that readers have released and frees some of their index memory, as
+    /// Drops the views that readers have released and frees some of their index memory, as
     /// [`IndexWriter::publish`] does. Call it periodically while nothing is published, since old views also pin disk
     /// pages. Returns whether more is ready to be freed, not counting what readers still hold.
     pub fn collect(&mut self) -> bool {

@@ -17,7 +17,7 @@ use loom::sync::Arc;
 struct LoomIndexState {
     entry: Entry,
     last_main: i64,
-    /// Stands in for the store view. Overwritten on drop, so that loom detects a later read.
+    /// Stands in for the view. Overwritten on drop, so that loom detects a later read.
     view: Slot<i64>,
 }
 

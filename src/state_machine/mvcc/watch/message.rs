@@ -6,8 +6,9 @@
 
 use crate::limits::{WATCH_SHARED_BYTES_MIN, WATCH_SHARED_FACTOR};
 use bytes::{BufMut, Bytes, BytesMut};
+use ringd_base::varint::{put_varint, varint_length};
 use ringd_proto::etcdserverpb::ResponseHeader;
-use ringd_proto::wire::{EncodedResponseHeader, put_varint, varint_length};
+use ringd_proto::wire::EncodedResponseHeader;
 use std::ops::Range;
 
 const EVENTS_TAG: u8 = 11 << 3 | 2;

@@ -95,7 +95,7 @@ pub trait WatchResponseSink {
     fn resume(&mut self, _stream: StreamId) {}
 }
 
-/// The page cache, index and compact revision, which watch delivery needs in addition to the store view.
+/// The page cache, index and compact revision, which watch delivery needs in addition to the view.
 pub trait EventHistorySources {
     /// The calling thread's page cache.
     fn cache(&mut self) -> &mut PageCache;
@@ -103,7 +103,7 @@ pub trait EventHistorySources {
     /// The recorded failure of a page that could not be loaded or was corrupt.
     fn corruption(&self, address: &PageAddress) -> Option<Corrupt>;
 
-    /// The compact revision that is published now, which may be newer than the store view.
+    /// The compact revision that is published now, which may be newer than the view.
     fn compact_revision(&self) -> i64;
 
     /// The oldest main revision that can still be read. It is below the compact revision while a compaction is held

@@ -17,7 +17,7 @@ use super::revision::Revision;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
 use block::{EventBlockWriter, WindowBlock};
 use bytes::Bytes;
-use ringd_proto::wire::varint_length;
+use ringd_base::varint::varint_length;
 use ringd_storage::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
 use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all, prefetch_bytes};
 use std::collections::VecDeque;

@@ -143,14 +143,14 @@ impl Member {
         })
     }
 
-    /// Serves a range request from the published store view, bypassing the log.
+    /// Serves a range request from the published view, bypassing the log.
     pub fn range(&self, request: &RangeRequest) -> Result<pb::RangeResponse, StateError> {
         let run = RangeEvaluator::new(request, self.readable())?;
         self.assert_streaming_matches(&run);
         Ok(self.run(run))
     }
 
-    /// A read-only transaction on the published store view.
+    /// A read-only transaction on the published view.
     pub fn read_txn(&self, request: &TxnRequest) -> Result<pb::TxnResponse, StateError> {
         let pinned = self.state.index().pin();
         let needed = needed_by_txn(request, &pinned, self.view.revision);

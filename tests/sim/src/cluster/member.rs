@@ -488,7 +488,7 @@ impl Member {
         let completed = completions
             .into_iter()
             .try_for_each(|completion| core.completed(completion));
-        let (busy, end) = match completed.and_then(|()| core.turn(&mut self.disk, now)) {
+        let (busy, end) = match completed.and_then(|()| core.iterate(&mut self.disk, now)) {
             Ok(busy) => (busy, None),
             Err(end) => (false, Some(end)),
         };

@@ -191,7 +191,7 @@ impl SimulationRun {
         let now = self.now();
         let last_index = core.last_index();
         self.storage.turn(core);
-        let turned = core.turn(&mut self.disk, now);
+        let turned = core.iterate(&mut self.disk, now);
         self.note_own_disarm(core, last_index);
         let busy = match turned {
             Ok(busy) => busy,

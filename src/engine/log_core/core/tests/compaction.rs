@@ -6,8 +6,8 @@ use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_INTERVAL};
 const KEYS: usize = 5000;
 
 /// A member whose page file has `versions` versions of each key.
-fn with_history(versions: usize) -> RaftLoopHarness {
-    let mut harness = RaftLoopHarness::new(boot());
+fn with_history(versions: usize) -> LogCoreHarness {
+    let mut harness = LogCoreHarness::new(boot());
     for first in (0..versions * KEYS).step_by(100) {
         let puts = (first..first + 100).map(|key| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
@@ -30,7 +30,7 @@ fn with_history(versions: usize) -> RaftLoopHarness {
 }
 
 /// Proposes a request without waiting for it.
-fn propose(harness: &mut RaftLoopHarness, request: InternalRaftRequest) {
+fn propose(harness: &mut LogCoreHarness, request: InternalRaftRequest) {
     harness.next_token += 1;
     let request = Request::Propose {
         token: harness.next_token,
@@ -44,7 +44,7 @@ fn propose(harness: &mut RaftLoopHarness, request: InternalRaftRequest) {
     harness.core.handle(0, request, harness.now);
 }
 
-fn compaction(harness: &RaftLoopHarness) -> InternalRaftRequest {
+fn compaction(harness: &LogCoreHarness) -> InternalRaftRequest {
     let compaction = Some(CompactionRequest {
         revision: harness.core.state().readable().revision,
         physical: false,
@@ -55,19 +55,19 @@ fn compaction(harness: &RaftLoopHarness) -> InternalRaftRequest {
     }
 }
 
-fn turn(harness: &mut RaftLoopHarness) {
+fn iterate(harness: &mut LogCoreHarness) {
     let mut completions = Vec::new();
-    harness.core.turn(&mut harness.disk, harness.now).unwrap();
+    harness.core.iterate(&mut harness.disk, harness.now).unwrap();
     harness.disk.poll(&mut completions);
     (completions.into_iter()).for_each(|completion| harness.core.completed(completion).unwrap());
 }
 
-fn pass(harness: &mut RaftLoopHarness, time: Duration) {
+fn pass(harness: &mut LogCoreHarness, time: Duration) {
     harness.now += time;
     harness.settle();
 }
 
-fn propose_put(harness: &mut RaftLoopHarness) {
+fn propose_put(harness: &mut LogCoreHarness) {
     let put = Some(PutRequest {
         key: "new".into(),
         ..Default::default()
@@ -101,14 +101,13 @@ fn removal_pauses_only_on_a_busy_member() {
 fn deletions_are_spread_over_checkpoints_and_resume_after_a_restart() {
     let versions = 3 * CHECKPOINT_DELETES_MAX / KEYS;
     let mut harness = with_history(versions);
-    let stored =
-        |harness: &mut RaftLoopHarness| harness.core.pages().check(&mut harness.disk).unwrap().records as usize;
+    let stored = |harness: &mut LogCoreHarness| harness.core.pages().check(&mut harness.disk).unwrap().records as usize;
     let request = compaction(&harness);
     harness.apply(request);
     harness.now += CHECKPOINT_INTERVAL;
     let generation = harness.core.pages().root().generation();
     while harness.core.pages().root().generation() == generation || !harness.core.pages().is_idle() {
-        turn(&mut harness);
+        iterate(&mut harness);
     }
     assert_eq!(stored(&mut harness), versions * KEYS - CHECKPOINT_DELETES_MAX);
     let mut harness = harness.restart(boot());

@@ -15,8 +15,8 @@ fn small() -> BootOptions {
 }
 
 /// A member whose page file has short holes with compacted secrets in them, and large values at its end.
-fn fragmented() -> RaftLoopHarness<FaultyDisk> {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), small());
+fn fragmented() -> LogCoreHarness<FaultyDisk> {
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), small());
     for number in 0..100 {
         harness.put(&format!("kept/{number}"), &vec![1; [1000, 40_000][number % 2]]);
         harness.put(&format!("gone/{number}"), &SECRET.repeat([30, 1400][number % 2]));
@@ -51,7 +51,7 @@ fn fragmented() -> RaftLoopHarness<FaultyDisk> {
     harness
 }
 
-fn has_secret(harness: &mut RaftLoopHarness<FaultyDisk>) -> bool {
+fn has_secret(harness: &mut LogCoreHarness<FaultyDisk>) -> bool {
     let mut bytes = vec![0; 64 << 20];
     let contents = harness.disk.durable_contents(harness.core.pages().path()).unwrap();
     let length = contents.read(0, &mut bytes);
@@ -59,9 +59,9 @@ fn has_secret(harness: &mut RaftLoopHarness<FaultyDisk>) -> bool {
 }
 
 /// Runs one loop iteration. Returns true if it finished the defragmentation.
-fn turn(harness: &mut RaftLoopHarness<FaultyDisk>) -> bool {
+fn iterate(harness: &mut LogCoreHarness<FaultyDisk>) -> bool {
     harness.now += Duration::from_millis(1);
-    harness.core.turn(&mut harness.disk, harness.now).unwrap();
+    harness.core.iterate(&mut harness.disk, harness.now).unwrap();
     harness.core.state().index().wait_for_guards();
     let mut completions = Vec::new();
     harness.disk.poll(&mut completions);
@@ -98,7 +98,7 @@ fn defragmentation_and_checkpoints_take_turns_under_constant_writes() {
             flow: None,
         };
         harness.core.handle(0, propose, harness.now);
-        turn(&mut harness)
+        iterate(&mut harness)
     });
     assert!(is_finished && !has_secret(&mut harness));
     assert!(harness.core.pages().root().fields().revision > stored + 100);
@@ -108,7 +108,7 @@ fn defragmentation_and_checkpoints_take_turns_under_constant_writes() {
 fn defragmentation_works_on_a_full_disk() {
     let mut harness = fragmented();
     harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
-    assert!((0..100_000).any(|_| turn(&mut harness)) && !has_secret(&mut harness));
+    assert!((0..100_000).any(|_| iterate(&mut harness)) && !has_secret(&mut harness));
     let (size, in_use) = (harness.core.pages().size(), harness.core.pages().size_in_use());
     assert!(size <= in_use + in_use / 10, "{size} bytes for {in_use}");
 }
@@ -138,7 +138,7 @@ fn defragmentation_fails_while_checkpoints_keep_failing_and_can_be_repeated() {
     harness
         .core
         .handle(0, Request::Defragment { token: TOKEN }, harness.now);
-    assert!((0..100_000).any(|_| turn(&mut harness)) && !has_secret(&mut harness));
+    assert!((0..100_000).any(|_| iterate(&mut harness)) && !has_secret(&mut harness));
 }
 
 #[test]
@@ -146,9 +146,9 @@ fn shutdown_does_not_wait_for_a_defragmentation() {
     let mut harness = fragmented();
     let generation = harness.core.pages().root().generation();
     while harness.core.pages().root().generation() < generation + 4 {
-        assert!(!turn(&mut harness));
+        assert!(!iterate(&mut harness));
     }
     while !harness.core.finish_shutdown() {
-        assert!(!turn(&mut harness));
+        assert!(!iterate(&mut harness));
     }
 }

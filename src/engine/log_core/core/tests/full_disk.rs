@@ -42,8 +42,8 @@ fn page_file_fault(errno: i32) -> DiskFaultRule {
     }
 }
 
-fn stored() -> RaftLoopHarness<FaultyDisk> {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), tight());
+fn stored() -> LogCoreHarness<FaultyDisk> {
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), tight());
     for number in 0..KEYS {
         harness.put(&key(number), b"value");
     }
@@ -131,7 +131,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
 
 #[test]
 fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
-    let small_put = |harness: &mut RaftLoopHarness<FaultyDisk>| {
+    let small_put = |harness: &mut LogCoreHarness<FaultyDisk>| {
         let put = Some(PutRequest {
             key: "small".into(),
             ..Default::default()

@@ -32,7 +32,7 @@ struct KeyDeletionPattern {
 }
 
 struct FullDiskMember {
-    harness: RaftLoopHarness<FaultyDisk>,
+    harness: LogCoreHarness<FaultyDisk>,
     /// The acknowledged keys that are never deleted.
     kept: Vec<String>,
     deleted: Vec<String>,
@@ -49,7 +49,7 @@ fn put_request(key: &str, value_bytes: usize) -> PutRequest {
 impl FullDiskMember {
     /// A member whose disk has `free_bytes` left, beyond its reserve and its next WAL segment.
     fn new(layout: KeyDeletionPattern, free_bytes: usize) -> FullDiskMember {
-        let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), options());
+        let mut harness = LogCoreHarness::start(FaultyDisk::new(1), options());
         let record_bytes = layout.key_bytes + layout.value_bytes;
         let key = |number: usize| {
             let is_kept = number % (layout.run + layout.gap) < layout.run;
@@ -131,20 +131,20 @@ impl FullDiskMember {
         (0..ticks).for_each(|_| self.harness.pass(TICK));
     }
 
-    /// Kills the member `turns` loop iterations into whatever is due next, and restarts it.
-    fn crash_after(mut self, turns: u64) -> FullDiskMember {
+    /// Kills the member `iterations` loop iterations into whatever is due next, and restarts it.
+    fn crash_after(mut self, iterations: u64) -> FullDiskMember {
         let (harness, mut completions) = (&mut self.harness, Vec::new());
-        for _ in 0..turns {
+        for _ in 0..iterations {
             harness.disk.poll(&mut completions);
             let is_idle = completions.is_empty();
             for completion in completions.drain(..) {
                 harness.core.completed(completion).unwrap();
             }
-            if !harness.core.turn(&mut harness.disk, harness.now).unwrap() && is_idle {
+            if !harness.core.iterate(&mut harness.disk, harness.now).unwrap() && is_idle {
                 harness.now += TICK;
             }
         }
-        harness.disk.kill(turns);
+        harness.disk.kill(iterations);
         self.harness = self.harness.restart(options());
         self
     }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn leases_expire_through_the_log() {
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     let grant = LeaseGrantRequest { ttl: 5, id: 77 };
     harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
@@ -53,7 +53,7 @@ fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
         },
         ..boot()
     };
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     let grant = LeaseGrantRequest { id: 5, ttl: 1000 };
     harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
@@ -61,7 +61,7 @@ fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
     });
     harness.now = Duration::from_secs(301);
     harness.settle();
-    let left = |harness: &RaftLoopHarness| {
+    let left = |harness: &LogCoreHarness| {
         let lease = harness.core.state().lessor().time_to_live(5, false, harness.now);
         lease.expect("the lease").remaining_s.expect("a leader knows")
     };

@@ -7,7 +7,7 @@ use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
 
 #[test]
 fn fallback_from_a_torn_meta_page_is_logged() {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(6), frugal());
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(6), frugal());
     put_all(&mut harness, 0..100);
     let logs = [0, 1].map(|slot| {
         logged(|| {
@@ -34,6 +34,6 @@ fn file_system_without_hole_punching_is_logged_once() {
             errno: libc::EOPNOTSUPP,
         });
     }
-    let log = logged(|| put_all(&mut RaftLoopHarness::start(disk, frugal()), 0..300));
+    let log = logged(|| put_all(&mut LogCoreHarness::start(disk, frugal()), 0..300));
     assert_eq!(log.matches("disabling space release").count(), 1, "{log}");
 }

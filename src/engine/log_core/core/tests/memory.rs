@@ -16,7 +16,7 @@ fn put(key: &str, value: usize) -> InternalRaftRequest {
     }
 }
 
-fn propose(harness: &mut RaftLoopHarness, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
+fn propose(harness: &mut LogCoreHarness, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
     let payload = request.encode_to_vec().into();
     let request = Request::Propose {
         token,
@@ -42,7 +42,7 @@ fn applied(replies: &[Reply]) -> usize {
 fn apply_waits_when_too_much_is_not_stored() {
     let mut boot = boot();
     (boot.options.memory.checkpoint_at, boot.options.memory.unstored_max) = (1 << 30, 10_000);
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     for token in 1..=9 {
         propose(&mut harness, token, &put(&format!("key {token}"), 4000), 1);
     }
@@ -70,9 +70,9 @@ fn apply_waits_when_too_much_is_not_stored() {
 /// The commit latency metric must reflect the disk, not the size of the checkpoint.
 #[test]
 fn a_commit_is_as_slow_as_its_last_write() {
-    let turn = Duration::from_millis(10);
+    let iteration = Duration::from_millis(10);
     for slow in [false, true] {
-        let mut harness = RaftLoopHarness::new(boot());
+        let mut harness = LogCoreHarness::new(boot());
         for key in 0..300 {
             harness.put(&format!("key {key}"), &[b'v'; 100_000]);
         }
@@ -80,10 +80,10 @@ fn a_commit_is_as_slow_as_its_last_write() {
         let began = harness.now;
         let mut completions = Vec::new();
         while harness.core.counters.commits.buckets().count == 0 {
-            harness.core.turn(&mut harness.disk, harness.now).unwrap();
+            harness.core.iterate(&mut harness.disk, harness.now).unwrap();
             harness.now += match slow && harness.core.pages().is_committing() {
-                true => 30 * turn,
-                false => turn,
+                true => 30 * iteration,
+                false => iteration,
             };
             harness.disk.poll(&mut completions);
             for completion in completions.drain(..) {
@@ -91,7 +91,7 @@ fn a_commit_is_as_slow_as_its_last_write() {
             }
         }
         let (whole, commit) = (harness.now - began, harness.core.counters.commits.buckets().sum);
-        assert!(whole > 30 * turn, "{whole:?}");
+        assert!(whole > 30 * iteration, "{whole:?}");
         assert_eq!(commit, if slow { 0.3 } else { 0.01 }, "of {whole:?}");
     }
 }
@@ -99,9 +99,9 @@ fn a_commit_is_as_slow_as_its_last_write() {
 /// An early checkpoint happens once per request.
 #[test]
 fn requested_checkpoint_stores_changes_early() {
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     harness.settle();
-    let stored = |harness: &RaftLoopHarness| harness.core.pages().root().fields().revision;
+    let stored = |harness: &LogCoreHarness| harness.core.pages().root().fields().revision;
     harness.put("key", b"value");
     harness.settle();
     assert_eq!(stored(&harness), 0);
@@ -149,7 +149,7 @@ fn ignore_value_puts_count_their_record_size() {
         (memory.checkpoint_at, memory.unstored_max) = (checkpoint_at, 10_000);
         boot
     };
-    let mut harness = RaftLoopHarness::new(small(1 << 30));
+    let mut harness = LogCoreHarness::new(small(1 << 30));
     harness.put("key", &[b'v'; VALUE]);
     harness.now += CHECKPOINT_INTERVAL;
     harness.settle();
@@ -176,14 +176,14 @@ fn ignore_value_puts_count_their_record_size() {
 fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     const VALUE: usize = 1 << 20;
     const KEYS: usize = 24;
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     let key = |number: usize| format!("key{number:02}");
     for number in 0..KEYS {
         harness.apply(put(&key(number), VALUE));
     }
     harness.now += CHECKPOINT_INTERVAL;
     harness.settle();
-    let appended = |harness: &RaftLoopHarness| harness.core.state().window().appended_bytes();
+    let appended = |harness: &LogCoreHarness| harness.core.state().window().appended_bytes();
     let begun = appended(&harness);
     let request = keep_all((0..KEYS).map(key));
     assert!(request.encoded_len() < 1000);
@@ -192,11 +192,11 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     let mut replied = 0;
     while replied == 0 {
         let before = appended(&harness);
-        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         let written = appended(&harness) - before;
         assert!(
             written <= APPLY_SLICE_BYTES + 2 * VALUE as u64,
-            "{written} bytes in one turn"
+            "{written} bytes in one iteration"
         );
         let unstored = harness.core.checkpoints.unstored_bytes();
         assert!(unstored >= appended(&harness) - begun, "{unstored} bytes are counted");
@@ -214,7 +214,7 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
 #[test]
 fn ignore_value_puts_are_batched_by_record_size() {
     const VALUE: usize = 1 << 20;
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     harness.put("key", &vec![b'v'; VALUE]);
     harness.now += CHECKPOINT_INTERVAL;
     harness.settle();
@@ -228,11 +228,11 @@ fn ignore_value_puts_are_batched_by_record_size() {
     let (mut completions, mut replied) = (Vec::new(), 0);
     while replied < 20 {
         let before = harness.core.state().window().appended_bytes();
-        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         let written = harness.core.state().window().appended_bytes() - before;
         assert!(
             written <= APPLY_SLICE_BYTES + 2 * VALUE as u64,
-            "{written} bytes in one turn"
+            "{written} bytes in one iteration"
         );
         let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
         replied += applied(&replies);
@@ -248,7 +248,7 @@ fn ignore_value_puts_are_batched_by_record_size() {
 fn ignore_value_puts_count_toward_the_quota() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(8 << 20);
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     harness.put("key", &vec![b'v'; 1 << 20]);
     let mut taken = 0;
     let refused = |reply: &Reply| {
@@ -278,7 +278,7 @@ fn ignore_value_puts_count_toward_the_quota() {
 fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
     let mut boot = boot();
     boot.options.memory.index_max = 30_000;
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     let mut added = 0;
     let refused = loop {
         propose(
@@ -322,7 +322,7 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
 fn pending_proposals_are_bounded_but_one_is_always_accepted() {
     let mut boot = boot();
     boot.options.memory.pending_max = 1000;
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     for token in 1..=3 {
         propose(
             &mut harness,
@@ -353,7 +353,7 @@ fn a_compare_of_all_values_holds_none_of_them() {
     const VALUE: usize = 100_000;
     let mut boot = boot();
     boot.options.memory.window = 1;
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     for key in 0..KEYS {
         harness.apply(put(&format!("key{key:03}"), VALUE));
     }
@@ -449,7 +449,7 @@ fn records_for_a_compare_are_read_in_batches() {
     for (cache, batch) in [(8 << 20, LOADER_READS as usize..=LOADER_READS as usize), (1, 1..=1)] {
         let mut boot = boot();
         (boot.options.memory.window, boot.options.memory.cache) = (1, cache);
-        let mut harness = RaftLoopHarness::start(ReadCountingDisk::default(), boot);
+        let mut harness = LogCoreHarness::start(ReadCountingDisk::default(), boot);
         for key in 0..KEYS {
             harness.apply(put(&format!("key{key:03}"), VALUE));
         }

@@ -109,7 +109,7 @@ fn member(id: u64) -> Member {
 }
 
 /// One member's log core, with its disk and its clock.
-struct RaftLoopHarness<D = MemoryDisk> {
+struct LogCoreHarness<D = MemoryDisk> {
     core: LogCore,
     disk: D,
     now: Duration,
@@ -118,16 +118,16 @@ struct RaftLoopHarness<D = MemoryDisk> {
     is_stalled: bool,
 }
 
-impl RaftLoopHarness {
-    fn new(boot: BootOptions) -> RaftLoopHarness {
-        RaftLoopHarness::start(MemoryDisk::new(), boot)
+impl LogCoreHarness {
+    fn new(boot: BootOptions) -> LogCoreHarness {
+        LogCoreHarness::start(MemoryDisk::new(), boot)
     }
 }
 
-impl<D: Disk> RaftLoopHarness<D> {
-    fn start(mut disk: D, boot: BootOptions) -> RaftLoopHarness<D> {
+impl<D: Disk> LogCoreHarness<D> {
+    fn start(mut disk: D, boot: BootOptions) -> LogCoreHarness<D> {
         let core = start(&mut disk, boot, || Duration::ZERO).unwrap();
-        RaftLoopHarness {
+        LogCoreHarness {
             core,
             disk,
             now: Duration::ZERO,
@@ -136,8 +136,8 @@ impl<D: Disk> RaftLoopHarness<D> {
         }
     }
 
-    fn restart(self, boot: BootOptions) -> RaftLoopHarness<D> {
-        RaftLoopHarness::start(self.disk, boot)
+    fn restart(self, boot: BootOptions) -> LogCoreHarness<D> {
+        LogCoreHarness::start(self.disk, boot)
     }
 
     /// Runs the loop until it is idle, without advancing time. Returns the replies.
@@ -146,7 +146,7 @@ impl<D: Disk> RaftLoopHarness<D> {
         let mut replies = Vec::new();
         let mut completions = Vec::new();
         loop {
-            let busy = self.core.turn(&mut self.disk, self.now).unwrap();
+            let busy = self.core.iterate(&mut self.disk, self.now).unwrap();
             // Wait for the key index's epoch guards: one held by another test's thread could keep the previous
             // checkpoint's pages from being reused for any length of this test's simulated time.
             let newest = self.core.pages().root().generation();
@@ -219,7 +219,7 @@ impl<D: Disk> RaftLoopHarness<D> {
 
 #[test]
 fn puts_are_applied_published_and_survive_a_restart() {
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     assert_eq!(harness.put("a", b"1"), 2);
     assert_eq!(harness.put("b", b"2"), 3);
     assert_eq!(harness.put("a", b"3"), 4);
@@ -235,7 +235,7 @@ fn puts_are_applied_published_and_survive_a_restart() {
 /// value that is only in the page store.
 #[test]
 fn checkpointed_state_survives_a_restart() {
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     let value = vec![b'v'; 100_000];
     for round in 0..600 {
         harness.put(&format!("key{}", round % 50), &value);
@@ -283,7 +283,7 @@ fn checkpointed_state_survives_a_restart() {
 
 #[test]
 fn compaction_removes_history_from_window_and_page_store() {
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     for round in 0..200 {
         harness.put(&format!("key{}", round % 10), b"value");
     }
@@ -317,7 +317,7 @@ fn compaction_removes_history_from_window_and_page_store() {
 /// A checkpoint that becomes durable while an entry is partly applied must not publish half of that entry.
 #[test]
 fn checkpoint_commits_during_a_large_entry() {
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     for transaction in 0..100 {
         let puts = (0..100).map(|key| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
@@ -339,7 +339,7 @@ fn checkpoint_commits_during_a_large_entry() {
     let mut completions = Vec::new();
     let mut steps = 0;
     while harness.core.checkpoints.store().root().generation() == 1 {
-        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         if steps == CHECKPOINT_STEPS_AHEAD {
             let delete_range = Some(DeleteRangeRequest {
                 key: "0".into(),
@@ -393,7 +393,7 @@ fn checkpoint_commits_during_a_large_entry() {
 fn a_full_quota_raises_nospace_and_refuses_writes() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(1);
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     let put = PutRequest {
         key: "k".into(),
         ..Default::default()
@@ -489,7 +489,7 @@ fn overwrite(disk: &mut impl Disk, file: ringd_base::io::disk::FileId, bytes: &[
 #[test]
 fn guard_file_is_written_and_etcd_directories_are_untouched() {
     let guard = "/data/member/snap/db";
-    let mut harness = RaftLoopHarness::new(boot());
+    let mut harness = LogCoreHarness::new(boot());
     harness.put("a", b"1");
     assert!(
         files(&harness.disk)
@@ -502,7 +502,7 @@ fn guard_file_is_written_and_etcd_directories_are_untouched() {
     let mut harness = harness.restart(boot());
     assert!(files(&harness.disk).iter().any(|(name, _)| name == guard));
     harness.settle();
-    let RaftLoopHarness { core, mut disk, .. } = harness;
+    let LogCoreHarness { core, mut disk, .. } = harness;
     drop(core);
     for path in ["/data/member/snap/db.ringd", guard] {
         if path == guard {
@@ -528,12 +528,12 @@ fn guard_file_is_written_and_etcd_directories_are_untouched() {
 fn leader_runs_auto_compaction() {
     let mut options = boot();
     options.options.auto_compaction = AutoCompaction::Revision(2);
-    let mut harness = RaftLoopHarness::new(options);
+    let mut harness = LogCoreHarness::new(options);
     harness.settle();
     for value in 0..10u8 {
         harness.put("a", &[value]);
     }
-    let compacted = |harness: &RaftLoopHarness| harness.core.state().readable().compact_revision;
+    let compacted = |harness: &LogCoreHarness| harness.core.state().readable().compact_revision;
     assert_eq!(compacted(&harness), -1);
     harness.now = Duration::from_secs(301);
     harness.settle();

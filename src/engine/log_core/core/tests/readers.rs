@@ -9,17 +9,17 @@ use ringd_state_machine::state::outcome::{RangeOutcome, TxnOperationOutcome};
 const VERSIONS: i64 = 10;
 
 /// A test member with several versions of one key, and its registry of the revisions being read.
-fn harness_with_history() -> (RaftLoopHarness, ActiveReadRevisions) {
+fn harness_with_history() -> (LogCoreHarness, ActiveReadRevisions) {
     let boot = boot();
     let readers = boot.readers.clone();
-    let mut harness = RaftLoopHarness::new(boot);
+    let mut harness = LogCoreHarness::new(boot);
     for version in 0..VERSIONS {
         assert_eq!(harness.put("key", b"value"), 2 + version);
     }
     (harness, readers)
 }
 
-impl RaftLoopHarness {
+impl LogCoreHarness {
     /// Proposes a request without waiting for the reply.
     fn propose(&mut self, request: &InternalRaftRequest) -> u64 {
         self.next_token += 1;

@@ -20,7 +20,7 @@ pub(super) fn frugal() -> BootOptions {
 }
 
 /// Puts 4000-byte values one at a time, leaving time for checkpoints.
-pub(super) fn put_all(harness: &mut RaftLoopHarness<FaultyDisk>, numbers: Range<i64>) {
+pub(super) fn put_all(harness: &mut LogCoreHarness<FaultyDisk>, numbers: Range<i64>) {
     for number in numbers {
         harness.now += Duration::from_millis(20);
         harness.settle();
@@ -39,7 +39,7 @@ pub(super) fn tear_meta(disk: &mut FaultyDisk, slot: usize) {
 }
 
 /// Starts after a power loss that tore the newer meta page, and checks that no put is lost.
-fn fall_back(harness: &RaftLoopHarness<FaultyDisk>, puts: i64) {
+fn fall_back(harness: &LogCoreHarness<FaultyDisk>, puts: i64) {
     let newest = harness.core.pages().root().generation();
     let mut started = [0, 1].into_iter().filter_map(|slot| {
         let mut disk = harness.disk.after_power_cut(slot as u64);
@@ -60,7 +60,7 @@ fn fall_back(harness: &RaftLoopHarness<FaultyDisk>, puts: i64) {
 
 #[test]
 fn rule_6_wal_reaches_back_to_the_older_meta_page() {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(6), frugal());
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(6), frugal());
     put_all(&mut harness, 0..PUTS);
     assert!(
         harness.disk.volume().resolve(Path::new(FIRST_SEGMENT)).is_err(),
@@ -77,7 +77,7 @@ fn rule_6_wal_reaches_back_to_the_older_meta_page() {
 #[test]
 fn rule_8_reader_that_pins_too_much_space_is_expired() {
     for (pin_bytes_max, ended) in [(1 << 20, true), (u64::MAX, false)] {
-        let mut harness = RaftLoopHarness::start(FaultyDisk::new(8), frugal());
+        let mut harness = LogCoreHarness::start(FaultyDisk::new(8), frugal());
         harness.core.checkpoints.pin_bytes_max = pin_bytes_max;
         put_all(&mut harness, 0..PUTS);
         let held = harness.core.state().index().clone().pin().view().clone();

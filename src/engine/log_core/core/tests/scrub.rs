@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 const PAGE_FILE: &str = "/data/member/snap/db.ringd";
 
-type Harness = RaftLoopHarness<FaultyDisk>;
+type Harness = LogCoreHarness<FaultyDisk>;
 
 fn options() -> BootOptions {
     let mut boot = boot();
@@ -89,7 +89,7 @@ fn segments(harness: &Harness) -> Vec<PathBuf> {
 
 /// A member with several WAL segments, whose last writes are in no checkpoint.
 fn filled(boot: BootOptions) -> Harness {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
     for number in 0..100 {
         harness.put(&format!("key {number}"), &vec![number; 600 * usize::from(number)]);
         if number % 30 == 0 {
@@ -123,7 +123,7 @@ fn assert_survives_a_power_cut(mut harness: Harness, boot: BootOptions) {
 fn pass_finds_a_flipped_bit_in_exactly_the_live_pages() {
     let mut boot = options();
     boot.pages.compression = pages::CompressionOptions::enabled(true);
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
     let mut random = SeededRng::new(1);
     let shared = Vec::from_iter((0..1500).map(|_| random.bits() as u8)).repeat(2);
     for number in 0..150 {
@@ -157,7 +157,7 @@ fn pass_finds_a_flipped_bit_in_exactly_the_live_pages() {
 fn rule_42_reused_pages_and_released_segments_are_no_findings() {
     let mut boot = options();
     boot.replica.wal.max_wals = 1;
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
     let mut random = SeededRng::new(1);
     let (mut changed_pages, mut removed_segments) = (0, 0);
     for _ in 0..40 {
@@ -271,7 +271,7 @@ fn rule_43_segment_stays_until_both_meta_pages_have_its_entries() {
     (harness.core).handle(0, Request::Rewrite(corruption.clone()), harness.now);
     let mut completions = Vec::new();
     while harness.core.pages().root().generation() == generation {
-        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         harness.disk.poll(&mut completions);
         (completions.drain(..)).for_each(|completion| harness.core.completed(completion).unwrap());
     }
@@ -312,7 +312,7 @@ fn corrupt_meta_pages_and_free_lists_are_rewritten() {
 
 #[test]
 fn rule_42_recycled_segment_is_no_finding() {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), options());
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), options());
     checkpoint(&mut harness);
     harness.disk.add_fault(DiskFaultRule {
         operation: "allocate",

@@ -27,7 +27,7 @@ fn small() -> BootOptions {
     boot
 }
 
-impl RaftLoopHarness<FaultyDisk> {
+impl LogCoreHarness<FaultyDisk> {
     pub(super) fn request(
         &mut self,
         request: InternalRaftRequest,
@@ -171,7 +171,7 @@ impl RaftLoopHarness<FaultyDisk> {
 
 /// Fills the disk, checks that everything but writes still works, and frees space by deleting and compacting. Returns
 /// the first refused key and the reported shortage.
-fn fill_and_recover(harness: &mut RaftLoopHarness<FaultyDisk>) -> (usize, String) {
+fn fill_and_recover(harness: &mut LogCoreHarness<FaultyDisk>) -> (usize, String) {
     let grant = LeaseGrantRequest { ttl: 100, id: 5 };
     harness.apply(InternalRaftRequest {
         lease_grant: Some(grant),
@@ -215,7 +215,7 @@ fn fill_and_recover(harness: &mut RaftLoopHarness<FaultyDisk>) -> (usize, String
 fn full_disk_refuses_writes_until_a_compaction_frees_space() {
     let mut disk = FaultyDisk::new(1);
     disk.set_capacity(None);
-    let mut harness = RaftLoopHarness::start(disk, small());
+    let mut harness = LogCoreHarness::start(disk, small());
     // Let both WAL segments and the page file's reserve be allocated.
     harness.pass(Duration::from_secs(100));
     harness.pass(Duration::from_secs(100));
@@ -246,17 +246,17 @@ fn full_disk_refuses_writes_until_a_compaction_frees_space() {
 fn page_file_at_its_limit_refuses_writes_until_a_compaction_frees_space() {
     let mut boot = small();
     boot.pages.limit_bytes = 8 << 20;
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(2), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(2), boot);
     let (_, shortage) = fill_and_recover(&mut harness);
     assert!(shortage.contains("the page file has reached its limit"), "{shortage}");
     assert!(harness.core.pages().size() <= 8 << 20);
 }
 
 /// Exhausts the quota, which raises the alarm.
-fn full_by_quota() -> (RaftLoopHarness<FaultyDisk>, usize) {
+fn full_by_quota() -> (LogCoreHarness<FaultyDisk>, usize) {
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(4), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
     let full_at = harness.fill(0);
     let bytes = (full_at * VALUE_BYTES) as u64;
     assert!(
@@ -317,7 +317,7 @@ fn nospace_is_disarmed_when_space_is_available_again() {
     }
     let mut boot = small();
     boot.options.quota_bytes = Some(QUOTA_BYTES);
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(4), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
     let by_hand = crate::log_core::storage::space::alarm(AlarmType::Nospace, 7);
     harness
         .request(by_hand, 0)
@@ -331,8 +331,8 @@ fn nospace_is_disarmed_when_space_is_available_again() {
 const UNCOMPRESSED_KEYS: usize = 6000;
 
 /// Restarts a member with compression on a page file of format 1. `quota` computes the quota from the file's size.
-fn upgraded(value: fn(usize) -> Vec<u8>, quota: fn(u64) -> Option<u64>) -> RaftLoopHarness<FaultyDisk> {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(4), small());
+fn upgraded(value: fn(usize) -> Vec<u8>, quota: fn(u64) -> Option<u64>) -> LogCoreHarness<FaultyDisk> {
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(4), small());
     for key in 0..UNCOMPRESSED_KEYS {
         harness.try_put_value(key, value(key)).expect("no quota");
     }
@@ -402,8 +402,8 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
 
 /// A test member whose keys are only in the page store and have old revisions to compact. These are so few that a
 /// compaction reads their records instead of walking the index.
-fn stored() -> RaftLoopHarness<FaultyDisk> {
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(3), small());
+fn stored() -> LogCoreHarness<FaultyDisk> {
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(3), small());
     for key in 0..12 {
         harness.try_put(key % 3).expect("there is space");
     }
@@ -446,12 +446,12 @@ fn compaction_of_a_corrupt_page_raises_the_alarm_and_is_not_fatal() {
 }
 
 /// A member whose WAL keeps some segments for lagging followers.
-fn with_spare_segments() -> RaftLoopHarness<FaultyDisk> {
+fn with_spare_segments() -> LogCoreHarness<FaultyDisk> {
     const KEPT: usize = 4;
     let mut boot = small();
     (boot.replica.wal.segment_bytes, boot.replica.wal.max_wals) = (256 << 10, KEPT);
     boot.options.memory.checkpoint_at = 64 << 20;
-    let mut harness = RaftLoopHarness::start(FaultyDisk::new(1), boot);
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
     for key in 0..800 {
         harness.pass(Duration::from_millis(20));
         harness.try_put(key).unwrap();

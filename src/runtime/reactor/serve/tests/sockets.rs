@@ -69,13 +69,13 @@ pub(super) fn a_backlog_is_read_in_one_iteration(driver: IoBackendKind) {
     on_core(driver, || async {
         let (stream, mut peer) = pair();
         peer.write_all(&[1; BACKLOG]).unwrap();
-        let turn = || executor::with(|core| core.activity.turns.get());
+        let iteration = || executor::with(|core| core.activity.iterations.get());
         let mut received = stream.receive().await.unwrap().len();
-        let first = turn();
+        let first = iteration();
         while received < BACKLOG {
             received += stream.receive().await.unwrap().len();
         }
-        assert_eq!(turn(), first);
+        assert_eq!(iteration(), first);
     });
 }
 

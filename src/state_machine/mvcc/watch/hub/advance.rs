@@ -42,7 +42,7 @@ impl<H: EventHistorySources, S> EventDeliveryContext<'_, H, S> {
 }
 
 impl WatchHub {
-    /// Does a bounded amount of event delivery. Each call's store view must be at least as new as the previous one.
+    /// Does a bounded amount of event delivery. Each call's view must be at least as new as the previous one.
     pub fn advance<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         view: &View,
@@ -68,7 +68,7 @@ impl WatchHub {
         context.outcome
     }
 
-    /// Sends new events to the synced watches. Returns whether they have reached the store view's revision.
+    /// Sends new events to the synced watches. Returns whether they have reached the view's revision.
     fn advance_synced<H: EventHistorySources, S: WatchResponseSink>(
         &mut self,
         context: &mut EventDeliveryContext<'_, H, S>,

@@ -426,7 +426,7 @@ fn a_new_watch_does_not_inherit_from_a_canceled_one() {
     assert_eq!(setup.settle().iter().map(|one| one.watch_id).collect::<Vec<_>>(), [20]);
 }
 
-/// A compaction that is newer than the store view invalidates the records read meanwhile.
+/// A compaction that is newer than the view invalidates the records read meanwhile.
 #[test]
 fn concurrent_compaction_discards_the_batch() {
     let mut setup = WatchHubFixture::new();

@@ -37,7 +37,7 @@ fn compaction(revision: i64) -> InternalRaftRequest {
 }
 
 /// The value of the newest record in a member's event window.
-fn newest_value(harness: &RaftLoopHarness) -> Vec<u8> {
+fn newest_value(harness: &LogCoreHarness) -> Vec<u8> {
     let window = harness.core.state().window().view();
     window.get(window.last()).unwrap().fields().value.to_vec()
 }
@@ -50,8 +50,8 @@ fn alone() -> BootOptions {
 }
 
 /// A single member with `keys` keys that are only on disk, from revision 2 on.
-fn with_stored_keys(keys: u64) -> RaftLoopHarness {
-    let mut harness = RaftLoopHarness::new(alone());
+fn with_stored_keys(keys: u64) -> LogCoreHarness {
+    let mut harness = LogCoreHarness::new(alone());
     for key in 0..keys {
         harness.put(&format!("key{key}"), &letters(key, LENGTH));
     }
@@ -66,7 +66,7 @@ impl Cluster {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         assert_eq!(cluster.elect(), 1);
         (1..=3).for_each(|id| cluster.advertise(id, ValueDeltas::Auto));
-        let uses = |harness: &RaftLoopHarness| harness.core.uses(ClusterFeature::Deltas);
+        let uses = |harness: &LogCoreHarness| harness.core.uses(ClusterFeature::Deltas);
         cluster.wait("the feature is on", |cluster| cluster.up.values().all(uses));
         let value = letters(0, LENGTH);
         cluster.request(1, |token| Request::Propose {
@@ -142,7 +142,7 @@ fn bases_on_disk_are_read_together_and_again_in_a_replay_after_their_compaction(
     }
     let (mut read_rounds, mut completions) = (0, Vec::new());
     while harness.core.counters.delta_entries < 40 {
-        harness.core.turn(&mut harness.disk, harness.now).unwrap();
+        harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         read_rounds += u32::from(harness.core.loader.is_reading());
         harness.disk.poll(&mut completions);
         (completions.drain(..)).for_each(|completion| harness.core.completed(completion).unwrap());
@@ -166,7 +166,7 @@ fn rule_45_member_with_another_base_stops_before_the_write() {
         .find_map(|_| {
             harness.disk.poll(&mut completions);
             (completions.drain(..)).for_each(|completion| harness.core.completed(completion).unwrap());
-            harness.core.turn(&mut harness.disk, harness.now).err()
+            harness.core.iterate(&mut harness.disk, harness.now).err()
         })
         .unwrap();
     assert!(error.to_string().contains("differs from that of the member"), "{error}");

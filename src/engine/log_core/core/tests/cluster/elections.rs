@@ -41,8 +41,8 @@ fn next_member_by_id_is_elected_as_soon_as_others_may_vote() {
 fn first_election_is_early_once_two_peers_are_connected() {
     let mut boot = boot_of(1, &[1, 2, 3]);
     boot.initial_tick_advance = ELECTION - 1;
-    let mut harness = RaftLoopHarness::new(boot);
-    let asks_for_votes = |harness: &mut RaftLoopHarness, ticks: usize| {
+    let mut harness = LogCoreHarness::new(boot);
+    let asks_for_votes = |harness: &mut LogCoreHarness, ticks: usize| {
         (0..ticks).any(|_| {
             harness.now += TICK;
             harness.settle();

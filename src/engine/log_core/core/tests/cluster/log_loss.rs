@@ -37,7 +37,7 @@ fn deliver(cluster: &mut Cluster, message: RaftMessage, wait: Duration) -> Resul
     harness.now += wait;
     let message = TransportEvent::Message(Box::new(message));
     harness.core.handle_peer(message, harness.now);
-    harness.core.turn(&mut harness.disk, harness.now).map(|_| ())
+    harness.core.iterate(&mut harness.disk, harness.now).map(|_| ())
 }
 
 /// Delivers `message` once more than the detection threshold.

@@ -210,24 +210,24 @@ fn removed_member_exits() {
         "the member applied its removal"
     );
     harness.now += Duration::from_secs(60);
-    harness.core.turn(&mut harness.disk, harness.now).unwrap();
+    harness.core.iterate(&mut harness.disk, harness.now).unwrap();
     // The removed member keeps running until a peer confirms its removal: that peer may still need its vote.
     harness
         .core
         .handle_peer(TransportEvent::Removed { by: leader }, harness.now);
-    let error = harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
+    let error = harness.core.iterate(&mut harness.disk, harness.now).unwrap_err();
     assert!(error.to_string().contains("removed from the cluster"), "{error}");
 }
 
 /// Two of the peers that a removed member knows may have been replaced while it was down.
 #[test]
 fn removed_member_exits_after_a_delay_if_one_peer_confirms() {
-    let mut harness = RaftLoopHarness::new(boot_of(4, &[1, 2, 3, 4]));
+    let mut harness = LogCoreHarness::new(boot_of(4, &[1, 2, 3, 4]));
     harness.core.handle_peer(TransportEvent::Removed { by: 1 }, harness.now);
     harness.now += Duration::from_secs(59);
-    harness.core.turn(&mut harness.disk, harness.now).unwrap();
+    harness.core.iterate(&mut harness.disk, harness.now).unwrap();
     harness.now += Duration::from_secs(1);
-    harness.core.turn(&mut harness.disk, harness.now).unwrap_err();
+    harness.core.iterate(&mut harness.disk, harness.now).unwrap_err();
 }
 
 /// A commit index is normally written only with the next entry, and here none follows.

@@ -35,7 +35,7 @@ fn boot_of(id: u64, initial_members: &[u64]) -> BootOptions {
 
 /// Members by ID; a stopped member has only its disk.
 struct Cluster {
-    up: BTreeMap<u64, RaftLoopHarness>,
+    up: BTreeMap<u64, LogCoreHarness>,
     down: BTreeMap<u64, MemoryDisk>,
     initial_members: Vec<u64>,
     /// The `--max-learners` of members started from now on.
@@ -84,7 +84,7 @@ impl Cluster {
         };
         let mut boot = boot_of(id, initial_members);
         boot.options.learners_max = self.learners_max;
-        let mut harness = RaftLoopHarness::start(disk, boot);
+        let mut harness = LogCoreHarness::start(disk, boot);
         harness.now = now;
         // Lower IDs campaign sooner, so each election has one winner.
         harness.core.set_election_timeout(10 + (2 * id as usize).min(9));
@@ -93,11 +93,11 @@ impl Cluster {
 
     /// Restarts the log core of a member that has installed a snapshot, keeping its pending requests.
     fn restart_after_install(&mut self, id: u64) {
-        let RaftLoopHarness { core, disk, now, .. } = self.up.remove(&id).unwrap();
+        let LogCoreHarness { core, disk, now, .. } = self.up.remove(&id).unwrap();
         let left = core.into_handoff();
         let mut boot = boot_of(id, &self.initial_members);
         boot.prepare_restart(false);
-        let mut harness = RaftLoopHarness::start(disk, boot);
+        let mut harness = LogCoreHarness::start(disk, boot);
         harness.now = now;
         harness.core.inherit(left);
         self.up.insert(id, harness);

@@ -18,7 +18,7 @@ fn snap(name: &str) -> PathBuf {
 }
 
 /// Exports the checkpoint `root` as an etcd database.
-fn export(leader: &mut RaftLoopHarness, root: Root) -> Vec<u8> {
+fn export(leader: &mut LogCoreHarness, root: Root) -> Vec<u8> {
     let file = leader.core.pages().file();
     let (mut export, mut cache) = (EtcdDbExporter::new(root, Default::default()), PageCache::new(1 << 20));
     let mut bytes = Vec::new();
@@ -208,7 +208,7 @@ fn install_snapshot(cluster: &mut Cluster, leader: u64) {
         TransportEvent::SnapshotStaged(SnapshotStagingResult::Staged),
         follower.now,
     );
-    let end = follower.core.turn(&mut follower.disk, follower.now);
+    let end = follower.core.iterate(&mut follower.disk, follower.now);
     assert!(matches!(end, Err(FatalError::Installed)), "{end:?}");
 }
 
@@ -462,14 +462,14 @@ fn failed_snapshot_rename_keeps_the_old_state_and_an_uncertain_one_is_fatal() {
         follower
             .core
             .handle_peer(TransportEvent::SnapshotStaged(no), follower.now);
-        follower.core.turn(&mut follower.disk, follower.now).unwrap();
+        follower.core.iterate(&mut follower.disk, follower.now).unwrap();
         follower.now += TICK;
     }
     let unknown = SnapshotStagingResult::Uncertain("the sync failed".to_string());
     follower
         .core
         .handle_peer(TransportEvent::SnapshotStaged(unknown), follower.now);
-    let end = follower.core.turn(&mut follower.disk, follower.now);
+    let end = follower.core.iterate(&mut follower.disk, follower.now);
     assert!(matches!(end, Err(FatalError::HalfInstalled(_))), "{end:?}");
 }
 
