@@ -5,7 +5,7 @@
 //!
 //! The services are functions over `ApiCore` outside this module, which reaches them only through [`RequestHandlers`].
 //! Hot calls borrow `ApiCore` directly and need no task. The others are `async` functions of a [`Context`] and a
-//! request.
+//! request, and the context hands them the parts that they ask for. State that only one service uses is that service's.
 
 mod access;
 pub(super) mod call;
@@ -216,8 +216,6 @@ pub struct ApiCore {
     /// An empty transaction whose allocations the next one reuses.
     pub(super) spare_txn: TxnRequest,
     deltas: DeltaEncoder,
-    /// The epoch and the number of the last batch of a replicator that this serve core has proposed.
-    pub(super) last_standby_batch: (u64, u64),
     pub(super) peers: PeerLink,
 }
 
@@ -257,7 +255,6 @@ impl ApiCore {
             compaction_hasher: None,
             spare_txn: TxnRequest::default(),
             deltas: DeltaEncoder::default(),
-            last_standby_batch: (0, 0),
             log: LogClient::new(requests, &settings, number),
             peers: PeerLink::new(settings.local.clone()),
             metrics,

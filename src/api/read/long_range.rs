@@ -175,8 +175,7 @@ async fn send_stream(
         head.extend_from_slice(&first);
         let length = 1 + varint_length(response as u64) + response;
         let mut output = ResponsePartWriter::begin(cx, length)?;
-        cx.connections
-            .with(|core, _| core.calls.count_streamed(cx.caller, Method::RangeStream, length));
+        cx.count_streamed(Method::RangeStream, length);
         output.put(&head).await?;
         output.put_rows(&mut walk, rows).await?;
         output.end(&tail).await?;

@@ -43,7 +43,7 @@ async fn change(
     request: InternalRaftRequest,
     log: impl FnOnce(&str),
 ) -> Result<Option<ResponseHeader>, Status> {
-    let user = cx.connections.with(|core, _| core.auth(cx.caller).logged_name());
+    let user = cx.auth(|auth| auth.logged_name());
     let (header, _) = propose(cx, request).await?;
     log(&user);
     Ok(header)
@@ -54,15 +54,12 @@ async fn run_password_job<T: Send + 'static>(
     cx: &Context,
     compute: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let deadline = Instant::now() + cx.connections.with(|core, _| core.settings.request_timeout);
-    if !cx
-        .connections
-        .with(|core, _| core.authenticator.try_start_password_job())
-    {
+    let deadline = Instant::now() + cx.settings(|settings| settings.request_timeout);
+    if !cx.authenticator(|authenticator| authenticator.try_start_password_job()) {
         return Err(error::dropped(RequestDropReason::TooManyRequests));
     }
     let computed = serve::run_heavy(move || (Instant::now() < deadline).then(compute)).await;
-    cx.connections.with(|core, _| core.authenticator.finish_password_job());
+    cx.authenticator(|authenticator| authenticator.finish_password_job());
     computed.ok_or_else(error::timed_out)
 }
 
@@ -72,7 +69,7 @@ async fn hash(cx: &Context, password: String) -> Result<String, Status> {
         cx.confirm_permission().await?;
         cx.authorize(Permission::Root)?;
     }
-    let passwords = cx.connections.with(|core, _| core.authenticator.passwords());
+    let passwords = cx.authenticator(|authenticator| authenticator.passwords());
     let hash = run_password_job(cx, move || passwords.hash(&password)).await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
 }
@@ -128,7 +125,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             .account()
             .and_then(|account| account.password.clone());
         let (passwords, given) = (
-            cx.connections.with(|core, _| core.authenticator.passwords()),
+            cx.authenticator(|authenticator| authenticator.passwords()),
             password.clone(),
         );
         if !run_password_job(cx, move || passwords.verify(&given, hash.as_deref())).await? {
@@ -136,7 +133,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             tracing::warn!(user = name, error, "invalid authentication was requested");
             return Err(error::auth(AuthError::AuthFailed));
         }
-        let signed = cx.connections.with(|core, _| core.authenticator.jwt());
+        let signed = cx.authenticator(|authenticator| authenticator.jwt());
         let letters = (0..TOKEN_LETTERS).map(|_| LETTERS[rand::random_range(0..LETTERS.len())] as char);
         let request = InternalAuthenticateRequest {
             name: name.clone(),

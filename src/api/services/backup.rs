@@ -104,9 +104,7 @@ struct Backup {
 impl Backup {
     /// Sends the database file from where the last turn ended. Returns `Continue` if it gave way before the end.
     async fn send_during(&mut self, cx: &Context, mut turn: ScanTurn) -> Result<ControlFlow<()>, TaskExit> {
-        let cache_bytes = cx
-            .connections
-            .with(|core, _| core.settings.read_memory.backup_cache_bytes());
+        let cache_bytes = cx.settings(|settings| settings.read_memory.backup_cache_bytes());
         let export = EtcdDbExporter::new(self.root.clone(), self.removed.clone());
         let mut source = SnapshotSender::new(export, self.file.clone(), cache_bytes, API_SNAPSHOT_BYTES_PER_SECOND);
         let part_bytes = if cx.caller.is_in_process() {
@@ -152,8 +150,7 @@ impl Backup {
         };
         let length = response.encoded_len();
         cx.send(|net, caller| caller.send_message(net, length, |out| response.encode_raw(out)))?;
-        cx.connections
-            .with(|core, _| core.calls.count_streamed(cx.caller, Method::Snapshot, length));
+        cx.count_streamed(Method::Snapshot, length);
         Ok(())
     }
 }

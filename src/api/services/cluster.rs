@@ -101,7 +101,7 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
     let request = rpc::ChangeMembers { id, change, reachable };
     let mut result = cx.change_members(request.clone()).await?;
     if let (Err(MemberChangeError::NotLeader), Some(id)) = (&result, promoted) {
-        let token = cx.connections.with(|core, _| core.auth(cx.caller).token());
+        let token = cx.auth(|auth| auth.token());
         result = ForwardedRequest::begin(&cx.connections)?
             .promote(&request, id, token)
             .await?;

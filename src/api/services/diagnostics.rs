@@ -153,7 +153,7 @@ pub(super) async fn load(cx: &Context, request: LoadRequest) -> Result<LoadRespo
         .sort_by_key(|watch| Reverse(watch.revisions_behind));
     total.lagging_watches.truncate(LOAD_WATCHES_MAX);
     let status = cx.query(rpc::Status {}).await?;
-    let metrics = cx.connections.with(|core, _| core.settings.metrics.clone());
+    let metrics = cx.settings(|settings| settings.metrics.clone());
     Ok(LoadResponse {
         header: Some(cx.header()),
         duration_ms: request.duration_ms,
@@ -185,7 +185,7 @@ async fn measure(cx: &Context, request: &LoadRequest) -> Result<Vec<Arc<LoadRepo
         )));
     }
     let mut reports = Vec::new();
-    for core in cx.connections.with(|core, _| core.settings.measurements.clone()).iter() {
+    for core in cx.settings(|settings| settings.measurements.clone()).iter() {
         let report = Arc::new(LoadReport::new());
         let request = LoadMeasurementRequest {
             duration,

@@ -74,7 +74,7 @@ pub(super) async fn time_to_live(
 
 /// Fails unless the caller may read the keys of the lease, or of all leases if `id` is `None`.
 async fn authorize_read(cx: &Context, id: Option<i64>) -> Result<(), Status> {
-    let user = cx.connections.with(|core, _| core.auth(cx.caller).user_to_check())?;
+    let user = cx.auth(|auth| auth.user_to_check())?;
     let Some(user) = user else { return Ok(()) };
     let writes = false;
     let permitted = cx.query(rpc::CheckLease { user, id, writes }).await?;

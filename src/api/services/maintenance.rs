@@ -52,9 +52,7 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
         Some(lacks) => errors.push(format!("this learner is out of space: {}", lacks.cause())),
         None => errors.extend(status.memory.limits.index_overflow(status.memory.index_charged)),
     }
-    let (version, db_size_quota) = cx
-        .connections
-        .with(|core, _| (core.settings.version.to_string(), core.settings.quota_reported));
+    let (version, db_size_quota) = cx.settings(|settings| (settings.version.to_string(), settings.quota_reported));
     Ok(StatusResponse {
         header: Some(cx.header()),
         version,

@@ -15,7 +15,13 @@ use ringd_rpc::grpc::Status;
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_state_machine::state::standby::{self, StandbyError};
+use std::cell::Cell;
 use std::time::Instant;
+
+thread_local! {
+    /// The epoch and the number of the last batch of a replicator that this serve core has proposed.
+    static LAST_BATCH: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
+}
 
 /// A linearizable read of the log core's report.
 async fn report(cx: &Context, with_accounts: bool) -> Result<StandbyReport, Status> {
@@ -25,7 +31,7 @@ async fn report(cx: &Context, with_accounts: bool) -> Result<StandbyReport, Stat
 
 pub(super) async fn status(cx: &Context, _: StandbyStatusRequest) -> Result<StandbyStatusResponse, Status> {
     let report = report(cx, false).await?;
-    let max_request_bytes = cx.connections.with(|core, _| core.settings.max_request_bytes);
+    let max_request_bytes = cx.settings(|settings| settings.max_request_bytes);
     let fitting = max_request_bytes.saturating_sub(STANDBY_BATCH_OVERHEAD_BYTES);
     Ok(StandbyStatusResponse {
         header: Some(cx.header()),
@@ -64,11 +70,10 @@ pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Resul
 pub(super) async fn append(cx: &Context, request: StandbyAppendRequest) -> Result<StandbyAppendResponse, Status> {
     cx.confirm_permission().await?;
     let (previous, started_at) = ((request.epoch, request.sequence.wrapping_sub(1)), Instant::now());
-    let is_next = || cx.connections.with(|core, _| core.last_standby_batch == previous);
-    while request.is_pipelined && !is_next() && started_at.elapsed() < STANDBY_ORDER_WAIT {
+    while request.is_pipelined && LAST_BATCH.get() != previous && started_at.elapsed() < STANDBY_ORDER_WAIT {
         serve::sleep(STANDBY_ORDER_POLL).await;
     }
-    (cx.connections).with(|core, _| core.last_standby_batch = (request.epoch, request.sequence));
+    LAST_BATCH.set((request.epoch, request.sequence));
     let quota_bytes = request.changes.len();
     let (header, _) = cx
         .propose_confirmed(standby::append_entry(request), quota_bytes)

@@ -51,14 +51,14 @@ impl<'a> LockWaitQueue<'a> {
         LockWaitQueue {
             cx,
             client: cx.client(),
-            user: cx.connections.with(|core, _| core.auth(cx.caller).user_name()),
+            user: cx.auth(|auth| auth.user_name()),
             name,
         }
     }
 
     /// Makes a nested, in-process gRPC call with the caller's identity.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, Status> {
-        let is_stopping = || self.cx.connections.with(|core, _| core.is_stopping());
+        let is_stopping = || self.cx.is_stopping();
         match self.client.unary(method.path(), request).await {
             // A stop also shows as a change of leader or a timeout.
             Err(status) if status.code == Code::Unavailable && is_stopping() => Err(error::stopped()),

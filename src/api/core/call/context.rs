@@ -9,7 +9,9 @@
 
 use super::caller::Caller;
 use crate::api::core::ApiCore;
+use crate::api::core::ApiServerSettings;
 use crate::api::core::access::authn::request_header_for;
+use crate::api::core::access::authn::{Authenticator, CallAuth};
 use crate::api::core::access::confirm::confirm_permission;
 use crate::api::core::log::propose::{ProposalTicket, Proposer, confirm_holding, propose};
 use crate::api::core::log::submit::{long_query, query, read_index};
@@ -22,7 +24,6 @@ use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemory
 use crate::api::read::records::{KeyValueReadError, PageReader, Records};
 use crate::api::read::scan_queue::ScanPermit;
 use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES};
-use crate::peers::transport::counters::TransportMetrics;
 use bytes::Bytes;
 use prost::Message;
 use ringd_engine::limits::PIN_AGE_MAX;
@@ -319,8 +320,7 @@ impl Context {
 
     /// Checks `permission` against the newest view.
     pub(in crate::api) fn authorize(&self, permission: Permission) -> Result<(), Status> {
-        self.connections
-            .with(|core, _| core.auth(self.caller).authorize(permission))
+        self.auth(|auth| auth.authorize(permission))
     }
 
     /// Checks the permission of the call's method against the cluster's current users and roles (safety rule 31).
@@ -440,8 +440,26 @@ impl Context {
         self.connections.with(|core, _| core.header())
     }
 
-    pub(in crate::api) fn transport_metrics(&self) -> Arc<TransportMetrics> {
-        self.connections.with(|core, _| core.settings.peers.clone())
+    pub(in crate::api) fn settings<T>(&self, read: impl FnOnce(&ApiServerSettings) -> T) -> T {
+        self.connections.with(|core, _| read(&core.settings))
+    }
+
+    /// The caller's authentication and authorization.
+    pub(in crate::api) fn auth<T>(&self, read: impl FnOnce(CallAuth<'_>) -> T) -> T {
+        self.connections.with(|core, _| read(core.auth(self.caller)))
+    }
+
+    pub(in crate::api) fn authenticator<T>(&self, act: impl FnOnce(&mut Authenticator) -> T) -> T {
+        self.connections.with(|core, _| act(&mut core.authenticator))
+    }
+
+    pub(in crate::api) fn is_stopping(&self) -> bool {
+        self.connections.with(|core, _| core.is_stopping())
+    }
+
+    /// Counts a message of the response stream in the metrics.
+    pub(in crate::api) fn count_streamed(&self, method: Method, length: usize) {
+        (self.connections).with(|core, _| core.calls.count_streamed(self.caller, method, length));
     }
 
     /// The current users and roles, even if a raft snapshot has replaced the store that the task reads.

@@ -69,7 +69,7 @@ impl RequestMessages {
         let (has_part, is_last) = connections.with(|core, net| {
             let (part, is_last) = net.take_body(open.exchange, open.splitter.text.len());
             let complete = open.splitter.push(&part, is_last);
-            let parsed = messages(core, open.method, open.schema, &complete)?;
+            let parsed = messages(&core.settings, open.method, open.schema, &complete)?;
             self.parsed.extend(parsed.into_iter().map(Bytes::from));
             // The same limit as for a whole body.
             let max = 2 * (core.settings.max_request_bytes + GRPC_OVERHEAD_BYTES);

@@ -1,6 +1,6 @@
 //! The JSON gateway: `POST /v3/…`, compatible with etcd's grpc-gateway.
 //!
-//! A request becomes a [local call](ringd_runtime::net::InProcessGrpcCall), whose [response](responder) is converted to JSON as
+//! A request becomes a `InProcessGrpcCall`, whose [response](responder) is converted to JSON as
 //! it arrives.
 
 mod body;
@@ -9,7 +9,7 @@ mod routes;
 mod websocket;
 
 use super::response::{AllowedOrigin, Response, respond};
-use crate::api::core::ApiCore;
+use crate::api::core::{ApiCore, ApiServerSettings};
 use crate::api::error;
 use crate::api::method::Method;
 use body::{OpenBody, RequestMessages};
@@ -41,7 +41,7 @@ pub(super) fn handle(
     if websocket::is_upgrade(request) {
         return websocket::handle(core, net, (exchange, allowed_origin), request, path);
     }
-    let parsed = parse(core, request, path, body);
+    let parsed = parse(&core.settings, request, path, body);
     let readable = net.body_readable(exchange);
     let connections = core.connections().ok_or_else(error::stopped);
     match parsed.and_then(|parsed| Ok((parsed, connections?))) {
@@ -94,20 +94,25 @@ fn schemas(method: Method) -> Result<(&'static Schema, &'static Schema), Status>
 }
 
 /// Converts a JSON body to protobuf messages.
-fn messages(core: &ApiCore, method: Method, schema: &'static Schema, text: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
+fn messages(
+    settings: &ApiServerSettings,
+    method: Method,
+    schema: &'static Schema,
+    text: &[u8],
+) -> Result<Vec<Vec<u8>>, Status> {
     let messages = match method.streams_requests() {
         true => json::all_to_protobuf(schema, text),
         false => json::to_protobuf(schema, text).map(|message| vec![message]),
     };
     let messages = messages.map_err(|error| invalid(error.to_string()))?;
-    let max = core.settings.max_request_bytes + GRPC_OVERHEAD_BYTES;
+    let max = settings.max_request_bytes + GRPC_OVERHEAD_BYTES;
     match messages.iter().find(|message| message.len() > max) {
         Some(long) => Err(Status::message_too_long(long.len(), max)),
         None => Ok(messages),
     }
 }
 
-fn parse(core: &ApiCore, request: &Request, path: &str, body: &[u8]) -> Result<GatewayRequest, Status> {
+fn parse(settings: &ApiServerSettings, request: &Request, path: &str, body: &[u8]) -> Result<GatewayRequest, Status> {
     let method = method(path)?;
     if request.method != "POST" {
         return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
@@ -120,7 +125,7 @@ fn parse(core: &ApiCore, request: &Request, path: &str, body: &[u8]) -> Result<G
     let (schema, response) = schemas(method)?;
     Ok(GatewayRequest {
         method,
-        messages: messages(core, method, schema, body)?,
+        messages: messages(settings, method, schema, body)?,
         request: schema,
         response,
         metadata: metadata(request),

@@ -222,7 +222,7 @@ impl UpgradedConnection {
                     }
                     let read = self
                         .connections
-                        .with(|core, _| messages(core, method, request_schema, &text));
+                        .with(|core, _| messages(&core.settings, method, request_schema, &text));
                     waiting.extend(read?.into_iter().map(Bytes::from));
                     // Calls with a single request ignore further messages.
                     accepts_more = method.streams_requests();

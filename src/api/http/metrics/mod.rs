@@ -27,6 +27,8 @@ use ringd_engine::log_core::counters::LeaderChangeCause;
 use ringd_engine::log_core::mailbox::messages::{QuotaReport, Status};
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_proto::interval::RangeEnd;
+use ringd_state_machine::mvcc::index::SharedKeyIndex;
+use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::features::ClusterFeature;
 use ringd_state_machine::state_table::ClusterRole;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -280,7 +282,7 @@ fn put_store(core: &ApiCore, text: &mut MetricsText, status: &Status) {
             "etcd_debugging_mvcc_keys_total",
             Gauge,
             "Total number of keys.",
-            live_keys(core) as f64,
+            live_keys(&core.reads.index) as f64,
         ),
         (
             "etcd_debugging_auth_revision",
@@ -322,10 +324,10 @@ fn put_store(core: &ApiCore, text: &mut MetricsText, status: &Status) {
     put_numbers(text, &numbers);
 }
 
-fn live_keys(core: &ApiCore) -> u64 {
+fn live_keys(index: &SharedKeyIndex<View>) -> u64 {
     let (mut start, mut total) = (Vec::new(), 0);
     loop {
-        let pinned = core.reads.index.pin();
+        let pinned = index.pin();
         let (count, resume) = pinned.count(&start, RangeEnd::Unbounded, pinned.view().revision);
         total += count;
         match resume {
