@@ -1,7 +1,7 @@
 //! The bounds of decoding requests.
 
-/// The longest entry that a delta entry may expand to: etcd's default for `--max-request-bytes`. It is a constant
-/// because apply must not depend on a member's flags.
+/// The longest entry that a delta entry may expand to: etcd's default for `--max-request-bytes`. It is part of the
+/// format, because apply must not depend on a member's flags.
 pub const DELTA_EXPANDED_BYTES_MAX: usize = 3 << 19;
 
 // Limits on the nesting depth of requests.

@@ -1,4 +1,4 @@
-//! The bounds of metrics, and those that crates share which do not depend on each other.
+//! The bounds of metrics, and bounds that are shared by crates which do not depend on each other.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub const HTTP_CONNECTION_WINDOW: u32 = 4 << 20;
 pub const METRICS_CLIENT_VERSIONS: usize = 16;
 
 /// The first byte of a delta entry. No protobuf message starts with it, so a program that does not know delta entries
-/// fails on one. It would skip an unknown field, and with it the write.
+/// fails on one. It would skip an unknown field, and with it the write. Part of the format.
 pub const DELTA_TAG: u8 = 0;
 
 /// Maximum depth and byte length of a key prefix in diagnostics. Keys below a longer prefix count for its parent.
@@ -22,7 +22,7 @@ pub const PREFIX_BYTES_MAX: usize = 128;
 pub const METRICS_PREFIXES_MAX: usize = 256;
 pub const METRICS_PATTERNS_MAX: usize = 32;
 
-/// The same after a write that has taken this long, because the sync is then what limits the rate.
+/// The size of a WAL batch after a write that has taken this long, because the sync is then what limits the rate.
 pub const WAL_SLOW_BATCH_BYTES_MAX: usize = 3 << 20;
 pub const WAL_SLOW_WRITE_TIME: Duration = Duration::from_millis(100);
 /// Buffers of written WAL batches are kept for reuse up to this size.

@@ -6,10 +6,8 @@ use std::time::Duration;
 /// Proposals that may wait to be applied.
 pub const PROPOSALS_PENDING_MAX: usize = 20_000;
 
-/// Bytes of the proposals among the [`API_WAITING`] requests.
+/// Bytes of the proposals among the requests that wait for the log core (`API_WAITING`).
 pub const API_WAITING_BYTES: usize = 64 << 20;
-
-// The tuning constants of flow control (`flow`), and its bounds.
 
 /// A write costs its size plus this many bytes, which take about as much CPU time as handling a call.
 pub const CALL_COST_BYTES: u64 = 1024;

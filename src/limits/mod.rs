@@ -12,8 +12,7 @@ pub mod transport;
 
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_rpc::limits::HTTP_DIRECT_FRAMES_BYTES;
-use ringd_storage::limits::pages::KEY_MAX_BYTES;
-use ringd_storage::limits::pages::PAGE_BYTES;
+use ringd_storage::limits::pages::{KEY_MAX_BYTES, PAGE_BYTES};
 use std::time::Duration;
 
 /// How often members poll each other's membership flags, such as `--learner-role`, while any of them sets one.

@@ -45,7 +45,7 @@ impl From<NativeReceiveError> for FetchError {
     }
 }
 
-/// A snapshot that is complete and durable as [`RECEIVED_FILE`](ringd_engine::log_core::boot::directory::RECEIVED_FILE).
+/// A snapshot that is complete and durable as [`RECEIVED_FILE`].
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedSnapshot {
     pub position: EntryIndexAndTerm,

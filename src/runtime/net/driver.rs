@@ -141,8 +141,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         connection.protocol = ConnectionProtocol::Grpc(Box::new(grpc));
     }
 
-    /// Dispatches at most `NET_EVENTS_PER_ITERATION` events of a connection to the handler, so that other connections are
-    /// not starved; the rest follows in the next loop iteration. Returns whether there were any events.
+    /// Dispatches at most `NET_EVENTS_PER_ITERATION` events of a connection to the handler, so that other connections
+    /// are not starved; the rest follows in the next loop iteration. Returns whether there were any events.
     fn pump(&mut self, slot: usize) -> bool {
         let usage = self.net.connections[slot].counted;
         let (assembly_max, queue_max) = (self.net.memory.assembly_max(usage), self.net.memory.queue_max(usage));

@@ -3,8 +3,8 @@
 //! Each serve core has one [`Connections`], which owns its connections and the [`RequestHandler`] that responds to
 //! them. Each connection has one read task, which turns bytes into handler events immediately. Sending, whether from an
 //! event or later for a message from another thread, only marks the connection dirty. At the end of an event loop
-//! iteration, after all runnable tasks, [`RequestHandler::iteration_end`] is called and every dirty connection is flushed in
-//! one send.
+//! iteration, after all runnable tasks, [`RequestHandler::iteration_end`] is called and every dirty connection is
+//! flushed in one send.
 //!
 //! Backpressure is per connection: a client that does not read blocks only itself. `http` bounds its unsent output, and
 //! reading from it stops. `memory` bounds the total over all connections.

@@ -1,8 +1,9 @@
 //! The event loop of the log core, the thread that runs raft and writes the WAL: one disk, one wait.
 //!
 //! Each loop iteration drains mailboxes, reaps completions and does its work between
-//! [`LogReactor::begin_iteration`] and [`LogReactor::end_iteration`]. When idle, the loop calls [`LogReactor::wait`], which
-//! sleeps until a disk completion, another thread's wakeup or a timeout. It never spins and never touches a socket.
+//! [`LogReactor::begin_iteration`] and [`LogReactor::end_iteration`]. When idle, the loop calls [`LogReactor::wait`],
+//! which sleeps until a disk completion, another thread's wakeup or a timeout. It never spins and never touches a
+//! socket.
 
 use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;

@@ -1,4 +1,4 @@
-//! Limits for delta entries. The first four constants are part of their format.
+//! Limits for delta entries. The first two constants are part of their format.
 
 /// A value is compressed in blocks of this size, since an LZ4 match reaches back only 64 KiB.
 pub const DELTA_BLOCK_BYTES: usize = 32 << 10;
