@@ -61,7 +61,7 @@ def linked_crates(root: Path, packages: Sequence[str], target: str) -> list[Crat
     crates = []
     for package in metadata["packages"]:
         name, version, directory = package["name"], package["version"], Path(package["manifest_path"]).parent
-        is_third_party = package["source"] is not None or directory.is_relative_to(root / "third-party")
+        is_third_party = package["id"] not in metadata["workspace_members"]
         if is_third_party and (name, version) in linked:
             licence = package["license"] or "see its licence file"
             crates.append(Crate(name, version, licence, tuple(package["authors"]), directory, package["repository"]))

@@ -19,12 +19,10 @@ def sha256(digest: str) -> list[dict[str, str]]:
 
 
 def crate_component(crate: Crate, checksum: str | None) -> dict[str, object]:
-    """A crate without a checksum is vendored, under another name than it has in the registry."""
     component: dict[str, object] = {"type": "library", "name": crate.name, "version": crate.version}
     # Old crates separate alternatives with a slash, which SPDX does not allow.
     component["licenses"] = [{"expression": " OR ".join(part.strip() for part in crate.licence.split("/"))}]
-    name = crate.name if checksum else crate.name.removeprefix("ringd-")
-    component["purl"] = f"pkg:cargo/{name}@{crate.version.replace('+', '%2B')}"
+    component["purl"] = f"pkg:cargo/{crate.name}@{crate.version.replace('+', '%2B')}"
     if checksum:
         component["hashes"] = sha256(checksum)
     return component

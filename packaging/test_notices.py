@@ -17,6 +17,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 MANIFEST = """\
 [workspace]
+exclude = ["third-party"]
 [package]
 name = "app"
 version = "1.0.0"
@@ -139,7 +140,7 @@ class Packages(unittest.TestCase):
         components = {component["name"]: component for component in sbom["components"]}
         digest = hashlib.sha256(Path("/bin/true").read_bytes()).hexdigest()
         self.assertEqual(components["ringd"]["hashes"], [{"alg": "SHA-256", "content": digest}])
-        self.assertEqual(components["ringd-raft"]["purl"], "pkg:cargo/raft@0.7.0")
+        self.assertEqual(components["raft"]["purl"], "pkg:cargo/raft@0.7.0")
         self.assertIn(components["rustls"]["hashes"][0]["content"], (ROOT / "Cargo.lock").read_text())
         self.assertNotIn("proptest", components)
         expected = notices(ROOT, ["ringd", "ringctl"], f"{platform.machine()}-unknown-linux-gnu")
@@ -149,9 +150,9 @@ class Packages(unittest.TestCase):
         self.assertEqual(read_from_tar(deb_data(deb), "usr/share/doc/ringd/THIRD-PARTY-NOTICES"), expected)
         for layer in map(image_layer, images):
             self.assertEqual(read_from_tar(layer, "usr/share/licenses/ringd/THIRD-PARTY-NOTICES"), expected)
-        for crate in ("rustls", "aws-lc-sys", "ringd-raft", "indicatif"):
+        for crate in ("rustls", "aws-lc-sys", "raft", "indicatif"):
             self.assertRegex(expected.decode(), rf"\n{crate} \S+: ")
-        self.assertNotRegex(expected.decode(), r"\n(proptest|prost-build|ringd) \S+: ")
+        self.assertNotRegex(expected.decode(), r"\n(proptest|prost-build|raft-proto|ringd\S*) \S+: ")
 
 
 if __name__ == "__main__":

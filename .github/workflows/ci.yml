@@ -53,4 +53,6 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: logs
-          path: target/steps
+          path: |
+            target/steps
+            target/nextest

@@ -12,8 +12,8 @@ const SOCKET_FILES: &[&str] = &[
     "src/server/blocking/connection.rs",
 ];
 
-/// The layers of the tools and the client: a directory of sources, a module in it, and all submodules of that module. Each
-/// may use only those listed before it.
+/// The layers of the tools and the client: a directory of sources, a module in it, and all submodules of that module.
+/// Each may use only those listed before it.
 const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
     (
         "backup/src",

@@ -1,12 +1,7 @@
 //! Runs Python and Node.js clients against the server under test, each through a script or its own test suite.
 
-#[path = "../../blackbox/support/server.rs"]
-#[allow(dead_code)]
-mod server;
-
+use crate::server::{InitialCluster, Program, Server, tool};
 use std::process::Command;
-
-use server::{InitialCluster, Program, Server, tool};
 
 /// Starts a server that advertises its listen address: Patroni fetches the member list and uses those URLs.
 fn start() -> Server {
@@ -37,7 +32,7 @@ fn run(program: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Strin
 }
 
 fn script(path: &str) -> String {
-    format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../clients/{path}", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn installed(path: &str) -> String {

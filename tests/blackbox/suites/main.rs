@@ -1,0 +1,68 @@
+//! The test suites in Go, Python and JavaScript. Each is one test here, so that it shares the cores with the others and
+//! has a time limit. They use the programs of `cargo build --workspace`.
+
+#[path = "../support/server.rs"]
+#[allow(dead_code)]
+mod server;
+
+mod clients;
+
+use server::tool;
+use std::path::Path;
+use std::process::Command;
+
+/// Runs a command line in the repository's root. `$RINGD_BINARY` and `$LOADER` name the server and the load generator.
+fn run(line: &str) {
+    let mut command = Command::new("sh");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    command.args(["-c", line]).current_dir(root);
+    command.env("PYTHONDONTWRITEBYTECODE", "1");
+    for (name, program) in [
+        ("RINGD_BINARY", "ringd"),
+        ("RINGCTL_BINARY", "ringctl"),
+        ("LOADER", "ringd-bench"),
+    ] {
+        command.env(
+            name,
+            std::env::var_os(name).unwrap_or_else(|| tool(&format!("debug/{program}")).into()),
+        );
+    }
+    let status = command.status().expect("a shell");
+    assert!(status.success(), "{line}: {status}");
+}
+
+#[test]
+fn kubernetes_storage_tests_pass() {
+    // scripts/soak runs the tests with a control plane.
+    run("tests/k8s/run.sh -skip ^TestControlPlane");
+}
+
+#[test]
+fn robustness_checker_of_etcd_finds_no_violation() {
+    run("tests/robustness/run.sh");
+}
+
+#[test]
+fn benchmark_comparison_completes() {
+    let output = tempfile::tempdir().expect("a directory");
+    let programs = r#"--ringd "$RINGD_BINARY" --loader "$LOADER""#;
+    run(&format!(
+        "scripts/compare.sh --quick --debug {programs} --output '{}/smoke'",
+        output.path().display()
+    ));
+}
+
+#[test]
+fn benchmark_harness_passes_its_tests() {
+    run("python3 -m unittest discover --verbose -s bench/harness -t bench");
+}
+
+#[test]
+fn packages_pass_their_tests() {
+    run("python3 packaging/test_packages.py --verbose");
+}
+
+#[test]
+fn licence_notices_pass_their_tests() {
+    run("python3 packaging/test_notices.py --verbose");
+}
