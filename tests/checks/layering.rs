@@ -5,13 +5,6 @@ use crate::sources::{RustSourceFile, assert_none};
 use crate::syntax::{ModuleSummary, PACKAGES, crate_modules, server_modules};
 use std::collections::BTreeSet;
 
-/// The only files that may create stream sockets: for the event loops, for blocking clients, and for listeners.
-const SOCKET_FILES: &[&str] = &[
-    "src/runtime/reactor/serve/stream.rs",
-    "src/runtime/reactor/socket.rs",
-    "src/server/blocking/connection.rs",
-];
-
 /// The layers of the tools and the client: a directory of sources, a module in it, and all submodules of that module.
 /// Each may use only those listed before it.
 const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
@@ -65,14 +58,14 @@ fn package_violations(modules: &[ModuleSummary], parent: &[&str], layers: &str) 
 }
 
 #[test]
-fn only_the_socket_files_use_stream_sockets() {
+fn only_one_file_creates_stream_sockets() {
     let is_socket = |path: &[String]| {
         let is_type = path.iter().any(|name| name == "TcpStream" || name == "UnixStream");
         is_type || path.ends_with(&["Type".into(), "STREAM".into()])
     };
     let users = server_modules().filter(|module| module.references.iter().any(|(_, path)| is_socket(path)));
     let files: BTreeSet<&str> = users.map(|module| module.file.as_str()).collect();
-    assert_eq!(files, SOCKET_FILES.iter().copied().collect());
+    assert_eq!(files, BTreeSet::from(["src/runtime/reactor/socket.rs"]));
 }
 
 #[test]
