@@ -241,7 +241,7 @@ async fn verify(members: &[Channel], mut objects: Vec<StoredObject>) {
             let hash = etcd::hash_at(member, 0).await;
             hashes.push(hash.map(|hash| (hash.hash, hash.hash_revision, hash.compact_revision)));
         }
-        let are_equal = hashes.iter().all(|hash| hash.is_ok() && *hash == hashes[0]);
+        let are_equal = hashes.iter().all(|hash| *hash == hashes[0]) && matches!(hashes[0], Ok((_, 1.., _)));
         are_equal.then_some(()).ok_or(hashes)
     })
     .await;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ringd::proto::etcdserverpb as pb;
 
 use crate::autopilot::{add_member, arguments};
+use crate::cluster_features::await_failover;
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::corruption::flip_bit_at;
 use crate::support::etcd::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, delete, put};
@@ -17,7 +18,7 @@ use crate::support::exited::ProcessOutput;
 use crate::support::http::peer_request;
 use crate::support::proxy::PeerTrafficProxies;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, cli::ringctl_path, cluster::Cluster, grpc::Channel, incompressible, wait};
+use crate::support::{block_on, bump, cli::ringctl_path, cluster::Cluster, grpc::Channel, incompressible, wait};
 
 /// Keeps the log short, so that a lagging member needs a snapshot, and the leader in office on a busy machine.
 const FLAGS: [&str; 5] = [
@@ -47,6 +48,7 @@ fn start(programs: &[Program]) -> (Cluster, PeerTrafficProxies) {
     proxies.register_processes(&cluster);
     cluster.wait();
     block_on(cluster.transfer_leadership(0));
+    await_failover(&cluster, &[0], !programs.contains(&Program::Reference));
     (cluster, proxies)
 }
 
@@ -239,6 +241,8 @@ fn leader_takes_over_from_a_source_that_is_killed() {
     await_catch_up(&mut cluster, &proxies);
     assert!(cluster.members[2].log().contains(FETCHED));
     assert!(received_from(&cluster, 2, 0) > size / 2);
+    // The cluster features come with the snapshot: with a member down, no leader could turn them on.
+    await_failover(&cluster, &[2], true);
 }
 
 #[test]
@@ -335,12 +339,10 @@ fn snapshot_is_fetched_over_mtls_from_a_leader_that_advertises_an_outdated_url()
     let authority = CertificateAuthority::new("peers");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let flags = files.for_peers();
-    let mut cluster = Cluster::unstarted(
+    let mut cluster = Cluster::start_with(
         &[Program::Ringd; 3],
         &[&as_args(&flags)[..], &FLAGS, &["--log-level=info"]].concat(),
     );
-    cluster.bootstrap();
-    cluster.wait();
     cluster.members[0].stop();
     let outdated = format!("--initial-advertise-peer-urls={}", cluster.members[1].peer_url());
     cluster.members[0].set_overrides(&[outdated]);
@@ -364,8 +366,12 @@ fn scrubber_continues_on_the_page_file_of_a_snapshot() {
     cluster.members[2].set_overrides(&["--scrub-interval=10ms".to_string()]);
     respawn(&mut cluster, &proxies);
     cluster.wait();
+    // Once the member has acknowledged an entry, the leader sends it the next ones without waiting.
+    bump::put(&cluster.members[2], "acknowledged", "");
     cluster.members[2].signal("STOP");
     fill(&cluster, SMALL);
+    // Those must be lost, or the member needs no snapshot.
+    proxies.sever();
     cluster.members[2].signal("CONT");
     await_catch_up(&mut cluster, &proxies);
     assert!(cluster.members[2].log().contains(FETCHED));

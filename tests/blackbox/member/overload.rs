@@ -11,8 +11,11 @@ use std::time::Duration;
 
 /// Puts that the flooding client always has in flight: more than the member holds for a slow log.
 const IN_FLIGHT: usize = 2 * ringd::limits::flow::WRITES_IN_FLIGHT_MAX + 500;
-/// A slow WAL sync, relative to the usual client timeout of five seconds.
+/// Just longer than the latency from which the log counts as slow.
 const SYNC: Duration = Duration::from_millis(2100);
+/// A write takes up to three syncs: one in the queue, that of the batch ahead, and its own. This makes the request
+/// timeout 15 s; the default of 7 s leaves no time for anything else.
+const LONG_TIMEOUT: &str = "--election-timeout=5000";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RESOURCE_EXHAUSTED: i32 = 8;
 
@@ -65,7 +68,7 @@ fn slow_wal_sheds_only_excess_writes() {
     let Some(files) = PassThroughFuseMount::mount() else {
         return;
     };
-    let server = Server::start_in(files.path(), Program::Ringd, &[]);
+    let server = Server::start_in(files.path(), Program::Ringd, &[LONG_TIMEOUT]);
     block_on(async {
         let flooded = Channel::connect(&server.address()).await.expect("a connection");
         let other = Channel::connect(&server.address()).await.expect("a connection");

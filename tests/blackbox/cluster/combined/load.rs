@@ -313,6 +313,8 @@ impl Load {
         while !self.is_over() {
             let (revision, physical) = (self.revision.load(Relaxed), false);
             sleep(Duration::from_secs(3)).await;
+            // As in etcd, HashKV would return the hash of a compaction at 0 in place of the latest.
+            let revision = revision.max(1);
             let request = pb::CompactionRequest { revision, physical };
             if let (Err(status), _) = client.call::<()>(etcd::COMPACT, &request).await {
                 assert!(
