@@ -70,9 +70,7 @@ async fn work(server: &Server) {
 fn leader_changes_and_member_loss_fire_alerts() {
     // Some panels of the dashboard need these flags.
     let flags = [&FLAGS[..], &["--metrics-prefixes=key/", "--audit-log=/dev/null"]].concat();
-    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &flags);
     // And some need a quota.
     crate::prefix_quotas::ringctl(&cluster.members[0], "quota set key/ --bytes 1GiB --keys 1000").expect(0, &[]);
     block_on(async {

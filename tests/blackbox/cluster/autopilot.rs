@@ -2,7 +2,7 @@
 //! clusters. `cluster_faults::standby` covers the replacement of a voter, and `read_only` the replicas.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringd::proto::etcdserverpb as pb;
 use ringd::proto::ringdpb::{MemberRolesRequest, MemberRolesResponse, member_role::Role};
@@ -28,7 +28,7 @@ pub fn arguments<'a>(program: Program, flags: &[&'a str]) -> Vec<&'a str> {
     [&COMMON, own, flags].concat()
 }
 
-/// Starts a cluster whose members get additional flags by their index, and waits until others can join it.
+/// Starts a cluster whose members get additional flags by their index.
 pub fn start(programs: &[Program], flags: impl Fn(usize) -> Vec<&'static str>) -> Cluster {
     let mut cluster = Cluster::unstarted(programs, &[]);
     for (at, member) in cluster.members.iter_mut().enumerate() {
@@ -36,10 +36,6 @@ pub fn start(programs: &[Program], flags: impl Fn(usize) -> Vec<&'static str>) -
     }
     cluster.bootstrap();
     cluster.wait();
-    wait::until("the cluster version is decided", || {
-        let mut versions = cluster.members.iter().map(|member| member.http_body("/version"));
-        versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
-    });
     cluster
 }
 
@@ -58,14 +54,6 @@ pub fn add_member(cluster: &mut Cluster, name: &str, flags: &[&str], is_learner:
     });
     let added = added.member.expect("the new member");
     assert!(added.is_learner);
-    // Wait, because the new member checks `--initial-cluster` against the member list of whichever peer responds.
-    wait::until("all members know the new one", || {
-        let knows = |member: &Server| {
-            let list = http::request(&member.peer_address(), "GET", "/members").body;
-            list.contains(&added.id.to_string())
-        };
-        cluster.members[..new].iter().all(knows)
-    });
     cluster.members[new].restart();
     added.id
 }
@@ -181,8 +169,7 @@ fn etcd_voter_turns_off_replacement_and_preference_only() {
     });
     cluster.members[2].kill();
     // The voter stays down for several times the delay after which a standby replaces it.
-    let killed = Instant::now();
-    wait::until("the delay has passed", || killed.elapsed() > Duration::from_secs(4));
+    std::thread::sleep(Duration::from_secs(4));
     cluster.members[2].restart();
     let plain = add_member(&mut cluster, "plain", &[], true);
     wait::until("the learner is promoted", || {

@@ -1,7 +1,7 @@
 //! Clusters that were restored with `--bump-revision`, whose marker record etcd hashes for ever after.
 
 use crate::support::bump::{BUMP, call, compact, hash, put, restore, save};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, STEADY};
 use crate::support::conversion::export;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible, wait};
@@ -13,7 +13,8 @@ use tempfile::NamedTempFile;
 
 const RINGD: Program = Program::Ringd;
 const ETCD: Program = Program::Reference;
-const CHECKS: [&str; 5] = [
+const CHECKS: [&str; 6] = [
+    STEADY,
     "--log-level=info",
     "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true",
     "--corrupt-check-time=300ms",

@@ -188,19 +188,11 @@ async fn state(leader: &Server, root: &AuthTokenClient) -> String {
 }
 
 fn started(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], flags);
-    cluster.bootstrap();
-    cluster.wait();
-    cluster
+    Cluster::start_with(&[Program::Ringd; 3], flags)
 }
 
 /// Adds a member through member 0, and does not start it.
 async fn add_member(cluster: &mut Cluster, client: &AuthTokenClient, name: &str, is_learner: bool) -> usize {
-    // As with etcd, no member can join before the cluster version is decided.
-    wait::until("the cluster version is decided", || {
-        let mut versions = cluster.members.iter().map(|member| member.http_body("/version"));
-        versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
-    });
     let new = cluster.prepare_with(Program::Ringd, name, &FLAGS);
     let request = pb::MemberAddRequest {
         peer_ur_ls: vec![cluster.members[new].peer_url()],
@@ -372,16 +364,15 @@ fn lagging_member_authorizes_no_change() {
             written.expect("a put");
         }
         let before = state(leader, &root).await;
-        // Messages in flight are lost when the streams time out.
-        tokio::time::sleep(Duration::from_secs(7)).await;
+        // The messages in flight are lost.
+        proxies.sever();
         proxies.heal();
         let deadline = Instant::now() + CLUSTER_TIMEOUT;
         while !served(lagging, Some(&login.token), voter, "300m").await.is_empty() {
             assert!(Instant::now() < deadline, "the old token stays valid");
         }
         wait::until("it catches up", || is_healthy(lagging));
-        let metrics = lagging.http_body("/metrics").expect("metrics");
-        assert!(metrics.contains("etcd_network_snapshot_receive_success{"));
+        cluster.await_count(&[2], "etcd_network_snapshot_receive_success{", 1);
         assert_eq!(state(leader, &root).await, before);
     });
 }

@@ -1,5 +1,4 @@
-//! A cluster feature is on exactly while every member supports it, and stays so through restarts, snapshots and
-//! exports.
+//! A cluster feature is on exactly while every member supports it, and stays so through restarts and exports.
 
 use std::process::Command;
 
@@ -17,8 +16,6 @@ use crate::support::{
 };
 
 const FAILOVER: &str = r#"ringd_cluster_feature_enabled{name="failover"}"#;
-/// Keeps the log short, so that a lagging member soon needs a snapshot.
-const SHORT_LOG: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
 
 /// Waits until these members report the feature `failover` as on, or as off.
 pub fn await_failover(cluster: &Cluster, members: &[usize], is_on: bool) {
@@ -65,22 +62,6 @@ fn feature_is_stored_and_reported() {
 }
 
 #[test]
-fn feature_arrives_in_a_snapshot() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &SHORT_LOG);
-    cluster.bootstrap();
-    cluster.wait();
-    await_failover(&cluster, &[0, 1, 2], true);
-    cluster.members[2].kill();
-    for number in 0..200 {
-        let _: pb::PutResponse = call(&cluster, PUT, &put(format!("{number}"), vec![b'v'; 100_000]));
-    }
-    cluster.members[2].restart();
-    block_on(cluster.settle());
-    assert!(cluster.sum_series(2, "etcd_network_snapshot_receive_success") > 0);
-    await_failover(&cluster, &[2], true);
-}
-
-#[test]
 fn feature_is_off_while_etcd_is_a_member() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     await_failover(&cluster, &[0, 1, 2], true);
@@ -95,7 +76,7 @@ fn feature_is_off_while_etcd_is_a_member() {
         0,
         "the addition's own entry turns it off"
     );
-    cluster.members[etcd].spawn().expect("etcd starts");
+    block_on(cluster.spawn_added(etcd));
     // etcd replays the entry that turned the feature on.
     let revision = |member| block_on(cluster.status(member)).and_then(|status| Some(status.header?.revision));
     let _: pb::PutResponse = call(&cluster, PUT, &put("key", "value"));

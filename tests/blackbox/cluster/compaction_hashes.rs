@@ -6,7 +6,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, STEADY},
     etcd::{COMPACT, DELETE_RANGE, PUT, delete, hash_at, put},
     failover::FailoverClient,
     grpc::Channel,
@@ -98,10 +98,8 @@ fn compaction_hashes_are_equal_on_all_members() {
 /// The hashes of a member that missed a compaction and caught up by snapshot: at the earlier compaction, the missed
 /// one, and the next one.
 fn hashes_after_catch_up(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
-    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
-    let mut cluster = Cluster::unstarted(&programs, &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10", STEADY];
+    let mut cluster = Cluster::start_with(&programs, &flags);
     block_on(async {
         cluster.transfer_leadership(0).await;
         let mut client = FailoverClient::new(cluster.addresses()[..2].to_vec(), 0);
@@ -117,14 +115,7 @@ fn hashes_after_catch_up(programs: [Program; 3]) -> [Option<(u32, i64)>; 3] {
         tokio::time::sleep(SILENCE).await;
         cluster.members[2].signal("CONT");
         cluster.settle().await;
-        let metrics = cluster.members[2].http_body("/metrics").expect("metrics");
-        let received = metrics
-            .lines()
-            .find(|line| line.starts_with("etcd_network_snapshot_receive_success{"));
-        assert!(
-            received.is_some_and(|line| !line.ends_with(" 0")),
-            "no snapshot was received: {received:?}"
-        );
+        cluster.await_count(&[2], "etcd_network_snapshot_receive_success{", 1);
         let missed = member_hash(&cluster, 2, missed).await;
         let kept = member_hash(&cluster, 2, 4).await;
         // The next compaction has the same hash as on the leader.

@@ -24,9 +24,7 @@ fn flags(program: Program) -> Vec<&'static str> {
 
 /// Three voters, of which the third joined as a learner. etcd 3.5.1 leaves that promotion out of its database.
 async fn cluster_with_a_promoted_member(program: Program) -> Cluster {
-    let mut cluster = Cluster::unstarted(&[program; 2], &flags(program));
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[program; 2], &flags(program));
     let third = cluster.prepare_with(program, "three", &flags(program));
     let channel = Channel::connect(&cluster.members[0].address())
         .await
@@ -36,7 +34,7 @@ async fn cluster_with_a_promoted_member(program: Program) -> Cluster {
         is_learner: true,
     };
     let added: pb::MemberAddResponse = channel.call(etcd::MEMBER_ADD, &add).await.expect("a learner");
-    cluster.members[third].spawn().expect("the learner starts");
+    cluster.spawn_added(third).await;
     let id = added.member.expect("a member").id;
     let promote = async || {
         (channel
@@ -177,9 +175,7 @@ async fn outrun_follower(server: &Server, program: Program) {
 fn check_snapshot_ahead_of_the_database(program: Program) {
     let mut flags = flags(program);
     flags.extend((program != Program::Etcd351).then_some("--snapshot-catchup-entries=10"));
-    let mut cluster = Cluster::unstarted(&[program; 3], &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[program; 3], &flags);
     block_on(cluster.transfer_leadership(0));
     cluster.members[2].kill();
     let snap = cluster.members[2].data_directory().join("member/snap");

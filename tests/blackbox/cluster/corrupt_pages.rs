@@ -16,9 +16,7 @@ async fn start() -> Cluster {
         "--snapshot-catchup-entries=10",
         "--unsafe-no-fsync",
     ];
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[Program::Ringd; 3], &flags);
     cluster.transfer_leadership(0).await;
     cluster
 }

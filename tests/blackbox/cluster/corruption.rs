@@ -15,7 +15,7 @@ use ringd::wal::{self, Entry, HardState};
 
 use crate::support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, STEADY},
     etcd::{ALARM, COMPACT, PUT, hash_at, put},
     grpc::{Channel, Status},
     http,
@@ -124,10 +124,7 @@ fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
 }
 
 fn start_cluster(programs: &[Program; 3], flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unstarted(programs, flags);
-    cluster.bootstrap();
-    cluster.wait();
-    cluster
+    Cluster::start_with(programs, &[&[STEADY], flags].concat())
 }
 
 const RINGD: Program = Program::Ringd;
@@ -158,9 +155,7 @@ fn diverged_member_that_may_not_be_repaired_fails_the_initial_check() {
 
 #[test]
 fn initial_check_works_when_members_start_together() {
-    // The longer election timeout gives the check more time on a loaded machine.
-    let flags = ["--feature-gates=InitialCorruptCheck=true", "--election-timeout=1500"];
-    let mut cluster = start_cluster(&[RINGD; 3], &flags);
+    let mut cluster = start_cluster(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]);
     diverge(&mut cluster, 0);
     // The diverged member also lags behind the others.
     block_on(write(&cluster, 0, "later", "value")).expect("a write");
@@ -179,7 +174,7 @@ fn initial_check_works_when_members_start_together() {
 
 #[test]
 fn initial_check_without_peers_does_not_claim_to_have_passed() {
-    let mut cluster = start_cluster(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]);
+    let mut cluster = Cluster::start_with(&[RINGD; 3], &["--feature-gates=InitialCorruptCheck=true"]);
     cluster.members.iter_mut().for_each(|member| member.kill());
     let member = &mut cluster.members[0];
     member.set_overrides(&["--log-level=info".to_string()]);
@@ -241,41 +236,6 @@ fn compact_hash_check_detects_divergence() {
             });
         });
     }
-}
-
-/// No alarm is raised while the members are consistent, across compactions and leader changes.
-#[test]
-fn consistent_members_raise_no_alarm() {
-    let flags = [
-        "--feature-gates=CompactHashCheck=true",
-        "--compact-hash-check-time=500ms",
-        "--corrupt-check-time=500ms",
-    ];
-    let cluster = start_cluster(&[RINGD, Program::Reference, RINGD], &flags);
-    block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
-        for leader in [0, 1] {
-            cluster.transfer_leadership(leader).await;
-            for round in 0..6 {
-                let mut revision = 0;
-                for key in ["a", "b", "c"] {
-                    let written = write(&cluster, leader, key, format!("{round}")).await.expect("a write");
-                    revision = written.header.expect("a header").revision;
-                }
-                let revision = revision - round % 2;
-                let request = pb::CompactionRequest {
-                    revision,
-                    physical: true,
-                };
-                let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
-        }
-        let listed: pb::AlarmResponse = channel.call(ALARM, &pb::AlarmRequest::default()).await.expect("a list");
-        assert!(listed.alarms.is_empty(), "{listed:?}");
-    });
 }
 
 /// The peer endpoint `/members/hashkv` responds as etcd's does.

@@ -106,7 +106,7 @@ fn etcd_joins_a_cluster_whose_log_has_delta_entries() {
         };
         let added: pb::MemberAddResponse = bump::call(&cluster.members[0], etcd::MEMBER_ADD, &add);
         objects.update(&cluster.members[1], 1);
-        cluster.members[etcd].spawn().expect("etcd starts");
+        block_on(cluster.spawn_added(etcd));
         await_feature(&cluster, 0..3, false);
         let id = added.member.expect("the member").id;
         wait::until("etcd is promoted", || {

@@ -27,9 +27,7 @@ fn values() -> (Vec<u8>, Vec<u8>) {
 
 /// A cluster in which member 0 leads, and the odd member has not been started on its other value yet.
 fn diverged(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], flags);
     let (wrong, right) = values();
     diverge_with(&mut cluster, 0, &right, &wrong);
     cluster

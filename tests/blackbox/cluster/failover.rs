@@ -12,7 +12,7 @@ use tokio::{
 use super::cluster_features::await_failover;
 use crate::support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, STEADY},
     etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE, PUT, RANGE, get, put},
     grpc::Channel,
     number_from_environment,
@@ -145,15 +145,13 @@ fn changes_by(cluster: &Cluster, cause: &str) -> u64 {
     cluster.sum_series(SURVIVOR, &format!("ringd_leader_changes_total{{cause=\"{cause}\"}}"))
 }
 
-fn three_members() -> Cluster {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &["--log-level=info"]);
-    cluster.bootstrap();
-    cluster
+fn three_members(flags: &[&str]) -> Cluster {
+    Cluster::start_with(&[Program::Ringd; 3], flags)
 }
 
 #[test]
 fn no_call_fails_when_the_leader_stops() {
-    run(&mut three_members(), async |cluster, leader, clients| {
+    run(&mut three_members(&[STEADY]), async |cluster, leader, clients| {
         let before = changes_by(cluster, "transfer");
         cluster.members[leader].signal("TERM");
         wait::until_async("the leader exits", async || !cluster.members[leader].is_running()).await;
@@ -166,23 +164,26 @@ fn no_call_fails_when_the_leader_stops() {
 
 #[test]
 fn no_call_fails_when_the_leader_is_killed() {
-    run(&mut three_members(), async |cluster, leader, clients| {
-        let before = changes_by(cluster, "gone");
-        cluster.members[leader].kill();
-        outlast(clients).await;
-        assert!(changes_by(cluster, "gone") > before);
-        let log = cluster.members[SURVIVOR].log();
-        assert!(
-            log.contains(r#""msg":"leader changed","cause":"gone","took":"#),
-            "{log}"
-        );
-        cluster.members[leader].restart();
-    });
+    run(
+        &mut three_members(&[STEADY, "--log-level=info"]),
+        async |cluster, leader, clients| {
+            let before = changes_by(cluster, "gone");
+            cluster.members[leader].kill();
+            outlast(clients).await;
+            assert!(changes_by(cluster, "gone") > before);
+            let log = cluster.members[SURVIVOR].log();
+            assert!(
+                log.contains(r#""msg":"leader changed","cause":"gone","took":"#),
+                "{log}"
+            );
+            cluster.members[leader].restart();
+        },
+    );
 }
 
 #[test]
 fn no_call_fails_when_the_leader_is_frozen() {
-    run(&mut three_members(), async |cluster, leader, clients| {
+    run(&mut three_members(&[]), async |cluster, leader, clients| {
         let before = changes_by(cluster, "timeout");
         cluster.members[leader].signal("STOP");
         outlast(clients).await;

@@ -1,10 +1,9 @@
-//! Members are killed, paused and restarted while clients write and read through all of them.
+//! All members are killed or restarted while clients write and read. `cluster_faults` has the faults of the leader.
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
-    time::Duration,
 };
 
 use ringd::proto::etcdserverpb as pb;
@@ -100,36 +99,9 @@ fn under_load(disturb: impl AsyncFnOnce(&mut Cluster, &SharedWorkloadState)) {
 }
 
 /// Waits until `writes` more writes are acknowledged.
-async fn progress(load: &SharedWorkloadState, writes: u64) -> Duration {
-    let began = tokio::time::Instant::now();
+async fn progress(load: &SharedWorkloadState, writes: u64) {
     let wanted = load.acknowledged.get() + writes;
     wait::until_async("writes are acknowledged", async || load.acknowledged.get() >= wanted).await;
-    began.elapsed()
-}
-
-#[test]
-fn a_killed_leader_loses_nothing() {
-    under_load(async |cluster, load| {
-        for _ in 0..2 {
-            let leader = cluster.leader().await;
-            cluster.members[leader].kill();
-            progress(load, 40).await;
-            cluster.members[leader].spawn().expect("the member restarts");
-            cluster.wait();
-        }
-    });
-}
-
-#[test]
-fn a_paused_leader_loses_nothing() {
-    under_load(async |cluster, load| {
-        let leader = cluster.leader().await;
-        cluster.members[leader].signal("STOP");
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        progress(load, 1).await;
-        cluster.members[leader].signal("CONT");
-        progress(load, 40).await;
-    });
 }
 
 #[test]

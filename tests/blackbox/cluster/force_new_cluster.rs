@@ -1,12 +1,10 @@
 //! Recovery from permanent quorum loss with `--force-new-cluster`.
 
-use std::time::Duration;
-
 use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, STEADY},
     etcd::{PUT, RANGE, get, get_prefix, put},
     grpc::Channel,
     server::Program,
@@ -15,12 +13,7 @@ use crate::support::{
 async fn write(cluster: &Cluster, member: usize, key: &str) -> Result<pb::PutResponse, String> {
     let channel = Channel::connect(&cluster.members[member].address()).await;
     let channel = channel.map_err(|error| error.to_string())?;
-    let put = put(key, key);
-    let call = channel.call(PUT, &put);
-    match tokio::time::timeout(Duration::from_secs(20), call).await {
-        Ok(written) => written.map_err(|status| status.message),
-        Err(_) => Err("no response".to_string()),
-    }
+    channel.call(PUT, &put(key, key)).await.map_err(|status| status.message)
 }
 
 async fn count(cluster: &Cluster, member: usize, prefix: &str) -> i64 {
@@ -43,7 +36,7 @@ fn flags(program: Program, extra: &[&'static str]) -> Vec<&'static str> {
 #[test]
 fn last_member_forms_a_new_cluster_that_others_can_join() {
     let program = Program::subject();
-    let mut cluster = Cluster::of_three(program);
+    let mut cluster = Cluster::start_with(&[program; 3], &[STEADY]);
     block_on(async {
         cluster.transfer_leadership(2).await;
         for key in 0..50 {

@@ -7,7 +7,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd::{
         ALARM, COMPACT, HASH_KV, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_TIME_TO_LIVE, MEMBER_LIST,
         MEMBER_PROMOTE, PUT, RANGE, RANGE_STREAM, STATUS, TXN, WATCH, create_watch, get, put,
@@ -169,12 +169,12 @@ async fn leaderless_responses(program: Program) -> Vec<String> {
 
 /// The responses of a learner.
 async fn learner_responses(program: Program) -> Vec<String> {
-    let mut cluster = Cluster::of_three(program);
+    let mut cluster = Cluster::start_with(&[program; 3], &[STEADY]);
     cluster.transfer_leadership(0).await;
     let new = cluster.prepare(program, "four");
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());
     cluster.change_membership(0, &["member", "add", "four", "--learner", &url]);
-    cluster.members[new].spawn().expect("it starts");
+    cluster.spawn_added(new).await;
     let leader = Channel::connect(&cluster.members[0].address())
         .await
         .expect("a connection");

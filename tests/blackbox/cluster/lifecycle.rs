@@ -1,15 +1,12 @@
 //! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, STEADY};
 use crate::support::etcd::{self, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, MOVE_LEADER, PUT, STATUS};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::Program;
 use crate::support::{block_on, wait};
 use ringd::proto::etcdserverpb as pb;
-use std::time::{Duration, Instant};
 
-/// Without a quorum, shutdown takes about a second. `docker stop` kills after ten.
-const STOPS_WITHIN: Duration = Duration::from_secs(5);
 const READY: &str = "ready to serve client requests";
 
 /// Scripts wait for the readiness log line before they write.
@@ -26,9 +23,10 @@ fn readiness_is_logged_only_once_there_is_a_leader() {
     }
 }
 
+/// The shutdown waits neither for the put to time out, nor for the grace period of its connection.
 #[test]
 fn shutdown_without_a_quorum_does_not_hang() {
-    let mut cluster = Cluster::of_three(Program::Ringd);
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
     cluster.members[1].kill();
     cluster.members[2].kill();
     let address = cluster.members[0].address();
@@ -40,9 +38,8 @@ fn shutdown_without_a_quorum_does_not_hang() {
     });
     let puts = r#"grpc_server_started_total{grpc_method="Put""#;
     wait::until("the put arrives", || cluster.sum_series(0, puts) > 0);
-    let began = Instant::now();
     assert!(cluster.members[0].stop().success());
-    assert!(began.elapsed() < STOPS_WITHIN, "{:?}", began.elapsed());
+    assert!(!cluster.members[0].log().contains("graceful shutdown timed out"));
     let refused = writes
         .join()
         .expect("the writer does not panic")
@@ -54,7 +51,7 @@ fn shutdown_without_a_quorum_does_not_hang() {
 /// request.
 #[test]
 fn live_member_is_not_removed_right_after_another_died() {
-    let mut cluster = Cluster::of_three(Program::Ringd);
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY]);
     let (mut ids, mut leader) = (Vec::new(), 0);
     block_on(async {
         for address in cluster.addresses() {

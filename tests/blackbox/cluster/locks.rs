@@ -32,9 +32,7 @@ async fn keys(channel: &Channel) -> Vec<String> {
 
 #[test]
 fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 2], &["--election-timeout=3000"]);
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[Program::Ringd; 2], &["--election-timeout=3000"]);
     block_on(async {
         let leader = cluster.leader().await;
         let (server, follower) = (&cluster.members[leader], &cluster.members[1 - leader]);

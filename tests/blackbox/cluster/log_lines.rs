@@ -37,9 +37,7 @@ pub(super) fn wait_for_lines(server: &Server, message: &str, count: usize) -> Ve
 
 #[test]
 fn stream_lines_equal_etcds() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd, Program::Reference], &[INFO]);
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[Program::Ringd, Program::Reference], &[INFO]);
     let header = |member| block_on(cluster.status(member)).and_then(|status| status.header);
     let headers = [0, 1].map(|member| header(member).expect("a status"));
     let ids = headers.each_ref().map(|header| format!("{:x}", header.member_id));
@@ -80,9 +78,7 @@ fn fields(line: &Value) -> BTreeSet<(String, String)> {
 
 /// Starts a single member, writes one key ten times, and compacts at revision 5.
 fn compacted_member(program: Program, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unstarted(&[program], &[&[INFO], flags].concat());
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[program], &[&[INFO], flags].concat());
     (0..10).for_each(|_| crate::versions::write(&cluster, 0, "key"));
     let compacted = cluster.etcdctl(&[], &["compaction", "5"]);
     assert_eq!(compacted.code, Some(0), "{compacted:?}");

@@ -6,7 +6,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd::{
         LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_LEASES, LEASE_REVOKE, LEASE_TIME_TO_LIVE, PUT, RANGE, WATCH, create_watch,
         get, put,
@@ -95,10 +95,12 @@ async fn leases_work_everywhere(cluster: &Cluster) {
         };
         let _: pb::PutResponse = channel.call(PUT, &with_lease).await.expect("a write");
         for (other, channel) in channels.iter().enumerate() {
+            let renewed_at = Instant::now();
             assert_eq!(keep_alive(channel, id).await, Ok(100), "kept alive at {other}");
             assert_eq!(keep_alive(channel, 77).await, Ok(0), "no such lease at {other}");
             let remaining = time_to_live(channel, id).await.expect("a lease's time");
-            assert!((99..=100).contains(&remaining.ttl), "at {other}: {remaining:?}");
+            let least = 99 - renewed_at.elapsed().as_secs() as i64;
+            assert!((least..=100).contains(&remaining.ttl), "at {other}: {remaining:?}");
             assert_eq!((remaining.granted_ttl, remaining.id), (100, id));
             assert_eq!(remaining.keys, [format!("leased/{granter}").into_bytes()]);
             let unknown = time_to_live(channel, 77).await.expect("a response");
@@ -140,21 +142,16 @@ async fn time_to_live(channel: &Channel, id: i64) -> Result<pb::LeaseTimeToLiveR
 }
 
 #[test]
-fn writes_and_watches_work_through_every_member() {
-    let mut cluster = Cluster::of_three(Program::subject());
+fn writes_watches_and_leases_work_through_every_member() {
+    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[STEADY]);
     block_on(async {
         for leader in 0..2 {
             cluster.transfer_leadership(leader).await;
             writes_are_seen_everywhere(&cluster, &format!("led by {leader}")).await;
         }
+        leases_work_everywhere(&cluster).await;
         cluster.settle().await;
     });
-}
-
-#[test]
-fn leases_work_through_every_member() {
-    let cluster = Cluster::of_three(Program::subject());
-    block_on(leases_work_everywhere(&cluster));
 }
 
 /// A lease renewed through a follower outlives its TTL, and expires once the renewals stop.
@@ -191,7 +188,7 @@ fn keep_alives_at_a_follower_renew_a_lease() {
 /// Two ringd members and one etcd member lead in turn, and all see the same data.
 #[test]
 fn a_mixed_cluster_replicates_both_ways() {
-    let mut cluster = Cluster::start(&[Program::Ringd, Program::Reference, Program::Ringd]);
+    let mut cluster = Cluster::start_with(&[Program::Ringd, Program::Reference, Program::Ringd], &[STEADY]);
     block_on(async {
         for leader in [1, 0, 2] {
             cluster.transfer_leadership(leader).await;
@@ -205,11 +202,9 @@ fn a_mixed_cluster_replicates_both_ways() {
 /// The raft entry with which etcd promotes a learner lacks the member's URLs, unlike ringd's.
 #[test]
 fn etcd_leader_promotes_a_ringd_learner() {
-    let loose = ["--strict-reconfig-check=false"];
+    let flags = ["--strict-reconfig-check=false", STEADY];
     let programs = [Program::Ringd, Program::Reference, Program::Ringd];
-    let mut cluster = Cluster::unstarted(&programs, &loose);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&programs, &flags);
     block_on(cluster.transfer_leadership(1));
     let new = cluster.prepare(Program::Ringd, "four");
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());

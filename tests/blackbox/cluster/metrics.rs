@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd::{RANGE, get},
     grpc::Channel,
     server::Program,
@@ -54,7 +54,7 @@ fn refusals(cluster: &Cluster, member: usize) -> Vec<String> {
 
 /// Attempts promotions that fail. Returns the metrics of the leader and a follower, and the leader's log events.
 fn promotions(program: Program) -> Vec<Vec<String>> {
-    let cluster = Cluster::of_three(program);
+    let cluster = Cluster::start_with(&[program; 3], &[STEADY]);
     block_on(cluster.transfer_leadership(0));
     let etcdctl = |arguments: &[&str]| cluster.etcdctl(&[0], arguments);
     let add = ["member", "add", "four", "--learner", "--peer-urls=http://127.0.0.1:1"];
@@ -81,9 +81,7 @@ fn promotion_metrics_and_logs_match_etcd() {
 
 #[test]
 fn late_heartbeats_are_counted() {
-    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &["--election-timeout=10000"]);
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[Program::subject(); 3], &["--election-timeout=5000"]);
     let leader = block_on(cluster.leader());
     cluster.members[leader].signal("STOP");
     std::thread::sleep(Duration::from_millis(800));
@@ -93,7 +91,7 @@ fn late_heartbeats_are_counted() {
 
 #[test]
 fn reads_that_lose_their_leader_are_counted() {
-    let mut cluster = Cluster::of_three(Program::subject());
+    let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[STEADY]);
     block_on(async {
         cluster.transfer_leadership(0).await;
         let channel = Channel::connect(&cluster.members[1].address())

@@ -146,9 +146,7 @@ fn refused_writes_take_no_quota_of_a_single_member() {
 
 #[test]
 fn writes_refused_through_a_follower_take_no_quota_of_any_member() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &FLAGS);
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[Program::Ringd; 3], &FLAGS);
     let follower = &cluster.members[(block_on(cluster.leader()) + 1) % 3];
     wait::until("all members support quotas", || {
         ringctl(follower, "quota set /tenant/ --keys 1").code == Some(0)

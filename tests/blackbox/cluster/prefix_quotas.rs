@@ -260,7 +260,7 @@ fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_
     };
     let _: pb::MemberAddResponse = bump::call(&cluster.members[0], MEMBER_ADD, &add);
     (cluster.members[..etcd].iter()).for_each(assert_full);
-    cluster.members[etcd].spawn().expect("etcd starts");
+    block_on(cluster.spawn_added(etcd));
     wait::until("the refusal is reported", || {
         let list = ringctl(&cluster.members[0], "quota list").output;
         list.contains("is kept out of the cluster") && cluster.members[0].log().contains("or delete all quotas")

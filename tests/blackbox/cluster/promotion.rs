@@ -8,7 +8,7 @@ use crate::support::{
     etcd::{AUTHENTICATE, MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, USER_ADD},
     grpc::Channel,
     http,
-    server::{Program, Server},
+    server::Program,
     users::{self, AuthTokenClient},
     wait,
 };
@@ -18,15 +18,7 @@ const FLAGS: [&str; 2] = [LOOSE, "--bcrypt-cost=4"];
 
 /// Starts a cluster that member 0 leads, with a learner and authentication on. Returns the learner's ID too.
 fn with_learner(voters: &[Program]) -> (Cluster, u64) {
-    let mut cluster = Cluster::unstarted(voters, &FLAGS);
-    cluster.bootstrap();
-    cluster.wait();
-    // As with etcd, no member can join before the cluster version is decided.
-    wait::until("the cluster version is decided", || {
-        let version = |member: &Server| member.http_body("/version");
-        let mut versions = cluster.members.iter().map(version);
-        versions.all(|version| version.is_ok_and(|version| !version.contains("not_decided")))
-    });
+    let mut cluster = Cluster::start_with(voters, &FLAGS);
     let learner = cluster.prepare_with(Program::Ringd, "learner", &FLAGS);
     let id = block_on(async {
         cluster.transfer_leadership(0).await;

@@ -11,9 +11,7 @@ const CHECK_DURATION: Duration = Duration::from_secs(3);
 #[test]
 fn initial_check_is_logged_as_neither_a_rejection_nor_a_stall() {
     let flags = ["--feature-gates=InitialCorruptCheck=true", "--log-level=info"];
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &flags);
     cluster.members[0].stop();
     // The check waits for the hash of this member.
     cluster.members[2].signal("STOP");

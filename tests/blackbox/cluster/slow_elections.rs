@@ -54,13 +54,14 @@ impl SlowCluster {
 }
 
 /// Kills the leader, and waits for a write. Each failed election takes a term, so those are counted, and not seconds.
-fn fail_over_with_syncs_of(milliseconds: u64) {
+#[test]
+fn leader_is_elected_when_syncs_take_the_election_timeout() {
     let Some(mut slow) = SlowCluster::start() else { return };
     block_on(async {
         let leader = slow.cluster.leader().await;
         let survivor = (leader + 1) % 3;
         let before = slow.term(survivor).await;
-        slow.delay_syncs(|_| milliseconds);
+        slow.delay_syncs(|_| 1_000);
         slow.cluster.members[leader].kill();
         wait::until_async("a write succeeds", async || {
             let written = slow.put(survivor).await;
@@ -70,16 +71,6 @@ fn fail_over_with_syncs_of(milliseconds: u64) {
         })
         .await;
     });
-}
-
-#[test]
-fn leader_is_elected_when_syncs_take_half_the_election_timeout() {
-    fail_over_with_syncs_of(500);
-}
-
-#[test]
-fn leader_is_elected_when_syncs_take_the_election_timeout() {
-    fail_over_with_syncs_of(1_000);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd::{
         COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_TIME_TO_LIVE, PUT, RANGE, WATCH, create_watch, delete, get,
         get_prefix, put,
@@ -26,16 +26,14 @@ use crate::support::{
 };
 
 /// Keeps the log short, so that a lagging member soon needs a snapshot.
-const FLAGS: [&str; 2] = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
+const FLAGS: [&str; 3] = ["--snapshot-count=50", "--snapshot-catchup-entries=10", STEADY];
 /// The number of writes while a member is down: enough for a checkpoint, which happens after a few megabytes.
 const WRITES: usize = 200;
 const VALUE_BYTES: usize = 100_000;
+const SENT: &str = "etcd_network_snapshot_send_success{";
 
 /// The gRPC status code of retryable errors.
 const UNAVAILABLE: i32 = 14;
-
-/// Longer than the timeout after which silent peer streams are closed.
-const SILENCE: Duration = Duration::from_secs(7);
 
 /// Writes keys under the prefix `round`, sequentially.
 async fn write(client: &mut FailoverClient, round: &str) {
@@ -45,16 +43,9 @@ async fn write(client: &mut FailoverClient, round: &str) {
     }
 }
 
-/// How many snapshots this member has sent, by its metrics.
-fn sent_by(cluster: &Cluster, member: usize) -> u64 {
-    cluster.sum_series(member, "etcd_network_snapshot_send_success{")
-}
-
 /// The third member is down while the others write, compact and delete. It then catches up and can lead.
 fn catches_up(programs: [Program; 3]) {
-    let mut cluster = Cluster::unstarted(&programs, &FLAGS);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&programs, &FLAGS);
     block_on(async {
         cluster.transfer_leadership(0).await;
         let present = cluster.addresses()[..2].to_vec();
@@ -81,8 +72,7 @@ fn catches_up(programs: [Program; 3]) {
         cluster.members[2].spawn().expect("the member restarts");
         cluster.wait();
         cluster.settle().await;
-        let sent: u64 = (0..2).map(|member| sent_by(&cluster, member)).sum();
-        assert!(sent > 0, "it caught up without a snapshot");
+        cluster.await_count(&[0, 1], SENT, 1);
         // The member continues from the snapshot that it received.
         cluster.transfer_leadership(2).await;
         let mut client = FailoverClient::new(vec![cluster.members[2].address()], 0);
@@ -259,9 +249,11 @@ fn watches_continue_across_a_snapshot() {
             expected.append(&mut missed);
             write_watched(&mut client, round, 15..20, &mut expected).await;
             write(&mut client, "unwatched").await;
-            let before = sent_by(&cluster, 0) + sent_by(&cluster, 1);
-            // Messages in flight are lost when the streams time out.
-            sleep(SILENCE).await;
+            let before = cluster.sum_series(0, SENT) + cluster.sum_series(1, SENT);
+            // The messages in flight are lost, and the member notices that it has no leader.
+            proxies.sever();
+            let has_no_leader = async || cluster.status(2).await.is_some_and(|status| status.leader == 0);
+            wait::until_async("the member has no leader", has_no_leader).await;
             let reader = tokio::spawn(read_with_retries(channel.clone()));
             sleep(Duration::from_millis(500)).await;
             proxies.heal();
@@ -272,8 +264,7 @@ fn watches_continue_across_a_snapshot() {
             }
             watcher.sees(&expected).await;
             reader.await.expect("it reads");
-            let after = sent_by(&cluster, 0) + sent_by(&cluster, 1);
-            assert!(after > before, "it caught up without a snapshot");
+            cluster.await_count(&[0, 1], SENT, before + 1);
         }
         cluster.wait();
         cluster.settle().await;
@@ -281,8 +272,8 @@ fn watches_continue_across_a_snapshot() {
         let end = always.await.expect_err("it never ends by itself");
         assert!(end.is_cancelled(), "{end}");
         assert_eq!(watcher.keys, expected);
-        let received = cluster.sum_series(2, "etcd_network_snapshot_receive_success{");
-        assert!(received >= 2, "{received} counted; a restore must not reset it");
+        // A restore must not reset the counter.
+        cluster.await_count(&[2], "etcd_network_snapshot_receive_success{", 2);
         let read: pb::RangeResponse = channel.call(RANGE, &get_prefix("watched/")).await.expect("a response");
         assert_eq!(read.count, 40);
     });

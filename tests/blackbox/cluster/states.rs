@@ -82,9 +82,7 @@ fn backup_error(member: &Server) -> (i32, String) {
 
 /// Kills all members after authentication has been enabled through member 1, which then is that member's last entry.
 fn killed_after_enabling_authentication() -> Cluster {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &["--bcrypt-cost=4"]);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &["--bcrypt-cost=4"]);
     block_on(cluster.transfer_leadership(0));
     cluster.members[1].stop();
     cluster.members[1].restart();

@@ -29,12 +29,10 @@ fn members_with_certificates_replace_each_other() {
     let files = TlsFiles::of(&authority, &authority.certify("member"));
     let flags = files.for_peers();
     let flags = as_args(&flags);
-    let mut cluster = Cluster::unstarted(
+    let mut cluster = Cluster::start_with(
         &[Program::Ringd, Program::Reference, Program::Ringd],
         &[&flags[..], &[LOOSE]].concat(),
     );
-    cluster.bootstrap();
-    cluster.wait();
     let mut keys = Vec::new();
     write_everywhere(&cluster, &mut keys);
     // Replace the oldest member by one that runs the other program.

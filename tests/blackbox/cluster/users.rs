@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, STEADY},
     etcd,
     grpc::{Channel, Status},
     server::Program,
@@ -139,12 +139,10 @@ async fn load(cluster: &Cluster, seed: u64, count: usize) {
 
 #[test]
 fn mixed_cluster_enforces_the_same_permissions_everywhere() {
-    let mut cluster = Cluster::unstarted(
+    let cluster = Cluster::start_with(
         &[Program::Ringd, Program::Reference, Program::Ringd],
-        &["--bcrypt-cost=4"],
+        &["--bcrypt-cost=4", STEADY],
     );
-    cluster.bootstrap();
-    cluster.wait();
     block_on(async {
         cluster.transfer_leadership(0).await;
         let first = channels(&cluster).await.remove(0);
@@ -158,7 +156,7 @@ fn mixed_cluster_enforces_the_same_permissions_everywhere() {
         for leader in [0, 1] {
             // An expired lease's keys are deleted whether ringd or etcd leads and proposes the revocation.
             let ann = AuthTokenClient::login(&first, "ann", "ann").await.expect("a token");
-            let lease = pb::LeaseGrantRequest { ttl: 2, id: 7 };
+            let lease = pb::LeaseGrantRequest { ttl: 5, id: 7 };
             let granted: Result<pb::LeaseGrantResponse, Status> = ann.call(&first, etcd::LEASE_GRANT, &lease).await;
             granted.expect("a lease");
             let put = pb::PutRequest {
@@ -199,10 +197,9 @@ fn learns_users(programs: [Program; 3]) {
         "--snapshot-count=50",
         "--snapshot-catchup-entries=10",
         "--bcrypt-cost=4",
+        STEADY,
     ];
-    let mut cluster = Cluster::unstarted(&programs, &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&programs, &flags);
     block_on(async {
         cluster.transfer_leadership(0).await;
         cluster.members[2].kill();

@@ -2,7 +2,6 @@
 
 use ringd::proto::etcdserverpb as pb;
 
-use crate::metrics::series;
 use crate::support::{
     block_on,
     cluster::Cluster,
@@ -79,15 +78,13 @@ pub(super) fn replace(cluster: &mut Cluster, old: usize, program: Program, name:
     let others: Vec<usize> = (0..new).collect();
     let added = cluster.etcdctl(&others, &["member", "add", name, &url]);
     assert_eq!(added.code, Some(0), "{added:?}");
-    cluster.members[new].spawn().expect("a member starts");
+    block_on(cluster.spawn_added(new));
     cluster.wait();
 }
 
 #[test]
 fn etcd_3_6_and_ringd_members_replace_each_other() {
-    let mut cluster = Cluster::unstarted(&[Program::Etcd36; 3], &[LOOSE]);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[Program::Etcd36; 3], &[LOOSE]);
     expect(&cluster, "3.6.0");
     let mut keys = vec!["key/0".to_string()];
     write(&cluster, 0, "key/0");
@@ -111,11 +108,7 @@ fn etcd_3_6_and_ringd_members_replace_each_other() {
         }
         replace(&mut cluster, old, program, name, &snapshots(program));
         if program == Program::Etcd36 {
-            let sent = series(&cluster, 1, "etcd_network_snapshot_send_success");
-            assert!(
-                sent.iter().any(|line| line.ends_with(" 1")),
-                "no snapshot was sent: {sent:?}"
-            );
+            cluster.await_count(&[1], "etcd_network_snapshot_send_success", 1);
         }
         expect(&cluster, version);
         block_on(cluster.transfer_leadership(2));

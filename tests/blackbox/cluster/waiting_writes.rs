@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::cluster_features::await_failover;
 use crate::support::{
     block_on,
-    cluster::Cluster,
+    cluster::{Cluster, STEADY},
     etcd::{self, PUT, RANGE, get_prefix, put},
     frames::{self, DATA, END_STREAM, RST_STREAM, RawConnection},
     grpc::{self, Channel, Status},
@@ -27,9 +27,7 @@ const WRITERS: usize = 96;
 const VALUE_BYTES: usize = 500_000;
 
 async fn start(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let cluster = Cluster::start_with(&[Program::Ringd; 3], flags);
     await_failover(&cluster, &[0, 1, 2], true);
     cluster.transfer_leadership(LEADER).await;
     cluster
@@ -206,7 +204,7 @@ fn large_puts_at_a_follower_with_a_small_budget_wait_for_the_next_leader() {
 #[test]
 fn denied_writes_get_no_log_entry() {
     block_on(async {
-        let cluster = start(&["--bcrypt-cost=4"]).await;
+        let cluster = start(&["--bcrypt-cost=4", STEADY]).await;
         let channel = connect(&cluster, FOLLOWER).await;
         let root = users::enable(&channel).await;
         let _: pb::AuthUserAddResponse =

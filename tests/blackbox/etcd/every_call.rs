@@ -16,7 +16,7 @@ use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, downgra
 use super::differential::responses;
 use crate::support::{
     block_on,
-    cluster::{CLUSTER_TIMEOUT, Cluster},
+    cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd,
     grpc::{Channel, Reply},
     server::Program,
@@ -64,9 +64,7 @@ impl RpcTranscriptRecorder {
     async fn start(program: Program, members: usize) -> Self {
         // Otherwise a membership change must wait until the members have been connected for five seconds.
         let loose = "--strict-reconfig-check=false";
-        let mut cluster = Cluster::unstarted(&vec![program; members], &[loose]);
-        cluster.bootstrap();
-        cluster.wait();
+        let cluster = Cluster::start_with(&vec![program; members], &[loose, STEADY]);
         cluster.transfer_leadership(0).await;
         let mut recorder = Self {
             channels: Vec::new(),
@@ -420,7 +418,7 @@ async fn promotion(program: Program, recorder: &mut RpcTranscriptRecorder) {
     let id = added.member.expect("a member").id;
     recorder.names.push((id.to_string(), "id of four".to_string()));
     recorder.normalize_last("", "");
-    recorder.cluster.members[new].spawn().expect("the member starts");
+    recorder.cluster.spawn_added(new).await;
     recorder.cluster.wait();
     let promote = call(etcd::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id });
     let reply = wait::until_async("the learner is promoted", async || {

@@ -2,17 +2,15 @@
 
 use super::gateway::normalize_text;
 use crate::support::server::{Program, Server};
+use crate::support::wait;
 use std::net::TcpStream;
-use std::time::Duration;
 use tungstenite::client::IntoClientRequest;
 use tungstenite::{Message, WebSocket, client};
 
 /// Opens a WebSocket, optionally with a bearer token.
 fn open(server: &Server, path: &str, token: Option<&str>) -> WebSocket<TcpStream> {
     let stream = TcpStream::connect(server.address()).expect("a connection");
-    stream
-        .set_read_timeout(Some(Duration::from_secs(10)))
-        .expect("a read timeout");
+    stream.set_read_timeout(Some(wait::LIMIT)).expect("a read timeout");
     let url = format!("ws://{}{path}", server.address());
     let mut request = url.into_client_request().expect("a request");
     if let Some(token) = token {

@@ -86,9 +86,7 @@ fn acknowledged_writes_survive_a_kill_without_io_uring() {
 #[test]
 fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
     confined::confine(IoUringSeccompMode::Fails(libc::ENOSYS), || {
-        let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[AUTO_DRIVER]);
-        cluster.bootstrap();
-        cluster.wait();
+        let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[AUTO_DRIVER]);
         assert!(
             cluster
                 .members

@@ -71,14 +71,15 @@ async fn fill(channel: &Channel, keys: usize) {
     }
 }
 
-/// Lists until `end` at no more than the given rate. Returns the bytes received.
+/// Lists at no more than the given rate, until `end` but at least once. Returns the bytes received.
 async fn list(address: String, method: &'static str, end: Instant, bytes_per_second: u64) -> u64 {
     let channel = Channel::connect_with_windows(&address, STREAM_WINDOW, STREAM_WINDOW)
         .await
         .expect("a connection");
     let began = Instant::now();
     let mut received = 0;
-    while Instant::now() < end {
+    while received == 0 || Instant::now() < end {
+        let is_first = received == 0;
         let mut stream = channel.stream(method, &[]).await.expect("a call");
         stream.send(&etcd::get_prefix("list/")).expect("a request");
         stream.finish_sending().expect("a request");
@@ -89,7 +90,7 @@ async fn list(address: String, method: &'static str, end: Instant, bytes_per_sec
             if let Some(early) = due.checked_sub(began.elapsed()) {
                 sleep(early).await;
             }
-            if Instant::now() >= end {
+            if !is_first && Instant::now() >= end {
                 stream.cancel();
                 break;
             }

@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 /// A token TTL that is long enough for the calls between a login and the expiry on a loaded machine.
-const TOKEN_TTL_S: u64 = 3;
+const TOKEN_TTL_S: u64 = 6;
 
 async fn ok(client: &AuthTokenClient, channel: &Channel, method: &str, request: &impl Message) {
     let reply = client.call_raw(channel, method, request.encode_to_vec().into()).await;

@@ -2,11 +2,11 @@
 
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, skipped};
+use crate::support::{block_on, etcd, skipped, wait};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::roles::CpuSet;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const SERVE_CORES: usize = 8;
 /// An idle serve core has three periodic timers; this is a generous bound for their wakeups.
@@ -45,7 +45,7 @@ async fn watch(server: &Server, prefix: &str) -> (Channel, Stream) {
 }
 
 async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    let response = tokio::time::timeout(Duration::from_secs(20), stream.next()).await;
+    let response = tokio::time::timeout(wait::LIMIT, stream.next()).await;
     response
         .expect("a response in time")
         .expect("no error")

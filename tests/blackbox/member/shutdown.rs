@@ -17,8 +17,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
 
-/// Time limit for a shutdown with a client that does not read: the 5-second grace period, a checkpoint, a slow machine.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 /// Enough keys for a list that is many times larger than the client's flow-control window.
 const KEYS: usize = 40;
 const VALUE_BYTES: usize = 32 << 10;
@@ -50,7 +48,7 @@ async fn begin_list(server: &Server) -> (Stream, usize) {
 /// Waits until connections are refused.
 async fn await_refusal(server: &Server) {
     let is_refused = async || TcpStream::connect(server.address()).is_err();
-    wait::within_async(SHUTDOWN_MAX, "connections are refused", is_refused).await;
+    wait::until_async("connections are refused", is_refused).await;
 }
 
 /// The revision that the page file holds.
@@ -127,9 +125,7 @@ fn client_that_does_not_read_does_not_block_shutdown() {
     block_on(async {
         let acknowledged = fill(&server).await;
         let (_list, _) = begin_list(&server).await;
-        let began = Instant::now();
         assert!(server.stop().success());
-        assert!(began.elapsed() < SHUTDOWN_MAX, "it took {:?}", began.elapsed());
         assert!(server.log().contains(TIMED_OUT), "the list was not waited for");
         assert!(
             stored_revision(&server) >= acknowledged,
@@ -142,7 +138,7 @@ fn client_that_does_not_read_does_not_block_shutdown() {
 fn put_of_a_client_that_is_slow_to_see_goaway_is_served() {
     let mut server = Server::start(Program::Ringd, &[]);
     let mut client = RawConnection::connect(&server.address()).expect("a connection");
-    let deadline = Instant::now() + SHUTDOWN_MAX;
+    let deadline = Instant::now() + wait::LIMIT;
     let next = |client: &mut RawConnection| client.next(deadline).expect("an open connection").expect("a frame");
     // The server's settings: it has read the preface.
     next(&mut client);

@@ -81,10 +81,11 @@ fn burst_of_large_puts_completes_on_a_slow_disk() {
     let Some(files) = PassThroughFuseMount::mount() else {
         return;
     };
-    let server = Server::start_in(files.path(), Program::Ringd, &[]);
+    // The request timeout is then 11 s. The last burst needs five syncs, or eleven with the batches of a fast disk.
+    let server = Server::start_in(files.path(), Program::Ringd, &["--election-timeout=3000"]);
     block_on(async {
         let channel = connect(&server).await;
-        for (sync_ms, count) in [(300, 64), (1200, 8), (1200, 32)] {
+        for (sync_ms, count) in [(300, 64), (1200, 12), (1200, 48)] {
             // The write window has learned a fast disk.
             files.delay_syncs(Duration::ZERO);
             assert_eq!(put(&channel, "key", 1).await, Status::ok());

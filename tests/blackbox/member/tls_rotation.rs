@@ -27,11 +27,6 @@ use crate::support::{
     wait,
 };
 
-/// Time limit for the server to act on changed files, which it polls every two seconds.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time limit for closing a silent connection: etcd's ten seconds, plus a margin for a loaded machine.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-
 /// A mounted Kubernetes secret: its files are symlinks into a directory that is replaced atomically.
 struct MountedSecret {
     directory: TempDir,
@@ -244,7 +239,7 @@ async fn rotate(secret: &mut MountedSecret, pki: &mut Pki, server: &Server, roun
     let (_, valid) = pki.client(&pki.authority);
     let (presented, _) = handshake(&address, &valid).expect("a handshake");
     assert_eq!(presented, own.certificate.der().to_vec());
-    wait::within_async(RELOAD_TIMEOUT, "a revoked client's connection is closed", async || {
+    wait::until_async("a revoked client's connection is closed", async || {
         write(&connection, "revoked", round).await.is_err()
     })
     .await;
@@ -295,11 +290,8 @@ fn revoked_clients_are_rejected_on_every_port() {
 async fn expect_idle_close(address: String, sent: &'static [u8]) {
     let mut socket = tokio::net::TcpStream::connect(address).await.expect("a connection");
     socket.write_all(sent).await.expect("it is sent");
-    let ended = timeout(IDLE_TIMEOUT, socket.read(&mut [0])).await;
-    assert!(
-        ended.is_ok(),
-        "the connection is still open {IDLE_TIMEOUT:?} after {sent:?}"
-    );
+    let ended = timeout(wait::LIMIT, socket.read(&mut [0])).await;
+    assert!(ended.is_ok(), "the connection is still open after {sent:?}");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Authentication on one member: etcd's security advisories, tokens, passwords and persistence.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use prost::Message;
 use ringd::proto::authpb::{UserAddOptions, permission::Type};
@@ -306,7 +305,7 @@ fn jwt_is_invalidated_by_a_new_key_or_password() {
                 .await
                 .is_err()
         };
-        wait::within_async(Duration::from_secs(20), "the old key is rejected", is_rejected).await;
+        wait::until_async("the old key is rejected", is_rejected).await;
     });
 }
 

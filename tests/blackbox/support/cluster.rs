@@ -6,7 +6,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use super::{
     cli::CliProgram,
-    etcd::{MOVE_LEADER, STATUS},
+    etcd::{MEMBER_LIST, MOVE_LEADER, STATUS},
     grpc::{Channel, Status},
     server::{InitialCluster, Program, Server},
     wait,
@@ -21,6 +21,10 @@ const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
 /// Flags of every ringd member, because several share the machine.
 const SMALL: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
+
+/// For tests that a change of leader would fail. It lengthens the bootstrap of three members by half a second, but that
+/// of two, and the replacement of a leader that is frozen or runs etcd, by three seconds.
+pub const STEADY: &str = "--election-timeout=3000";
 
 /// A cluster. Its members are killed when it is dropped.
 pub struct Cluster {
@@ -42,7 +46,12 @@ fn arguments(program: Program) -> &'static [&'static str] {
 impl Cluster {
     /// Bootstraps a cluster with one member for each program, and waits until all are healthy.
     pub fn start(programs: &[Program]) -> Self {
-        let mut cluster = Self::unstarted(programs, &[]);
+        Self::start_with(programs, &[])
+    }
+
+    /// As `start`, with additional flags.
+    pub fn start_with(programs: &[Program], flags: &[&str]) -> Self {
+        let mut cluster = Self::unstarted(programs, flags);
         cluster.bootstrap();
         cluster.wait();
         cluster
@@ -116,14 +125,28 @@ impl Cluster {
         });
     }
 
-    /// Waits until every started member is healthy.
+    /// Starts a member that was added, once all others know it: etcd exits if the first peer that it asks does not.
+    pub async fn spawn_added(&mut self, new: usize) {
+        let url = self.members[new].peer_url();
+        for member in self.members.iter().filter(|member| member.is_started()) {
+            let channel = Channel::connect(&member.address()).await.expect("a connection");
+            wait::until_async("a member knows the new one", async || {
+                let list: pb::MemberListResponse = channel.call(MEMBER_LIST, &()).await.expect("the members");
+                list.members.iter().any(|listed| listed.peer_ur_ls.contains(&url))
+            })
+            .await;
+        }
+        self.members[new].spawn().expect("a member starts");
+    }
+
+    /// Waits until every started member is healthy and has a cluster version. No member can join before that, and the
+    /// leader proposes it by itself.
     pub fn wait(&mut self) {
-        for member in &mut self.members {
-            if member.is_started()
-                && let Err(problem) = member.wait_until_healthy()
-            {
-                panic!("{problem}\n{}", member.log());
-            }
+        for member in self.members.iter_mut().filter(|member| member.is_started()) {
+            member.wait_until_healthy().expect("a healthy member");
+            wait::until("the cluster version is decided", || {
+                (member.http_body("/version")).is_ok_and(|version| !version.contains(r#""etcdcluster":"not_decided""#))
+            });
         }
         self.wait_for_features();
     }
@@ -145,6 +168,19 @@ impl Cluster {
         let lines = metrics.lines().filter(|line| line.starts_with(series));
         let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
         counts.sum::<f64>() as u64
+    }
+
+    /// Waits until `members` together have counted `count` in a series. A snapshot, for one, is counted only some time
+    /// after its receiver serves it.
+    #[track_caller]
+    pub fn await_count(&self, members: &[usize], series: &str, count: u64) {
+        wait::until(&format!("{series} reaches {count}"), || {
+            members
+                .iter()
+                .map(|member| self.sum_series(*member, series))
+                .sum::<u64>()
+                >= count
+        });
     }
 
     /// The client addresses of all members.
@@ -195,7 +231,8 @@ impl Cluster {
         tokio::time::timeout(Duration::from_secs(5), request).await.ok()?.ok()
     }
 
-    /// Waits for a leader that responds and that a majority reports, and returns it.
+    /// Waits for a leader that responds and that a majority reports, and returns it. No member may follow another,
+    /// since etcd loses the writes that it forwards to a former leader.
     pub async fn leader(&self) -> usize {
         wait::until_async("a leader", async || {
             let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
@@ -215,7 +252,8 @@ impl Cluster {
                 ));
             }
             let majority = self.members.len() / 2 + 1;
-            let leader = votes.iter().find(|(id, count)| **id != 0 && **count >= majority);
+            votes.remove(&0);
+            let leader = votes.iter().find(|(_, count)| votes.len() == 1 && **count >= majority);
             let leader = leader.and_then(|(leader, _)| own.iter().find(|(_, id)| id == leader));
             leader.map(|(member, _)| *member).ok_or(states)
         })

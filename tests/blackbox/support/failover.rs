@@ -6,6 +6,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use super::{
+    etcd::COMPACT,
     grpc::{Channel, Status, Stream},
     wait,
 };
@@ -31,9 +32,22 @@ impl FailoverClient {
         }
     }
 
-    /// Tries the members in turn until a call succeeds.
+    /// Tries the members in turn until a call succeeds. If an attempt that failed has made the compaction or granted
+    /// the lease, the response is empty.
     pub async fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> R {
-        wait::until_async(path, async || self.once(path, request, ATTEMPT_TIMEOUT).await).await
+        let mut is_retry = false;
+        let attempt = async || {
+            let result = self.once(path, request, ATTEMPT_TIMEOUT).await;
+            let is_done = |status: &Status| match path {
+                COMPACT => status.message.ends_with("has been compacted"),
+                _ => status.message.ends_with("lease already exists"),
+            };
+            if std::mem::replace(&mut is_retry, true) && result.as_ref().is_err_and(is_done) {
+                return Ok(R::default());
+            }
+            result
+        };
+        wait::until_async(path, attempt).await
     }
 
     /// Calls the current member once. After an error or a timeout, the next call goes to the next member.

@@ -1,6 +1,7 @@
 //! Builds the Go helpers, which use etcd's code or Go's library as a reference for ringd.
 
 use std::{
+    fs::File,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -9,6 +10,9 @@ use std::{
 pub fn build(name: &str) -> PathBuf {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    // Tests run in processes of their own. Only the first may write the program, which the others then execute.
+    let lock = File::create(program.with_extension("lock")).expect("a lock file");
+    lock.lock().expect("a lock");
     let mut build = Command::new("go");
     build.arg("build").arg("-o").arg(&program).arg(".").current_dir(source);
     let built = build.output().expect("these tests need the Go toolchain");

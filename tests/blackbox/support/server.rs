@@ -2,7 +2,7 @@
 //!
 //! Every server has its own temporary directory and loopback ports. Single-node servers all advertise the same
 //! addresses, so the cluster and member ids, which derive from them, are the same everywhere. Dropping a server kills
-//! it, and prints the end of its log if the test is failing.
+//! it. If the test is failing, that keeps its log and prints the end.
 //!
 //! A server that is given certificates uses https URLs, and serves health checks on an extra plaintext port.
 
@@ -13,6 +13,7 @@ pub mod ports;
 pub mod wait;
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
@@ -31,8 +32,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Startup attempts, in case another process takes a port in between.
 const PORT_ATTEMPTS: u32 = 5;
-/// The bytes of a server's log that a failing test prints.
-const LOG_TAIL: usize = 8 * 1024;
+/// How much of a server's log a failing test prints. More would bury the test's own message.
+const TAIL_LINES: usize = 10;
+const TAIL_LINE_CHARS: usize = 300;
 
 /// The program that is under test when `RINGD_TEST_SUBJECT` is not set.
 const DEFAULT_SUBJECT: Program = Program::Ringd;
@@ -211,7 +213,7 @@ impl Server {
                 Err(problem) if attempt < PORT_ATTEMPTS && server.log().contains("address already in use") => {
                     eprintln!("{problem}; trying other ports");
                 }
-                Err(problem) => panic!("{problem}\n{}", server.log_tail()),
+                Err(problem) => panic!("{problem}"),
             }
         }
         unreachable!("the loop above returns or panics")
@@ -241,7 +243,7 @@ impl Server {
     /// Starts a server that was killed or stopped, on its directory and ports, and waits until it serves.
     pub fn restart(&mut self) {
         if let Err(problem) = self.try_restart() {
-            panic!("{problem}\n{}", self.log_tail());
+            panic!("{problem}");
         }
     }
 
@@ -482,13 +484,20 @@ impl Server {
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
 
+    /// The last lines of the log. Of those from one statement only the last is shown, so that a flood hides nothing.
     fn log_tail(&self) -> String {
         let log = self.log();
-        let mut start = log.len().saturating_sub(LOG_TAIL);
-        while !log.is_char_boundary(start) {
-            start += 1;
-        }
-        format!("--- end of the log of {:?} ---\n{}", self.program, &log[start..])
+        let mut callers = BTreeSet::new();
+        let lines = log.lines().rev().filter(|line| {
+            let caller = line.split(',').find(|field| field.starts_with("\"caller\":"));
+            caller.is_none_or(|caller| callers.insert(caller))
+        });
+        lines.take(TAIL_LINES).fold(String::new(), |later, line| {
+            format!(
+                "{line:.TAIL_LINE_CHARS$}
+{later}"
+            )
+        })
     }
 
     /// The process's current resource usage.
@@ -504,7 +513,10 @@ impl Drop for Server {
             let _ = child.wait();
         }
         if thread::panicking() {
-            eprintln!("{}", self.log_tail());
+            let kept = std::env::temp_dir().join(format!("ringd-test-{}.log", self.client_port.number()));
+            let _ = fs::copy(self.log_path(), &kept);
+            let (program, name, tail) = (self.program, self.name(), self.log_tail());
+            eprint!("--- {program:?} {name}, from {} ---\n{tail}", kept.display());
         }
     }
 }

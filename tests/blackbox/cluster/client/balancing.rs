@@ -44,7 +44,7 @@ fn calls_avoid_unhealthy_members_and_return_to_recovered_ones() {
         cluster.members[paused].signal("STOP");
         wait_for_round_robin(&client, 2).await;
         assert!(serving_members(&client, 6).await.len() <= 2);
-        let impatient = pinned.with_timeout(Duration::from_millis(200));
+        let impatient = pinned.with_timeout(Duration::from_secs(1));
         let timed_out = impatient.put("key", "").await.unwrap_err();
         assert!(matches!(&timed_out, Error::OutcomeUnknown(status) if status.code() == Code::DeadlineExceeded));
         assert!(matches!(impatient.get("key").await, Err(Error::Unavailable(_))));

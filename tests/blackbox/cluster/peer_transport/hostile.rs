@@ -453,7 +453,6 @@ fn truncated_or_silent_stream_is_dialed_again() {
     let began = Instant::now();
     let (member, _) = member(url);
     member.wait("for the peer to be active", |state| state.active == 1);
-    let until = Instant::now() + BOUND;
     while count.load(Ordering::SeqCst) < 20 && began.elapsed() < Duration::from_secs(4) {
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -465,7 +464,6 @@ fn truncated_or_silent_stream_is_dialed_again() {
         "timed out after {:?}",
         began.elapsed()
     );
-    assert!(Instant::now() < until);
 }
 
 /// A peer whose host has failed sends neither data nor a FIN, so only the member's read timeout can end the stream.

@@ -163,9 +163,7 @@ fn random_corruptions_of_one_member_fail_no_write_at_the_others() {
         "--log-level=info",
         "--max-wals=2",
     ];
-    let mut cluster = Cluster::unstarted(&[RINGD; 3], &flags);
-    cluster.bootstrap();
-    cluster.wait();
+    let mut cluster = Cluster::start_with(&[RINGD; 3], &flags);
     let addresses = cluster.addresses();
     let slowest = Cell::default();
     let targets = Targets {

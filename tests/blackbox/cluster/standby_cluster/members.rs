@@ -44,7 +44,7 @@ fn rule_36_etcd_is_kept_out_of_a_fenced_cluster_and_never_replays_a_refused_writ
     };
     bump::call::<()>(&cluster.members[0], crate::support::etcd::MEMBER_ADD, &add);
     assert_eq!(refusal(&cluster.members[1], "key"), Some(Reason::Fenced));
-    cluster.members[etcd].spawn().unwrap();
+    block_on(cluster.spawn_added(etcd));
     let is_reported = || cluster.members[0].log().contains("or open the cluster");
     wait::until("the refusal", is_reported);
     assert!(!cluster.members[etcd].log().contains("elected leader"));

@@ -2,14 +2,13 @@
 
 use super::{backup, etcdutl, expect_same, fill, ringctl, save, text};
 use crate::compression::page_format;
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::{Cluster, STEADY};
 use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
 
 /// etcdutl gets a copy, because it modifies the file that it hashes.
 fn hashes(backup: &Path, revision: &str, form: &str) -> [String; 2] {
@@ -120,7 +119,7 @@ fn bump_revision_matches_etcdutl() {
 fn backup_bootstraps_a_mixed_cluster() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (backup, revision) = backup(Program::Reference, directory.path());
-    let mut cluster = Cluster::unstarted(&[Program::Ringd, Program::Reference, Program::Ringd], &[]);
+    let mut cluster = Cluster::unstarted(&[Program::Ringd, Program::Reference, Program::Ringd], &[STEADY]);
     cluster.configure_initial_cluster();
     let named = ["one", "two", "three"].iter().zip(&cluster.members);
     let all: Vec<String> = named
@@ -159,18 +158,7 @@ fn backup_bootstraps_a_mixed_cluster() {
     });
     let new = cluster.prepare(Program::Ringd, "four");
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());
-    let began = Instant::now();
-    loop {
-        let added = cluster.etcdctl(&[0], &["member", "add", "four", &url]);
-        if added.code == Some(0) {
-            break;
-        }
-        // This error is returned until the members have been connected for five seconds.
-        assert!(
-            added.error.contains("unhealthy cluster") && began.elapsed() < CLUSTER_TIMEOUT,
-            "{added:?}"
-        );
-    }
+    cluster.change_membership(0, &["member", "add", "four", &url]);
     cluster.members[new].restart();
     block_on(cluster.settle());
 }
