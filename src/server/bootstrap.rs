@@ -309,7 +309,7 @@ mod tests {
     use super::*;
     use ringd_config::parse;
     use std::io::{Read, Write};
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     /// This member's peer URL. Nothing listens there.
     const OWN: &str = "http://127.0.0.1:1";
@@ -321,28 +321,31 @@ mod tests {
         (listener, url)
     }
 
+    fn respond(mut stream: TcpStream, members: &str) {
+        let mut request = Vec::new();
+        let mut byte = [0];
+        while !request.ends_with(b"\r\n\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
+            request.push(byte[0]);
+        }
+        let request = String::from_utf8_lossy(&request);
+        let body = match request.split(' ').nth(1) {
+            Some("/members") => members,
+            Some("/version") => r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0"}"#,
+            _ => "false",
+        };
+        let length = format!("Content-Length: {}", body.len());
+        let head = format!("HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: c\r\n{length}\r\nConnection: close");
+        let _ = write!(stream, "{head}\r\n\r\n{body}");
+    }
+
     fn serve_members(listener: TcpListener, members: &[Member]) {
         let members = serde_json::to_string(members).unwrap();
-        let serve = move || {
+        std::thread::spawn(move || {
             for stream in listener.incoming() {
-                let Ok(mut stream) = stream else { continue };
-                let mut request = Vec::new();
-                let mut byte = [0];
-                while !request.ends_with(b"\r\n\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
-                    request.push(byte[0]);
-                }
-                let request = String::from_utf8_lossy(&request);
-                let body = match request.split(' ').nth(1) {
-                    Some("/members") => &members[..],
-                    Some("/version") => r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0"}"#,
-                    _ => "false",
-                };
-                let length = format!("Content-Length: {}", body.len());
-                let head = format!("HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: c\r\n{length}\r\nConnection: close");
-                let _ = write!(stream, "{head}\r\n\r\n{body}");
+                let Ok(stream) = stream else { continue };
+                respond(stream, &members);
             }
-        };
-        std::thread::spawn(serve);
+        });
     }
 
     fn bootstrap(config: &Config) -> Result<MemberBootstrapPlan, ServerError> {
@@ -440,25 +443,35 @@ mod tests {
         assert_eq!(joined.identity.map(|identity| identity.member_id), Some(3));
     }
 
-    /// Requests to several peers time out concurrently, not one after another.
     #[test]
-    fn unresponsive_peers_are_queried_concurrently() {
-        let silent = [peer(), peer(), peer(), peer()];
-        let named: Vec<(&str, &str)> = ["a", "b", "c", "d"]
-            .into_iter()
-            .zip(silent.iter().map(|(_, url)| &url[..]))
-            .collect();
-        let began = std::time::Instant::now();
-        let origin = bootstrap(&config("new", &named)).unwrap();
-        assert_eq!(origin.initial_members.len(), 5);
-        assert!(began.elapsed() < 2 * MEMBER_LIST_TIMEOUT, "{:?}", began.elapsed());
+    fn unresponsive_peer_does_not_prevent_a_bootstrap() {
+        let (_silent, url) = peer();
+        let origin = bootstrap(&config("new", &[("a", &url)])).unwrap();
+        assert_eq!(origin.initial_members.len(), 2);
+    }
+
+    /// No peer responds before all have been asked, so the first of sequential requests would time out.
+    #[test]
+    fn peers_are_queried_concurrently() {
+        let [(a, a_url), (b, b_url), (c, c_url)] = [peer(), peer(), peer()];
+        let config = config("new", &[("a", &a_url), ("b", &b_url), ("c", &c_url)]);
+        std::thread::spawn(move || {
+            for stream in [a, b, c].map(|listener| listener.accept().unwrap().0) {
+                respond(stream, "[]");
+            }
+        });
+        let security = TlsContext::open(&config.peer_tls).unwrap();
+        let lists = fetch_member_lists(&config, &security, Duration::from_secs(30));
+        assert_eq!(lists.iter().filter(|(_, list)| list.is_ok()).count(), 3);
     }
 
     #[test]
     fn unreachable_peer_is_skipped() {
         let (listener, url) = peer();
-        let (closed, dead) = peer();
-        drop(closed);
+        // The local port of a connection refuses other connections, and no other process can take it.
+        let (_other, other_url) = peer();
+        let held = TcpStream::connect(other_url.trim_start_matches("http://")).unwrap();
+        let dead = format!("http://{}", held.local_addr().unwrap());
         let others = [
             member(1, &dead, "a", &["http://a"]),
             member(2, &url, "b", &["http://b"]),

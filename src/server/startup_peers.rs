@@ -66,9 +66,9 @@ mod tests {
     }
 
     /// How a read from `address` fails: with a timeout if the connection is never accepted.
-    fn read(address: SocketAddr) -> std::io::ErrorKind {
+    fn read(address: SocketAddr, timeout: Duration) -> std::io::ErrorKind {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+        stream.set_read_timeout(Some(timeout)).unwrap();
         let read = stream.read_exact(&mut [0]);
         read.expect_err("nothing is written").kind()
     }
@@ -81,21 +81,25 @@ mod tests {
             (peers, ConnectionPlacement::FirstCore),
         ];
         let early = EarlyConnectionCloser::refuse_if(true, listeners).unwrap();
-        assert_ne!(read(peer_address), std::io::ErrorKind::WouldBlock);
+        assert_ne!(
+            read(peer_address, Duration::from_secs(60)),
+            std::io::ErrorKind::WouldBlock
+        );
+        let short = Duration::from_millis(500);
         assert_eq!(
-            read(client_address),
+            read(client_address, short),
             std::io::ErrorKind::WouldBlock,
             "clients are served later"
         );
         let listeners = early.stop();
         assert_eq!(
-            read(peer_address),
+            read(peer_address, short),
             std::io::ErrorKind::WouldBlock,
             "peers are no longer refused"
         );
         let early = EarlyConnectionCloser::refuse_if(false, listeners).unwrap();
         assert_eq!(
-            read(peer_address),
+            read(peer_address, short),
             std::io::ErrorKind::WouldBlock,
             "a member with data does not refuse peers"
         );

@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(own.to_string().parse(), Ok(ServerProcessIds::from(own)));
         let twice: ServerProcessIds = format!("{own},{own}").parse().unwrap();
         assert!(resident_bytes(twice).unwrap().0 > resident_bytes(own).unwrap().0 * 3 / 2);
-        assert!(cpu_time(twice).unwrap() >= cpu_time(own).unwrap());
+        assert!(cpu_time(own).unwrap() <= cpu_time(twice).unwrap());
         for wrong in ["", "1,", "1,x", "1,2,3,4,5,6,7,8,9"] {
             assert!(wrong.parse::<ServerProcessIds>().is_err(), "{wrong}");
         }

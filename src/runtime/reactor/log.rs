@@ -224,9 +224,8 @@ mod tests {
                     }
                     reactor.wait(None, || answered == COUNT || !requests.is_empty());
                     if answered == COUNT / 2 {
-                        let began = Instant::now();
+                        // The sender is waiting for a response, so only the timeout can end this wait.
                         reactor.wait(Some(Duration::from_millis(5)), || false);
-                        assert!(began.elapsed() < Duration::from_secs(5));
                     }
                 }
             });

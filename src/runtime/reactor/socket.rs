@@ -303,10 +303,9 @@ mod tests {
         let error = ListenSocket::bind(&address, ListenOptions::default()).unwrap_err();
         assert!(matches!(error, BindError::InUse(_)), "{error}");
         assert!(error.to_string().contains(&address.to_string()));
-        drop(first);
         let shared = ListenOptions { reuse_port: true };
-        let _one = ListenSocket::bind(&address, shared).unwrap();
-        let _two = ListenSocket::bind(&address, shared).unwrap();
+        let one = ListenSocket::bind(&local(0), shared).unwrap();
+        let _two = ListenSocket::bind(&local(port_of(&one)), shared).unwrap();
     }
 
     #[test]

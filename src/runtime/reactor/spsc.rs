@@ -185,28 +185,38 @@ mod tests {
         assert_eq!(Arc::strong_count(&value), 1);
     }
 
+    /// Spins, and now and then sleeps. On a busy CPU, a yield would give away a whole time slice for each few values.
+    fn back_off(misses: &mut usize) {
+        *misses += 1;
+        if misses.is_multiple_of(256) {
+            thread::sleep(std::time::Duration::from_micros(1));
+        }
+    }
+
     /// Heap-allocated values pass through a tiny queue in order, each exactly once.
     #[test]
     fn stress_between_two_threads() {
         const COUNT: usize = 200_000;
         let (mut producer, mut consumer) = queue::<Box<usize>>(8);
         let pushing = thread::spawn(move || {
+            let mut misses = 0;
             for number in 0..COUNT {
                 let mut value = Box::new(number);
                 while let Err(back) = producer.push(value) {
                     value = back;
-                    thread::yield_now();
+                    back_off(&mut misses);
                 }
             }
         });
         let mut expected = 0;
+        let mut misses = 0;
         while expected < COUNT {
             match consumer.pop() {
                 Some(value) => {
                     assert_eq!(*value, expected);
                     expected += 1;
                 }
-                None => thread::yield_now(),
+                None => back_off(&mut misses),
             }
         }
         assert!(consumer.pop().is_none());

@@ -184,17 +184,24 @@ fn revoked_client_is_rejected_and_cannot_resume() {
 /// The server's side of this case is tested in `tests/blackbox/member/tls_handshakes.rs`.
 #[test]
 fn client_does_not_resume_after_the_servers_certificate_has_expired() {
+    const SECOND: Duration = Duration::from_secs(1);
     let directory = tempfile::tempdir().unwrap();
     let ca = TestCa::new(directory.path(), "authority");
     ca.write("ca", &ca.pem);
     ca.sign("client", 1);
-    ca.sign_until("server", 2, SystemTime::now() + Duration::from_secs(3));
-    let [client, server] = ["client", "server"].map(|name| open(directory.path(), name, &[]));
-    assert_eq!(
-        [connect(&client, &server), connect(&client, &server)],
-        [Ok(false), Ok(true)]
-    );
-    std::thread::sleep(Duration::from_secs(4));
+    // The setup must end before the certificate's last second, so a busy machine gets a longer lifetime.
+    let set_up = |lifetime_s: u32| {
+        let expiry = SystemTime::now() + SECOND * lifetime_s;
+        ca.sign_until("server", 2, expiry);
+        let [client, server] = ["client", "server"].map(|name| open(directory.path(), name, &[]));
+        let resumed = [connect(&client, &server), connect(&client, &server)];
+        (SystemTime::now() + SECOND < expiry).then_some((client, server, resumed, expiry))
+    };
+    let (client, server, resumed, expiry) = [3, 10, 30].into_iter().find_map(set_up).unwrap();
+    assert_eq!(resumed, [Ok(false), Ok(true)]);
+    while SystemTime::now() < expiry + SECOND {
+        std::thread::sleep(SECOND / 10);
+    }
     let refused = handshake_error(&connect(&client, &server).unwrap_err());
     assert!(refused.to_string().contains("has expired at"), "{refused}");
 }

@@ -131,7 +131,10 @@ mod tests {
     #[test]
     fn dial_falls_back_to_a_reachable_address() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let dead = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        // The local port of a connection refuses other connections, and no other process can take it.
+        let other = TcpListener::bind("127.0.0.1:0").unwrap();
+        let held = std::net::TcpStream::connect(other.local_addr().unwrap()).unwrap();
+        let dead = held.local_addr().unwrap();
         let addresses = [dead.into(), listener.local_addr().unwrap().into()];
         let (dial_timeout, deadline) = (Duration::from_secs(60), Instant::now() + Duration::from_secs(60));
         let mut connection = DeadlineSocket::connect(&addresses, dial_timeout, deadline).unwrap();

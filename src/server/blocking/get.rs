@@ -55,19 +55,17 @@ mod tests {
         accept: impl Fn() -> S + Sync,
         address: &NetAddress,
         response: &'static [u8],
-        timeout: Duration,
     ) -> io::Result<(ResponseHead, Vec<u8>)> {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let mut stream = accept();
                 let _ = stream.read(&mut [0; 256]).unwrap();
-                // The client may have timed out.
-                let _ = stream.write_all(response);
+                stream.write_all(response).unwrap();
                 if !response.starts_with(b"HTTP/1.0") {
                     let _ = stream.read(&mut [0; 1]);
                 }
             });
-            get(address, None, "/members", timeout, 8)
+            get(address, None, "/members", Duration::from_secs(60), 8)
         })
     }
 
@@ -82,27 +80,28 @@ mod tests {
         let port = tcp.local_addr().unwrap().port();
         let host = "127.0.0.1".to_string();
         let addresses = [NetAddress::Unix(path), NetAddress::Tcp { host, port }];
-        let long = Duration::from_secs(60);
-        let short = Duration::from_millis(500);
-        let response = |response: &'static [u8], timeout| {
-            let via_unix = get_from_stub(|| local.accept().unwrap().0, &addresses[0], response, timeout);
-            let via_tcp = get_from_stub(|| tcp.accept().unwrap().0, &addresses[1], response, timeout);
+        let response = |response: &'static [u8]| {
+            let via_unix = get_from_stub(|| local.accept().unwrap().0, &addresses[0], response);
+            let via_tcp = get_from_stub(|| tcp.accept().unwrap().0, &addresses[1], response);
             let outcome = |response: &io::Result<(ResponseHead, Vec<u8>)>| response.as_ref().ok().cloned();
             assert_eq!(outcome(&via_unix), outcome(&via_tcp));
             via_unix
         };
-        let (head, body) = response(b"HTTP/1.1 200 OK\r\nX-Id: 7\r\nContent-Length: 2\r\n\r\n[]", long).unwrap();
+        let (head, body) = response(b"HTTP/1.1 200 OK\r\nX-Id: 7\r\nContent-Length: 2\r\n\r\n[]").unwrap();
         assert_eq!((head.get("x-id"), &body[..]), (Some("7"), &b"[]"[..]));
-        let (_, body) = response(b"HTTP/1.0 200 OK\r\n\r\n[]", long).unwrap();
+        let (_, body) = response(b"HTTP/1.0 200 OK\r\n\r\n[]").unwrap();
         assert_eq!(&body[..], b"[]", "the body ends at EOF");
-        for (invalid, timeout) in [
-            (&b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"[..], long),
-            (b"HTTP/1.1 307 Away\r\nLocation: /\r\nContent-Length: 0\r\n\r\n", long),
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n123456789", long),
-            (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[", short),
-            (b"", short),
+        for invalid in [
+            &b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"[..],
+            b"HTTP/1.1 307 Away\r\nLocation: /\r\nContent-Length: 0\r\n\r\n",
+            b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n123456789",
+            b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\n[",
         ] {
-            assert!(response(invalid, timeout).is_err());
+            assert!(response(invalid).is_err());
+        }
+        // Nothing accepts these connections, so the requests time out.
+        for address in &addresses {
+            assert!(get(address, None, "/members", Duration::from_millis(100), 8).is_err());
         }
     }
 }

@@ -288,18 +288,16 @@ mod tests {
     use ringd_proto::etcdserverpb::{RangeRequest, RangeResponse};
     use std::net::TcpListener;
 
-    const TIMEOUTS: CallTimeouts = CallTimeouts {
-        dial: Duration::from_secs(5),
-        request: Duration::from_millis(500),
-    };
+    const LONG: Duration = Duration::from_secs(60);
 
     /// Makes a call to a server that responds with these raw bytes.
-    fn call_stub(response: &[u8]) -> Result<RangeResponse, CallError> {
+    fn call_stub(response: &[u8], request: Duration) -> Result<RangeResponse, CallError> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let host = "127.0.0.1".to_string();
         let response = response.to_vec();
-        let server = std::thread::spawn(move || {
+        // The thread is not joined, because a call that times out may never reach it.
+        std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut start = [0; PREFACE.len()];
             stream.read_exact(&mut start).unwrap();
@@ -308,16 +306,14 @@ mod tests {
             // Read until the client closes.
             let _ = io::copy(&mut stream, &mut io::sink());
         });
-        let result = call(
+        call(
             &NetAddress::Tcp { host, port },
             None,
             None,
             "/etcdserverpb.KV/Range",
             &RangeRequest::default(),
-            TIMEOUTS,
-        );
-        server.join().unwrap();
-        result
+            CallTimeouts { dial: LONG, request },
+        )
     }
 
     fn headers(flags: u8, fields: &[(&str, &str)]) -> Vec<u8> {
@@ -349,7 +345,7 @@ mod tests {
             out.extend_from_slice(&[0, 0]);
         });
         out.extend(headers(flag::END_HEADERS | flag::END_STREAM, &[("grpc-status", "0")]));
-        assert_eq!(call_stub(&out).unwrap().count, 5);
+        assert_eq!(call_stub(&out, LONG).unwrap().count, 5);
     }
 
     #[test]
@@ -358,7 +354,7 @@ mod tests {
             flag::END_HEADERS | flag::END_STREAM,
             &[(":status", "200"), ("grpc-status", "14"), ("grpc-message", "no leader")],
         );
-        let error = call_stub(&refused).unwrap_err();
+        let error = call_stub(&refused, LONG).unwrap_err();
         assert!(error.to_string().ends_with("no leader (code 14)"), "{error}");
         let mut long = Vec::new();
         let head = FrameHeader {
@@ -385,7 +381,10 @@ mod tests {
             b"HTTP/1.1 200 OK\r\n".to_vec(),
             Vec::new(),
         ] {
-            assert!(call_stub(&response).is_err(), "{response:?}");
+            assert!(
+                call_stub(&response, Duration::from_millis(500)).is_err(),
+                "{response:?}"
+            );
         }
     }
 }

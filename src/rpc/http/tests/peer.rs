@@ -361,7 +361,9 @@ fn graceful_shutdown_completes_open_streams() {
             let client = client.clone();
             async move { call(&client, "/produce/300000", Bytes::new()).await }
         });
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        while seen.borrow().max_streams == 0 {
+            tokio::task::yield_now().await;
+        }
         seen.borrow_mut().shutdown = true;
         let (_, body, _) = running.await.unwrap();
         assert_eq!(body.len(), 300_000);

@@ -3,13 +3,8 @@
 
 use super::*;
 
-/// Options with a stall timeout longer than any test.
-fn no_stall_timeout(response_bytes_max: usize, request_bytes_max: usize) -> ConnectionOptions {
+fn with_memory(response_bytes_max: usize, request_bytes_max: usize) -> ConnectionOptions {
     ConnectionOptions {
-        http: Arc::new(http::Config {
-            stall: Duration::from_secs(600),
-            ..http::Config::default()
-        }),
         response_bytes_max,
         request_bytes_max,
         ..options()
@@ -22,7 +17,7 @@ const SLACK: usize = 1 << 20;
 #[test]
 fn stalled_clients_leave_half_of_response_memory_to_readers() {
     const SHARE: usize = 4 << 20;
-    let server = EchoServer::start(no_stall_timeout(SHARE, 1 << 20));
+    let server = EchoServer::start(with_memory(SHARE, 1 << 20));
     let idle: Vec<_> = (0..40)
         .map(|_| {
             let mut socket = connect_raw(server.address, 0x7fff_ffff);
@@ -58,7 +53,7 @@ fn stalled_clients_leave_half_of_response_memory_to_readers() {
 #[test]
 fn stalled_clients_are_closed_when_response_memory_is_exhausted() {
     const SHARE: usize = 2 << 20;
-    let server = EchoServer::start(no_stall_timeout(SHARE, 1 << 20));
+    let server = EchoServer::start(with_memory(SHARE, 1 << 20));
     let mut sockets: Vec<_> = (0..8)
         .map(|_| {
             let mut socket = connect_raw(server.address, 0);
@@ -104,7 +99,7 @@ fn stalled_clients_are_closed_when_response_memory_is_exhausted() {
 /// While memory lasts, a client may read large responses slowly and make other calls on the same connection.
 #[test]
 fn calls_concurrent_with_large_responses_are_not_refused() {
-    let server = EchoServer::start(no_stall_timeout(64 << 20, 16 << 20));
+    let server = EchoServer::start(with_memory(64 << 20, 16 << 20));
     with_client(&server, |mut client| async move {
         let mut call = |message: Bytes| {
             let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
@@ -151,7 +146,7 @@ async fn wait_for_request_bytes(
 #[test]
 fn partial_requests_share_one_limit_across_connections() {
     const SHARE: usize = 1 << 20;
-    let server = EchoServer::start(no_stall_timeout(1 << 20, SHARE));
+    let server = EchoServer::start(with_memory(1 << 20, SHARE));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -192,11 +187,8 @@ fn partial_requests_share_one_limit_across_connections() {
 #[test]
 fn stalled_partial_requests_are_closed_under_memory_pressure() {
     let server = EchoServer::start(ConnectionOptions {
-        http: Arc::new(http::Config {
-            stall: Duration::from_secs(2),
-            ..http::Config::default()
-        }),
-        ..no_stall_timeout(1 << 20, 1 << 20)
+        http: stalling_after(Duration::from_secs(5)),
+        ..with_memory(1 << 20, 1 << 20)
     });
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -221,7 +213,7 @@ fn stalled_partial_requests_are_closed_under_memory_pressure() {
         let mut rest = message;
         while rest.len() > 10_000 {
             slow.send_data(rest.split_to(10_000), false).unwrap();
-            tokio::time::sleep(Duration::from_millis(150)).await;
+            tokio::time::sleep(Duration::from_millis(250)).await;
         }
         slow.send_data(rest, true).unwrap();
         assert_eq!(read_response(response).await.1, "0");

@@ -97,7 +97,7 @@ fn responses_from_a_mailbox_reach_their_calls() {
             });
             waiter.wait_unless(|| count.get() == 100 || !arrived.is_empty()).await;
         }
-        core.shutdown(Duration::from_secs(2)).await;
+        core.shutdown(TIMEOUT / 2).await;
     })
     .unwrap();
     make_100_calls(address);

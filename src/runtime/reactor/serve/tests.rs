@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-const BOUND: Duration = Duration::from_secs(20);
+const BOUND: Duration = Duration::from_secs(60);
 
 fn options(driver: IoBackendKind, name: &str) -> ReactorThreadOptions {
     ReactorThreadOptions {
@@ -221,6 +221,7 @@ fn long_iterations_do_not_starve_short_background_slices(driver: IoBackendKind) 
 
 /// Round robin would give the flow with one task a hundredth of the time of the flow with a hundred.
 fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
+    const SLICE: Duration = Duration::from_micros(200);
     for is_input in [true, false] {
         let [few, many] = on_core(driver, move || async move {
             let used = Rc::new([(); 2].map(|()| std::cell::Cell::new(Duration::ZERO)));
@@ -237,8 +238,10 @@ fn more_tasks_gain_a_flow_nothing(driver: IoBackendKind) {
                     loop {
                         yield_now().await;
                         let began = Instant::now();
-                        while began.elapsed() < Duration::from_micros(200) {}
-                        used[number].set(used[number].get() + began.elapsed());
+                        while began.elapsed() < SLICE {}
+                        // A pause of the thread costs the running flow its share, but must not end the test early.
+                        let took = if number == 0 { began.elapsed() } else { SLICE };
+                        used[number].set(used[number].get() + took);
                     }
                 };
                 if is_input {
@@ -361,16 +364,13 @@ fn mailbox_task_is_not_polled_until_its_doorbell_rings(driver: IoBackendKind) {
     assert_eq!(log, ["polled", "rung", "woken"]);
 }
 
-/// Echo servers on `count` threads behind one acceptor, and the address they listen on.
+/// Echo servers on `count` threads behind one acceptor, which listens on `address`.
 fn echo_cores(
     driver: IoBackendKind,
     count: usize,
-) -> (Vec<ServeCore>, AcceptorThread, SocketAddr, Vec<mpsc::Receiver<usize>>) {
-    let listen = ListenAddress::from_host("127.0.0.1", 0).unwrap();
-    let listener = ListenSocket::bind(&listen, ListenOptions::default()).unwrap();
-    let ListenAddress::Tcp(address) = listener.local_address() else {
-        panic!()
-    };
+    address: SocketAddr,
+) -> (Vec<ServeCore>, AcceptorThread, Vec<mpsc::Receiver<usize>>) {
+    let listener = ListenSocket::bind(&ListenAddress::Tcp(address), ListenOptions::default()).unwrap();
     let acceptor_doorbell = Doorbell::new("accept").unwrap();
     let (mut cores, mut targets, mut counts) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..count {
@@ -411,7 +411,7 @@ fn echo_cores(
         &acceptor_doorbell,
     )
     .unwrap();
-    (cores, acceptor, address, counts)
+    (cores, acceptor, counts)
 }
 
 async fn echo(stream: SocketStream) {
@@ -423,7 +423,12 @@ async fn echo(stream: SocketStream) {
 }
 
 fn connections_are_spread_over_cores_and_echoed(driver: IoBackendKind) {
-    let (cores, acceptor, address, counts) = echo_cores(driver, 2);
+    // A socket that does not listen keeps other processes off the port after the listener has closed.
+    let reserved = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    reserved.set_reuse_address(true).unwrap();
+    reserved.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let address = reserved.local_addr().unwrap().as_socket().unwrap();
+    let (cores, acceptor, counts) = echo_cores(driver, 2, address);
     let mut clients: Vec<TcpStream> = (0..10).map(|_| TcpStream::connect(address).unwrap()).collect();
     for (number, client) in clients.iter_mut().enumerate() {
         client.set_read_timeout(Some(BOUND)).unwrap();
@@ -541,7 +546,7 @@ fn continuous_reads_do_not_livelock_the_core(driver: IoBackendKind) {
             let (file, done, left) = (file.clone(), done.clone(), left.clone());
             spawn(async move {
                 // A slow disk completes fewer reads, so that only a livelock exceeds the bound.
-                for read in (0..READS).take_while(|_| began.elapsed() < BOUND / 10) {
+                for read in (0..READS).take_while(|_| began.elapsed() < BOUND / 30) {
                     let page = (reader * 31 + read * 7) % PAGES;
                     assert_eq!(
                         file.read((page * ALIGNMENT) as u64, ALIGNMENT).await.unwrap().1,

@@ -62,13 +62,14 @@ fn held_roots_never_change_under_readers_on_other_threads() {
     let (disk, mut store) = created();
     let mut disk = SharedDisk(Arc::new(Mutex::new(disk)), Vec::new());
     let published = Arc::new(Mutex::new(None::<Root>));
-    let (stop, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
     let file = store.file();
     let readers: Vec<_> = (0..2)
         .map(|_| {
-            let (published, stop, reads) = (Arc::clone(&published), Arc::clone(&stop), Arc::clone(&reads));
+            let last_read = Arc::new(AtomicU64::new(0));
+            let (published, stop, read) = (Arc::clone(&published), Arc::clone(&stop), Arc::clone(&last_read));
             let mut disk = disk.clone();
-            std::thread::spawn(move || {
+            let reader = std::thread::spawn(move || {
                 let mut cache = PageCache::new(0);
                 while !stop.load(Ordering::Relaxed) {
                     let root = published.lock().unwrap().clone();
@@ -78,15 +79,20 @@ fn held_roots_never_change_under_readers_on_other_threads() {
                     };
                     let round = read_round(&mut disk, file, &root, &mut cache);
                     assert_eq!(round, root.fields().applied_index);
-                    reads.fetch_add(1, Ordering::Relaxed);
+                    read.store(round, Ordering::Relaxed);
                 }
-            })
+            });
+            (reader, last_read)
         })
         .collect();
     let mut deletes = Vec::new();
-    let mut round = 0;
-    while round < 40 || (reads.load(Ordering::Relaxed) < 40 && round < 4000) {
-        round += 1;
+    for round in 1..=160_i64 {
+        // A reader that is not scheduled keeps its commit's pages from being reused, so the writer stays close.
+        for (reader, last_read) in &readers {
+            while last_read.load(Ordering::Relaxed) + 6 < round as u64 && !reader.is_finished() {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            }
+        }
         let mut batch = CheckpointBatch::default();
         for at in 0..300 {
             let mut new = record(1 + round * 300 + at, "key", 0);
@@ -102,10 +108,9 @@ fn held_roots_never_change_under_readers_on_other_threads() {
         *published.lock().unwrap() = Some(root);
     }
     stop.store(true, Ordering::Relaxed);
-    for reader in readers {
+    for (reader, _) in readers {
         reader.join().unwrap();
     }
-    assert!(reads.load(Ordering::Relaxed) >= 40, "the readers made progress");
     assert!(store.size() < 16 << 20, "pages were reused");
     assert_eq!(store.check(&mut disk).unwrap().lost_pages, 0);
 }

@@ -102,6 +102,8 @@ pub(super) fn thousands_of_sockets_with_cancelled_waits(driver: IoBackendKind) {
                 });
                 waiting.push((peer, received));
             }
+            // Every task has begun to wait before any data arrives.
+            next_iteration().await;
             sleep(Duration::from_millis(1)).await;
             for (number, (peer, _)) in waiting.iter_mut().enumerate().rev() {
                 // The write fails for the sockets whose other side is closed.
