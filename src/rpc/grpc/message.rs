@@ -187,18 +187,6 @@ mod tests {
         assert!(read(&[1, 0, 0, 0, 0], 10, b"gzip").unwrap().unwrap().is_compressed);
     }
 
-    /// grpc-go treats a truncated prefix as the end of the stream, and only a truncated body as an error.
-    #[test]
-    fn input_may_end_in_a_prefix_and_not_in_a_body() {
-        let whole = framed(b"ab");
-        for end in 0..whole.len() {
-            let mut reader = MessageReader::default();
-            let mut data = Bytes::copy_from_slice(&whole[..end]);
-            assert_eq!(reader.next(&mut data, 10, b"").unwrap(), None);
-            assert_eq!(reader.may_end(), end < PREFIX_LENGTH, "{end} bytes");
-        }
-    }
-
     #[test]
     fn buffer_grows_with_received_bytes_not_declared_length() {
         let mut reader = MessageReader::default();

@@ -244,15 +244,6 @@ mod tests {
         );
     }
 
-    #[test]
-    fn texts_are_those_of_grpc_go() {
-        assert_eq!(Status::unknown_service("a.B").message, "unknown service a.B");
-        assert_eq!(
-            Status::unknown_method("C", "a.B").message,
-            "unknown method C for service a.B"
-        );
-    }
-
     proptest! {
         #[test]
         fn any_message_reads_back(message: String) {

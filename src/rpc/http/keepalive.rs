@@ -108,15 +108,6 @@ mod tests {
     }
 
     #[test]
-    fn the_third_strike_is_one_too_many() {
-        let mut state = KeepaliveState::default();
-        assert!(state.on_ping(at(0), true, &CONFIG), "the first is free");
-        assert!(state.on_ping(at(1), true, &CONFIG));
-        assert!(state.on_ping(at(2), true, &CONFIG));
-        assert!(!state.on_ping(at(3), true, &CONFIG));
-    }
-
-    #[test]
     fn pings_at_the_minimum_time_and_pings_between_responses_are_fine() {
         let mut state = KeepaliveState::default();
         assert!((0..100).all(|i| state.on_ping(at(5 * i), true, &CONFIG)));

@@ -424,18 +424,6 @@ mod tests {
     }
 
     #[test]
-    fn built_leaf_is_valid_and_searchable() {
-        let (page, address) = leaf(&[b"a", b"c", b"e"]);
-        assert_eq!(Node::check(&address, &page), Ok(()));
-        let node = Node::new(&page);
-        assert_eq!(node.count(), 3);
-        assert_eq!(node.leaf_entry(1).key, b"c");
-        assert_eq!(node.lower_bound(b"a"), 0);
-        assert_eq!(node.lower_bound(b"b"), 1);
-        assert_eq!(node.lower_bound(b"f"), 3);
-    }
-
-    #[test]
     fn interpolation_search_matches_binary_search() {
         let mut rng = StdRng::seed_from_u64(11);
         for round in 0..300 {

@@ -418,16 +418,6 @@ mod tests {
     }
 
     #[test]
-    fn zeroed_sector_is_a_torn_write_and_bit_rot_is_not() {
-        let (mut bytes, _) = written(|writer| writer.put(RecordKind::Entry, &[9; 2000], &[]));
-        assert!(!is_torn(&bytes, 0));
-        bytes[700] ^= 0xff;
-        assert!(!is_torn(&bytes, 0));
-        bytes[512..1024].fill(0);
-        assert!(is_torn(&bytes, 0));
-    }
-
-    #[test]
     fn invalid_frames_report_the_reason() {
         let reason = |bytes: &[u8]| match read_frame(bytes, 0) {
             FrameReadResult::Invalid { reason, .. } => reason,

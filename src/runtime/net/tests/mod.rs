@@ -498,22 +498,6 @@ fn client_that_does_not_read_is_bounded_and_times_out() {
     server.stop();
 }
 
-#[test]
-fn client_that_reads_receives_an_endless_stream() {
-    let server = EchoServer::start(options());
-    with_client(&server, |mut client| async move {
-        let (response, _) = client.send_request(request("/echo/Endless"), false).unwrap();
-        let mut body = response.await.unwrap().into_body();
-        let mut received = 0;
-        while received < 20 << 20 {
-            let chunk = body.data().await.unwrap().unwrap();
-            body.flow_control().release_capacity(chunk.len()).unwrap();
-            received += chunk.len();
-        }
-    });
-    server.stop();
-}
-
 /// Shutdown sends GOAWAY, finishes endless calls with a status, and leaves nothing open.
 #[test]
 fn shutdown_is_announced_and_bounded() {

@@ -44,16 +44,6 @@ fn finds_records_across_blocks() {
 }
 
 #[test]
-fn view_hides_later_appends() {
-    let mut window = filled(2);
-    let view = window.view();
-    window.append(Revision::new(4, 0), None, false, &fields(b"k", b"v", 4));
-    assert_eq!(view.scan(Revision::ZERO).count(), 6);
-    assert!(view.get(Revision::new(4, 0)).is_none());
-    assert_eq!(window.view().scan(Revision::ZERO).count(), 7);
-}
-
-#[test]
 fn a_tombstone_is_stored_as_its_key() {
     let mut window = EventWindow::new(1);
     let event = KeyValueView {
@@ -142,6 +132,7 @@ fn assert_equal(view: &EventWindowSnapshot, model: &Model, first_main: i64) {
     );
     let both_ways = || present.iter().chain(present.iter().rev()).copied();
     let beyond = Revision::new(view.last().main + 1, 0);
+    assert!(view.get(beyond).is_none());
     let batch = std::array::from_fn(|at| {
         if at == 1 {
             Some(beyond)

@@ -1,4 +1,4 @@
-//! One test for each subtle rule of keys and transactions.
+//! Subtle rules of keys and transactions. `random.rs` checks the common ones against a model.
 
 use super::harness::Member;
 use super::requests::*;
@@ -14,35 +14,6 @@ use ringd_proto::etcdserverpb::{
     compare::TargetUnion, request_op::Request, response_op::Response,
 };
 use std::time::Duration;
-
-#[test]
-fn a_new_store_is_at_revision_1() {
-    let mut member = Member::new();
-    assert_eq!(member.view.revision, 1);
-    assert_eq!(member.delete(delete("a", "\0")).header.unwrap().revision, 1);
-    assert_eq!(member.txn(txn(vec![])).unwrap().header.unwrap().revision, 1);
-    member.grant(5, 60).unwrap();
-    assert_eq!(
-        member.view.revision, 1,
-        "empty deletes and lease grants create no revision"
-    );
-    assert_eq!(member.put(put("a", "1")).unwrap().header.unwrap().revision, 2);
-    let response = member
-        .put(PutRequest {
-            prev_kv: true,
-            ..put("a", "2")
-        })
-        .unwrap();
-    assert_eq!(response.prev_kv.unwrap().value, "1");
-    assert_eq!(member.delete(delete("a", "")).deleted, 1);
-    member.put(put("a", "3")).unwrap();
-    let kv = member.range(&range("a", "")).unwrap().kvs.remove(0);
-    assert_eq!(
-        (kv.create_revision, kv.mod_revision, kv.version),
-        (5, 5, 1),
-        "a deletion starts the version again"
-    );
-}
 
 #[test]
 fn a_transaction_is_one_revision_and_sees_its_own_writes() {
@@ -81,29 +52,6 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
     );
     let only_reads = txn(vec![nested(txn(vec![Request::RequestRange(range("a", ""))]))]);
     assert_eq!(member.txn(only_reads).unwrap().header.unwrap().revision, 3);
-}
-
-#[test]
-fn nested_compares_see_the_state_before() {
-    let mut member = Member::new();
-    let absent = |key: &'static str| Compare {
-        key: key.into(),
-        target: 1,
-        target_union: Some(TargetUnion::CreateRevision(0)),
-        ..Default::default()
-    };
-    let inner = TxnRequest {
-        compare: vec![absent("a")],
-        ..txn(vec![Request::RequestPut(put("b", "inner"))])
-    };
-    let response = member
-        .txn(txn(vec![Request::RequestPut(put("a", "1")), nested(inner)]))
-        .unwrap();
-    let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else {
-        panic!()
-    };
-    assert!(inner.succeeded);
-    assert_eq!(member.value("b").unwrap(), "inner");
 }
 
 #[test]
@@ -174,244 +122,13 @@ fn rejected_operation_aborts_the_whole_txn() {
 }
 
 #[test]
-fn compares() {
+fn the_largest_limit_returns_every_key() {
     let mut member = Member::new();
     member.put(put("a", "1")).unwrap();
-    member.put(put("b", "")).unwrap();
-    let holds = |result: i32, target: i32, key: &'static str, end: &'static str, union: Option<TargetUnion>| {
-        let compare = Compare {
-            result,
-            target,
-            key: key.into(),
-            range_end: end.into(),
-            target_union: union,
-        };
-        member
-            .read_txn(&TxnRequest {
-                compare: vec![compare],
-                ..Default::default()
-            })
-            .unwrap()
-            .succeeded
-    };
-    let value = |value: &'static str| Some(TargetUnion::Value(value.into()));
-    assert!(holds(0, 3, "a", "", value("1")) && holds(1, 3, "a", "", value("0")) && !holds(2, 3, "a", "", value("1")));
-    assert!(holds(0, 3, "b", "", None), "an unset union is empty");
-    assert!(
-        !holds(0, 3, "none", "", None) && !holds(3, 3, "none", "", value("x")),
-        "a value compare on a missing key is always false"
-    );
-    assert!(holds(0, 0, "none", "", None) && holds(3, 2, "none", "", Some(TargetUnion::ModRevision(1))));
-    assert!(holds(0, 0, "a", "c", Some(TargetUnion::Version(1))));
-    assert!(!holds(0, 3, "a", "c", value("1")) && holds(3, 3, "a", "\0", value("2")));
-    assert!(holds(1, 2, "a", "\0", Some(TargetUnion::ModRevision(1))));
-    assert!(!holds(1, 2, "a", "\0", Some(TargetUnion::ModRevision(2))));
-    assert!(
-        holds(0, 0, "c", "d", None) && !holds(0, 3, "c", "d", None),
-        "an empty interval is an absent key"
-    );
-    assert!(holds(0, 4, "a", "", None) && holds(0, 9, "a", "", None) && holds(9, 0, "a", "", None));
-    assert!(
-        holds(0, 1, "none", "", Some(TargetUnion::Version(7))),
-        "a union of another kind counts as 0"
-    );
-}
-
-/// A test member with three keys, one of them put twice.
-fn three_keys() -> Member {
-    let mut member = Member::new();
-    for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("b", "0")] {
-        member.put(put(key, value)).unwrap();
-    }
-    member
-}
-
-fn all() -> RangeRequest {
-    range("a", "\0")
-}
-
-/// The response's keys, `more` and `count`.
-fn keys(member: &mut Member, request: RangeRequest) -> (String, bool, i64) {
+    let mut request = range("a", "\0");
+    request.limit = i64::MAX;
     let response = member.range(&request).unwrap();
-    let keys: Vec<_> = response
-        .kvs
-        .into_iter()
-        .map(|kv| String::from_utf8(kv.key.to_vec()).unwrap())
-        .collect();
-    (keys.concat(), response.more, response.count)
-}
-
-#[test]
-fn ranges() {
-    let mut member = three_keys();
-    assert_eq!(keys(&mut member, all()), ("abc".into(), false, 3));
-    assert_eq!(keys(&mut member, range("\0", "\0")).2, 3);
-    assert_eq!(keys(&mut member, range("b", "a")), ("".into(), false, 0));
-    assert_eq!(
-        keys(&mut member, RangeRequest { limit: 2, ..all() }),
-        ("ab".into(), true, 3)
-    );
-    assert_eq!(
-        keys(&mut member, RangeRequest { limit: 3, ..all() }),
-        ("abc".into(), false, 3)
-    );
-    assert_eq!(
-        keys(
-            &mut member,
-            RangeRequest {
-                limit: i64::MAX,
-                ..all()
-            }
-        )
-        .2,
-        3
-    );
-    assert_eq!(keys(&mut member, RangeRequest { limit: -1, ..all() }).2, 3);
-    let filtered = RangeRequest {
-        min_mod_revision: 3,
-        max_mod_revision: 4,
-        ..all()
-    };
-    assert_eq!(
-        keys(&mut member, filtered.clone()),
-        ("c".into(), false, 3),
-        "count ignores the filters"
-    );
-    assert_eq!(
-        keys(&mut member, RangeRequest { limit: 1, ..filtered }),
-        ("c".into(), false, 3)
-    );
-    assert_eq!(
-        keys(
-            &mut member,
-            RangeRequest {
-                count_only: true,
-                limit: 1,
-                ..all()
-            }
-        ),
-        ("".into(), false, 3)
-    );
-    assert_eq!(
-        keys(&mut member, RangeRequest { revision: 3, ..all() }),
-        ("ab".into(), false, 2)
-    );
-    assert_eq!(
-        member
-            .range(&RangeRequest { revision: 2, ..all() })
-            .unwrap()
-            .header
-            .unwrap()
-            .revision,
-        5
-    );
-    assert_eq!(
-        member.range(&RangeRequest { revision: 6, ..all() }),
-        Err(StateError::FutureRevision)
-    );
-}
-
-#[test]
-fn sorted_ranges() {
-    let mut member = three_keys();
-    assert_eq!(
-        keys(
-            &mut member,
-            RangeRequest {
-                limit: 2,
-                sort_order: 2,
-                ..all()
-            }
-        ),
-        ("cb".into(), true, 3)
-    );
-    let by_value = RangeRequest {
-        limit: 1,
-        sort_target: 4,
-        ..all()
-    };
-    assert_eq!(
-        keys(&mut member, by_value.clone()),
-        ("b".into(), true, 3),
-        "without a sort order, the first two keys are sorted and then truncated"
-    );
-    assert_eq!(
-        keys(
-            &mut member,
-            RangeRequest {
-                sort_order: 2,
-                ..by_value
-            }
-        ),
-        ("a".into(), true, 3)
-    );
-    assert_eq!(
-        keys(
-            &mut member,
-            RangeRequest {
-                sort_target: 3,
-                sort_order: 1,
-                ..all()
-            }
-        )
-        .0,
-        "acb"
-    );
-}
-
-/// Matches Go's sort for short inputs and for inputs that are all equal.
-#[test]
-fn sort_ties_stay_in_key_order() {
-    let mut member = Member::new();
-    let puts =
-        [("a", "1"), ("b", "2"), ("c", "1"), ("d", "2")].map(|(key, value)| Request::RequestPut(put(key, value)));
-    member.txn(txn(puts.to_vec())).unwrap();
-    for (sort_target, rising, falling) in [
-        (1, "abcd", "abcd"),
-        (2, "abcd", "abcd"),
-        (3, "abcd", "abcd"),
-        (4, "acbd", "bdac"),
-    ] {
-        for (sort_order, expected) in [(1, rising), (2, falling)] {
-            let request = RangeRequest {
-                sort_target,
-                sort_order,
-                ..all()
-            };
-            assert_eq!(
-                keys(&mut member, request).0,
-                expected,
-                "target {sort_target}, order {sort_order}"
-            );
-        }
-    }
-}
-
-#[test]
-fn keys_only_has_no_lease_unless_sorted_by_value() {
-    let mut member = Member::new();
-    member.grant(7, 10).unwrap();
-    member
-        .put(PutRequest {
-            lease: 7,
-            ..put("a", "1")
-        })
-        .unwrap();
-    let only = RangeRequest {
-        keys_only: true,
-        ..range("a", "")
-    };
-    let kv = member.range(&only).unwrap().kvs.remove(0);
-    assert_eq!(
-        (kv.lease, kv.create_revision, kv.mod_revision, kv.version),
-        (0, 2, 2, 1)
-    );
-    let kv = member
-        .range(&RangeRequest { sort_target: 4, ..only })
-        .unwrap()
-        .kvs
-        .remove(0);
-    assert_eq!((kv.lease, &kv.value[..]), (7, &b""[..]));
+    assert_eq!((response.kvs.len(), response.more, response.count), (1, false, 1));
 }
 
 /// etcd allows an open-ended delete together with a put of a key in its range, and executes both in order.

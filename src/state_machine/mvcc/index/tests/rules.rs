@@ -1,10 +1,10 @@
-//! Example-based tests, one for each rule.
+//! Examples of what the property tests do not reach.
 
 use super::check::{IndexRangeReader, check_invariants};
 use super::model::ReferenceKeyIndex;
 use crate::mvcc::index::entry::Entry;
 use crate::mvcc::index::node::NodeKeys;
-use crate::mvcc::index::{IndexRebuildBatch, IndexWriter, KeyIndexTree, KeyVersionMetadata, NEWEST, RestoreError};
+use crate::mvcc::index::{IndexRebuildBatch, IndexWriter, KeyIndexTree, NEWEST, RestoreError};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use ringd_proto::interval::RangeEnd;
@@ -23,28 +23,6 @@ fn two_generations() -> KeyIndexTree {
     tree.put(b"k", at(5, 0), 0, 0);
     tree.delete(b"k", at(6, 0));
     tree
-}
-
-#[test]
-fn versions_and_creations_follow_generations() {
-    let tree = two_generations();
-    let meta = |main, create_revision, version, lease| {
-        Some(KeyVersionMetadata {
-            revision: at(main, 0),
-            create_revision,
-            version,
-            lease,
-        })
-    };
-    assert_eq!(tree.get(b"k", 1), None);
-    assert_eq!(tree.get(b"k", 2), meta(2, 2, 1, 0));
-    assert_eq!(tree.get(b"k", 3), meta(3, 2, 2, 7));
-    assert_eq!(tree.get(b"k", 4), None);
-    assert_eq!(tree.get(b"k", 5), meta(5, 5, 1, 0));
-    assert_eq!(tree.get(b"k", NEWEST), None);
-    assert_eq!(tree.get_before(b"k", at(3, 0)), meta(2, 2, 1, 0));
-    assert_eq!(tree.get_before(b"k", at(5, 0)), None);
-    assert_eq!(tree.get_before(b"k", at(6, 0)), meta(5, 5, 1, 0));
 }
 
 #[test]
@@ -81,66 +59,11 @@ fn compaction_at_each_revision_matches_etcd() {
 }
 
 #[test]
-fn tombstone_at_compact_revision_is_removed_by_next_compaction() {
-    let mut tree = two_generations();
-    let mut removed = Vec::new();
-    tree.prune(b"k", 6, &mut removed);
-    assert_eq!(removed.len(), 4);
-    assert_eq!((tree.keys(), tree.revisions(), tree.get(b"k", 6)), (1, 1, None));
-    removed.clear();
-    tree.prune(b"k", 6, &mut removed);
-    assert!(removed.is_empty());
-    tree.prune(b"k", 7, &mut removed);
-    assert_eq!(removed, [(at(6, 0), true)]);
-    assert_eq!((tree.keys(), tree.revisions()), (0, 0));
-    assert_eq!(tree.put(b"k", at(8, 0), 0, 0).current.version, 1);
-}
-
-#[test]
-fn version_survives_compaction_of_generation_start() {
-    let mut tree = KeyIndexTree::new();
-    for main in 2..12 {
-        tree.put(b"k", at(main, 0), i64::from(main == 4), 0);
-    }
-    tree.prune(b"k", 6, &mut Vec::new());
-    tree.prune(b"k", 9, &mut Vec::new());
-    let meta = tree.get(b"k", 10).unwrap();
-    assert_eq!((meta.create_revision, meta.version, meta.lease), (2, 9, 0));
-    let put = tree.put(b"k", at(12, 0), 5, 0);
-    assert_eq!((put.current.create_revision, put.current.version), (2, 11));
-    tree.delete(b"k", at(13, 0));
-    assert_eq!(tree.put(b"k", at(14, 0), 0, 0).current.create_revision, 14);
-    assert_eq!(tree.get(b"k", 12).unwrap().lease, 5);
-}
-
-#[test]
-fn deleting_a_missing_key_changes_nothing() {
-    let mut tree = KeyIndexTree::new();
-    assert_eq!(tree.delete(b"k", at(2, 0)), None);
-    assert_eq!((tree.keys(), tree.last_revision()), (0, Revision::ZERO));
-    tree.put(b"k", at(2, 0), 0, 0);
-    assert!(tree.delete(b"k", at(3, 0)).is_some());
-    assert_eq!(tree.delete(b"k", at(4, 0)), None);
-    assert_eq!(tree.revisions(), 2);
-}
-
-#[test]
 #[should_panic(expected = "is out of order")]
 fn out_of_order_change_panics() {
     let mut tree = KeyIndexTree::new();
     tree.put(b"a", at(3, 1), 0, 0);
     tree.put(b"b", at(3, 1), 0, 0);
-}
-
-#[test]
-fn put_returns_previous_and_current_lease() {
-    let mut tree = KeyIndexTree::new();
-    tree.put(b"k", at(2, 0), 4, 0);
-    let put = tree.put(b"k", at(3, 0), 5, 0);
-    assert_eq!((put.previous.unwrap().lease, put.current.lease), (4, 5));
-    let put = tree.put(b"k", at(4, 0), 0, 0);
-    assert_eq!((put.previous.unwrap().lease, put.current.lease), (5, 0));
-    assert_eq!(tree.delete(b"k", at(5, 0)).unwrap().lease, 0);
 }
 
 #[test]

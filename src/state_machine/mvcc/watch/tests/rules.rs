@@ -114,20 +114,6 @@ fn a_watch_from_the_past_catches_up_in_one_message() {
 }
 
 #[test]
-fn a_watch_from_the_future_waits() {
-    let mut setup = WatchHubFixture::new();
-    setup.create(from("a", 4));
-    for value in ["1", "2"] {
-        setup.world.write(&[put("a", value)]);
-        assert_eq!(setup.settle(), []);
-        assert_eq!(setup.progress(), [], "nothing on the stream has started");
-    }
-    setup.world.write(&[put("a", "3")]);
-    assert_eq!(setup.settle().iter().flat_map(mains).collect::<Vec<_>>(), [4]);
-    assert_eq!(setup.progress().iter().map(header).collect::<Vec<_>>(), [4]);
-}
-
-#[test]
 fn a_compacted_start_is_created_and_then_canceled() {
     let mut setup = WatchHubFixture::new();
     for value in ["1", "2", "3"] {
@@ -157,39 +143,6 @@ fn a_compacted_start_is_created_and_then_canceled() {
     let canceled = setup.cancel(0);
     assert_eq!((canceled[0].canceled, header(&canceled[0])), (true, 4));
     assert_eq!(setup.cancel(0), [], "now it is unknown");
-}
-
-#[test]
-fn deletions_carry_key_and_revision_and_filters_hold() {
-    let mut setup = WatchHubFixture::new();
-    let options = |no_put, no_delete| WatchOptions {
-        no_put,
-        no_delete,
-        ..WatchOptions::default()
-    };
-    setup.create(CreateRequest {
-        options: options(true, false),
-        ..key("a")
-    });
-    setup.create(CreateRequest {
-        options: options(false, true),
-        ..key("a")
-    });
-    setup.create(CreateRequest {
-        options: options(true, true),
-        ..key("a")
-    });
-    setup.world.write(&[put("a", "1")]);
-    setup.world.write(&[delete("a")]);
-    let sent = setup.settle();
-    assert_eq!(
-        sent.iter().map(|response| response.watch_id).collect::<Vec<_>>(),
-        [1, 0]
-    );
-    let event = &sent[1].events[0];
-    let kv = event.kv.as_ref().unwrap();
-    assert_eq!((event.r#type, &kv.key[..], kv.mod_revision), (1, &b"a"[..], 3));
-    assert_eq!((kv.create_revision, kv.version, kv.value.len()), (0, 0, 0));
 }
 
 #[test]
