@@ -49,81 +49,42 @@ mod tests {
     };
 
     #[test]
-    fn txn_without_compare_yields_key_of_first_operation() {
-        let put = PutRequest {
-            key: "a".into(),
-            ..Default::default()
-        };
-        let request = Some(Request::RequestPut(put));
-        let txn = Some(TxnRequest {
-            success: vec![RequestOp { request }],
-            ..Default::default()
-        });
-        let entry = InternalRaftRequest {
-            txn,
-            ..Default::default()
-        };
-        assert_eq!(likely_key(&entry.encode_to_vec()), Some(&b"a"[..]));
-    }
-
-    #[test]
     fn finds_key_of_each_write_and_tolerates_corrupt_input() {
-        let header = Some(RequestHeader {
-            id: 1 << 60,
-            ..Default::default()
-        });
-        let put = Some(PutRequest {
+        let put = PutRequest {
             key: "a".into(),
             value: "v".into(),
             lease: 5,
             ..Default::default()
-        });
-        let delete_range = Some(DeleteRangeRequest {
-            key: "bb".into(),
-            range_end: "c".into(),
-            prev_kv: true,
-        });
+        };
         let compare = Compare {
             result: 2,
             key: "ccc".into(),
             ..Default::default()
         };
-        let txn = Some(TxnRequest {
+        let mut requests: [InternalRaftRequest; 5] = Default::default();
+        requests[0].put = Some(put.clone());
+        requests[1].delete_range = Some(DeleteRangeRequest {
+            key: "bb".into(),
+            range_end: "c".into(),
+            prev_kv: true,
+        });
+        requests[2].txn = Some(TxnRequest {
             compare: vec![compare],
             ..Default::default()
         });
-        let requests = [
-            (
-                InternalRaftRequest {
-                    put,
-                    ..Default::default()
-                },
-                Some("a"),
-            ),
-            (
-                InternalRaftRequest {
-                    delete_range,
-                    ..Default::default()
-                },
-                Some("bb"),
-            ),
-            (
-                InternalRaftRequest {
-                    txn,
-                    ..Default::default()
-                },
-                Some("ccc"),
-            ),
-            (
-                InternalRaftRequest {
-                    lease_revoke: Some(LeaseRevokeRequest { id: 7 }),
-                    ..Default::default()
-                },
-                None,
-            ),
-        ];
-        for (mut request, key) in requests {
-            request.header = header.clone();
+        let request = Some(Request::RequestPut(put));
+        requests[3].txn = Some(TxnRequest {
+            success: vec![RequestOp { request }],
+            ..Default::default()
+        });
+        requests[4].lease_revoke = Some(LeaseRevokeRequest { id: 7 });
+        let keys = [Some("a"), Some("bb"), Some("ccc"), Some("a"), None];
+        for (mut request, key) in requests.into_iter().zip(keys) {
+            assert_eq!(likely_key(&request.encode_to_vec()), key.map(str::as_bytes));
+            request.header = Some(RequestHeader {
+                id: 1 << 60,
+                ..Default::default()
+            });
             let bytes = request.encode_to_vec();
             assert_eq!(likely_key(&bytes), key.map(str::as_bytes));
             for end in 0..bytes.len() {

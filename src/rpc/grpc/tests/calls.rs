@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::grpc::{Code, Config, Connection, Event, Status, message_prefix};
+use crate::grpc::{CallId, Code, Config, Connection, Event, Status, message_prefix};
 use crate::http::frame::{self, flag, kind};
 use crate::http::hpack::{Decoder, HeaderField};
 use crate::http::{self, HeaderList};
@@ -78,6 +78,16 @@ impl TestGrpcClient {
 
     pub fn start(&mut self, stream: u32, extra: &[(&str, &str)], end: bool) -> Vec<Event> {
         self.start_with(stream, &[&CALL[..], extra].concat(), end)
+    }
+
+    /// Starts a call that must be accepted, and leaves its request open.
+    #[track_caller]
+    pub fn begin(&mut self, stream: u32, extra: &[(&str, &str)]) -> CallId {
+        let events = self.start(stream, extra, false);
+        let [Event::Started { call, .. }] = events[..] else {
+            panic!("{events:?}")
+        };
+        call
     }
 
     pub fn start_with(&mut self, stream: u32, fields: &[(&str, &str)], end: bool) -> Vec<Event> {
@@ -153,9 +163,7 @@ fn call_that_ends_within_a_message_is_truncated() {
     let whole = framed(b"ab");
     for length in 0..whole.len() {
         let mut caller = caller();
-        let Some(Event::Started { call, .. }) = caller.start(1, &[], false).pop() else {
-            panic!("no call started");
-        };
+        let call = caller.begin(1, &[]);
         let expected = if length < 5 {
             Event::HalfClosed { call }
         } else {
@@ -208,10 +216,7 @@ fn unary_call_round_trips() {
 #[test]
 fn an_error_is_one_header_frame() {
     let mut caller = caller();
-    let events = caller.start(1, &[], false);
-    let [Event::Started { call, .. }] = events[..] else {
-        panic!("{events:?}")
-    };
+    let call = caller.begin(1, &[]);
     caller
         .server
         .finish(call, &Status::new(Code::NotFound, "100% gone"))
@@ -355,10 +360,7 @@ fn invalid_message_fails_only_its_call() {
         ),
     ] {
         let mut caller = caller();
-        let events = caller.start(1, &[], false);
-        let [Event::Started { call, .. }] = events[..] else {
-            panic!("{events:?}")
-        };
+        let call = caller.begin(1, &[]);
         caller.start(3, &[], false);
         caller.response(3);
         assert_eq!(caller.data(1, &bytes, end), [Event::Cancelled { call }]);
@@ -373,10 +375,7 @@ fn invalid_message_fails_only_its_call() {
 #[test]
 fn messages_of_a_stream_come_one_by_one() {
     let mut caller = caller();
-    let events = caller.start(1, &[], false);
-    let [Event::Started { call, .. }] = events[..] else {
-        panic!("{events:?}")
-    };
+    let call = caller.begin(1, &[]);
     let message = |text: &'static str, last| Event::Message {
         call,
         message: Bytes::from_static(text.as_bytes()),
@@ -405,16 +404,10 @@ fn messages_of_a_stream_come_one_by_one() {
 #[test]
 fn a_call_may_end_with_an_empty_frame_or_with_trailers() {
     let mut caller = caller();
-    let events = caller.start(1, &[], false);
-    let [Event::Started { call, .. }] = events[..] else {
-        panic!("{events:?}")
-    };
+    let call = caller.begin(1, &[]);
     caller.data(1, &framed(b"x"), false);
     assert_eq!(caller.data(1, b"", true), [Event::HalfClosed { call }]);
-    let events = caller.start(3, &[], false);
-    let [Event::Started { call, .. }] = events[..] else {
-        panic!("{events:?}")
-    };
+    let call = caller.begin(3, &[]);
     let flags = flag::END_HEADERS | flag::END_STREAM;
     assert_eq!(
         caller.send(kind::HEADERS, flags, 3, &block(&[("a", "b")])),
@@ -425,14 +418,7 @@ fn a_call_may_end_with_an_empty_frame_or_with_trailers() {
 #[test]
 fn cancellation_is_reported_once() {
     let mut caller = caller();
-    let mut calls = Vec::new();
-    for stream in [1, 3, 5] {
-        let events = caller.start(stream, &[], false);
-        let [Event::Started { call, .. }] = events[..] else {
-            panic!("{events:?}")
-        };
-        calls.push(call);
-    }
+    let calls = [1, 3, 5].map(|stream| caller.begin(stream, &[]));
     caller.data(1, &message_prefix(100), false);
     caller.data(1, b"part", false);
     let events = caller.send(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]);
@@ -457,10 +443,7 @@ fn paused_call_withholds_window_updates() {
             .count()
     };
     let mut caller = caller();
-    let events = caller.start(1, &[], false);
-    let [Event::Started { call, .. }] = events[..] else {
-        panic!("{events:?}")
-    };
+    let call = caller.begin(1, &[]);
     caller.server.set_paused(call, true);
     let many: Vec<u8> = (0..16).flat_map(|_| framed(&[7; 1000])).collect();
     for _ in 0..60 {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::calls::{CALL, caller, with};
+use super::calls::{caller, with};
 use crate::grpc::message::{MessageReader, compressed_prefix};
 use crate::grpc::{Code, Event, Status, gzip};
 
@@ -34,10 +34,7 @@ fn input_that_is_ignored_may_be_anything() {
     for rest in [&[9u8; 40_000][..], &[0, 255, 255, 255, 255], &[0, 0, 0, 0, 9, 1]] {
         let mut caller = caller();
         let bytes = [&[0, 0, 0, 0, 1, 7], rest].concat();
-        let events = caller.start_with(1, &CALL, false);
-        let [Event::Started { call, .. }] = events[..] else {
-            panic!("{events:?}")
-        };
+        let call = caller.begin(1, &[]);
         let events = caller.data(1, &bytes[..6], false);
         assert!(matches!(events[..], [Event::Message { last: false, .. }]), "{events:?}");
         caller.server.ignore_input(call);
@@ -53,10 +50,7 @@ fn input_that_is_ignored_may_be_anything() {
 #[test]
 fn gzip_call_round_trips() {
     let mut caller = caller();
-    let events = caller.start_with(1, &with(&[("grpc-encoding", "gzip")]), false);
-    let [Event::Started { call, .. }] = events[..] else {
-        panic!("{events:?}")
-    };
+    let call = caller.begin(1, &[("grpc-encoding", "gzip")]);
     let request = gzip::compress(&[b'x'; 900]).unwrap();
     let framed = [&compressed_prefix(request.len())[..], &request].concat();
     let events = caller.data(1, &framed, true);
@@ -117,10 +111,7 @@ fn compressed_message_is_limited_by_decompressed_size() {
     ] {
         let mut caller = caller();
         caller.server.set_assembly_max(assembly_max);
-        let events = caller.start_with(1, &with(&[("grpc-encoding", "gzip")]), false);
-        let [Event::Started { call, .. }] = events[..] else {
-            panic!("{events:?}")
-        };
+        let call = caller.begin(1, &[("grpc-encoding", "gzip")]);
         let bomb = gzip::compress(&[0; 100_000]).unwrap();
         let framed = [&compressed_prefix(bomb.len())[..], &bomb].concat();
         assert_eq!(caller.data(1, &framed, true), [Event::Cancelled { call }]);

@@ -147,10 +147,7 @@ async fn wait_for_request_bytes(
 fn partial_requests_share_one_limit_across_connections() {
     const SHARE: usize = 1 << 20;
     let server = EchoServer::start(with_memory(1 << 20, SHARE));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = client_runtime();
     runtime.block_on(async {
         let mut open = Vec::new();
         let mut refused = 0;
@@ -190,10 +187,7 @@ fn stalled_partial_requests_are_closed_under_memory_pressure() {
         http: stalling_after(Duration::from_secs(5)),
         ..with_memory(1 << 20, 1 << 20)
     });
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = client_runtime();
     runtime.block_on(async {
         let mut calls = Vec::new();
         for _ in 0..3 {

@@ -302,12 +302,14 @@ async fn handshake(
     builder.handshake(socket).await.unwrap()
 }
 
+fn client_runtime() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap()
+}
+
 /// Runs `test` with a client of the `h2` crate that is connected to a server.
 fn with_client<F: Future<Output = ()>>(server: &EchoServer, test: impl FnOnce(h2::client::SendRequest<Bytes>) -> F) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = client_runtime();
     runtime.block_on(async {
         let socket = tokio::net::TcpStream::connect(server.address).await.unwrap();
         let (client, connection) = handshake(socket).await;
@@ -502,10 +504,7 @@ fn client_that_does_not_read_is_bounded_and_times_out() {
 #[test]
 fn shutdown_is_announced_and_bounded() {
     let server = EchoServer::with_grace(options(), TIMEOUT / 2);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = client_runtime();
     let address = server.address;
     runtime.block_on(async {
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();

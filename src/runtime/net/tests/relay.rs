@@ -31,10 +31,7 @@ impl RequestHandler for CrossThreadRelay {
 
 /// Makes calls on one connection; each response must be the request's byte plus one.
 fn make_100_calls(address: std::net::SocketAddr) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = client_runtime();
     runtime.block_on(async {
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let (client, connection) = handshake(socket).await;

@@ -423,10 +423,7 @@ fn truncated_last_segment_is_refused_at_any_length() {
             ..options()
         };
         let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options.clone());
-        for index in 1..=3 {
-            harness.put(1, index, 3000);
-            harness.flush();
-        }
+        harness.flush_each(1..=3, 3000);
         harness.settle();
         for length in (512..SEGMENT).step_by(512) {
             let mut disk = harness.disk.clone();

@@ -102,6 +102,14 @@ impl WalWriterFixture {
         }
     }
 
+    /// Writes each entry in a batch of its own.
+    fn flush_each(&mut self, indexes: std::ops::RangeInclusive<u64>, length: usize) {
+        for index in indexes {
+            self.put(1, index, length);
+            self.flush();
+        }
+    }
+
     fn segment_path(&self, position: usize) -> std::path::PathBuf {
         Path::new(DIRECTORY).join(self.writer.segments().nth(position).unwrap().file_name())
     }

@@ -284,10 +284,7 @@ fn rule_3_a_medium_that_shears_blocks_needs_padded_batches() {
 fn rule_4_segment_is_preallocated_and_durably_renamed_before_its_first_batch() {
     let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
     harness.disk.clear_events();
-    for index in 1..=12 {
-        harness.put(1, index, 3000);
-        harness.flush();
-    }
+    harness.flush_each(1..=12, 3000);
     assert_eq!(harness.writer.segments().len(), 2);
     let events: Vec<CompletedDiskOp> = harness.disk.events().iter().cloned().collect();
     let temporary = Path::new(DIRECTORY).join("0.tmp");
@@ -358,10 +355,7 @@ fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again()
 #[test]
 fn missing_foreign_or_unchained_segment_fails_startup() {
     let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
-    (1..=60).for_each(|index| {
-        harness.put(1, index, 2000);
-        harness.flush();
-    });
+    harness.flush_each(1..=60, 2000);
     assert!(harness.writer.segments().len() >= 4);
     let (first, second) = (harness.segment_path(0), harness.segment_path(1));
     let names: Vec<SegmentName> = harness.writer.segments().collect();
@@ -428,10 +422,7 @@ fn missing_foreign_or_unchained_segment_fails_startup() {
 #[test]
 fn corruption_in_an_earlier_segment_fails_startup() {
     let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
-    for index in 1..=20 {
-        harness.put(1, index, 2500);
-        harness.flush();
-    }
+    harness.flush_each(1..=20, 2500);
     let path = harness.segment_path(0);
     let length = contents(&harness.disk, &path).length();
     let bytes = contents(&harness.disk, &path).to_vec();

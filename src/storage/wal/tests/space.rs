@@ -4,6 +4,11 @@ use super::*;
 use crate::wal::segment::SegmentName;
 use ringd_base::io::faulty::{CompletedDiskOp, DiskFaultRule};
 
+/// A WAL that keeps `max_wals` segments.
+fn keeping(max_wals: usize) -> WalWriterFixture {
+    WalWriterFixture::new(FaultyDisk::new(1), Options { max_wals, ..options() })
+}
+
 #[test]
 fn failed_preallocation_is_reported_and_retried_until_space_returns() {
     let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options());
@@ -51,10 +56,7 @@ fn full_disk_during_zeroing_is_not_fatal() {
         times: 2,
         errno: libc::EDQUOT,
     });
-    for index in 1..=20 {
-        harness.put(1, index, 3000);
-        harness.flush();
-    }
+    harness.flush_each(1..=20, 3000);
     assert!(!harness.writer.no_space());
     let errors: Vec<&CompletedDiskOp> = harness
         .disk
@@ -68,17 +70,8 @@ fn full_disk_during_zeroing_is_not_fatal() {
 
 #[test]
 fn rule_5_only_released_segments_beyond_max_wals_are_purged() {
-    let mut harness = WalWriterFixture::new(
-        FaultyDisk::new(1),
-        Options {
-            max_wals: 2,
-            ..options()
-        },
-    );
-    (1..=80).for_each(|index| {
-        harness.put(1, index, 3000);
-        harness.flush();
-    });
+    let mut harness = keeping(2);
+    harness.flush_each(1..=80, 3000);
     harness.settle();
     assert!(harness.writer.segments().len() > 6, "nothing was released");
     let third = harness.writer.segments().nth(2).unwrap();
@@ -103,17 +96,8 @@ fn rule_5_only_released_segments_beyond_max_wals_are_purged() {
 
 #[test]
 fn segments_are_removed_one_by_one_so_that_no_gap_can_arise() {
-    let mut harness = WalWriterFixture::new(
-        FaultyDisk::new(1),
-        Options {
-            max_wals: 1,
-            ..options()
-        },
-    );
-    (1..=80).for_each(|index| {
-        harness.put(1, index, 3000);
-        harness.flush();
-    });
+    let mut harness = keeping(1);
+    harness.flush_each(1..=80, 3000);
     harness.settle();
     harness.disk.set_delay_us(10..200);
     harness.writer.release_to(80, u64::MAX);
@@ -139,40 +123,21 @@ fn segments_are_removed_one_by_one_so_that_no_gap_can_arise() {
 
 #[test]
 fn full_disk_purges_released_segments_despite_max_wals() {
-    let mut harness = WalWriterFixture::new(
-        FaultyDisk::new(1),
-        Options {
-            max_wals: 0,
-            ..options()
-        },
-    );
-    (1..=40).for_each(|index| {
-        harness.put(1, index, 3000);
-        harness.flush();
-    });
+    let mut harness = keeping(0);
+    harness.flush_each(1..=40, 3000);
     harness.settle();
     harness.writer.release_to(40, u64::MAX);
     harness.settle();
     assert!(harness.writer.segments().len() > 3);
     harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
-    (41..=80).for_each(|index| {
-        harness.put(1, index, 3000);
-        harness.flush();
-    });
+    harness.flush_each(41..=80, 3000);
     assert!(harness.writer.segments().next().unwrap().sequence > 0);
 }
 
 #[test]
 fn segments_for_followers_are_kept_until_the_disk_is_full() {
-    let options = Options {
-        max_wals: 1,
-        ..options()
-    };
-    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options);
-    (1..=40).for_each(|index| {
-        harness.put(1, index, 3000);
-        harness.flush();
-    });
+    let mut harness = keeping(1);
+    harness.flush_each(1..=40, 3000);
     harness.settle();
     let wanted = harness.writer.segments().nth(1).unwrap().first_index + 1;
     harness.writer.release_to(40, wanted);
@@ -181,10 +146,7 @@ fn segments_for_followers_are_kept_until_the_disk_is_full() {
     assert!(harness.writer.segments().len() > 2);
     assert!(harness.writer.read_back(wanted, u64::MAX).is_some());
     harness.disk.set_capacity(Some(harness.disk.volume().allocated()));
-    (41..=50).for_each(|index| {
-        harness.put(1, index, 3000);
-        harness.flush();
-    });
+    harness.flush_each(41..=50, 3000);
     assert!(harness.writer.segments().next().unwrap().first_index > wanted);
 }
 

@@ -1,6 +1,6 @@
 //! Backpressure: watch delivery reports overload when the server falls behind, and never because a client does.
 
-use super::setup::{T0, WatchHubFixture, from, key, mains};
+use super::setup::{WatchHubFixture, from, key, mains};
 use super::*;
 use crate::limits::WATCH_BACKLOG_TIME;
 
@@ -22,11 +22,7 @@ fn turn(setup: &mut WatchHubFixture, turn: u32, count: usize) -> (EventDeliveryR
 
 /// One synced watch of the key that [`turn`] writes.
 fn synced_watch(bounds: EventBatchLimits) -> WatchHubFixture {
-    let mut setup = WatchHubFixture {
-        hub: WatchHub::with_bounds(CONFIG, 1, bounds),
-        ..WatchHubFixture::new()
-    };
-    setup.hub.open(1, T0);
+    let mut setup = WatchHubFixture::with_hub(WatchHub::with_bounds(CONFIG, 1, bounds));
     setup.create(key("k"));
     setup
 }
@@ -102,12 +98,7 @@ fn a_slow_client_causes_no_backpressure() {
 
 #[test]
 fn a_replay_causes_backpressure_only_while_it_loses_ground() {
-    let mut hub = small_hub(1);
-    hub.open(1, T0);
-    let mut setup = WatchHubFixture {
-        hub,
-        ..WatchHubFixture::new()
-    };
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     turn(&mut setup, 0, 2000);
     setup.create(from("k", 2));
     assert!((1..20).all(|number| !turn(&mut setup, number, 1).0.is_overloaded()));
@@ -119,12 +110,7 @@ fn a_replay_causes_backpressure_only_while_it_loses_ground() {
 
 #[test]
 fn a_long_replay_may_lose_some_ground() {
-    let mut hub = small_hub(1);
-    hub.open(1, T0);
-    let mut setup = WatchHubFixture {
-        hub,
-        ..WatchHubFixture::new()
-    };
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     turn(&mut setup, 0, 8000);
     setup.create(from("k", 2));
     turn(&mut setup, 1, 0);
@@ -149,12 +135,7 @@ fn a_group_that_is_stuck_stops_causing_backpressure() {
 
 #[test]
 fn a_short_replay_does_not_wait_for_a_long_one() {
-    let mut hub = small_hub(1);
-    hub.open(1, T0);
-    let mut setup = WatchHubFixture {
-        hub,
-        ..WatchHubFixture::new()
-    };
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     turn(&mut setup, 0, 8000);
     setup.create(from("k", 2));
     turn(&mut setup, 1, 0);
@@ -169,12 +150,7 @@ fn a_short_replay_does_not_wait_for_a_long_one() {
 
 #[test]
 fn a_replay_advances_between_a_longer_one_and_constant_newcomers() {
-    let mut hub = small_hub(1);
-    hub.open(1, T0);
-    let mut setup = WatchHubFixture {
-        hub,
-        ..WatchHubFixture::new()
-    };
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     turn(&mut setup, 0, 8000);
     setup.create(from("k", 2));
     setup.create(from("k", 5000));

@@ -11,14 +11,6 @@ const PREV_KV: WatchOptions = WatchOptions {
     progress_notify: false,
 };
 
-fn with_hub(mut hub: WatchHub) -> WatchHubFixture {
-    hub.open(1, T0);
-    WatchHubFixture {
-        hub,
-        ..WatchHubFixture::new()
-    }
-}
-
 fn all_keys(options: WatchOptions) -> CreateRequest<'static> {
     CreateRequest {
         range_end: b"\0",
@@ -45,7 +37,7 @@ fn streamed_revision_has_the_same_messages_as_a_batched_one() {
     for (fragment, count) in [(false, 40), (true, 40), (true, 2)] {
         for length in 0..160 {
             let [batched, streamed] = [small_hub(1), streaming_hub(1)].map(|hub| {
-                let mut setup = with_hub(hub);
+                let mut setup = WatchHubFixture::with_hub(hub);
                 fill(&mut setup, count, |at| if at % 2 == 0 { 100 } else { length });
                 setup.create(all_keys(WatchOptions { fragment, ..PREV_KV }));
                 delete_all(&mut setup, count);
@@ -81,7 +73,7 @@ fn batch_stays_small_when_previous_values_are_large() {
 
 /// A fixture whose watch stream has stalled inside the message of revision 3.
 fn stalled() -> WatchHubFixture {
-    let mut setup = with_hub(streaming_hub(1));
+    let mut setup = WatchHubFixture::with_hub(streaming_hub(1));
     fill(&mut setup, 20, |_| 50);
     setup.create(all_keys(PREV_KV));
     delete_all(&mut setup, 20);
@@ -128,7 +120,7 @@ fn compaction_of_previous_records_inside_a_message_leaves_all_events() {
 #[test]
 fn compaction_of_events_inside_a_message_cancels_only_their_watch() {
     for (length, fragment) in (0..140).flat_map(|length| [(length, false), (length, true)]) {
-        let mut setup = with_hub(streaming_hub(1));
+        let mut setup = WatchHubFixture::with_hub(streaming_hub(1));
         fill(&mut setup, 20, |at| if at == 0 { length } else { 50 });
         setup.create(all_keys(WatchOptions { fragment, ..PREV_KV }));
         delete_all(&mut setup, 20);

@@ -182,9 +182,7 @@ fn check_responses(sent: &[WatchResponse]) {
 /// it.
 #[test]
 fn manual_progress_is_not_ahead_of_a_watch_that_begins() {
-    let mut setup = WatchHubFixture::new();
-    setup.hub = small_hub(1);
-    setup.hub.open(1, T0);
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     setup.hub.open(2, T0);
     let every_key = CreateRequest {
         range_end: b"\0",
@@ -234,9 +232,7 @@ fn manual_progress_does_not_go_behind_a_notification() {
 /// A watch created while the synced watches lag the store gets no progress notification for their older revision.
 #[test]
 fn a_notification_does_not_go_behind_the_creation() {
-    let mut setup = WatchHubFixture::new();
-    setup.hub = small_hub(1);
-    setup.hub.open(1, T0);
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     setup.create(from("m", 0));
     for value in 0..30 {
         setup.world.write(&[put("m", &value.to_string())]);

@@ -360,9 +360,7 @@ fn corrupt_page_cancels_the_watches_that_need_it() {
 /// A watch that reuses a canceled watch's slot while a batch is half sent gets none of that batch.
 #[test]
 fn a_new_watch_does_not_inherit_from_a_canceled_one() {
-    let mut setup = WatchHubFixture::new();
-    setup.hub = small_hub(1);
-    setup.hub.open(1, T0);
+    let mut setup = WatchHubFixture::with_hub(small_hub(1));
     for _ in 0..20 {
         setup.create(key("a"));
     }

@@ -13,7 +13,10 @@ pub struct WatchHubFixture {
 
 impl WatchHubFixture {
     pub fn new() -> WatchHubFixture {
-        let mut hub = WatchHub::new(CONFIG, 1);
+        WatchHubFixture::with_hub(WatchHub::new(CONFIG, 1))
+    }
+
+    pub fn with_hub(mut hub: WatchHub) -> WatchHubFixture {
         hub.open(1, T0);
         WatchHubFixture {
             world: TestStore::new(),
