@@ -31,10 +31,7 @@ impl RequestHandler for CrossThreadRelay {
 
 /// Makes calls on one connection; each response must be the request's byte plus one.
 fn make_100_calls(address: std::net::SocketAddr) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = client_runtime();
     runtime.block_on(async {
         let socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let (client, connection) = handshake(socket).await;
@@ -97,7 +94,7 @@ fn responses_from_a_mailbox_reach_their_calls() {
             });
             waiter.wait_unless(|| count.get() == 100 || !arrived.is_empty()).await;
         }
-        core.shutdown(Duration::from_secs(2)).await;
+        core.shutdown(TIMEOUT / 2).await;
     })
     .unwrap();
     make_100_calls(address);
