@@ -13,6 +13,7 @@ use prost::Message;
 use raft::eraftpb::EntryType;
 use ringd_base::io::disk::Disk;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_proto::ringdpb::StandbyChangeRequest;
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state::prefetch::likely_key;
@@ -121,6 +122,7 @@ impl EntryApplier {
         checkpoints: &CheckpointScheduler,
         loader: &mut ApplyPageLoader,
     ) {
+        debug_assert!(self.is_idle(), "one entry at a time");
         let needed = state.required_records(&entry.request);
         if !needed.is_empty() {
             let root = checkpoints.store().root().clone();
@@ -204,6 +206,17 @@ impl EntryApplier {
             }
         }
     }
+}
+
+/// Logs a change that has been applied to `state`.
+pub fn log_standby_change(change: &StandbyChangeRequest, state: &State) {
+    tracing::info!(
+        action = change.action().as_str_name(),
+        "other-cluster-id" = format_args!("{:x}", change.cluster_id),
+        role = state.standby().role().name(),
+        revision = state.readable().revision,
+        "applied a change of the cluster's role or fences"
+    );
 }
 
 /// The cache lines at the start of an entry that hold its header, compare and key, and most of a heartbeat's value.

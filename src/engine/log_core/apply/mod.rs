@@ -2,6 +2,7 @@
 
 mod auto_compaction;
 pub mod compaction;
+pub mod deltas;
 pub mod entry;
 pub mod loader;
 pub mod outcomes;

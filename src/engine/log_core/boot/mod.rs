@@ -167,10 +167,10 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     let readers = boot.readers.clone();
     let mut core = LogCore::new(boot.options, replica, state, store, loader, readers);
     core.begin_migration(migration);
-    core.allow_repair(boot.repair.allowance);
+    core.repair().allowance = boot.repair.allowance;
     let (began, restored) = (Instant::now(), core.state().applied_index());
     match lost_state {
-        Some(lost) => core.repair_lost_state(lost.cause, lost.position.index, lost.voters),
+        Some(lost) => (core.repair()).begin_without_state(lost.cause, lost.position.index, lost.voters),
         None => run_until(&mut core, disk, &clock, |core| core.is_up_to_date())?,
     }
     if let Some(index) = core.awaited_entry().filter(|_| boot.replica.force_new_cluster) {

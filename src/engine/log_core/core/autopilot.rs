@@ -5,9 +5,7 @@ use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use crate::log_core::mailbox::profile::{Profile, SpaceShortage};
 use crate::log_core::membership::autopilot::{Autopilot, AutopilotAction};
 use crate::log_core::membership::conf_change;
-use crate::log_core::replication::proposals::Proposal;
 use crate::log_core::storage::space;
-use prost::Message as _;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
@@ -68,17 +66,8 @@ impl LogCore {
                 conf_change::encode(MemberChange::Promote(action.subject()), id, members, 0)
             }
         };
-        let proposal = Proposal {
-            waiter: None,
-            id,
-            payload: change.encode_to_vec().into(),
-            deadline: now,
-            delta: None,
-            wanted_until: Duration::MAX,
-            leader_only: true,
-        };
         // The change bypasses the queue: after any wait, the membership that it was planned for could be outdated.
-        self.proposals.submit_conf_change(proposal, node, &mut self.replies);
+        (self.proposals).submit_internal_conf_change(id, &change, node, &mut self.replies, now);
     }
 
     /// The autopilot, for simulations.

@@ -4,7 +4,7 @@ use super::{FatalError, LogCore};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
 use crate::log_core::apply::compaction::CompactionStep;
-use crate::log_core::apply::entry::{DecodedEntry, prefetch_committed_keys};
+use crate::log_core::apply::entry::{DecodedEntry, log_standby_change, prefetch_committed_keys};
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
@@ -30,7 +30,7 @@ impl LogCore {
         if !self.is_up_to_date() {
             self.outcomes.begin(now);
         }
-        self.checkpoints.update_overrun(self.replica.node_ref());
+        (self.checkpoints).update_overrun(self.replica.node_ref(), self.startup.is_replaying);
         let mut changed = false;
         let (written, saved) = (self.state.window().appended_bytes(), self.counters.delta_saved_bytes);
         for number in 0..APPLY_BATCH_ENTRIES {
@@ -42,7 +42,7 @@ impl LogCore {
             if number % PREFETCH_BATCH == 0 {
                 prefetch_committed_keys(&self.replica, &mut self.state);
                 if self.raft_status().uses_deltas() {
-                    self.prefetch_bases();
+                    self.deltas_and_sources().1.prefetch_bases();
                 }
             }
             if self.applier.is_idle() {
@@ -89,7 +89,7 @@ impl LogCore {
     fn apply_failed(&mut self, error: FatalError, now: Duration) -> Result<(), FatalError> {
         use PageFileLoadError::{Corrupt, Disk, Missing, OtherBase};
         let (damage, problem) = match &error {
-            _ if self.checkpoints.is_replaying => return Err(error),
+            _ if self.startup.is_replaying => return Err(error),
             FatalError::Load(problem @ (Corrupt(_) | Missing(_) | OtherBase { .. })) => (Damage::Corrupt, problem),
             FatalError::Load(problem @ Disk { source, .. }) if source.is_medium_error() => {
                 (Damage::Unreadable, problem)
@@ -120,6 +120,10 @@ impl LogCore {
             index: entry.index,
             term: entry.term,
         };
+        debug_assert!(
+            position.index <= self.replica.node_ref().commit_index(),
+            "{position:?} is not committed"
+        );
         self.proposals.begin_entry(position.term, &mut self.replies, now);
         let waiter = self.proposals.take_appended(position, &mut self.replies);
         match entry.get_entry_type() {
@@ -213,7 +217,7 @@ impl LogCore {
         let standby = request.standby.as_ref().filter(|standby| standby.append.is_none());
         if (request.prefix_quota.is_some() || standby.is_some()) && outcome.result.is_ok() {
             if let Some(change) = standby.and_then(|standby| standby.change.as_ref()) {
-                self.log_standby_change(change);
+                log_standby_change(change, &self.state);
             }
             // The page file's format keeps older releases out, and the transport refuses their streams.
             self.checkpoints.request_checkpoint(&self.state);

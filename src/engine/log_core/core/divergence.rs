@@ -51,7 +51,7 @@ impl LogCore {
 
     fn ask_peers(&mut self, now: Duration) {
         // The transport does not know the peers before startup has ended.
-        if self.checkpoints.is_replaying {
+        if self.startup.is_replaying {
             return;
         }
         let peers = self.peer_ids();
@@ -66,7 +66,7 @@ impl LogCore {
             return;
         }
         if let (Some(index), VersionReply::Found { base, next, .. }) = (self.divergence.blocked_index(), reply)
-            && self.expand_from_peer(index, base.as_deref(), next.as_deref())
+            && (self.deltas).expand_from_peer(self.replica.node_ref(), index, base.as_deref(), next.as_deref())
         {
             let peer = format!("{from:x}");
             tracing::warn!(

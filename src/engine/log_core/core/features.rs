@@ -4,9 +4,8 @@ use super::LogCore;
 use crate::consensus::node::quorum;
 use crate::limits::{FEATURE_REPAIR_TICKS, LEADER_LOSS_WINDOW, STALLED_WAL_ENTRIES_MAX};
 use crate::log_core::membership::conf_change;
-use crate::log_core::replication::proposals::Proposal;
-use prost::Message as _;
-use ringd_state_machine::state::features::ClusterFeature;
+use crate::log_core::membership::feature_exclusion::SupportFacts;
+use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
 use std::time::Duration;
 
 impl LogCore {
@@ -31,18 +30,33 @@ impl LogCore {
             return;
         };
         let id = self.proposals.next_internal_id();
-        let proposal = Proposal {
-            waiter: None,
-            id,
-            payload: conf_change::encode_features(own, members, features, id)
-                .encode_to_vec()
-                .into(),
-            deadline: now,
-            delta: None,
-            wanted_until: Duration::MAX,
-            leader_only: false,
-        };
-        self.proposals.submit_conf_change(proposal, node, &mut self.replies);
+        let change = conf_change::encode_features(own, members, features, id);
+        (self.proposals).submit_internal_conf_change(id, &change, node, &mut self.replies, now);
+    }
+
+    /// Logs the members that are kept out and, on the leader, confirms those that have advertised a feature in use.
+    pub(super) fn check_feature_support(&mut self, now: Duration) {
+        let may_confirm = self.leadership.is_established_leader() && !self.shutdown.has_begun();
+        let retry_at = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
+        let facts = SupportFacts::new(self.member_id(), &self.state, &self.features, &self.connected);
+        for feature in StoredFeature::ALL {
+            if let Some(entry) = (self.feature_exclusion).check(feature, &facts, may_confirm, retry_at, now) {
+                self.proposals.add_leader_only(entry, now);
+            }
+        }
+    }
+
+    pub(super) fn support(&self) -> SupportFacts<'_> {
+        SupportFacts::new(self.member_id(), &self.state, &self.features, &self.connected)
+    }
+
+    /// Makes raft send a snapshot to the members that lack entry `index`, once a checkpoint has entry `needed_index`.
+    pub(super) fn force_snapshot(&mut self, index: u64, needed_index: u64) {
+        if self.pages().root().fields().applied_index >= needed_index {
+            self.replica.node().release_to(index);
+        } else {
+            self.checkpoints.request_checkpoint(&self.state);
+        }
     }
 
     /// Whether this member is to work ahead of a WAL write that has taken a tick (safety rule 35). It stops at a memory

@@ -3,7 +3,7 @@
 use super::{LogCore, LogCoreCounters};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::messages::{
-    MemberChange, MemberChangeError, NotPrimary, QuotaQuery, Reply, Request, RequestDropReason, Status,
+    MemberChange, MemberChangeError, NotPrimary, Reply, Request, RequestDropReason, Status,
 };
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
@@ -65,16 +65,27 @@ impl LogCore {
             Request::Leader { token } => self.reply_with_leader(core, token),
             Request::Leases { token } => self.leases.list_for(Waiter { core, token }),
             Request::Status { token } => self.reply_with_status(core, token, now),
-            Request::Quotas { token, query } => self.list_quotas(Waiter { core, token }, query, now),
-            Request::Standby { token, with_accounts } => self.reply_with_standby(core, token, with_accounts),
+            Request::Quotas { token, query } => {
+                let report = Box::new(self.query_quotas(query, now));
+                self.replies.send(core, Reply::Quotas { token, report });
+            }
+            Request::Standby { token, with_accounts } => {
+                let report = Box::new(self.standby_report(with_accounts));
+                self.replies.send(core, Reply::Standby { token, report });
+            }
             Request::Damaged { damage, description } => self.on_damage(damage, &description, now),
             Request::BaseDiffers {
                 key,
                 revision,
                 checksum,
             } => self.dispute_base(key, revision, checksum, now),
-            Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
-            Request::Rewrite(corruption) => self.rewrite(corruption),
+            Request::ScrubTargets { token } => {
+                let targets = self.scrub_targets().map(Box::new);
+                self.replies.send(core, Reply::ScrubTargets { token, targets });
+            }
+            Request::Rewrite(corruption) => {
+                (self.rewrites).begin(corruption, self.replica.wal(), self.checkpoints.store())
+            }
             Request::RaiseCorrupt { member } => self.propose_internal(space::alarm(AlarmType::Corrupt, member), now),
             Request::SetClusterVersion { version } => self.set_cluster_version(version, now),
             Request::Subscribe(subscription) => self.views.subscribe(core, subscription, &mut self.replies),
@@ -118,14 +129,6 @@ impl LogCore {
     fn reply_with_checkpoint(&mut self, core: usize, token: u64) {
         let checkpoint = Box::new((self.pages().root().clone(), self.checkpoints.removed_records().clone()));
         self.replies.send(core, Reply::NewestCheckpoint { token, checkpoint });
-    }
-
-    fn list_quotas(&mut self, Waiter { core, token }: Waiter, query: QuotaQuery, now: Duration) {
-        let report = Box::new(match query {
-            QuotaQuery::List { within, limit } => self.quota_report(&within, limit),
-            QuotaQuery::Scrape => self.scraped_quota_report(now),
-        });
-        self.replies.send(core, Reply::Quotas { token, report });
     }
 
     fn set_cluster_version(&mut self, version: String, now: Duration) {
@@ -304,7 +307,7 @@ impl LogCore {
             compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
             shortage: self.space.shortage().cloned(),
             stall: self.stall.cause().cloned(),
-            repair: self.repair_status(now),
+            repair: self.repair.status(node, now),
             repairs: self.repair.count(),
             is_over_quota: self.space.is_over_quota(&self.state, &self.checkpoints, now),
             is_ready: self.is_ready(),
@@ -349,7 +352,7 @@ impl LogCore {
             return;
         }
         if let TransportEvent::Message(message) = &event
-            && (self.is_excluded_by_features(message.from) || self.withholds(message, now))
+            && (self.support().excludes(message.from) || self.withholds(message, now))
         {
             return;
         }
@@ -385,7 +388,11 @@ impl LogCore {
             TransportEvent::SnapshotStarted => self.checkpoints.release_spare_wal(&mut self.replica),
             TransportEvent::SnapshotStaged(staging) => self.snapshot_install.on_staged(staging),
             TransportEvent::RepairFetched { index } => self.on_repair_fetched(index),
-            TransportEvent::RepairFailed(failure) => self.on_repair_failed(&failure, now),
+            TransportEvent::RepairFailed(failure) => {
+                if let Some(action) = self.repair.on_fetch_failed(&failure, node, now) {
+                    self.carry_out_repair(action, now);
+                }
+            }
             TransportEvent::Versions { from, exchange } => self.on_versions(from, &exchange.0, &exchange.1, now),
             TransportEvent::CheckpointWanted { index } => self.report_checkpoint(index),
         }
@@ -416,8 +423,11 @@ impl LogCore {
     /// validation is discarded. Otherwise this member stops using its current state.
     fn handle_snapshot(&mut self, received: ReceivedSnapshot, now: Duration) {
         let EntryIndexAndTerm { index, term } = received.position;
-        let is_excluded = self.is_excluded_by_features(received.message.from);
-        let (is_withheld, repairs) = (self.withholds(&received.message, now), self.is_repaired_by(index));
+        let is_excluded = self.support().excludes(received.message.from);
+        let (is_withheld, repairs) = (
+            self.withholds(&received.message, now),
+            self.repair.is_repaired_by(index),
+        );
         let (node, members) = (self.replica.node(), self.state.members());
         let is_known = !repairs && (index <= node.commit_index() || node.term_at(index) == Some(term));
         let decision = if self.snapshot_install.is_in_progress() {

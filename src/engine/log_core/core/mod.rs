@@ -6,27 +6,26 @@
 //!
 //! [`LogCore`] is a list of parts. Each part owns its state and borrows only what it needs. The code that connects the
 //! parts is here and in submodules: `inbox` (requests and peer events), `writes` (flow control), `batch` (committed
-//! entries), `autopilot` (automatic membership changes), `repair` and `shutdown`. `states` decides which parts run.
+//! entries), `shutdown`, and `autopilot`, `repair` and `deltas`, which gather the facts for those parts and carry out
+//! their actions. `states` decides which parts run.
 
 mod autopilot;
 mod batch;
 mod deltas;
 mod divergence;
-mod feature_exclusion;
 mod features;
 mod inbox;
 mod nospace;
-mod quotas;
 mod repair;
-mod rewrite;
+mod reports;
 mod shutdown;
-mod standby;
 mod states;
 #[cfg(test)]
 mod tests;
 mod writes;
 
 use super::apply::compaction::Compaction;
+use super::apply::deltas::DeltaExpansion;
 use super::apply::entry::EntryApplier;
 use super::apply::loader::ApplyPageLoader;
 use super::apply::outcomes::ApplyBatchOutcomes;
@@ -39,6 +38,7 @@ use super::mailbox::replies::{Replies, Waiter};
 use super::membership::attributes::{AttributePublisher, MemberAttributes};
 use super::membership::autopilot::Autopilot;
 use super::membership::changes::MemberChanges;
+use super::membership::feature_exclusion::{FeatureExclusion, SupportFacts};
 use super::membership::features::FeatureSupport;
 use super::membership::removal::SelfRemovalTracker;
 use super::replication::connectivity::ConnectedPeers;
@@ -50,22 +50,20 @@ use super::replication::outgoing::PeerTransportCommands;
 use super::replication::progress_hints::ProgressHintRelay;
 use super::replication::proposals::{ClientProposal, Proposals};
 use super::replication::read_index::ReadIndexRounds;
+use super::replication::self_repair::SelfRepair;
 use super::replication::snapshot_install::SnapshotInstall;
 use super::replication::ticker::RaftTickSchedule;
-use super::storage::checkpoint::{CheckpointEvent, CheckpointScheduler};
+use super::storage::checkpoint::{CheckpointEvent, CheckpointFacts, CheckpointScheduler};
 use super::storage::compression::CheckpointCompression;
 use super::storage::corruption::CorruptionAlarm;
+use super::storage::rewrite::{Rewrites, appends_before_checkpoint};
 use super::storage::space::{self, StorageSpaceTracker};
 use super::storage::views::ViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::replica::{Identity, Replica};
 use crate::limits::SNAPSHOT_ACCEPT_TIMEOUT;
 use crate::peer_protocol::messages::TransportCommand;
-use deltas::DeltaExpansion;
-use feature_exclusion::FeatureExclusion;
-use quotas::ScrapedUsage;
-use repair::SelfRepair;
-use rewrite::Rewrites;
+use reports::ScrapedUsage;
 use ringd_base::io::buffer::AlignedBuffer;
 use ringd_base::io::corruption::Damage;
 use ringd_base::io::disk::{Disk, DiskCompletion};
@@ -74,11 +72,11 @@ use ringd_proto::etcdserverpb::RequestHeader;
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::State;
-use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
+use ringd_state_machine::state::features::ClusterFeature;
 use ringd_state_machine::state_table::Operation;
 use ringd_storage::pages::{FileFormatMigration, PageStore};
 use shutdown::Shutdown;
-use states::Readiness;
+use states::{Readiness, Startup};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,8 +102,6 @@ pub struct LogCore {
     divergence: Divergence,
     rewrites: Rewrites,
     stall: ApplyStallDetector,
-    /// The peak of the tracked memory usage during startup, in bytes.
-    startup_bytes: usize,
 
     // Output to the serve cores.
     views: ViewPublisher,
@@ -126,8 +122,7 @@ pub struct LogCore {
 
     // This member's role in the cluster.
     readiness: Readiness,
-    /// The last entry that changes users or roles among those that startup could not apply; 0 if there is none.
-    users_changed_at: u64,
+    startup: Startup,
     leadership: Leadership,
     leader_loss: LeaderLossDetector,
     features: FeatureSupport,
@@ -153,7 +148,7 @@ impl LogCore {
         readers: ActiveReadRevisions,
     ) -> LogCore {
         let member_id = replica.identity().member_id;
-        let startup_bytes = space::index_bytes(&state) + replica.recovery_bytes();
+        let peak_bytes = space::index_bytes(&state) + replica.recovery_bytes();
         state.accounts_mut().set_simple_token_ttl(options.simple_token_ttl);
         if let Some(revision) = state.compaction_target() {
             tracing::info!("scheduled-compact-revision" = revision, "resume scheduled compaction");
@@ -163,7 +158,7 @@ impl LogCore {
         let checkpoints = CheckpointScheduler::new(store, state.removed_records(), &options);
         LogCore {
             ticker: RaftTickSchedule::new(options.tick),
-            repair: SelfRepair::new(&options, replica.node_ref().term()),
+            repair: SelfRepair::new(options.election_timeout, replica.node_ref().term()),
             divergence: Divergence::new(member_id, options.tick, options.election_timeout),
             replica,
             state,
@@ -176,7 +171,6 @@ impl LogCore {
             corruption: CorruptionAlarm::new(&options, member_id),
             rewrites: Rewrites::default(),
             stall: ApplyStallDetector::default(),
-            startup_bytes,
             views: ViewPublisher::new(readers),
             outcomes: ApplyBatchOutcomes::default(),
             replies: Replies::default(),
@@ -190,7 +184,10 @@ impl LogCore {
             changes: MemberChanges::new(&options),
             leases: Leases::default(),
             readiness: Readiness::default(),
-            users_changed_at: 0,
+            startup: Startup {
+                peak_bytes,
+                ..Startup::default()
+            },
             leadership: Leadership::new(&options, member_id),
             leader_loss: LeaderLossDetector::default(),
             features: FeatureSupport::new(options.features),
@@ -227,16 +224,16 @@ impl LogCore {
 
     /// Runs one loop iteration during startup, when a failing checkpoint does not block the WAL replay.
     pub(super) fn startup_iteration<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        self.checkpoints.is_replaying = true;
+        self.startup.is_replaying = true;
         let busy = self.iterate(disk, now);
-        self.checkpoints.is_replaying = false;
-        self.startup_bytes = self.startup_bytes.max(self.memory().total());
+        self.startup.is_replaying = false;
+        self.startup.peak_bytes = self.startup.peak_bytes.max(self.memory().total());
         busy
     }
 
     /// Runs one loop iteration. Returns true if more work is ready.
     pub fn iterate<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
-        self.check_repair(now)?;
+        self.repair.check(self.incoming.check(), self.replica.node_ref(), now)?;
         self.removal.check(self.state.members(), self.member_id(), now)?;
         self.snapshot_install.check()?;
         if self.snapshot_install.is_in_progress() {
@@ -256,9 +253,6 @@ impl LogCore {
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
         let states = self.states();
-        if states.allows(Operation::Checkpoint) {
-            self.advance_rewrites(disk, now);
-        }
         let checkpointing = states.allows(Operation::Checkpoint) && self.checkpoint(disk, now)?;
         let compacting = states.allows(Operation::Compact) && self.compact_some(disk, now);
         self.views.announce(&self.state, &mut self.replies);
@@ -276,9 +270,7 @@ impl LogCore {
             self.expire_forwarded(now);
             self.proposals.resend_overdue(self.replica.node(), now);
             self.update_features(now);
-            for feature in StoredFeature::ALL {
-                self.check_feature_support(feature, now);
-            }
+            self.check_feature_support(now);
             self.hints.expire(now);
             self.raft_status().set_hint_subscribers(self.hints.has_subscribers());
             self.checkpoints.track_snapshots(self.replica.node_ref(), now);
@@ -397,36 +389,51 @@ impl LogCore {
         let node = self.replica.node();
         node.set_disk_stalled(is_stalled);
         self.leadership.poll_transfer(node, &mut self.replies, now);
-        self.withhold_feature_entries();
+        let support = SupportFacts::new(node.id(), &self.state, &self.features, &self.connected);
+        if let Some(index) = support.withhold_entries(node, self.checkpoints.store()) {
+            self.force_snapshot(index, index);
+        }
         self.substitute_delta_entries(disk);
         let node = self.replica.node();
         let stored = (self.checkpoints.store().root(), self.checkpoints.removed_records());
         self.outgoing.send(node, stored, &self.state, &mut self.counters, now);
     }
 
-    /// Starts a checkpoint if one is due, and advances the running one by a step.
+    /// Advances the rewrites, starts a checkpoint if one is due, and advances the running one by a step.
     fn checkpoint<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<bool, FatalError> {
+        let applied_index = self.state.applied_index();
+        let (replica, checkpoints) = (&mut self.replica, &mut self.checkpoints);
+        let is_commit_needed =
+            (self.rewrites).advance(disk, replica, checkpoints, applied_index, &mut self.counters, now);
         let index_bytes = space::index_bytes(&self.state);
         let unused_bytes = self.checkpoints.memory().index_max.saturating_sub(index_bytes);
         let cache_bytes = self.state.resize_entry_cache(unused_bytes);
         self.checkpoints.resize_resident_set(index_bytes + cache_bytes);
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
-        let is_apply_idle = self.applier.is_idle();
+        let facts = CheckpointFacts {
+            pressure,
+            is_apply_idle: self.applier.is_idle(),
+            is_replaying: self.startup.is_replaying,
+            is_commit_needed,
+        };
         if self.checkpoints.is_defragmenting() {
             // Old views hold the pages that its next step waits for.
             self.state.collect();
         }
         self.checkpoints
-            .cut_if_due(disk, &mut self.replica, &mut self.state, is_apply_idle, pressure, now);
-        let (durable, background) = (self.appends_before_checkpoint(), self.writes.background());
+            .cut_if_due(disk, &mut self.replica, &mut self.state, facts, now);
+        let durable = appends_before_checkpoint(&self.replica, applied_index);
         let (replica, state) = (&mut self.replica, &mut self.state);
-        match self.checkpoints.step(disk, durable, now, pressure, background)? {
+        match self
+            .checkpoints
+            .step(disk, durable, now, facts, self.writes.background())?
+        {
             CheckpointEvent::None => return Ok(false),
             CheckpointEvent::Busy => {}
             CheckpointEvent::Committed(committed) => {
                 self.counters.commits.observe_time(committed.took);
-                let views = is_apply_idle.then_some(&mut self.views);
+                let views = facts.is_apply_idle.then_some(&mut self.views);
                 self.checkpoints
                     .conclude(&committed, views, replica, state, pressure, now)?;
                 for Waiter { core, token } in committed.waiters {
@@ -589,7 +596,7 @@ impl LogCore {
 
     /// The peak of accounted memory during startup, in bytes.
     pub fn startup_bytes(&self) -> usize {
-        self.startup_bytes
+        self.startup.peak_bytes
     }
 
     /// Whether the page file still holds records that a compaction removed.

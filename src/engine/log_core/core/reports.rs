@@ -1,10 +1,12 @@
-//! Reports the quotas by prefix and their use.
+//! Reports the quotas by prefix and their use, the state of a standby cluster, and the scrubber's targets.
 
 use super::LogCore;
 use crate::limits::{QUOTA_METRICS_PREFIXES_MAX, QUOTA_METRICS_REUSE};
-use crate::log_core::mailbox::messages::QuotaReport;
+use crate::log_core::mailbox::messages::{QuotaQuery, QuotaReport, StandbyReport};
+use crate::log_core::mailbox::scrub::ScrubTargets;
 use ringd_proto::ringdpb::QuotaStatus;
 use ringd_state_machine::state::features::StoredFeature;
+use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 /// The usage that the last scrape found. Reusing it bounds the share of the log core that scrapes can take.
@@ -31,8 +33,10 @@ impl LogCore {
         self.with_support(self.state.quotas().report(within, limit))
     }
 
-    /// The report for `/metrics`.
-    pub(super) fn scraped_quota_report(&mut self, now: Duration) -> QuotaReport {
+    pub(super) fn query_quotas(&mut self, query: QuotaQuery, now: Duration) -> QuotaReport {
+        if let QuotaQuery::List { within, limit } = query {
+            return self.quota_report(&within, limit);
+        }
         let find = || self.state.quotas().report(b"", QUOTA_METRICS_PREFIXES_MAX);
         let quotas = self.scraped_quotas.get(now, find);
         self.with_support(quotas)
@@ -41,9 +45,28 @@ impl LogCore {
     fn with_support(&self, quotas: Vec<QuotaStatus>) -> QuotaReport {
         QuotaReport {
             quotas,
-            supporters: self.supporters(StoredFeature::Quotas),
-            unsupported: self.members_without(StoredFeature::Quotas),
+            supporters: self.support().supporters(StoredFeature::Quotas),
+            unsupported: self.support().members_without(StoredFeature::Quotas),
         }
+    }
+
+    /// The state of a standby cluster and of fences, and which members support it.
+    pub fn standby_report(&self, with_accounts: bool) -> StandbyReport {
+        StandbyReport {
+            state: self.state.standby().state().clone(),
+            supporters: self.support().supporters(StoredFeature::Standby),
+            unsupported: self.support().members_without(StoredFeature::Standby),
+            accounts: with_accounts.then(|| self.state.accounts().export()),
+        }
+    }
+
+    /// The scrubber's targets; `None` while the member is not ready, or its files are being replaced.
+    pub fn scrub_targets(&self) -> Option<ScrubTargets> {
+        self.may(Operation::Scrub).then(|| ScrubTargets {
+            page_file: self.pages().path().to_path_buf(),
+            commit: self.pages().unpinned_commit(),
+            wal: self.replica.wal_ref().durable_segments(),
+        })
     }
 }
 

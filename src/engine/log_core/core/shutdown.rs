@@ -30,21 +30,28 @@ use std::time::Duration;
 pub(super) struct Shutdown {
     /// When the shutdown began.
     since: Option<Duration>,
-    /// Whether new proposals are refused.
-    is_finishing: bool,
-    /// Whether the final checkpoint was started. If it aborts, the WAL still holds its entries.
-    is_last_cut: bool,
+    stage: ShutdownStage,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum ShutdownStage {
+    #[default]
+    Accepting,
+    /// New proposals are refused.
+    Finishing,
+    /// The final checkpoint was started. If it aborts, the WAL still holds its entries.
+    LastCheckpoint,
 }
 
 impl Shutdown {
     /// Whether a shutdown is in progress.
     pub fn has_begun(&self) -> bool {
-        self.since.is_some() || self.is_finishing
+        self.since.is_some() || self.is_finishing()
     }
 
     /// Whether new proposals are refused.
     pub fn is_finishing(&self) -> bool {
-        self.is_finishing
+        self.stage >= ShutdownStage::Finishing
     }
 }
 
@@ -94,7 +101,7 @@ impl LogCore {
         if self.replica.node().is_sole_voter() {
             return;
         }
-        self.shutdown.is_finishing = true;
+        self.shutdown.stage = self.shutdown.stage.max(ShutdownStage::Finishing);
         let replies = &mut self.replies;
         let queued = self.writes.take_expired(Duration::MAX).into_iter();
         replies.fail_all(queued.map(|proposal| proposal.waiter), RequestDropReason::Stopping);
@@ -108,7 +115,7 @@ impl LogCore {
     /// Advances the last phase of shutdown: refuses new proposals, applies the pending ones and writes a final
     /// checkpoint. Call it after every loop iteration once peer messages have stopped. Returns true when done.
     pub fn finish_shutdown(&mut self) -> bool {
-        self.shutdown.is_finishing = true;
+        self.shutdown.stage = self.shutdown.stage.max(ShutdownStage::Finishing);
         self.fail_pending_requests();
         if !self.may(Operation::Apply) {
             return self.replica.wal().is_idle() || self.replica.wal().is_blocked();
@@ -120,12 +127,12 @@ impl LogCore {
         if !self.is_drained() || self.checkpoints.is_active() {
             return false;
         }
-        if self.checkpoints.covers(&self.state) || self.shutdown.is_last_cut {
+        if self.checkpoints.covers(&self.state) || self.shutdown.stage == ShutdownStage::LastCheckpoint {
             return true;
         }
         if self.checkpoints.store().is_idle() {
             self.checkpoints.cut(&mut self.replica, &mut self.state);
-            self.shutdown.is_last_cut = true;
+            self.shutdown.stage = ShutdownStage::LastCheckpoint;
         }
         false
     }

@@ -8,12 +8,23 @@ use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state_table::{MemberState, MemberStates, Operation};
 
 /// How far a member has come since startup, or since a repair took it out of service (safety rule 30).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Readiness {
     #[default]
     Joining,
     CatchingUp,
     Serving,
+}
+
+/// What startup is doing, and what it has found.
+#[derive(Default)]
+pub(super) struct Startup {
+    /// Whether it is still replaying the WAL.
+    pub is_replaying: bool,
+    /// The peak of the tracked memory usage, in bytes.
+    pub peak_bytes: usize,
+    /// The last entry that changes users or roles among those that it could not apply; 0 if there is none.
+    pub users_changed_at: u64,
 }
 
 fn changes_users(entry: &Entry) -> bool {
@@ -32,7 +43,7 @@ impl LogCore {
             Readiness::CatchingUp => CatchingUp,
             Readiness::Serving => Serving,
         };
-        let has_unconfirmed_users = readiness != Serving && self.views.index() < self.users_changed_at;
+        let has_unconfirmed_users = readiness != Serving && self.views.index() < self.startup.users_changed_at;
         let is_halted = self.corruption.is_apply_halted() || self.divergence.blocks_apply();
         (self.repair.states().with(readiness))
             .with_if(UnconfirmedUsers, has_unconfirmed_users)
@@ -49,6 +60,11 @@ impl LogCore {
         self.states().allows(operation)
     }
 
+    /// Whether this member's page file is known to be corrupt.
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.states().contains(MemberState::Corrupt)
+    }
+
     /// Whether this member serves clients; etcd calls this ready.
     pub fn is_ready(&self) -> bool {
         self.may(Operation::Read)
@@ -60,7 +76,7 @@ impl LogCore {
         let node = self.replica.node_ref();
         let mut unapplied = self.state.applied_index() + 1..=node.last_index();
         let last = unapplied.rfind(|index| node.entry(*index).is_some_and(changes_users));
-        self.users_changed_at = last.unwrap_or(0);
+        self.startup.users_changed_at = last.unwrap_or(0);
     }
 
     /// Tells the serve cores the member's states.

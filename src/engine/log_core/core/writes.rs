@@ -98,7 +98,7 @@ impl LogCore {
             watches: self.watch_pressures.iter().copied().max().unwrap_or_default(),
             applied: (self.state.applied_index(), self.state.window().appended_bytes()),
         };
-        if !self.checkpoints.is_replaying {
+        if !self.startup.is_replaying {
             self.writes.update(signals, now);
         }
         self.complete_writes();

@@ -6,26 +6,46 @@
 //! need not wait for that again. After the last use, a member without support gets a snapshot in place of the entries
 //! up to that one: it would accept the writes among them that were refused.
 
-use super::LogCore;
-use crate::limits::FEATURE_REPAIR_TICKS;
+use super::features::FeatureSupport;
+use crate::consensus::node::Node;
+use crate::log_core::replication::connectivity::ConnectedPeers;
 use raft::eraftpb::MessageType;
 use ringd_base::injected_bug::is_injected;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
 use ringd_state_machine::state::members::RecordedSupport;
-use ringd_state_machine::state::{prefix_quotas, standby};
+use ringd_state_machine::state::{State, prefix_quotas, standby};
+use ringd_storage::pages::PageStore;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The member-local state of the checks on peers.
 #[derive(Default)]
-pub(super) struct FeatureExclusion {
+pub struct FeatureExclusion {
     /// For each stored feature: when the peers are checked next.
     next_check: [Duration; StoredFeature::ALL.len()],
     /// For each stored feature: the members whose exclusion was logged.
     reported: [BTreeSet<u64>; StoredFeature::ALL.len()],
 }
 
-impl LogCore {
+/// What is known about the members' support for stored features.
+pub struct SupportFacts<'a> {
+    own_id: u64,
+    state: &'a State,
+    features: &'a FeatureSupport,
+    connected: &'a ConnectedPeers,
+}
+
+impl<'a> SupportFacts<'a> {
+    pub fn new(own_id: u64, state: &'a State, features: &'a FeatureSupport, connected: &'a ConnectedPeers) -> Self {
+        SupportFacts {
+            own_id,
+            state,
+            features,
+            connected,
+        }
+    }
+
     /// Whether a peer has advertised a feature, or else is confirmed in the log.
     fn is_supported_by(&self, id: u64, feature: StoredFeature) -> bool {
         let member = self.state.members().get(id);
@@ -36,7 +56,7 @@ impl LogCore {
 
     /// Whether raft messages to and from a peer are dropped. One that is not a member yet is ahead of this member,
     /// which must be able to catch up from it.
-    pub(super) fn is_excluded_by_features(&self, id: u64) -> bool {
+    pub fn excludes(&self, id: u64) -> bool {
         let excludes = |feature| {
             self.state.is_using(feature) && self.state.members().get(id).is_some() && !self.is_supported_by(id, feature)
         };
@@ -49,15 +69,16 @@ impl LogCore {
         lacking.map(|feature| self.state.ended_at(feature)).max().unwrap_or(0)
     }
 
-    /// Removes from raft's outgoing messages whatever their receivers would apply wrongly.
-    pub(super) fn withhold_feature_entries(&mut self) {
+    /// Removes from raft's outgoing messages whatever their receivers would apply wrongly. Returns the entry that a
+    /// receiver needs a snapshot of, if any.
+    pub fn withhold_entries(&self, node: &mut Node, store: &PageStore) -> Option<u64> {
         let was_used = |feature| self.state.is_using(feature) || self.state.ended_at(feature) > 0;
         if !StoredFeature::ALL.into_iter().any(was_used) {
-            return;
+            return None;
         }
-        let stored_index = self.checkpoints.store().root().fields().applied_index;
+        let stored_index = store.root().fields().applied_index;
         let mut needed_index = 0;
-        for mut message in self.replica.node().take_messages() {
+        for mut message in node.take_messages() {
             let (kind, ended_at) = (message.get_msg_type(), self.last_unreadable_index(message.to));
             let is_withheld = match kind {
                 MessageType::MsgAppend => message.index < ended_at,
@@ -67,9 +88,9 @@ impl LogCore {
             if is_withheld {
                 needed_index = needed_index.max(ended_at);
             }
-            if self.is_excluded_by_features(message.to) || is_withheld && kind == MessageType::MsgSnapshot {
+            if self.excludes(message.to) || is_withheld && kind == MessageType::MsgSnapshot {
                 if kind == MessageType::MsgSnapshot {
-                    self.replica.node().snapshot_sent(message.to, false);
+                    node.snapshot_sent(message.to, false);
                 }
                 continue;
             }
@@ -77,22 +98,18 @@ impl LogCore {
                 // The response to the empty append still tells raft where the member's log ends.
                 (message.entries, message.commit) = (Default::default(), 0);
             }
-            self.replica.node().send(message);
+            node.send(message);
         }
-        if needed_index > stored_index {
-            self.checkpoints.request_checkpoint(&self.state);
-        } else if needed_index > 0 {
-            self.replica.node().release_to(needed_index);
-        }
+        (needed_index > 0).then_some(needed_index)
     }
 
     /// The members that are known to support a feature at this moment.
     ///
     /// A switchover must be possible while a member is down, so for standby clusters it suffices that the log has the
     /// feature on. A member that returns with an older program is then kept out.
-    pub(super) fn supporters(&self, feature: StoredFeature) -> Vec<u64> {
-        let (own, name) = (self.member_id(), ClusterFeature::from(feature));
-        let is_on = feature == StoredFeature::Standby && self.uses(name);
+    pub fn supporters(&self, feature: StoredFeature) -> Vec<u64> {
+        let (own, name) = (self.own_id, ClusterFeature::from(feature));
+        let is_on = feature == StoredFeature::Standby && self.features.usable(self.state.members()).contains(name);
         let supports = |id: &u64| match *id == own {
             true => self.features.has(name),
             false => is_on || self.features.supports(*id, name) == Some(true) && self.connected.is_connected(*id),
@@ -102,33 +119,42 @@ impl LogCore {
     }
 
     /// The members that have connected without advertising a feature.
-    pub(super) fn members_without(&self, feature: StoredFeature) -> Vec<u64> {
+    pub fn members_without(&self, feature: StoredFeature) -> Vec<u64> {
         let ids = self.state.members().iter().map(|member| member.id);
         let lacks = |id: &u64| self.features.supports(*id, feature.into()) == Some(false);
         ids.filter(lacks).collect()
     }
+}
 
-    /// Logs the members that are kept out and, on the leader, confirms those that have advertised a feature in use.
-    pub(super) fn check_feature_support(&mut self, feature: StoredFeature, now: Duration) {
-        if !self.state.is_using(feature) || now < self.feature_exclusion.next_check[feature as usize] {
-            return;
+impl FeatureExclusion {
+    /// Logs the members that are kept out. If this member `may_confirm`, returns the entry that confirms those that
+    /// have advertised a feature in use, and then pauses until `retry_at`.
+    pub fn check(
+        &mut self,
+        feature: StoredFeature,
+        facts: &SupportFacts<'_>,
+        may_confirm: bool,
+        retry_at: Duration,
+        now: Duration,
+    ) -> Option<InternalRaftRequest> {
+        if !facts.state.is_using(feature) || now < self.next_check[feature as usize] {
+            return None;
         }
-        let unsupported = BTreeSet::from_iter(self.members_without(feature));
-        for id in unsupported.difference(&self.feature_exclusion.reported[feature as usize]) {
+        let unsupported = BTreeSet::from_iter(facts.members_without(feature));
+        for id in unsupported.difference(&self.reported[feature as usize]) {
             log_exclusion(*id, feature);
         }
-        self.feature_exclusion.reported[feature as usize] = unsupported;
-        let supporters = self.supporters(feature);
-        let mut known = supporters.iter().filter_map(|id| self.state.members().get(*id));
-        let is_any_new = known.any(|member| member.support(feature) != Some(RecordedSupport::Confirmed));
-        if is_any_new && self.leadership.is_established_leader() && !self.shutdown.has_begun() {
-            let entry = match feature {
-                StoredFeature::Quotas => prefix_quotas::entry(None, supporters),
-                StoredFeature::Standby => standby::change_entry(None, supporters),
-            };
-            self.proposals.add_leader_only(entry, now);
-            self.feature_exclusion.next_check[feature as usize] = now + FEATURE_REPAIR_TICKS * self.ticker.interval();
+        self.reported[feature as usize] = unsupported;
+        let supporters = facts.supporters(feature);
+        let mut known = supporters.iter().filter_map(|id| facts.state.members().get(*id));
+        if !may_confirm || known.all(|member| member.support(feature) == Some(RecordedSupport::Confirmed)) {
+            return None;
         }
+        self.next_check[feature as usize] = retry_at;
+        Some(match feature {
+            StoredFeature::Quotas => prefix_quotas::entry(None, supporters),
+            StoredFeature::Standby => standby::change_entry(None, supporters),
+        })
     }
 }
 

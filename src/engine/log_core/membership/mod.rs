@@ -4,5 +4,6 @@ pub mod attributes;
 pub mod autopilot;
 pub mod changes;
 pub mod conf_change;
+pub mod feature_exclusion;
 pub mod features;
 pub mod removal;

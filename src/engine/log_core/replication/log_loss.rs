@@ -1,7 +1,7 @@
 //! Detects from the leader's heartbeats that this member has lost entries that it had acknowledged.
 //!
 //! If it kept voting or counting toward quorums, entries could be considered committed without being stored on a
-//! majority. So it is repaired (`core::repair`), or exits as etcd does (`tocommit(…) is out of range`).
+//! majority. So it is repaired (`self_repair`), or exits as etcd does (`tocommit(…) is out of range`).
 //!
 //! **A correct cluster never triggers this.** A heartbeat's commit index is the minimum of the leader's commit index
 //! and what this member has acknowledged to that leader in its term: in both raft-rs and etcd's raft, a new leader

@@ -393,6 +393,27 @@ impl Proposals {
         }
     }
 
+    /// Submits this member's own membership change, which has no waiter.
+    pub fn submit_internal_conf_change(
+        &mut self,
+        id: u64,
+        change: &impl Message,
+        node: &mut Node,
+        replies: &mut Replies,
+        now: Duration,
+    ) {
+        let proposal = Proposal {
+            waiter: None,
+            id,
+            payload: change.encode_to_vec().into(),
+            deadline: now,
+            delta: None,
+            wanted_until: Duration::MAX,
+            leader_only: false,
+        };
+        self.submit_conf_change(proposal, node, replies);
+    }
+
     /// Takes the waiter of the entry being applied, if this member appended it.
     pub fn take_appended(&mut self, applied: EntryIndexAndTerm, replies: &mut Replies) -> Option<Waiter> {
         let mut replaced = Vec::new();

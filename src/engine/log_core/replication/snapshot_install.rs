@@ -29,6 +29,7 @@ impl SnapshotInstall {
 
     /// Starts installing a snapshot; no further work is done on the old state.
     pub fn begin(&mut self, index: u64) {
+        assert!(!self.is_in_progress, "one snapshot at a time");
         tracing::info!(index, "applying snapshot");
         self.is_in_progress = true;
     }

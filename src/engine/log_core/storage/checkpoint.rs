@@ -57,6 +57,26 @@ pub enum StorageSpaceShortage {
     Disk,
 }
 
+/// What the scheduler needs to know about the rest of the log core in a loop iteration.
+#[derive(Clone, Copy)]
+pub struct CheckpointFacts {
+    pub pressure: StorageSpaceShortage,
+    /// Whether no entry is partly applied.
+    pub is_apply_idle: bool,
+    /// Whether startup is still replaying the WAL.
+    pub is_replaying: bool,
+    /// Whether checkpoints are to run even without changes, to replace the older meta page.
+    pub is_commit_needed: bool,
+}
+
+/// The state of the checkpoint that only frees space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reclaim {
+    Idle,
+    Due,
+    Running,
+}
+
 /// The result of [`CheckpointScheduler::step`].
 pub enum CheckpointEvent {
     /// The checkpoint step has nothing to report.
@@ -117,8 +137,6 @@ pub struct CheckpointScheduler {
     apply_blocked_since: Option<Duration>,
     /// Whether an early checkpoint was requested, to send a snapshot or because the member is idle.
     is_wanted: bool,
-    /// Whether checkpoints are to run even without changes, to replace the older meta page.
-    pub is_commit_needed: bool,
     /// Requests that wait for the next checkpoint, and for the running one.
     next_waiters: Vec<Waiter>,
     running_waiters: Vec<Waiter>,
@@ -126,9 +144,7 @@ pub struct CheckpointScheduler {
     background_shrink: BackgroundShrink,
     pending: Option<PendingCheckpoint>,
     running: Option<EntryIndexAndTerm>,
-    /// Whether a checkpoint that only frees space is due, and whether the running checkpoint is one.
-    is_reclaim_due: bool,
-    is_reclaim_running: bool,
+    reclaim: Reclaim,
     deletions: PendingCompactionDeletes,
     compression: CheckpointCompression,
     /// The changes of the running checkpoint. If it aborts, they are merged into the next checkpoint.
@@ -148,8 +164,6 @@ pub struct CheckpointScheduler {
     is_out_of_space: bool,
     /// Whether apply continues past the limit for uncheckpointed changes.
     may_overrun: bool,
-    /// Whether startup is still replaying the WAL.
-    pub is_replaying: bool,
     /// The sum of page file size, bytes in use and queued deletions when the last checkpoint began; it falls if that
     /// checkpoint freed space.
     extent: u64,
@@ -173,15 +187,13 @@ impl CheckpointScheduler {
             cut_growth: 0,
             apply_blocked_since: None,
             is_wanted: false,
-            is_commit_needed: false,
             next_waiters: Vec::new(),
             running_waiters: Vec::new(),
             defragmentations: Defragmentations::default(),
             background_shrink: BackgroundShrink::default(),
             pending: None,
             running: None,
-            is_reclaim_due: false,
-            is_reclaim_running: false,
+            reclaim: Reclaim::Idle,
             deletions: PendingCompactionDeletes::new(removed),
             compression: CheckpointCompression::default(),
             uncommitted: None,
@@ -194,7 +206,6 @@ impl CheckpointScheduler {
             last_failure: None,
             is_out_of_space: false,
             may_overrun: false,
-            is_replaying: false,
             extent: 0,
             fruitless: 0,
             pin_bytes_max: PIN_BYTES_MAX,
@@ -293,18 +304,17 @@ impl CheckpointScheduler {
         !self.is_active() && self.uncommitted.is_none() && self.store.is_idle() && self.store.has_space()
     }
 
-    /// Captures the changes for a checkpoint if one is due. `is_apply_idle` means that no entry is partly applied.
+    /// Captures the changes for a checkpoint if one is due.
     pub fn cut_if_due<D: Disk>(
         &mut self,
         disk: &mut D,
         replica: &mut Replica,
         state: &mut State,
-        is_apply_idle: bool,
-        pressure: StorageSpaceShortage,
+        facts: CheckpointFacts,
         now: Duration,
     ) {
         self.is_wanted |= replica.node_ref().take_snapshot_wanted();
-        if is_apply_idle && self.is_due(now, state, pressure) {
+        if facts.is_apply_idle && self.is_due(now, state, facts) {
             self.is_wanted = false;
             self.cut(replica, state);
             replica.pump(disk, now);
@@ -355,7 +365,7 @@ impl CheckpointScheduler {
         disk: &mut dyn Disk,
         durable: AppendDurabilityTicket,
         now: Duration,
-        pressure: StorageSpaceShortage,
+        facts: CheckpointFacts,
         background: &BackgroundBudget,
     ) -> Result<CheckpointEvent, FatalStoreError> {
         log_warnings(&mut self.store);
@@ -364,9 +374,9 @@ impl CheckpointScheduler {
                 .pending
                 .take_if(|pending| pending.ticket <= durable && self.compression.is_ready())
             {
-                Some(pending) => self.begin(pending, now, pressure, background),
-                None if self.is_reclaim_due && self.pending.is_none() => self.begin_reclaim(now),
-                None => return Ok(self.defragment(now, pressure)),
+                Some(pending) => self.begin(pending, now, facts, background),
+                None if self.reclaim == Reclaim::Due && self.pending.is_none() => self.begin_reclaim(now),
+                None => return Ok(self.defragment(now, facts.pressure)),
             }
         }
         // The next checkpoint is due before this one has finished.
@@ -389,10 +399,10 @@ impl CheckpointScheduler {
             CheckpointProgress::Aborted(reason) if self.defragmentations.is_step_running() => {
                 self.step_aborted(&reason)
             }
-            CheckpointProgress::Committed(commit) if self.is_reclaim_running => self.reclaimed(commit, now),
-            CheckpointProgress::Aborted(_) if self.is_reclaim_running => {
+            CheckpointProgress::Committed(commit) if self.reclaim == Reclaim::Running => self.reclaimed(commit, now),
+            CheckpointProgress::Aborted(_) if self.reclaim == Reclaim::Running => {
                 // The regular checkpoint that is retried next hits the same failure, and reports it.
-                (self.running, self.is_reclaim_running) = (None, false);
+                (self.running, self.reclaim) = (None, Reclaim::Idle);
                 CheckpointEvent::Busy
             }
             CheckpointProgress::Committed(commit) => {
@@ -407,19 +417,21 @@ impl CheckpointScheduler {
         &mut self,
         pending: PendingCheckpoint,
         now: Duration,
-        pressure: StorageSpaceShortage,
+        facts: CheckpointFacts,
         background: &BackgroundBudget,
     ) {
-        self.track_reclaimed_space(pressure);
-        self.is_reclaim_due = false;
+        self.track_reclaimed_space(facts.pressure);
+        debug_assert_eq!(self.running, None, "one checkpoint at a time");
+        self.reclaim = Reclaim::Idle;
         let (mut changes, stored) = (pending.changes, self.store.root().fields());
+        debug_assert!(changes.applied_index >= stored.applied_index, "a checkpoint went back");
         // A checkpoint may fit only with, or only without, the compacted tombstones, so retries alternate between the
         // two.
         let omit_tombstones = self.is_out_of_space && self.failures.is_multiple_of(2);
-        let is_disk_full = pressure == StorageSpaceShortage::Disk;
+        let is_disk_full = facts.pressure == StorageSpaceShortage::Disk;
         let mut cut = (self.deletions).cut(&mut changes, pending.membership, stored, omit_tombstones, is_disk_full);
         self.began_at = now;
-        let migration_bytes = if self.migrates(pressure) {
+        let migration_bytes = if self.migrates(facts) {
             pending.migration_bytes
         } else {
             0
@@ -441,7 +453,7 @@ impl CheckpointScheduler {
     /// Begins a checkpoint that stores no new changes and only frees space. It deletes compacted MVCC records and
     /// replaces the older meta page, which makes the pages freed by the last checkpoint reusable and releases the WAL.
     fn begin_reclaim(&mut self, now: Duration) {
-        (self.is_reclaim_due, self.is_reclaim_running) = (false, true);
+        self.reclaim = Reclaim::Running;
         let fields = self.store.root().fields().clone();
         self.running = Some(EntryIndexAndTerm {
             index: fields.applied_index,
@@ -460,9 +472,14 @@ impl CheckpointScheduler {
 
     /// Ends a checkpoint that only freed space. The aborted checkpoint before it is now retried without backoff.
     fn reclaimed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
-        self.is_reclaim_running = false;
+        self.reclaim = Reclaim::Idle;
         self.deletions.reclaimed(&commit.remaining_deletes);
         self.retry_at = self.retry_at.min(now + CHECKPOINT_RETRY);
+        self.committed_without_changes(commit, now)
+    }
+
+    /// Ends a checkpoint that has repeated the stored state.
+    fn committed_without_changes(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         CheckpointEvent::Committed(CommittedCheckpoint {
             root: commit.root,
             position: self.running.take().expect("a checkpoint was running"),
@@ -506,6 +523,10 @@ impl CheckpointScheduler {
         now: Duration,
     ) -> Result<(), FatalError> {
         let CommittedCheckpoint { root, position, .. } = committed;
+        debug_assert!(
+            position.index <= state.applied_index(),
+            "a checkpoint is ahead of apply"
+        );
         if let Some(views) = views {
             views.publish(state, replica.node_ref(), root.clone());
         }
@@ -574,8 +595,9 @@ impl CheckpointScheduler {
             reason,
             CheckpointAbortReason::DiskFull(_) | CheckpointAbortReason::Limit { .. }
         );
-        self.is_reclaim_due =
+        let may_reclaim =
             self.is_out_of_space && (self.deletions.has_reclaimable() || self.store.is_older_commit_holding_space());
+        self.reclaim = if may_reclaim { Reclaim::Due } else { Reclaim::Idle };
         // The checkpoint may lack space because long reads keep old pages from being reused.
         self.expire_pins(now);
         match reason {

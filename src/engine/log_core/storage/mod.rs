@@ -7,6 +7,7 @@ pub mod corruption;
 pub(super) mod cut;
 pub mod repair;
 mod retention;
+pub mod rewrite;
 mod shrink;
 pub mod space;
 mod subscriptions;

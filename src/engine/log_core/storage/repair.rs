@@ -46,7 +46,7 @@ pub struct Repair {
     /// The first corruption that was found.
     pub cause: String,
     pub damage: Damage,
-    pub phase: RepairPhase,
+    phase: RepairPhase,
     /// The entry that the snapshot must contain.
     pub index_min: u64,
     /// The voters of the last checkpoint, if the member has started without a state.
@@ -71,6 +71,23 @@ impl Repair {
         }
     }
 
+    pub fn phase(&self) -> RepairPhase {
+        self.phase
+    }
+
+    /// Moves on to `next`. Once apply has stopped, no phase lets it resume.
+    pub fn enter(&mut self, next: RepairPhase) {
+        use RepairPhase::*;
+        let is_legal = match self.phase {
+            HandingOver { .. } => matches!(next, Draining { .. }),
+            Draining { .. } => matches!(next, Waiting { .. }),
+            Waiting { .. } => matches!(next, Waiting { .. } | Fetching),
+            Fetching | Silent { .. } => matches!(next, Waiting { .. } | Silent { .. }),
+        };
+        debug_assert!(is_legal, "a repair went from {:?} to {next:?}", self.phase);
+        self.phase = next;
+    }
+
     /// The states that this repair puts the member in.
     pub fn states(&self) -> MemberStates {
         use MemberState::*;
@@ -92,7 +109,7 @@ impl Repair {
         self.failures += 1;
         self.hopeless += u32::from(is_hopeless);
         let until = now + elections * election_timeout;
-        self.phase = RepairPhase::Waiting { until };
+        self.enter(RepairPhase::Waiting { until });
         self.hopeless < HOPELESS_ATTEMPTS || self.lost_voters.is_some()
     }
 }

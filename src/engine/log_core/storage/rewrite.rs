@@ -1,21 +1,21 @@
 //! Replaces parts of this member's files from its memory: corrupt WAL segments, meta pages and free lists, and the only
 //! WAL segment on a full disk. All of them take checkpoints until both meta pages are new enough (safety rule 6).
 
-use super::LogCore;
+use super::checkpoint::CheckpointScheduler;
+use super::conf_state;
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::consensus::replica::snapshot_record;
-use crate::log_core::mailbox::messages::Reply;
-use crate::log_core::mailbox::scrub::{RewritableCorruption, ScrubTargets};
-use crate::log_core::storage::conf_state;
+use crate::consensus::replica::{Replica, snapshot_record};
+use crate::log_core::counters::LogCoreCounters;
+use crate::log_core::mailbox::scrub::RewritableCorruption;
 use ringd_base::injected_bug::is_injected;
 use ringd_base::io::disk::Disk;
-use ringd_state_machine::state_table::Operation;
+use ringd_storage::pages::PageStore;
 use ringd_storage::wal::{self, AppendDurabilityTicket, RetirementProgress};
 use std::time::Duration;
 
 /// The parts that are being replaced.
 #[derive(Default)]
-pub(super) struct Rewrites {
+pub struct Rewrites {
     is_retiring_segment: bool,
     /// The newest commit whose meta page or free list may be corrupt.
     corrupt_generation: Option<u64>,
@@ -23,139 +23,152 @@ pub(super) struct Rewrites {
     unversioned_generation: Option<u64>,
 }
 
-impl LogCore {
-    /// The scrubber's targets; `None` while the member is not ready, or its files are being replaced.
-    pub fn scrub_targets(&self) -> Option<ScrubTargets> {
-        self.may(Operation::Scrub).then(|| ScrubTargets {
-            page_file: self.pages().path().to_path_buf(),
-            commit: self.pages().unpinned_commit(),
-            wal: self.replica.wal_ref().durable_segments(),
-        })
-    }
-
-    pub(super) fn reply_with_scrub_targets(&mut self, core: usize, token: u64) {
-        let targets = self.scrub_targets().map(Box::new);
-        self.replies.send(core, Reply::ScrubTargets { token, targets });
-    }
-
+impl Rewrites {
     /// Begins to replace corrupt bytes, unless that is in progress.
-    pub(super) fn rewrite(&mut self, corruption: RewritableCorruption) {
+    pub fn begin(&mut self, corruption: RewritableCorruption, wal: &mut wal::Writer, store: &PageStore) {
         match corruption {
             RewritableCorruption::Segment { name, description } => {
-                if self.replica.wal().retire(name) {
+                if wal.retire(name) {
                     tracing::error!(error = description, "found a corrupt WAL segment; retiring it");
-                    self.rewrites.is_retiring_segment = true;
+                    self.is_retiring_segment = true;
                 }
             }
             RewritableCorruption::PageFileMetadata { description } => {
-                let generation = self.pages().root().generation();
-                if self.rewrites.corrupt_generation.replace(generation).is_none() {
+                if self.corrupt_generation.replace(store.root().generation()).is_none() {
                     tracing::error!(error = description, "found corrupt page file metadata; rewriting it");
                 }
             }
         }
     }
 
-    /// Advances the rewrites, and requests the checkpoints that they need.
-    pub(super) fn advance_rewrites<D: Disk>(&mut self, disk: &mut D, now: Duration) {
-        if let Some((name, description)) = self.replica.take_corrupt_segment() {
-            self.rewrite(RewritableCorruption::Segment { name, description });
+    /// Advances the rewrites. Returns whether they need another checkpoint.
+    pub fn advance<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        replica: &mut Replica,
+        checkpoints: &mut CheckpointScheduler,
+        applied_index: u64,
+        counters: &mut LogCoreCounters,
+        now: Duration,
+    ) -> bool {
+        let store = checkpoints.store();
+        if let Some((name, description)) = replica.take_corrupt_segment() {
+            self.begin(
+                RewritableCorruption::Segment { name, description },
+                replica.wal(),
+                store,
+            );
         }
-        let needs_commit = self.rewrite_metadata() | self.retire_segment(disk, now) | self.recycle_segment(disk, now);
-        self.checkpoints.is_commit_needed = needs_commit | self.record_wal_version();
-    }
-
-    /// This and the next three functions return whether they need another checkpoint.
-    fn record_wal_version(&mut self) -> bool {
-        if self.checkpoints.raise_wal_version(self.replica.wal_ref().version()) {
-            self.rewrites.unversioned_generation = Some(self.pages().root().generation());
-        }
-        let store = self.checkpoints.store();
-        (self.rewrites.unversioned_generation).take_if(|generation| store.has_replaced_metadata_of(*generation));
-        self.rewrites.unversioned_generation.is_some()
-    }
-
-    fn rewrite_metadata(&mut self) -> bool {
-        let store = self.checkpoints.store();
         let is_replaced = |generation: &mut u64| store.has_replaced_metadata_of(*generation);
-        if self.rewrites.corrupt_generation.take_if(is_replaced).is_some() {
-            self.counters.metadata_rewrites += 1;
+        if self.corrupt_generation.take_if(is_replaced).is_some() {
+            counters.metadata_rewrites += 1;
             tracing::warn!("rewrote the corrupt page file metadata");
         }
-        self.rewrites.corrupt_generation.is_some()
+        let mut needs_checkpoint = self.corrupt_generation.is_some();
+        let mut carry_out = |action, replica: &mut Replica| match action {
+            SegmentAction::None => {}
+            SegmentAction::Checkpoint => needs_checkpoint = true,
+            SegmentAction::DriveWal => replica.pump(disk, now),
+        };
+        carry_out(
+            self.retire_segment(replica.wal(), store, applied_index, counters),
+            replica,
+        );
+        carry_out(recycle_segment(replica, store, applied_index, counters), replica);
+        if checkpoints.raise_wal_version(replica.wal_ref().version()) {
+            self.unversioned_generation = Some(checkpoints.store().root().generation());
+        }
+        (self.unversioned_generation).take_if(|generation| checkpoints.store().has_replaced_metadata_of(*generation));
+        needs_checkpoint || self.unversioned_generation.is_some()
     }
 
-    fn retire_segment<D: Disk>(&mut self, disk: &mut D, now: Duration) -> bool {
-        if !self.rewrites.is_retiring_segment {
-            return false;
+    fn retire_segment(
+        &mut self,
+        wal: &mut wal::Writer,
+        store: &PageStore,
+        applied_index: u64,
+        counters: &mut LogCoreCounters,
+    ) -> SegmentAction {
+        if !self.is_retiring_segment {
+            return SegmentAction::None;
         }
         let is_early = is_injected!(RetiresEarly);
-        match self.replica.wal().poll_retirement() {
+        match wal.poll_retirement() {
             RetirementProgress::Writing => {}
-            RetirementProgress::NeedsEntry(index) if self.pages().log_needed_after() < index && !is_early => {
-                return self.state.applied_index() >= index;
+            RetirementProgress::NeedsEntry(index) if store.log_needed_after() < index && !is_early => {
+                return if applied_index >= index {
+                    SegmentAction::Checkpoint
+                } else {
+                    SegmentAction::None
+                };
             }
             RetirementProgress::NeedsEntry(_) => {
-                if let Some(checkpoint) = self.newest_checkpoint() {
-                    self.replica.wal().release_retired(&checkpoint);
+                if let Some(checkpoint) = newest_checkpoint(store) {
+                    wal.release_retired(&checkpoint);
                 }
             }
             RetirementProgress::Done => {
-                self.rewrites.is_retiring_segment = false;
-                self.counters.segments_retired += 1;
+                self.is_retiring_segment = false;
+                counters.segments_retired += 1;
                 tracing::warn!("retired the corrupt WAL segment");
             }
         }
-        self.replica.pump(disk, now);
-        false
+        SegmentAction::DriveWal
     }
+}
 
-    fn recycle_segment<D: Disk>(&mut self, disk: &mut D, now: Duration) -> bool {
-        let applied_index = self.state.applied_index();
-        if applied_index != self.replica.node_ref().persisted_index() || !self.replica.wal_ref().is_blocked() {
-            return false;
-        }
-        let is_early = is_injected!(RecyclesEarly);
-        if self.pages().log_needed_after() < applied_index && !is_early {
-            return true;
-        }
-        let claim = |mut checkpoint: wal::Snapshot| {
-            if is_early {
-                checkpoint.index = applied_index;
-            }
-            checkpoint
-        };
-        if let Some(checkpoint) = self.newest_checkpoint().map(claim)
-            && self.replica.recycle_segment(&checkpoint)
-        {
-            self.counters.segments_recycled += 1;
-            tracing::warn!(
-                index = checkpoint.index,
-                "no disk space for a new WAL segment; recycling the only one"
-            );
-            self.replica.pump(disk, now);
-        }
-        false
-    }
+/// What the replacement of a WAL segment needs next.
+enum SegmentAction {
+    None,
+    Checkpoint,
+    DriveWal,
+}
 
-    /// The appends that a checkpoint need not wait for. A blocked WAL takes no commit index until a checkpoint has
-    /// freed a segment. Then it is enough that the entries are durable, since startup raises the commit index (safety
-    /// rule 5).
-    pub(super) fn appends_before_checkpoint(&self) -> AppendDurabilityTicket {
-        let wal = self.replica.wal_ref();
-        if wal.is_blocked() && self.state.applied_index() <= self.replica.node_ref().persisted_index() {
-            return AppendDurabilityTicket(u64::MAX);
-        }
-        self.replica.persisted_ticket()
+fn recycle_segment(
+    replica: &mut Replica,
+    store: &PageStore,
+    applied_index: u64,
+    counters: &mut LogCoreCounters,
+) -> SegmentAction {
+    if applied_index != replica.node_ref().persisted_index() || !replica.wal_ref().is_blocked() {
+        return SegmentAction::None;
     }
+    let is_early = is_injected!(RecyclesEarly);
+    if store.log_needed_after() < applied_index && !is_early {
+        return SegmentAction::Checkpoint;
+    }
+    let Some(mut checkpoint) = newest_checkpoint(store) else {
+        return SegmentAction::None;
+    };
+    if is_early {
+        checkpoint.index = applied_index;
+    }
+    if !replica.recycle_segment(&checkpoint) {
+        return SegmentAction::None;
+    }
+    counters.segments_recycled += 1;
+    tracing::warn!(
+        index = checkpoint.index,
+        "no disk space for a new WAL segment; recycling the only one"
+    );
+    SegmentAction::DriveWal
+}
 
-    /// The snapshot record of the newest checkpoint; `None` before the first.
-    fn newest_checkpoint(&self) -> Option<wal::Snapshot> {
-        let fields = self.pages().root().fields();
-        let position = EntryIndexAndTerm {
-            index: fields.applied_index,
-            term: fields.term,
-        };
-        Some(snapshot_record(position, &conf_state::decode(&fields.membership).ok()?))
+/// The appends that a checkpoint need not wait for. A blocked WAL takes no commit index until a checkpoint has freed a
+/// segment. Then it is enough that the entries are durable, since startup raises the commit index (safety rule 5).
+pub fn appends_before_checkpoint(replica: &Replica, applied_index: u64) -> AppendDurabilityTicket {
+    if replica.wal_ref().is_blocked() && applied_index <= replica.node_ref().persisted_index() {
+        return AppendDurabilityTicket(u64::MAX);
     }
+    replica.persisted_ticket()
+}
+
+/// The snapshot record of the newest checkpoint; `None` before the first.
+fn newest_checkpoint(store: &PageStore) -> Option<wal::Snapshot> {
+    let fields = store.root().fields();
+    let position = EntryIndexAndTerm {
+        index: fields.applied_index,
+        term: fields.term,
+    };
+    Some(snapshot_record(position, &conf_state::decode(&fields.membership).ok()?))
 }

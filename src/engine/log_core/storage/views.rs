@@ -12,8 +12,9 @@ use ringd_storage::pages::Root;
 pub struct ViewPublisher {
     /// The revisions that reads in progress are using.
     readers: ActiveReadRevisions,
-    /// The applied index of the newest view.
+    /// The applied index and the revision of the newest view.
     index: u64,
+    revision: i64,
     /// Whether the serve cores still have to be notified of the newest read snapshot.
     is_new: bool,
     subscriptions: StoreUpdateSubscribers,
@@ -26,6 +27,7 @@ impl ViewPublisher {
             subscriptions: StoreUpdateSubscribers::new(readers.cores()),
             readers,
             index: 0,
+            revision: 0,
             is_new: false,
         }
     }
@@ -42,11 +44,13 @@ impl ViewPublisher {
 
     /// Publishes a read snapshot of the current state on top of the checkpoint `root`.
     pub fn publish(&mut self, state: &mut State, node: &Node, root: Root) {
+        let (index, revision) = (state.applied_index(), state.readable().revision);
+        debug_assert!(index >= self.index && revision >= self.revision, "a view went back");
         for compaction in state.take_compactions() {
             self.readers.compactions().record_applied(compaction);
         }
         state.publish(node.term(), node.is_sole_voter(), root);
-        self.index = state.applied_index();
+        (self.index, self.revision) = (index, revision);
         self.is_new = true;
     }
 

@@ -48,12 +48,12 @@ impl CheckpointScheduler {
     /// may, or it would never reach the deletion and the compaction that free space; also at startup, which would never
     /// finish. A sole voter bounds its log by refusing proposals. Any other member applies a bounded amount, since the
     /// rest of its cluster may keep writing.
-    pub fn update_overrun(&mut self, node: &Node) {
+    pub fn update_overrun(&mut self, node: &Node, is_replaying: bool) {
         let is_bounded = || {
             let applied = node.entry_bytes() - node.unapplied_bytes();
             node.is_sole_voter() || applied <= self.memory.full_disk_admission_max() + 2 * self.memory.pending_max
         };
-        self.may_overrun = self.failures > 0 && (self.is_replaying || self.is_out_of_space && is_bounded());
+        self.may_overrun = self.failures > 0 && (is_replaying || self.is_out_of_space && is_bounded());
     }
 
     /// Drops checkpointed records from the in-memory event window as new ones arrive, a few blocks at a time, so that

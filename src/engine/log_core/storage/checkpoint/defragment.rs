@@ -1,7 +1,7 @@
 //! Runs a defragmentation for the requests that wait for one. Checkpoints first delete the records that are compacted;
 //! then the page store's steps take turns with them.
 
-use super::{CheckpointEvent, CheckpointScheduler, CommittedCheckpoint, StorageSpaceShortage};
+use super::{CheckpointEvent, CheckpointScheduler, StorageSpaceShortage};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
 use crate::log_core::mailbox::replies::Waiter;
@@ -146,12 +146,7 @@ impl CheckpointScheduler {
 
     pub(super) fn step_committed(&mut self, commit: DurableCheckpoint, now: Duration) -> CheckpointEvent {
         self.defragmentations.stage = Stage::BetweenSteps;
-        CheckpointEvent::Committed(CommittedCheckpoint {
-            root: commit.root,
-            position: self.running.take().expect("a checkpoint was running"),
-            waiters: Vec::new(),
-            took: now.saturating_sub(self.committing_since.take().unwrap_or(now)),
-        })
+        self.committed_without_changes(commit, now)
     }
 
     /// A step has no changes to retry, so its lack of space is no reason to refuse writes.

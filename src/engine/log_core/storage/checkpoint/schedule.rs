@@ -1,6 +1,6 @@
 //! Decides when a checkpoint is due, and paces those that only delete, migrate or free space.
 
-use super::{CheckpointScheduler, PendingCheckpoint, StorageSpaceShortage};
+use super::{CheckpointFacts, CheckpointScheduler, PendingCheckpoint, Reclaim, StorageSpaceShortage};
 use crate::limits::{
     CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE,
     CHECKPOINT_SPACE_RETRY,
@@ -15,16 +15,16 @@ impl CheckpointScheduler {
     ///
     /// On a full disk a checkpoint is attempted periodically, even an empty one: it makes pages freed by earlier ones
     /// reusable, and detects that space is back. Under quota pressure checkpoints repeat as long as they reclaim space.
-    pub(super) fn is_due(&self, now: Duration, state: &State, pressure: StorageSpaceShortage) -> bool {
-        if self.is_active() || !self.store.is_idle() || self.is_reclaim_due || now < self.retry_at {
+    pub(super) fn is_due(&self, now: Duration, state: &State, facts: CheckpointFacts) -> bool {
+        if self.is_active() || !self.store.is_idle() || self.reclaim == Reclaim::Due || now < self.retry_at {
             return false;
         }
-        match pressure {
+        match facts.pressure {
             _ if self.defragmentations.is_step_due() && self.failures == 0 => return false,
             _ if !self.next_waiters.is_empty() || self.defragmentations.needs_checkpoint() => return true,
-            _ if self.is_commit_needed => return true,
+            _ if facts.is_commit_needed => return true,
             _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
-            _ if self.migrates(pressure) && now >= self.paced_until => return true,
+            _ if self.migrates(facts) && now >= self.paced_until => return true,
             // Readers need time to release the pages that the last checkpoint has moved.
             StorageSpaceShortage::None
                 if self.background_shrink.is_active()
@@ -58,11 +58,11 @@ impl CheckpointScheduler {
 
     /// Whether the next checkpoint continues compressing old values. That needs space, and must not be why checkpoints
     /// fail.
-    pub(super) fn migrates(&self, pressure: StorageSpaceShortage) -> bool {
+    pub(super) fn migrates(&self, facts: CheckpointFacts) -> bool {
         self.compression.is_migrating()
-            && pressure != StorageSpaceShortage::Disk
+            && facts.pressure != StorageSpaceShortage::Disk
             && self.failures == 0
-            && !self.is_replaying
+            && !facts.is_replaying
     }
 
     /// Whether checkpoints are about to reclaim quota space without operator action.
