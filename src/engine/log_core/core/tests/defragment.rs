@@ -24,23 +24,8 @@ fn fragmented() -> LogCoreHarness<FaultyDisk> {
     for number in 0..8 {
         harness.put(&format!("large/{number}"), &vec![2; 500_000]);
     }
-    let delete_range = Some(DeleteRangeRequest {
-        key: "gone/".into(),
-        range_end: "gone0".into(),
-        ..Default::default()
-    });
-    let (outcome, _) = harness.apply(InternalRaftRequest {
-        delete_range,
-        ..Default::default()
-    });
-    let compaction = Some(CompactionRequest {
-        revision: outcome.revision,
-        physical: false,
-    });
-    harness.apply(InternalRaftRequest {
-        compaction,
-        ..Default::default()
-    });
+    let (outcome, _) = harness.apply(delete_entry("gone/", "gone0"));
+    harness.apply(compaction_entry(outcome.revision, false));
     while harness.core.state().compaction_target().is_some() {
         harness.pass(TICK);
     }
@@ -63,9 +48,7 @@ fn iterate(harness: &mut LogCoreHarness<FaultyDisk>) -> bool {
     harness.now += Duration::from_millis(1);
     harness.core.iterate(&mut harness.disk, harness.now).unwrap();
     harness.core.state().index().wait_for_guards();
-    let mut completions = Vec::new();
-    harness.disk.poll(&mut completions);
-    (completions.into_iter()).for_each(|completion| harness.core.completed(completion).unwrap());
+    harness.complete_io();
     let replies: Vec<_> = harness.core.take_replies().collect();
     replies.into_iter().any(|(_, reply)| match reply {
         Reply::Defragmented { token: TOKEN, result } => result.map(|()| true).unwrap(),
@@ -79,25 +62,8 @@ fn defragmentation_and_checkpoints_take_turns_under_constant_writes() {
     let mut harness = fragmented();
     let stored = harness.core.pages().root().fields().revision;
     let is_finished = (1000..20_000).any(|token: u64| {
-        let put = Some(PutRequest {
-            key: "busy".into(),
-            value: vec![3; 8000].into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            put,
-            ..Default::default()
-        };
-        let propose = Request::Propose {
-            token,
-            id: token,
-            payload: request.encode_to_vec().into(),
-            delta: None,
-            quota_bytes: 1,
-            deadline: None,
-            flow: None,
-        };
-        harness.core.handle(0, propose, harness.now);
+        let request = put_entry(put_request("busy", vec![3; 8000]));
+        harness.core.handle(0, proposal(token, &request, 1), harness.now);
         iterate(&mut harness)
     });
     assert!(is_finished && !has_secret(&mut harness));

@@ -20,18 +20,6 @@ fn key(number: usize) -> String {
     format!("key {number:0>900}")
 }
 
-fn delete(key: String, range_end: &str) -> InternalRaftRequest {
-    let delete_range = Some(DeleteRangeRequest {
-        key: key.into(),
-        range_end: range_end.to_string().into(),
-        ..Default::default()
-    });
-    InternalRaftRequest {
-        delete_range,
-        ..Default::default()
-    }
-}
-
 fn page_file_fault(errno: i32) -> DiskFaultRule {
     DiskFaultRule {
         operation: "write",
@@ -56,14 +44,14 @@ fn stored() -> LogCoreHarness<FaultyDisk> {
 fn deletions_and_a_compaction_are_applied_while_checkpoints_lack_space() {
     let mut harness = stored();
     harness.disk.add_fault(page_file_fault(libc::ENOSPC));
-    harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
+    harness.request(delete_entry("key", "kez"), 0).unwrap().result.unwrap();
     assert!(harness.core.checkpoints.is_over_limit());
     // Each accepted delete is an entry that stays in memory.
-    let accepted = (0..KEYS).take_while(|number| harness.request(delete(key(*number), ""), 0).is_ok());
+    let accepted = (0..KEYS).take_while(|number| harness.request(delete_entry(key(*number), ""), 0).is_ok());
     let accepted = accepted.count();
     assert!((200..500).contains(&accepted), "{accepted} deletions were accepted");
     assert_eq!(
-        harness.request(delete(key(0), ""), 0).err(),
+        harness.request(delete_entry(key(0), ""), 0).err(),
         Some(RequestDropReason::NoSpace)
     );
     harness.compact().unwrap().result.unwrap();
@@ -81,13 +69,13 @@ fn tombstones_that_exceed_the_reserve_are_omitted_after_a_restart_and_a_compacti
         contents.truncate(boot.pages.limit_bytes);
     });
     let mut harness = harness.restart(boot.clone());
-    harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
+    harness.request(delete_entry("key", "kez"), 0).unwrap().result.unwrap();
     harness.pass(Duration::from_secs(30));
     assert!(harness.core.checkpoints.is_out_of_space());
     let mut harness = harness.restart(boot.clone());
     assert_eq!(harness.revision_of(&key(0)), None, "the deletion was replayed");
     // A compaction keeps the tombstones at its own revision, so create a later revision to compact to.
-    harness.request(delete("last".into(), ""), 0).unwrap().result.unwrap();
+    harness.request(delete_entry("last", ""), 0).unwrap().result.unwrap();
     harness.compact().unwrap().result.unwrap();
     harness.await_space(0);
     let harness = harness.restart(boot);
@@ -102,20 +90,10 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
         operation: "read",
         ..page_file_fault(libc::EIO)
     });
-    harness.request(delete("key".into(), "kez"), 0).unwrap().result.unwrap();
+    harness.request(delete_entry("key", "kez"), 0).unwrap().result.unwrap();
     (0..100).for_each(|_| harness.pass(Duration::from_secs(1)));
     assert_eq!(harness.core.stall.cause(), None, "no write is waiting");
-    let (token, payload) = (1, delete(key(0), "").encode_to_vec().into());
-    let propose = Request::Propose {
-        token,
-        id: token,
-        payload,
-        delta: None,
-        quota_bytes: 0,
-        deadline: None,
-        flow: None,
-    };
-    harness.core.handle(0, propose, harness.now);
+    harness.propose(&delete_entry(key(0), ""), 0);
     (0..APPLY_STALL.as_secs()).for_each(|_| harness.pass(Duration::from_secs(1)));
     assert_eq!(harness.core.stall.cause(), None);
     (0..2).for_each(|_| harness.pass(Duration::from_secs(1)));
@@ -132,14 +110,7 @@ fn a_checkpoint_that_keeps_failing_is_a_stall_once_writes_have_waited_a_minute()
 #[test]
 fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
     let small_put = |harness: &mut LogCoreHarness<FaultyDisk>| {
-        let put = Some(PutRequest {
-            key: "small".into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            put,
-            ..Default::default()
-        };
+        let request = put_entry(put_request("small", ""));
         let cost = ringd_state_machine::state::quota::entry_bytes(&request);
         harness
             .request(request, cost)
@@ -154,7 +125,7 @@ fn a_store_of_nothing_but_tombstones_accepts_the_put_that_a_compaction_needs() {
         if is_disk_full {
             harness.disk.add_fault(page_file_fault(libc::ENOSPC));
         }
-        harness.request(delete("key".into(), "\0"), 0).unwrap().result.unwrap();
+        harness.request(delete_entry("key", "\0"), 0).unwrap().result.unwrap();
         harness.compact().unwrap().result.unwrap();
         assert_eq!(harness.core.state().keys().keys(), KEYS + 1);
         assert_eq!(harness.core.space.are_pages_full(), is_disk_full);

@@ -38,12 +38,8 @@ struct FullDiskMember {
     deleted: Vec<String>,
 }
 
-fn put_request(key: &str, value_bytes: usize) -> PutRequest {
-    PutRequest {
-        key: key.to_string().into(),
-        value: vec![b'v'; value_bytes].into(),
-        ..Default::default()
-    }
+fn sized_put(key: &str, value_bytes: usize) -> PutRequest {
+    put_request(key.to_string(), vec![b'v'; value_bytes])
 }
 
 impl FullDiskMember {
@@ -58,18 +54,11 @@ impl FullDiskMember {
         };
         let keys: Vec<String> = (0..STORED_BYTES / record_bytes).map(key).collect();
         for keys in keys.chunks((128 << 10) / record_bytes) {
-            let put = |key: &String| RequestOp {
-                request: Some(request_op::Request::RequestPut(put_request(key, layout.value_bytes))),
-            };
-            let txn = Some(TxnRequest {
-                success: keys.iter().map(put).collect(),
-                ..Default::default()
-            });
             harness.pass(TICK);
-            harness.apply(InternalRaftRequest {
-                txn,
-                ..Default::default()
-            });
+            harness.apply(txn_entry(
+                Vec::new(),
+                keys.iter().map(|key| sized_put(key, layout.value_bytes)),
+            ));
         }
         (0..3).for_each(|_| harness.pass(Duration::from_secs(40)));
         let (kept, deleted) = keys.into_iter().partition(|key| key.starts_with("kept"));
@@ -85,10 +74,7 @@ impl FullDiskMember {
 
     fn try_put(&mut self, value_bytes: usize) -> bool {
         let key = format!("new/{}", self.kept.len());
-        let request = InternalRaftRequest {
-            put: Some(put_request(&key, value_bytes)),
-            ..Default::default()
-        };
+        let request = put_entry(sized_put(&key, value_bytes));
         let is_accepted = self.harness.request(request, value_bytes).is_ok();
         self.kept.extend(is_accepted.then_some(key));
         is_accepted
@@ -111,15 +97,7 @@ impl FullDiskMember {
     }
 
     fn delete(&mut self) {
-        let delete_range = Some(DeleteRangeRequest {
-            key: "gone/".into(),
-            range_end: "gone0".into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            delete_range,
-            ..Default::default()
-        };
+        let request = delete_entry("gone/", "gone0");
         self.harness.request(request, 0).unwrap().result.unwrap();
     }
 
@@ -269,10 +247,7 @@ fn compacted_records_are_deleted_while_newer_changes_do_not_fit() {
     // Like a follower's entries, these puts bypass the space check. They exceed the disk space reserve.
     for _ in 0..20 {
         let key = format!("new/{}", member.kept.len());
-        let request = InternalRaftRequest {
-            put: Some(put_request(&key, LARGE_VALUE_BYTES)),
-            ..Default::default()
-        };
+        let request = put_entry(sized_put(&key, LARGE_VALUE_BYTES));
         member.harness.core.propose_internal(request, member.harness.now);
         member.kept.push(key);
     }

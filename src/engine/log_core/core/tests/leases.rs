@@ -5,20 +5,13 @@ use super::*;
 #[test]
 fn leases_expire_through_the_log() {
     let mut harness = LogCoreHarness::new(boot());
-    let grant = LeaseGrantRequest { ttl: 5, id: 77 };
-    harness.apply(InternalRaftRequest {
-        lease_grant: Some(grant),
-        ..Default::default()
-    });
+    harness.apply(grant_entry(77, 5));
     let put = PutRequest {
         key: "leased".into(),
         lease: 77,
         ..Default::default()
     };
-    harness.apply(InternalRaftRequest {
-        put: Some(put),
-        ..Default::default()
-    });
+    harness.apply(put_entry(put));
     harness.now += Duration::from_secs(4);
     harness
         .core
@@ -35,11 +28,9 @@ fn leases_expire_through_the_log() {
         )),
         "{replies:?}"
     );
-    harness.now += Duration::from_secs(4);
-    harness.settle();
+    harness.pass(Duration::from_secs(4));
     assert!(harness.revision_of("leased").is_some());
-    harness.now += Duration::from_secs(2);
-    harness.settle();
+    harness.pass(Duration::from_secs(2));
     assert_eq!(harness.revision_of("leased"), None);
     assert_eq!(harness.core.state().readable().revision, 3);
 }
@@ -54,11 +45,7 @@ fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
         ..boot()
     };
     let mut harness = LogCoreHarness::new(boot());
-    let grant = LeaseGrantRequest { id: 5, ttl: 1000 };
-    harness.apply(InternalRaftRequest {
-        lease_grant: Some(grant),
-        ..Default::default()
-    });
+    harness.apply(grant_entry(5, 1000));
     harness.now = Duration::from_secs(301);
     harness.settle();
     let left = |harness: &LogCoreHarness| {

@@ -6,28 +6,13 @@ use ringd_base::io::disk::{DiskCompletion, Operation};
 use std::collections::HashSet;
 
 fn put(key: &str, value: usize) -> InternalRaftRequest {
-    InternalRaftRequest {
-        put: Some(PutRequest {
-            key: key.to_string().into(),
-            value: vec![b'v'; value].into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    }
+    put_entry(put_request(key.to_string(), vec![b'v'; value]))
 }
 
 fn propose(harness: &mut LogCoreHarness, token: u64, request: &InternalRaftRequest, quota_bytes: usize) {
-    let payload = request.encode_to_vec().into();
-    let request = Request::Propose {
-        token,
-        id: token,
-        payload,
-        delta: None,
-        quota_bytes,
-        deadline: None,
-        flow: None,
-    };
-    harness.core.handle(0, request, harness.now);
+    harness
+        .core
+        .handle(0, proposal(token, request, quota_bytes), harness.now);
 }
 
 fn applied(replies: &[Reply]) -> usize {
@@ -78,17 +63,13 @@ fn a_commit_is_as_slow_as_its_last_write() {
         }
         harness.now += CHECKPOINT_INTERVAL;
         let began = harness.now;
-        let mut completions = Vec::new();
         while harness.core.counters.commits.buckets().count == 0 {
             harness.core.iterate(&mut harness.disk, harness.now).unwrap();
             harness.now += match slow && harness.core.pages().is_committing() {
                 true => 30 * iteration,
                 false => iteration,
             };
-            harness.disk.poll(&mut completions);
-            for completion in completions.drain(..) {
-                harness.core.completed(completion).unwrap();
-            }
+            harness.complete_io();
         }
         let (whole, commit) = (harness.now - began, harness.core.counters.commits.buckets().sum);
         assert!(whole > 30 * iteration, "{whole:?}");
@@ -125,20 +106,6 @@ fn keep(key: &str) -> PutRequest {
     }
 }
 
-fn keep_all(keys: impl Iterator<Item = String>) -> InternalRaftRequest {
-    let success = keys.map(|key| RequestOp {
-        request: Some(request_op::Request::RequestPut(keep(&key))),
-    });
-    let txn = TxnRequest {
-        success: success.collect(),
-        ..Default::default()
-    };
-    InternalRaftRequest {
-        txn: Some(txn),
-        ..Default::default()
-    }
-}
-
 /// Uncheckpointed bytes count the records written, however short the entries are, both live and during WAL replay.
 #[test]
 fn ignore_value_puts_count_their_record_size() {
@@ -151,14 +118,9 @@ fn ignore_value_puts_count_their_record_size() {
     };
     let mut harness = LogCoreHarness::new(small(1 << 30));
     harness.put("key", &[b'v'; VALUE]);
-    harness.now += CHECKPOINT_INTERVAL;
-    harness.settle();
+    harness.pass(CHECKPOINT_INTERVAL);
     for token in 11..20 {
-        let request = InternalRaftRequest {
-            put: Some(keep("key")),
-            ..Default::default()
-        };
-        propose(&mut harness, token, &request, 1);
+        propose(&mut harness, token, &put_entry(keep("key")), 1);
     }
     assert_eq!(applied(&harness.settle()), 3, "the third goes beyond 10 000 bytes");
     let stored = harness.core.pages().root().fields().revision;
@@ -181,14 +143,12 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
     for number in 0..KEYS {
         harness.apply(put(&key(number), VALUE));
     }
-    harness.now += CHECKPOINT_INTERVAL;
-    harness.settle();
+    harness.pass(CHECKPOINT_INTERVAL);
     let appended = |harness: &LogCoreHarness| harness.core.state().window().appended_bytes();
     let begun = appended(&harness);
-    let request = keep_all((0..KEYS).map(key));
+    let request = txn_entry(Vec::new(), (0..KEYS).map(|number| keep(&key(number))));
     assert!(request.encoded_len() < 1000);
     propose(&mut harness, 100, &request, 1);
-    let mut completions = Vec::new();
     let mut replied = 0;
     while replied == 0 {
         let before = appended(&harness);
@@ -202,10 +162,7 @@ fn transaction_of_ignore_value_puts_is_applied_in_slices() {
         assert!(unstored >= appended(&harness) - begun, "{unstored} bytes are counted");
         let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
         replied += applied(&replies);
-        harness.disk.poll(&mut completions);
-        for completion in completions.drain(..) {
-            harness.core.completed(completion).unwrap();
-        }
+        harness.complete_io();
     }
     assert!(appended(&harness) - begun > (KEYS * VALUE) as u64);
 }
@@ -216,16 +173,11 @@ fn ignore_value_puts_are_batched_by_record_size() {
     const VALUE: usize = 1 << 20;
     let mut harness = LogCoreHarness::new(boot());
     harness.put("key", &vec![b'v'; VALUE]);
-    harness.now += CHECKPOINT_INTERVAL;
-    harness.settle();
+    harness.pass(CHECKPOINT_INTERVAL);
     for token in 11..31 {
-        let request = InternalRaftRequest {
-            put: Some(keep("key")),
-            ..Default::default()
-        };
-        propose(&mut harness, token, &request, 1);
+        propose(&mut harness, token, &put_entry(keep("key")), 1);
     }
-    let (mut completions, mut replied) = (Vec::new(), 0);
+    let mut replied = 0;
     while replied < 20 {
         let before = harness.core.state().window().appended_bytes();
         harness.core.iterate(&mut harness.disk, harness.now).unwrap();
@@ -236,10 +188,7 @@ fn ignore_value_puts_are_batched_by_record_size() {
         );
         let replies: Vec<Reply> = harness.core.take_replies().map(|(_, reply)| reply).collect();
         replied += applied(&replies);
-        harness.disk.poll(&mut completions);
-        for completion in completions.drain(..) {
-            harness.core.completed(completion).unwrap();
-        }
+        harness.complete_io();
     }
 }
 
@@ -261,11 +210,7 @@ fn ignore_value_puts_count_toward_the_quota() {
         )
     };
     loop {
-        let request = InternalRaftRequest {
-            put: Some(keep("key")),
-            ..Default::default()
-        };
-        propose(&mut harness, 100 + taken, &request, 1);
+        propose(&mut harness, 100 + taken, &put_entry(keep("key")), 1);
         if harness.settle().iter().any(refused) {
             break;
         }
@@ -306,15 +251,7 @@ fn an_index_that_fills_its_share_refuses_what_adds_to_it() {
     };
     assert!(refused.iter().any(no_space), "{refused:?}");
     assert_eq!(harness.core.state().alarms().list(0).len(), 1);
-    let delete = InternalRaftRequest {
-        delete_range: Some(DeleteRangeRequest {
-            key: "a".into(),
-            range_end: "b".into(),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    propose(&mut harness, 2000, &delete, 0);
+    propose(&mut harness, 2000, &delete_entry("a", "b"), 0);
     assert_eq!(applied(&harness.settle()), 1, "deletions are still accepted");
 }
 
@@ -368,28 +305,13 @@ fn a_compare_of_all_values_holds_none_of_them() {
         target: compare::CompareTarget::Value as i32,
         target_union: Some(compare::TargetUnion::Value(value.into())),
     };
-    let kept = PutRequest {
-        key: "key007".into(),
-        ignore_value: true,
-        ..Default::default()
-    };
-    let mut txn = TxnRequest {
-        compare: vec![
-            compare(compare::CompareResult::Equal, vec![b'v'; VALUE]),
-            compare(compare::CompareResult::Less, b"w".to_vec()),
-            compare(compare::CompareResult::Greater, b"u".to_vec()),
-        ],
-        success: vec![RequestOp {
-            request: Some(request_op::Request::RequestPut(kept)),
-        }],
-        failure: vec![],
-    };
+    let mut compares = vec![
+        compare(compare::CompareResult::Equal, vec![b'v'; VALUE]),
+        compare(compare::CompareResult::Less, b"w".to_vec()),
+        compare(compare::CompareResult::Greater, b"u".to_vec()),
+    ];
     for holds in [true, false] {
-        let request = InternalRaftRequest {
-            txn: Some(txn.clone()),
-            ..Default::default()
-        };
-        let (outcome, _) = harness.apply(request);
+        let (outcome, _) = harness.apply(txn_entry(compares.clone(), [keep("key007")]));
         assert!(
             matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded == holds),
             "{outcome:?}"
@@ -406,8 +328,7 @@ fn a_compare_of_all_values_holds_none_of_them() {
             .map(|record| record.as_ptr())
             .collect();
         assert!(large.len() <= 2, "{} values are held", large.len());
-        txn.compare
-            .push(compare(compare::CompareResult::NotEqual, vec![b'v'; VALUE]));
+        compares.push(compare(compare::CompareResult::NotEqual, vec![b'v'; VALUE]));
     }
     assert_eq!(harness.core.state().readable().revision, KEYS as i64 + 5);
 }
@@ -465,14 +386,7 @@ fn records_for_a_compare_are_read_in_batches() {
             target_union: Some(compare::TargetUnion::Value(vec![b'v'; VALUE].into())),
             ..Default::default()
         };
-        let request = InternalRaftRequest {
-            txn: Some(TxnRequest {
-                compare: vec![equal],
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
-        let (outcome, _) = harness.apply(request);
+        let (outcome, _) = harness.apply(txn_entry(vec![equal], []));
         assert!(
             matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded),
             "{outcome:?}"

@@ -3,6 +3,7 @@
 mod cluster;
 mod compaction;
 mod defragment;
+mod entries;
 mod full_disk;
 mod full_disk_recovery;
 mod leases;
@@ -18,6 +19,7 @@ use crate::consensus::replica::{Identity, ReplicaOptions};
 use crate::log_core::boot::{BootOptions, start};
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::memory::MemoryLimits;
+use entries::*;
 use prost::Message;
 use ringd_base::io::disk::{Disk, Operation};
 use ringd_base::io::memory::MemoryDisk;
@@ -166,23 +168,29 @@ impl<D: Disk> LogCoreHarness<D> {
         }
     }
 
-    fn apply(&mut self, request: InternalRaftRequest) -> (Outcome, std::sync::Arc<View>) {
+    /// Advances time, and runs the loop until it is idle.
+    fn pass(&mut self, time: Duration) {
+        self.now += time;
+        self.settle();
+    }
+
+    /// Hands the finished disk operations to the log core.
+    fn complete_io(&mut self) {
+        let mut completions = Vec::new();
+        self.disk.poll(&mut completions);
+        (completions.into_iter()).for_each(|completion| self.core.completed(completion).unwrap());
+    }
+
+    /// Proposes a request without waiting for the reply. Returns its token.
+    fn propose(&mut self, request: &InternalRaftRequest, quota_bytes: usize) -> u64 {
         self.next_token += 1;
-        let token = self.next_token;
-        let payload = request.encode_to_vec().into();
-        self.core.handle(
-            0,
-            Request::Propose {
-                token,
-                id: token,
-                payload,
-                delta: None,
-                quota_bytes: 1,
-                deadline: None,
-                flow: None,
-            },
-            self.now,
-        );
+        self.core
+            .handle(0, proposal(self.next_token, request, quota_bytes), self.now);
+        self.next_token
+    }
+
+    fn apply(&mut self, request: InternalRaftRequest) -> (Outcome, std::sync::Arc<View>) {
+        let token = self.propose(&request, 1);
         let replied = self.settle().into_iter().find_map(|reply| match reply {
             Reply::Applied {
                 token: of,
@@ -196,15 +204,7 @@ impl<D: Disk> LogCoreHarness<D> {
     }
 
     fn put(&mut self, key: &str, value: &[u8]) -> i64 {
-        let put = PutRequest {
-            key: key.to_string().into(),
-            value: value.to_vec().into(),
-            ..Default::default()
-        };
-        let (outcome, view) = self.apply(InternalRaftRequest {
-            put: Some(put),
-            ..Default::default()
-        });
+        let (outcome, view) = self.apply(put_entry(put_request(key.to_string(), value.to_vec())));
         assert!(outcome.result.is_ok(), "{outcome:?}");
         assert!(view.revision >= outcome.revision);
         outcome.revision
@@ -241,8 +241,7 @@ fn checkpointed_state_survives_a_restart() {
         harness.put(&format!("key{}", round % 50), &value);
     }
     harness.put("small", b"decides");
-    harness.now += Duration::from_secs(40);
-    harness.settle();
+    harness.pass(Duration::from_secs(40));
     let held = harness.core.checkpoints.store().root().fields().clone();
     assert_eq!(held.revision, 602, "everything is in the page store");
     for round in 0..30 {
@@ -258,22 +257,7 @@ fn checkpointed_state_survives_a_restart() {
         target_union: Some(compare::TargetUnion::Value("decides".into())),
         ..Default::default()
     };
-    let put = PutRequest {
-        key: "decided".into(),
-        ..Default::default()
-    };
-    let success = vec![RequestOp {
-        request: Some(request_op::Request::RequestPut(put)),
-    }];
-    let txn = TxnRequest {
-        compare: vec![compare],
-        success,
-        failure: vec![],
-    };
-    let (outcome, _) = harness.apply(InternalRaftRequest {
-        txn: Some(txn),
-        ..Default::default()
-    });
+    let (outcome, _) = harness.apply(txn_entry(vec![compare], [put_request("decided", "")]));
     assert!(
         matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded),
         "{outcome:?}"
@@ -287,27 +271,18 @@ fn compaction_removes_history_from_window_and_page_store() {
     for round in 0..200 {
         harness.put(&format!("key{}", round % 10), b"value");
     }
-    harness.now += Duration::from_secs(40);
-    harness.settle();
+    harness.pass(Duration::from_secs(40));
     for round in 0..200 {
         harness.put(&format!("key{}", round % 10), b"value");
     }
-    let compaction = CompactionRequest {
-        revision: 350,
-        physical: true,
-    };
-    let request = InternalRaftRequest {
-        compaction: Some(compaction),
-        ..Default::default()
-    };
+    let request = compaction_entry(350, true);
     let (outcome, view) = harness.apply(request.clone());
     assert_eq!(outcome.result, Ok(ApplyResponse::Compaction));
     assert_eq!(view.compact_revision, 350);
     assert_eq!(harness.core.state().keys().revisions(), 10 + 401 - 350);
     let (outcome, _) = harness.apply(request);
     assert_eq!(outcome.result, Err(StateError::Compacted));
-    harness.now += Duration::from_secs(40);
-    harness.settle();
+    harness.pass(Duration::from_secs(40));
     let before = harness.core.state().keys().revisions();
     let harness = harness.restart(boot());
     assert_eq!(harness.core.state().keys().revisions(), before);
@@ -319,53 +294,21 @@ fn compaction_removes_history_from_window_and_page_store() {
 fn checkpoint_commits_during_a_large_entry() {
     let mut harness = LogCoreHarness::new(boot());
     for transaction in 0..100 {
-        let puts = (0..100).map(|key| RequestOp {
-            request: Some(request_op::Request::RequestPut(PutRequest {
-                key: format!("{transaction:03}/{key:03}").into(),
-                ..Default::default()
-            })),
-        });
-        let txn = Some(TxnRequest {
-            success: puts.collect(),
-            ..Default::default()
-        });
-        harness.apply(InternalRaftRequest {
-            txn,
-            ..Default::default()
-        });
+        let puts = (0..100).map(|key| put_request(format!("{transaction:03}/{key:03}"), ""));
+        harness.apply(txn_entry(Vec::new(), puts));
     }
     // The deletion starts when the checkpoint has only a few steps left.
     harness.now += Duration::from_secs(40);
-    let mut completions = Vec::new();
     let mut steps = 0;
     while harness.core.checkpoints.store().root().generation() == 1 {
         harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         if steps == CHECKPOINT_STEPS_AHEAD {
-            let delete_range = Some(DeleteRangeRequest {
-                key: "0".into(),
-                range_end: "9".into(),
-                ..Default::default()
-            });
-            let payload = InternalRaftRequest {
-                delete_range,
-                ..Default::default()
-            };
-            let propose = Request::Propose {
-                token: 5,
-                id: 5,
-                payload: payload.encode_to_vec().into(),
-                delta: None,
-                quota_bytes: 0,
-                deadline: None,
-                flow: None,
-            };
-            harness.core.handle(0, propose, harness.now);
+            harness
+                .core
+                .handle(0, proposal(5, &delete_entry("0", "9"), 0), harness.now);
         }
         steps += 1;
-        harness.disk.poll(&mut completions);
-        for completion in completions.drain(..) {
-            harness.core.completed(completion).unwrap();
-        }
+        harness.complete_io();
     }
     assert!(
         !harness.core.applier.is_idle(),
@@ -394,29 +337,9 @@ fn a_full_quota_raises_nospace_and_refuses_writes() {
     let mut boot = boot();
     boot.options.quota_bytes = Some(1);
     let mut harness = LogCoreHarness::new(boot);
-    let put = PutRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
-    let payload = InternalRaftRequest {
-        put: Some(put),
-        ..Default::default()
-    }
-    .encode_to_vec()
-    .into();
-    harness.core.handle(
-        0,
-        Request::Propose {
-            token: 1,
-            id: 1,
-            payload,
-            delta: None,
-            quota_bytes: 300,
-            deadline: None,
-            flow: None,
-        },
-        harness.now,
-    );
+    harness
+        .core
+        .handle(0, proposal(1, &put_entry(put_request("k", "")), 300), harness.now);
     let replies = harness.settle();
     let dropped = |reply: &Reply| {
         matches!(

@@ -20,33 +20,6 @@ fn harness_with_history() -> (LogCoreHarness, ActiveReadRevisions) {
 }
 
 impl LogCoreHarness {
-    /// Proposes a request without waiting for the reply.
-    fn propose(&mut self, request: &InternalRaftRequest) -> u64 {
-        self.next_token += 1;
-        let propose = Request::Propose {
-            token: self.next_token,
-            id: self.next_token,
-            payload: request.encode_to_vec().into(),
-            delta: None,
-            quota_bytes: 0,
-            deadline: None,
-            flow: None,
-        };
-        self.core.handle(0, propose, self.now);
-        self.next_token
-    }
-
-    fn propose_compaction(&mut self, revision: i64) -> u64 {
-        let compaction = Some(CompactionRequest {
-            revision,
-            physical: true,
-        });
-        self.propose(&InternalRaftRequest {
-            compaction,
-            ..Default::default()
-        })
-    }
-
     /// Advances one tick, since nothing notifies the log core when a reader finishes.
     fn pass_tick(&mut self) -> Vec<Reply> {
         self.now += TICK;
@@ -74,13 +47,9 @@ fn range_in_txn(revision: i64) -> InternalRaftRequest {
         revision,
         ..Default::default()
     };
-    let put = PutRequest {
-        key: "other".into(),
-        ..Default::default()
-    };
     let success = [
         request_op::Request::RequestRange(range),
-        request_op::Request::RequestPut(put),
+        request_op::Request::RequestPut(put_request("other", "")),
     ];
     let txn = Some(TxnRequest {
         success: success.map(|request| RequestOp { request: Some(request) }).to_vec(),
@@ -114,7 +83,7 @@ fn late_range(replies: Vec<Reply>, wanted: u64) -> (Option<CompactionGuard>, i64
 fn rule_10_a_compaction_waits_for_readers_below_it() {
     let (mut harness, readers) = harness_with_history();
     readers.set(0, 5);
-    let compaction = harness.propose_compaction(10);
+    let compaction = harness.propose(&compaction_entry(10, true), 0);
     let replies = harness.settle();
     assert!(!has_reply(&replies, compaction), "the compaction ran despite a reader");
     assert_eq!(
@@ -141,20 +110,12 @@ fn rule_10_a_compaction_waits_for_readers_below_it() {
 fn rule_13_compaction_waits_for_ranges_of_in_flight_replies() {
     let (mut harness, _) = harness_with_history();
     // These proposals may be applied in one batch, so the compaction is due before the range response is built.
-    let txn = harness.propose(&range_in_txn(6));
+    let txn = harness.propose(&range_in_txn(6), 0);
     for version in 0..VERSIONS {
-        let put = PutRequest {
-            key: "key".into(),
-            value: vec![version as u8].into(),
-            ..Default::default()
-        };
-        harness.propose(&InternalRaftRequest {
-            put: Some(put),
-            ..Default::default()
-        });
+        harness.propose(&put_entry(put_request("key", vec![version as u8])), 0);
     }
-    let harmless = harness.propose_compaction(6);
-    let compaction = harness.propose_compaction(20);
+    let harmless = harness.propose(&compaction_entry(6, true), 0);
+    let compaction = harness.propose(&compaction_entry(20, true), 0);
     let replies = harness.settle();
     assert!(has_reply(&replies, harmless), "records at the compact revision stay");
     assert!(

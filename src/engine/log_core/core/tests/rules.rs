@@ -22,8 +22,7 @@ pub(super) fn frugal() -> BootOptions {
 /// Puts 4000-byte values one at a time, leaving time for checkpoints.
 pub(super) fn put_all(harness: &mut LogCoreHarness<FaultyDisk>, numbers: Range<i64>) {
     for number in numbers {
-        harness.now += Duration::from_millis(20);
-        harness.settle();
+        harness.pass(Duration::from_millis(20));
         harness.put(&format!("key {number}"), &[number as u8; 4000]);
     }
 }
@@ -83,16 +82,8 @@ fn rule_8_reader_that_pins_too_much_space_is_expired() {
         let held = harness.core.state().index().clone().pin().view().clone();
         for _ in 0..2 {
             put_all(&mut harness, 0..PUTS);
-            let compaction = Some(CompactionRequest {
-                revision: harness.core.state().readable().revision,
-                physical: true,
-            });
-            harness.apply(InternalRaftRequest {
-                compaction,
-                ..Default::default()
-            });
-            harness.now += Duration::from_secs(40);
-            harness.settle();
+            harness.apply(compaction_entry(harness.core.state().readable().revision, true));
+            harness.pass(Duration::from_secs(40));
         }
         assert_eq!(held.pages.is_expired(), ended);
     }

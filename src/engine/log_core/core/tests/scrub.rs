@@ -322,14 +322,7 @@ fn rule_42_recycled_segment_is_no_finding() {
         errno: libc::ENOSPC,
     });
     let write = |harness: &mut Harness| {
-        let delete_range = Some(DeleteRangeRequest {
-            key: vec![b'k'; 300_000].into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            delete_range,
-            ..Default::default()
-        };
+        let request = delete_entry(vec![b'k'; 300_000], "");
         harness.core.propose_internal(request, harness.now);
         (0..5).for_each(|_| harness.pass(TICK));
     };

@@ -33,18 +33,7 @@ impl LogCoreHarness<FaultyDisk> {
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<Outcome, RequestDropReason> {
-        self.next_token += 1;
-        let (wanted, payload) = (self.next_token, request.encode_to_vec().into());
-        let propose = Request::Propose {
-            token: wanted,
-            id: wanted,
-            payload,
-            delta: None,
-            quota_bytes,
-            deadline: None,
-            flow: None,
-        };
-        self.core.handle(0, propose, self.now);
+        let wanted = self.propose(&request, quota_bytes);
         let replied = self.settle().into_iter().find_map(|reply| match reply {
             Reply::Applied { token, outcome, .. } if token == wanted => Some(Ok(outcome)),
             Reply::Dropped { token, reason } if token == wanted => Some(Err(reason)),
@@ -58,15 +47,7 @@ impl LogCoreHarness<FaultyDisk> {
     }
 
     fn try_put_value(&mut self, key: usize, value: Vec<u8>) -> Result<Outcome, RequestDropReason> {
-        let put = PutRequest {
-            key: format!("key {key:06}").into(),
-            value: value.into(),
-            ..Default::default()
-        };
-        let request = InternalRaftRequest {
-            put: Some(put),
-            ..Default::default()
-        };
+        let request = put_entry(put_request(format!("key {key:06}"), value));
         self.request(request, VALUE_BYTES)
     }
 
@@ -107,11 +88,6 @@ impl LogCoreHarness<FaultyDisk> {
         self.core.pages().root().generation() - before
     }
 
-    pub(super) fn pass(&mut self, time: Duration) {
-        self.now += time;
-        self.settle();
-    }
-
     /// Advances time until a put is accepted.
     pub(super) fn await_space(&mut self, key: usize) {
         let until = self.now + SOON;
@@ -130,15 +106,7 @@ impl LogCoreHarness<FaultyDisk> {
     }
 
     fn delete(&mut self, from: usize, to: usize) {
-        let delete_range = Some(DeleteRangeRequest {
-            key: format!("key {from:06}").into(),
-            range_end: format!("key {to:06}").into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            delete_range,
-            ..Default::default()
-        };
+        let request = delete_entry(format!("key {from:06}"), format!("key {to:06}"));
         let outcome = self.request(request, 0).expect("deletes are accepted");
         assert!(
             matches!(outcome.result, Ok(ApplyResponse::Delete(ref delete)) if delete.deleted == (to - from) as i64)
@@ -146,15 +114,7 @@ impl LogCoreHarness<FaultyDisk> {
     }
 
     pub(super) fn compact(&mut self) -> Result<Outcome, RequestDropReason> {
-        let compaction = Some(CompactionRequest {
-            revision: self.core.state().readable().revision,
-            physical: false,
-        });
-        let request = InternalRaftRequest {
-            compaction,
-            ..Default::default()
-        };
-        self.request(request, 0)
+        self.request(compaction_entry(self.core.state().readable().revision, false), 0)
     }
 
     fn renew(&mut self, id: i64) -> bool {
@@ -172,11 +132,7 @@ impl LogCoreHarness<FaultyDisk> {
 /// Fills the disk, checks that everything but writes still works, and frees space by deleting and compacting. Returns
 /// the first refused key and the reported shortage.
 fn fill_and_recover(harness: &mut LogCoreHarness<FaultyDisk>) -> (usize, String) {
-    let grant = LeaseGrantRequest { ttl: 100, id: 5 };
-    harness.apply(InternalRaftRequest {
-        lease_grant: Some(grant),
-        ..Default::default()
-    });
+    harness.apply(grant_entry(5, 100));
     let full_at = harness.fill(0);
     assert!(full_at > 300, "refused after {full_at}");
     for _ in 0..5 {
@@ -200,11 +156,7 @@ fn fill_and_recover(harness: &mut LogCoreHarness<FaultyDisk>) -> (usize, String)
         "reads still work"
     );
     harness.delete(0, full_at - 10);
-    harness
-        .compact()
-        .expect("compactions are accepted")
-        .result
-        .expect("the request succeeds");
+    harness.compact().unwrap().result.unwrap();
     harness.await_space(0);
     assert_eq!(harness.core.space.shortage(), None);
     harness.delete(0, 1);
@@ -274,11 +226,7 @@ fn writes_resume_soon_after_compacting_a_full_quota() {
     let (mut harness, full_at) = full_by_quota();
     // The surviving keys are at the end of the file.
     harness.delete(0, full_at / 2);
-    harness
-        .compact()
-        .expect("compactions are accepted")
-        .result
-        .expect("the request succeeds");
+    harness.compact().unwrap().result.unwrap();
     harness.disarm();
     let freed_at = harness.now;
     while harness.try_put(KEYS).is_err() {
@@ -304,11 +252,7 @@ fn nospace_is_disarmed_when_space_is_available_again() {
     let mut start = 0;
     for _ in 0..3 {
         harness.delete(start, end);
-        harness
-            .compact()
-            .expect("compactions are accepted")
-            .result
-            .expect("the request succeeds");
+        harness.compact().unwrap().result.unwrap();
         harness.await_space(end);
         assert!(harness.alarms().is_empty());
         start = end;
@@ -384,11 +328,7 @@ fn quota_full_of_pinned_pages_causes_few_checkpoints() {
     let (mut harness, full_at) = full_by_quota();
     let held = harness.core.state().index().clone().pin().view().clone();
     harness.delete(0, full_at);
-    harness
-        .compact()
-        .expect("compactions are accepted")
-        .result
-        .expect("the request succeeds");
+    harness.compact().unwrap().result.unwrap();
     harness.disarm();
     let made = harness.checkpoints_in(LONG);
     assert!((1..=20).contains(&made), "{made} checkpoints");

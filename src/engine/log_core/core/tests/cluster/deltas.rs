@@ -11,7 +11,7 @@ use ringd_state_machine::state::features::ClusterFeature;
 const LENGTH: usize = 8000;
 
 /// The proposal that updates `key` from `base` at `revision`, and the new value.
-fn proposal(token: u64, key: &str, revision: i64, base: &[u8]) -> (Request, Vec<u8>) {
+fn delta_proposal(token: u64, key: &str, revision: i64, base: &[u8]) -> (Request, Vec<u8>) {
     let value = [&base[..100], format!("{token:08}").as_bytes(), &base[108..]].concat();
     let mut request = update(key, revision, &value);
     request.header.as_mut().unwrap().id = token;
@@ -26,14 +26,6 @@ fn proposal(token: u64, key: &str, revision: i64, base: &[u8]) -> (Request, Vec<
         flow: None,
     };
     (request, value)
-}
-
-fn compaction(revision: i64) -> InternalRaftRequest {
-    let physical = true;
-    InternalRaftRequest {
-        compaction: Some(CompactionRequest { revision, physical }),
-        ..Default::default()
-    }
 }
 
 /// The value of the newest record in a member's event window.
@@ -69,15 +61,7 @@ impl Cluster {
         let uses = |harness: &LogCoreHarness| harness.core.uses(ClusterFeature::Deltas);
         cluster.wait("the feature is on", |cluster| cluster.up.values().all(uses));
         let value = letters(0, LENGTH);
-        cluster.request(1, |token| Request::Propose {
-            token,
-            id: token,
-            payload: update("key", 0, &value).encode_to_vec().into(),
-            delta: None,
-            quota_bytes: 1,
-            deadline: None,
-            flow: None,
-        });
+        cluster.request(1, |token| proposal(token, &update("key", 0, &value), 1));
         cluster.settle();
         (cluster, value)
     }
@@ -91,7 +75,7 @@ impl Cluster {
 
     /// Sends member `id` an update of `key`, and returns the new value.
     fn begin_update(&mut self, id: u64, revision: i64, base: &[u8]) -> Vec<u8> {
-        let (request, value) = proposal(self.next_token + 1, "key", revision, base);
+        let (request, value) = delta_proposal(self.next_token + 1, "key", revision, base);
         self.request(id, |_| request);
         value
     }
@@ -121,8 +105,8 @@ fn forwarded_update_is_a_delta_entry_on_every_member_and_counts_at_its_full_size
 fn rule_45_update_whose_base_is_superseded_and_compacted_fails_its_compare() {
     let mut harness = with_stored_keys(1);
     let newer = harness.put("key0", b"newer");
-    harness.apply(compaction(newer));
-    (harness.core).handle(0, proposal(100, "key0", 2, &letters(0, LENGTH)).0, harness.now);
+    harness.apply(compaction_entry(newer, true));
+    (harness.core).handle(0, delta_proposal(100, "key0", 2, &letters(0, LENGTH)).0, harness.now);
     let replies = harness.settle();
     let [Reply::Applied { outcome, .. }, ..] = &replies[..] else {
         panic!("{replies:?}");
@@ -137,18 +121,17 @@ fn bases_on_disk_are_read_together_and_again_in_a_replay_after_their_compaction(
     let (mut harness, mut value) = (with_stored_keys(40), Vec::new());
     for key in 0..40 {
         let request;
-        (request, value) = proposal(100 + key, &format!("key{key}"), 2 + key as i64, &letters(key, LENGTH));
+        (request, value) = delta_proposal(100 + key, &format!("key{key}"), 2 + key as i64, &letters(key, LENGTH));
         harness.core.handle(0, request, harness.now);
     }
-    let (mut read_rounds, mut completions) = (0, Vec::new());
+    let mut read_rounds = 0;
     while harness.core.counters.delta_entries < 40 {
         harness.core.iterate(&mut harness.disk, harness.now).unwrap();
         read_rounds += u32::from(harness.core.loader.is_reading());
-        harness.disk.poll(&mut completions);
-        (completions.drain(..)).for_each(|completion| harness.core.completed(completion).unwrap());
+        harness.complete_io();
     }
     assert!((1..10).contains(&read_rounds), "{read_rounds}");
-    harness.apply(compaction(81));
+    harness.apply(compaction_entry(81, true));
     let harness = harness.restart(boot());
     assert_eq!(harness.core.counters.delta_entries, 40);
     assert_eq!(
@@ -160,12 +143,10 @@ fn bases_on_disk_are_read_together_and_again_in_a_replay_after_their_compaction(
 #[test]
 fn rule_45_member_with_another_base_stops_before_the_write() {
     let mut harness = with_stored_keys(1);
-    (harness.core).handle(0, proposal(100, "key0", 2, &letters(1, LENGTH)).0, harness.now);
-    let mut completions = Vec::new();
+    (harness.core).handle(0, delta_proposal(100, "key0", 2, &letters(1, LENGTH)).0, harness.now);
     let error: FatalError = (0..100)
         .find_map(|_| {
-            harness.disk.poll(&mut completions);
-            (completions.drain(..)).for_each(|completion| harness.core.completed(completion).unwrap());
+            harness.complete_io();
             harness.core.iterate(&mut harness.disk, harness.now).err()
         })
         .unwrap();
@@ -202,7 +183,7 @@ fn rule_46_lagging_member_without_support_gets_expanded_entries_until_their_base
         cluster.settle();
         if is_compacted {
             let leader = cluster.up.get_mut(&1).unwrap();
-            leader.core.propose_internal(compaction(4), leader.now);
+            leader.core.propose_internal(compaction_entry(4, true), leader.now);
             cluster.tick();
         }
         cluster.advertise(3, ValueDeltas::Never);

@@ -195,29 +195,16 @@ impl Cluster {
     }
 
     fn begin_put(&mut self, id: u64, key: &str) -> u64 {
-        let put = PutRequest {
-            key: key.to_string().into(),
-            value: "v".into(),
-            ..Default::default()
-        };
         let header_id = self.next_token + 1;
         let request = InternalRaftRequest {
             header: Some(ringd_proto::etcdserverpb::RequestHeader {
                 id: header_id,
                 ..Default::default()
             }),
-            put: Some(put),
+            put: Some(put_request(key.to_string(), "v")),
             ..Default::default()
         };
-        self.request(id, |token| Request::Propose {
-            token,
-            id: header_id,
-            payload: request.encode_to_vec().into(),
-            delta: None,
-            quota_bytes: 1,
-            deadline: None,
-            flow: None,
-        })
+        self.request(id, |token| proposal(token, &request, 1))
     }
 
     fn take_reply(&mut self, wanted: u64) -> Option<Reply> {

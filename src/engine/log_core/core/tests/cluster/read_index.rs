@@ -145,19 +145,7 @@ fn rule_15_a_late_or_repeated_confirmation_confirms_no_later_round() {
 }
 
 fn grant(cluster: &mut Cluster, leader: u64, id: i64) {
-    let grant = InternalRaftRequest {
-        lease_grant: Some(LeaseGrantRequest { ttl: 2, id }),
-        ..Default::default()
-    };
-    let token = cluster.request(leader, |token| Request::Propose {
-        token,
-        id: token,
-        payload: grant.encode_to_vec().into(),
-        delta: None,
-        quota_bytes: 0,
-        deadline: None,
-        flow: None,
-    });
+    let token = cluster.request(leader, |token| proposal(token, &grant_entry(id, 2), 0));
     cluster.settle();
     assert!(matches!(cluster.take_reply(token), Some(Reply::Applied { .. })));
 }

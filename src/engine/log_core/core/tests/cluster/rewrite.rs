@@ -11,28 +11,14 @@ impl Cluster {
     }
 
     fn put_large(&mut self, id: u64, key: String) {
-        let put = Some(PutRequest {
-            key: key.into(),
-            value: vec![b'v'; 256 << 10].into(),
-            ..Default::default()
-        });
-        let request = InternalRaftRequest {
-            put,
-            ..Default::default()
-        };
-        self.apply(id, request);
+        self.apply(id, put_entry(put_request(key, vec![b'v'; 256 << 10])));
     }
 
     fn compact(&mut self, id: u64) {
-        let compaction = Some(CompactionRequest {
-            revision: self.up[&id].core.state().readable().revision,
-            physical: false,
-        });
-        let request = InternalRaftRequest {
-            compaction,
-            ..Default::default()
-        };
-        self.apply(id, request);
+        self.apply(
+            id,
+            compaction_entry(self.up[&id].core.state().readable().revision, false),
+        );
     }
 
     fn wait_for_equal_states(&mut self) {
@@ -76,16 +62,7 @@ fn follower_without_space_for_a_segment_reaches_the_deletion_that_frees_space() 
     assert!(cluster.up[&follower].core.space.shortage().is_some());
     cluster.stop(follower);
     cluster.start(follower);
-    let delete_range = Some(DeleteRangeRequest {
-        key: "a".into(),
-        range_end: "z".into(),
-        ..Default::default()
-    });
-    let delete = InternalRaftRequest {
-        delete_range,
-        ..Default::default()
-    };
-    cluster.apply(leader, delete);
+    cluster.apply(leader, delete_entry("a", "z"));
     cluster.put(leader, "last");
     cluster.compact(leader);
     (0..400).for_each(|_| cluster.tick());
