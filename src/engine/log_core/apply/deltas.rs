@@ -1,0 +1,274 @@
+//! Expands delta entries: for apply, and for the members that cannot read them (safety rules 45 and 46).
+//!
+//! The cluster feature `deltas` only decides whether such entries are proposed. One that was proposed before it was
+//! turned off may be appended afterwards, and a member that is added or replaced needs the earlier ones. So the leader
+//! looks at the entries that it sends, not at the feature. It expands them for a member without support, which keeps a
+//! quorum that depends on that member committing. If the base of an applied entry is compacted or only on disk, the
+//! member gets a snapshot instead.
+
+use super::loader::ApplyPageLoader;
+use crate::consensus::node::Node;
+use crate::limits::LOADER_AHEAD_RECORDS;
+use crate::log_core::fatal::{FatalError, PageFileLoadError};
+use crate::peer_protocol::messages::VersionQuery;
+use bytes::Bytes;
+use raft::eraftpb::{Entry, Message};
+use ringd_base::io::crc::crc32c;
+use ringd_base::io::disk::Disk;
+use ringd_config::value_deltas::ValueDeltas;
+use ringd_proto::delta::{DeltaEntry, is_delta_entry};
+use ringd_state_machine::mvcc::index::NEWEST;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::state::State;
+use ringd_state_machine::state::delta::{DeltaDecoder, DeltaError, find_base, with_value};
+use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
+use ringd_storage::pages::PageStore;
+use ringd_storage::pages::prefetch::PREFETCH_BATCH;
+
+/// The member-local state for delta entries.
+pub struct DeltaExpansion {
+    mode: ValueDeltas,
+    decoder: DeltaDecoder,
+    /// The index of the last delta entry that this log core has applied.
+    pub last_applied: u64,
+    /// The next committed entry's index and data, if it was expanded with a peer's value.
+    from_peer: Option<(u64, Bytes)>,
+    /// The index of the last entry that was applied that way.
+    pub last_from_peer: u64,
+}
+
+/// Where delta entries and their bases are found.
+pub struct DeltaSources<'a> {
+    pub node: &'a Node,
+    pub state: &'a State,
+    pub store: &'a PageStore,
+    pub loader: &'a mut ApplyPageLoader,
+}
+
+/// What apply must do with the next committed entry.
+pub enum NextEntry {
+    /// Take it as it is, if there is one.
+    Plain,
+    /// Take it with this data.
+    Expanded(Bytes),
+    /// Wait until its base is read.
+    Waiting,
+    /// Ask the peers, since it does not fit this member's base.
+    Disputed { index: u64, query: VersionQuery },
+}
+
+/// The replacement for a delta entry, for a member that cannot read it.
+enum DeltaSubstitute {
+    Entry(Bytes),
+    /// Nothing for now; raft sends the entry again.
+    Later,
+    Snapshot,
+}
+
+/// Why a delta entry was not expanded.
+enum ExpansionError {
+    /// The entry does not fit this member's base, which has this CRC-32C.
+    OtherBase {
+        checksum: u32,
+    },
+    Fatal(FatalError),
+}
+
+fn parse(entry: &Entry) -> Result<DeltaEntry<'_>, FatalError> {
+    DeltaEntry::parse(&entry.data).ok_or_else(|| FatalError::Entry {
+        index: entry.index,
+        reason: DeltaError::Malformed.to_string(),
+    })
+}
+
+impl DeltaSources<'_> {
+    /// Prefetches the bases of the next committed entries. One at a time, their cache misses would not overlap.
+    pub fn prefetch_bases(&mut self) {
+        let mut bases = [None; PREFETCH_BATCH];
+        for (base, entry) in bases.iter_mut().zip(self.node.committed()) {
+            let delta = DeltaEntry::parse(&entry.data);
+            *base = delta.and_then(|delta| find_base(self.state.keys(), delta.key(), delta.base_revision, NEWEST));
+        }
+        if bases.iter().flatten().count() < 2 {
+            return;
+        }
+        let window = self.state.window().view();
+        window.prefetch(&bases);
+        let stored = bases
+            .into_iter()
+            .flatten()
+            .filter(|base| base.main < window.first_main());
+        self.loader.prefetch(self.store.root(), stored);
+    }
+}
+
+impl DeltaExpansion {
+    pub fn new(mode: ValueDeltas) -> DeltaExpansion {
+        DeltaExpansion {
+            mode,
+            decoder: DeltaDecoder::default(),
+            last_applied: 0,
+            from_peer: None,
+            last_from_peer: 0,
+        }
+    }
+
+    /// Whether the configuration and the cluster's features allow delta entries.
+    pub fn is_on(&self, node: &Node, usable: FeatureSet) -> bool {
+        if node.is_only_member() {
+            return self.mode == ValueDeltas::Always;
+        }
+        usable.contains(ClusterFeature::Deltas)
+    }
+
+    /// Expands the next committed entry, if it is a delta entry.
+    pub fn expand_next<D: Disk>(
+        &mut self,
+        mut sources: DeltaSources<'_>,
+        disk: &mut D,
+    ) -> Result<NextEntry, FatalError> {
+        let DeltaSources { node, state, .. } = sources;
+        let Some(entry) = node.committed().next().filter(|next| is_delta_entry(next)) else {
+            return Ok(NextEntry::Plain);
+        };
+        let delta = parse(entry)?;
+        let base = find_base(state.keys(), delta.key(), delta.base_revision, NEWEST);
+        let index = entry.index;
+        let expanded = match self.from_peer.take() {
+            Some((expanded, data)) if expanded == index => {
+                self.last_from_peer = index;
+                Ok(Some(data))
+            }
+            _ => self.expand(index, &delta, base, &mut sources, Some(disk)),
+        };
+        match expanded {
+            Ok(Some(data)) => {
+                debug_assert!(index > self.last_applied, "delta entry {index} is applied again");
+                self.last_applied = index;
+                Ok(NextEntry::Expanded(data))
+            }
+            Ok(None) => Ok(NextEntry::Waiting),
+            Err(ExpansionError::Fatal(error)) => Err(error),
+            Err(ExpansionError::OtherBase { .. }) if node.is_sole_voter() => {
+                Err(PageFileLoadError::OtherBase { index }.into())
+            }
+            Err(ExpansionError::OtherBase { checksum }) => {
+                let query = VersionQuery {
+                    key: Bytes::copy_from_slice(delta.key()),
+                    base_revision: delta.base_revision,
+                    next_revision: state.readable().revision + 1,
+                    checksum,
+                };
+                Ok(NextEntry::Disputed { index, query })
+            }
+        }
+    }
+
+    /// Expands the next committed entry with a peer's base, or with the value that it has written there. Returns
+    /// whether one of them fits the entry's checksum.
+    pub fn expand_from_peer(&mut self, node: &Node, index: u64, base: Option<&[u8]>, value: Option<&[u8]>) -> bool {
+        let next = node.committed().next();
+        let Some(delta) = (next.filter(|next| next.index == index)).and_then(|next| DeltaEntry::parse(&next.data))
+        else {
+            return false;
+        };
+        let from_base = base.and_then(|base| self.decoder.expand(&delta, Some(base)).ok());
+        let expanded = from_base.or_else(|| with_value(&delta, value?));
+        self.from_peer = expanded.map(|data| (index, data));
+        self.from_peer.is_some()
+    }
+
+    /// Expands entry `index` against the record `base`. `None` if that is not in memory; with a `disk`, it is then read
+    /// together with the bases of the next committed entries.
+    fn expand<D: Disk>(
+        &mut self,
+        index: u64,
+        delta: &DeltaEntry<'_>,
+        base: Option<Revision>,
+        sources: &mut DeltaSources<'_>,
+        disk: Option<&mut D>,
+    ) -> Result<Option<Bytes>, ExpansionError> {
+        let (decoder, window, keys) = (&mut self.decoder, sources.state.window().view(), sources.state.keys());
+        let mut expand = |base: Option<&[u8]>| {
+            (decoder.expand(delta, base).map(Some)).map_err(|error| match (error, base) {
+                (DeltaError::Mismatch, Some(base)) => ExpansionError::OtherBase { checksum: crc32c(base) },
+                _ => ExpansionError::Fatal(FatalError::Entry {
+                    index,
+                    reason: error.to_string(),
+                }),
+            })
+        };
+        match base {
+            None => expand(None),
+            Some(base) if let Some(recent) = window.get(base) => expand(Some(recent.fields().value)),
+            Some(base) => {
+                let upcoming = sources.node.committed().take(LOADER_AHEAD_RECORDS);
+                let ahead = (upcoming.filter_map(|entry| DeltaEntry::parse(&entry.data)))
+                    .filter_map(|delta| find_base(keys, delta.key(), delta.base_revision, NEWEST))
+                    .filter(|base| base.main < window.first_main());
+                match sources.loader.base(disk, sources.store.root(), base, ahead) {
+                    Ok(Some(stored)) => expand(Some(stored.view().value)),
+                    Ok(None) => Ok(None),
+                    Err(error) => Err(ExpansionError::Fatal(error.into())),
+                }
+            }
+        }
+    }
+
+    /// Expands the delta entries of an append, and ends it before the first that cannot be expanded. Returns that
+    /// entry's index if the receiver needs a snapshot instead.
+    pub fn substitute_in<D: Disk>(
+        &mut self,
+        append: &mut Message,
+        mut sources: DeltaSources<'_>,
+        is_apply_idle: bool,
+        disk: &mut D,
+    ) -> Option<u64> {
+        for (at, entry) in append.entries.iter_mut().enumerate() {
+            if !is_delta_entry(entry) {
+                continue;
+            }
+            let snapshot_for = match self.substitute(entry, &mut sources, is_apply_idle, disk) {
+                DeltaSubstitute::Entry(data) => {
+                    entry.data = data;
+                    continue;
+                }
+                DeltaSubstitute::Later => None,
+                DeltaSubstitute::Snapshot => Some(entry.index),
+            };
+            append.entries.truncate(at);
+            return snapshot_for;
+        }
+        None
+    }
+
+    fn substitute<D: Disk>(
+        &mut self,
+        entry: &Entry,
+        sources: &mut DeltaSources<'_>,
+        is_apply_idle: bool,
+        disk: &mut D,
+    ) -> DeltaSubstitute {
+        let (Ok(delta), true) = (parse(entry), is_apply_idle) else {
+            return DeltaSubstitute::Later;
+        };
+        let (revision, is_applied) = (delta.base_revision, entry.index <= sources.state.applied_index());
+        if revision > sources.state.readable().revision {
+            return DeltaSubstitute::Later;
+        }
+        // A version that is not live now is not live for any later entry. It may have been for an earlier one.
+        let at_main = if is_applied { revision } else { NEWEST };
+        let base = find_base(sources.state.keys(), delta.key(), revision, at_main);
+        if is_applied && revision != 0 && base.is_none() {
+            return DeltaSubstitute::Snapshot;
+        }
+        // Reading bases one at a time would be slower than a snapshot, but the log always keeps its last entry.
+        let must_wait = !is_applied || entry.index == sources.node.last_index();
+        match self.expand(entry.index, &delta, base, sources, must_wait.then_some(disk)) {
+            Ok(Some(data)) => DeltaSubstitute::Entry(data),
+            // Apply meets the same error, and reports it.
+            Ok(None) | Err(_) if must_wait => DeltaSubstitute::Later,
+            Ok(None) | Err(_) => DeltaSubstitute::Snapshot,
+        }
+    }
+}
