@@ -187,9 +187,13 @@ async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpR
         true => read_index(&connections).await.err(),
         false => None,
     };
+    // After a failed ReadIndex round, the other health checks can still run.
+    let has_other_checks = matches!(
+        pending.endpoint,
+        StatusEndpoint::Checks { .. } | StatusEndpoint::Health { .. }
+    );
     let status = match &read_index_error {
-        // After a failed ReadIndex round, the other `/livez` and `/readyz` checks can still run.
-        Some(failure) if !matches!(pending.endpoint, StatusEndpoint::Checks { .. }) => Err(failure.clone()),
+        Some(failure) if !has_other_checks => Err(failure.clone()),
         _ => query(&connections, rpc::Status {}).await,
     };
     let has_quotas = |status: &MemberStatus| status.members.iter().any(|member| member.quotas.is_some());
@@ -232,10 +236,11 @@ impl HttpRequestAwaitingStatus {
                 Response::error(503, &error.message)
             }
             (StatusEndpoint::Health { excluded, serializable }, status) => {
-                let problem = match status {
-                    Ok(status) => health::problem(status, &excluded, serializable),
-                    Err(error) => Some(format!("RANGE ERROR:{}", error.message)),
-                };
+                // As in etcd, an alarm takes precedence over a failed read.
+                let read_error = read_index_error.or(status.err());
+                let problem = (status.ok())
+                    .and_then(|status| health::problem(status, &excluded, serializable || read_error.is_some()))
+                    .or_else(|| read_error.map(|error| format!("RANGE ERROR:{}", error.message)));
                 let metrics = &core.metrics;
                 metrics.ranges.add(HEALTH_RANGES);
                 let counter = match problem {

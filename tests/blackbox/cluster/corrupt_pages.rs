@@ -59,6 +59,9 @@ fn corrupt_leader_is_unhealthy_even_if_it_cannot_commit_the_alarm() {
     block_on(async {
         let mut cluster = start_with_corrupt_leader().await;
         cluster.members[1].kill();
+        // Once elected again, it commits nothing in its term, so its linearizable reads fail too.
+        let has_no_leader = async || cluster.status(0).await.is_some_and(|status| status.leader == 0);
+        wait::until_async("the leader steps down", has_no_leader).await;
         cluster.members[2].spawn().expect("it restarts");
         let health = || cluster.members[0].http_body("/health").expect("a response");
         wait::until_async("/health fails", async || health().contains("ALARM CORRUPT")).await;
