@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	apiruntime "k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apiserver/pkg/features"
 	"k8s.io/apiserver/pkg/storage"
 	"k8s.io/apiserver/pkg/storage/etcd3"
@@ -170,7 +171,16 @@ func testLists(t *testing.T, s setup) {
 func TestWatches(t *testing.T) {
 	t.Parallel()
 	withAndWithoutCache(t, testWatches)
-	setup{cached: true}.runPlain(t, suite.RunTestOptionalWatchBookmarksWithCorrectResourceVersion)
+	setup{cached: true}.run(t, "OptionalWatchBookmarksWithCorrectResourceVersion", func(t *testing.T, f *fixture) {
+		suite.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(t.Context(), t, patientCreates{f})
+	})
+}
+
+// patientCreates is for a test that gives 100 creates the deadline of its watch, which is 3 s.
+type patientCreates struct{ storage.Interface }
+
+func (s patientCreates) Create(ctx context.Context, key string, in, out apiruntime.Object, ttl uint64) error {
+	return s.Interface.Create(context.WithoutCancel(ctx), key, in, out, ttl)
 }
 
 func testWatches(t *testing.T, s setup) {

@@ -23,6 +23,8 @@ import (
 const (
 	timeout    = time.Minute
 	pollPeriod = 20 * time.Millisecond
+	// logTailBytes is how much of a log a failing test prints. More would bury the test's own message.
+	logTailBytes = 2000
 )
 
 // Cluster is a set of members.
@@ -59,7 +61,7 @@ func Start(t *testing.T, size int, flags ...string) Cluster {
 		t.Cleanup(func() {
 			m.Kill()
 			if text, _ := os.ReadFile(m.logPath); t.Failed() {
-				t.Logf("log of %s:\n%s", name, text)
+				t.Logf("end of the log of %s:\n%s", name, text[max(0, len(text)-logTailBytes):])
 			}
 		})
 		members = append(members, m)
