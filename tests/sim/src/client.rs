@@ -90,6 +90,22 @@ impl ClientWatch {
         }
     }
 
+    /// A watch on a prefix that the workload does not write, from the revision after `seen`.
+    pub fn idle(progress_notify: bool, seen: i64) -> ClientWatch {
+        ClientWatch {
+            key: b"idle".to_vec(),
+            range_end: prefix_end(b"idle"),
+            options: WatchOptions {
+                progress_notify,
+                ..WatchOptions::default()
+            },
+            start: 0,
+            seen: Some(seen),
+            awaited: 0,
+            partial: Vec::new(),
+        }
+    }
+
     /// The request that creates the watch, or resumes it after the last revision seen.
     pub fn request(&mut self) -> CreateRequest<'_> {
         self.start = self.seen.map_or(0, |seen| seen + 1);

@@ -1,55 +1,44 @@
-//! Runs simulation seeds on all CPUs.
+//! Runs a fixed number of simulation seeds on one thread.
 //!
-//! By default a suite runs as many seeds as fit into a short time. The first failure stops it and prints a command that
-//! reproduces the seed. For a suite with the prefix `X`, the environment variable `X_SEEDS` selects a number of seeds
-//! or a range `from..to`, `X_SEED` selects one seed, and `X_ALL` continues after a failure.
+//! The first failure stops a suite and prints a command that reproduces the seed. For a suite with the prefix `X`, the
+//! environment variable `X_SEEDS` selects a number of seeds or a range `from..to` and runs them on all CPUs, `X_SEED`
+//! selects one seed, and `X_ALL` continues after a failure.
 
 use super::report::SimulationFailure;
-use std::env;
+use ringd::io::medium::SeededRng;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{env, thread};
 
 /// Fewer random seeds than this may miss a rare event by chance.
 const COVERING_SEEDS: usize = 500;
+/// A script must have the same outcome with any seed, so few are enough.
+const SCRIPT_SEEDS: u64 = 2;
 
-/// The seeds to run when no environment variable selects any.
-#[derive(Clone, Copy, Debug)]
-pub struct DefaultSeeds {
-    /// How long to keep starting new seeds.
-    pub time: Duration,
-    /// The minimum number of seeds, however slow the machine is.
-    pub seeds_min: usize,
-    /// The maximum number of seeds, however fast the machine is.
-    pub seeds_max: u64,
-    /// Seeds that run first because they cover rare cases.
-    pub first: &'static [u64],
+/// The random stream of one concern in the run with this seed. What one concern draws does not shift the others.
+pub(crate) fn stream(seed: u64, concern: &str) -> SeededRng {
+    SeededRng::new(SeededRng::new(seed).bits() ^ u64::from(crc32c::crc32c(concern.as_bytes())))
 }
 
-/// A simulation test and its seed selection.
+/// A test program of simulations.
 #[derive(Clone, Copy, Debug)]
 pub struct SimulationSuite {
     /// The prefix of the suite's environment variables.
     pub env_prefix: &'static str,
-    /// The `cargo test` arguments that run the suite, for the reproduction command.
-    pub test: &'static str,
-    pub default_seeds: DefaultSeeds,
+    /// The test program's name, for the reproduction command.
+    pub program: &'static str,
 }
 
 /// The reports of the seeds that passed.
 #[derive(Debug)]
 pub struct PassedSeedReports<R> {
-    pub reports: Vec<R>,
-    elapsed: Duration,
-    /// Whether the seeds are the default ones, or so many that each kind of event should occur.
-    must_cover_all: bool,
+    reports: Vec<R>,
+    has_default_seeds: bool,
 }
 
 /// Runs a seed, converting a panic into a [`SimulationFailure`].
-pub fn run_caught<R>(seed: u64, run: impl FnOnce(u64) -> Result<R, SimulationFailure>) -> Result<R, SimulationFailure> {
+fn run_caught<R>(seed: u64, run: impl FnOnce(u64) -> Result<R, SimulationFailure>) -> Result<R, SimulationFailure> {
     catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| text.to_string()));
@@ -68,113 +57,127 @@ impl SimulationSuite {
         env::var(format!("{}_{suffix}", self.env_prefix)).ok()
     }
 
-    /// The selected seeds, and whether the time limit applies.
-    fn seeds(&self) -> (Vec<u64>, bool) {
+    /// The seeds that an environment variable selects.
+    fn selected_seeds(&self) -> Option<Range<u64>> {
         if let Some(seed) = self.variable("SEED") {
-            return (vec![number(&seed)], false);
+            return Some(number(&seed)..number(&seed) + 1);
         }
-        let range = |Range { start, end }: Range<u64>| (start..end).collect();
-        match self.variable("SEEDS") {
-            None => {
-                let drawn = 1..self.default_seeds.seeds_max + 1;
-                (self.default_seeds.first.iter().copied().chain(drawn).collect(), true)
-            }
-            Some(text) => match text.split_once("..") {
-                Some((from, to)) => (range(number(from)..number(to)), false),
-                None => (range(1..number(&text) + 1), false),
-            },
-        }
+        let text = self.variable("SEEDS")?;
+        Some(match text.split_once("..") {
+            Some((from, to)) => number(from)..number(to),
+            None => 1..number(&text) + 1,
+        })
     }
 
-    /// Runs the selected seeds. If one fails, panics with a command that reproduces it.
-    pub fn run<R: Send>(&self, run: impl Fn(u64) -> Result<R, SimulationFailure> + Sync) -> PassedSeedReports<R> {
-        let (seeds, is_time_limited) = self.seeds();
-        let started = Instant::now();
-        let next = AtomicUsize::new(0);
-        let should_stop = AtomicBool::new(false);
-        let keep_going = self.variable("ALL").is_some();
-        let done: Mutex<(Vec<R>, Vec<SimulationFailure>)> = Mutex::new((Vec::new(), Vec::new()));
+    /// Runs `count` seeds, or the selected ones. If one fails, panics with a command that reproduces it.
+    pub fn run<R: Send>(
+        &self,
+        count: u64,
+        run: impl Fn(u64) -> Result<R, SimulationFailure> + Sync,
+    ) -> PassedSeedReports<R> {
+        let selected = self.selected_seeds();
+        let has_default_seeds = selected.is_none();
+        let seeds = Mutex::new(selected.unwrap_or(1..count + 1));
+        let next_seed = || seeds.lock().expect("the lock is not poisoned").next();
+        let done = Mutex::new((Vec::new(), Vec::new()));
         let work = || {
-            loop {
-                let position = next.fetch_add(1, Ordering::Relaxed);
-                let in_time = !is_time_limited
-                    || started.elapsed() < self.default_seeds.time
-                    || position < self.default_seeds.seeds_min;
-                let Some(seed) = seeds.get(position).copied().filter(|_| in_time) else {
-                    return;
-                };
-                if should_stop.load(Ordering::Relaxed) {
-                    return;
-                }
+            while let Some(seed) = next_seed() {
                 let result = run_caught(seed, &run);
-                let mut done = done.lock().expect("the lock is not poisoned");
+                let (reports, failures) = &mut *done.lock().expect("the lock is not poisoned");
                 match result {
-                    Ok(report) => done.0.push(report),
+                    Ok(report) => reports.push(report),
                     Err(failure) => {
                         println!("seed {} failed: {}", failure.seed, failure.reason);
-                        should_stop.store(!keep_going, Ordering::Relaxed);
-                        done.1.push(failure);
+                        failures.push(failure);
                     }
+                }
+                if !failures.is_empty() && self.variable("ALL").is_none() {
+                    return;
                 }
             }
         };
-        let threads = thread::available_parallelism().map_or(1, |count| count.get());
+        let cpus = thread::available_parallelism().map_or(1, |count| count.get());
+        let threads = if has_default_seeds { 1 } else { cpus };
         thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
         let (reports, failures) = done.into_inner().expect("the lock is not poisoned");
         if let Some(SimulationFailure { seed, reason }) = failures.first() {
             panic!(
                 "{} of {} seeds failed; seed {seed}: {reason}\n\
-                 reproduce with: {}_SEED={seed} cargo test -p ringd-sim {}",
+                 reproduce with: {}_SEED={seed} cargo test -p ringd-sim --test {} -- --exact {}",
                 failures.len(),
                 failures.len() + reports.len(),
                 self.env_prefix,
-                self.test
+                self.program,
+                thread::current().name().unwrap_or_default(),
             );
         }
         PassedSeedReports {
             reports,
-            elapsed: started.elapsed(),
-            must_cover_all: is_time_limited || seeds.len() >= COVERING_SEEDS,
+            has_default_seeds,
         }
+    }
+
+    /// Runs a script, which must pass with every seed.
+    pub fn assert_passes<R: Send>(&self, run: impl Fn(u64) -> Result<R, SimulationFailure> + Sync) {
+        self.run(SCRIPT_SEEDS, run);
+    }
+
+    /// Runs a canary. With every seed, its script must pass without a bug (the default value of `B`), and fail with
+    /// `bug` for a reason that contains `expected`.
+    pub fn assert_detects<B: Copy + Default + Sync, R: Send>(
+        &self,
+        bug: B,
+        expected: &str,
+        run: impl Fn(u64, B) -> Result<R, SimulationFailure> + Sync,
+    ) {
+        self.assert_passes(|seed| run(seed, B::default()));
+        self.assert_fails(expected, |seed| run(seed, bug));
+    }
+
+    /// Runs an injected bug, which must fail with every seed for a reason that contains `expected`.
+    pub fn assert_fails<R>(&self, expected: &str, run: impl Fn(u64) -> Result<R, SimulationFailure> + Sync) {
+        self.assert_passes(|seed| {
+            let reason = match run_caught(seed, &run) {
+                Err(failure) if failure.reason.contains(expected) => return Ok(()),
+                Err(failure) => format!("the bug did not cause {expected:?}, but {}", failure.reason),
+                Ok(_) => format!("the bug did not cause {expected:?}, and was not detected"),
+            };
+            Err(SimulationFailure { seed, reason })
+        });
     }
 }
 
-/// A label, and a function that reads the corresponding counter from a report.
+/// A counter's name, and a function that reads it from a report.
 pub type ReportCounter<R> = (&'static str, fn(&R) -> u64);
 
-impl<R> PassedSeedReports<R> {
-    /// Prints the totals. Panics if an event never occurred, because the suite then no longer covers it.
-    pub fn summarize(&self, counts: &[ReportCounter<R>]) {
-        let sums: Vec<(&str, u64)> = counts
-            .iter()
-            .map(|(label, field)| (*label, self.reports.iter().map(field).sum()))
-            .collect();
-        println!("{} seeds in {:.1?}: {sums:?}", self.reports.len(), self.elapsed);
-        for (label, count) in sums {
-            assert!(
-                !self.must_cover_all || count > 0,
-                "no {label} in {} seeds",
-                self.reports.len()
-            );
-        }
-    }
+/// The [`ReportCounter`]s for the named fields of a report.
+#[macro_export]
+macro_rules! counters {
+    ($($field:ident)*) => { &[$((stringify!($field), |report| report.$field)),*] };
 }
 
-/// Runs seeds with an injected bug until one fails with a reason that contains any of `expected`. Panics if none does.
-pub fn assert_detected<R>(
-    label: &str,
-    seeds: Range<u64>,
-    expected: &[&str],
-    run: impl Fn(u64) -> Result<R, SimulationFailure>,
-) {
-    let count = seeds.end - seeds.start;
-    for seed in seeds {
-        if let Err(failure) = run_caught(seed, &run) {
-            println!("{label}: seed {seed}: {}", failure.reason);
-            if expected.iter().any(|expected| failure.reason.contains(expected)) {
-                return;
-            }
-        }
+impl<R> PassedSeedReports<R> {
+    /// Panics if an event that occurs in most seeds never occurred, because the suite then no longer covers it.
+    pub fn covers(&self, counters: &[ReportCounter<R>]) -> &Self {
+        self.summarize(counters, self.has_default_seeds)
     }
-    panic!("{label} was not detected in {count} seeds");
+
+    /// The same for rarer events, which only a long run must reach. Scripts produce them in a short one.
+    pub fn covers_in_long_runs(&self, counters: &[ReportCounter<R>]) -> &Self {
+        self.summarize(counters, false)
+    }
+
+    fn summarize(&self, counters: &[ReportCounter<R>], is_required: bool) -> &Self {
+        let seeds = self.reports.len();
+        for (name, counter) in counters {
+            let total: u64 = self.reports.iter().map(counter).sum();
+            let covering = self.reports.iter().filter(|report| counter(report) > 0).count();
+            println!("{name}: {total} in {covering} of {seeds} seeds");
+            assert!(
+                total > 0 || !is_required && seeds < COVERING_SEEDS,
+                "no {name} in {seeds} seeds"
+            );
+        }
+        self
+    }
 }

@@ -4,14 +4,13 @@
 //! workload. The faults are power cuts that drop, tear and reorder unsynced writes, process kills, slow and full disks,
 //! I/O errors, and interrupted startups. After every startup, and periodically in between, the member's state is
 //! compared with a naive [`model::ReferenceKvStore`] of the acknowledged and possibly applied requests. The seed
-//! determines the run exactly. A [`InjectedBug`] injects a deliberate bug to show that the checks detect it.
+//! determines the run exactly. A script ([`run::script`]) provokes an [`InjectedBug`], to show that checks detect it.
 //!
 //! [`run`] uses small values and files, so that each seed sees many faults. With [`run_swarm`] the seed also selects
 //! the configuration and the sizes, and the memory and liveness checkers run. [`overload`] offers a member more than it
 //! can take.
 //!
-//! A *lifetime* is the span from one startup of a member to its exit or crash. In names, a *turn* is one iteration of a
-//! thread's event loop.
+//! A *lifetime* is the span from one startup of a member to its exit or crash.
 
 #![deny(unsafe_code, clippy::unwrap_used)]
 

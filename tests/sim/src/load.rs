@@ -56,7 +56,7 @@ pub struct LargeRequestMix {
 const TXN_OPERATIONS_MAX: u64 = 128;
 
 /// Returns at least `length` incompressible bytes.
-fn noise(seed: u64, length: usize) -> Vec<u8> {
+pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut random = SeededRng::new(seed);
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {
@@ -73,6 +73,17 @@ impl WorkloadProfile {
         WorkloadProfile {
             keys,
             value_bytes_max,
+            compactions,
+            guarded_puts: 0,
+            bulk: None,
+        }
+    }
+
+    /// The workload of scripts, with this percentage of compactions.
+    pub fn scripted(compactions: u64) -> WorkloadProfile {
+        WorkloadProfile {
+            keys: 30,
+            value_bytes_max: 700,
             compactions,
             guarded_puts: 0,
             bulk: None,

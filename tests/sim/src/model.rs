@@ -48,6 +48,12 @@ pub enum Op {
 }
 
 impl Op {
+    /// A put without a lease.
+    pub fn put(key: impl Into<String>, value: Vec<u8>) -> Op {
+        let key = key.into();
+        Op::Put(Put { key, value, lease: 0 })
+    }
+
     /// A transaction that always runs these operations.
     pub fn unconditional(then: Vec<Op>) -> Op {
         Op::Txn {

@@ -51,8 +51,8 @@ pub enum OverloadBug {
     FlowPerConnection,
     /// All writes are in one flow.
     OneFlow,
-    /// Paused connections are read all the same.
-    PauseIgnored,
+    /// Writes are accepted although backpressure pauses or refuses them.
+    BackpressureIgnored,
     /// Paused connections are never resumed.
     NeverResumed,
 }
@@ -109,7 +109,11 @@ impl OverloadRun {
         let mut random = SeededRng::new(seed);
         let mut options = draw(&mut random, u64::MAX);
         let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
-        let value_bytes = [pick(&[200, 10_000]), pick(&[200, 2000, 20_000]), 2000].map(|bytes| bytes as usize);
+        let mut value_bytes = [pick(&[200, 10_000]), pick(&[200, 2000, 20_000]), 2000].map(|bytes| bytes as usize);
+        if bug == OverloadBug::BackpressureIgnored {
+            // The log core's own limit on the number of queued writes would keep small ones within the bound.
+            value_bytes[FLOOD] = 20_000;
+        }
         let request_bytes = 64 << 10;
         let budget = MemoryBudget::shares(MEMORY_BUDGET_MIN * pick(&[2, 4]), request_bytes, None);
         options.options.memory = budget.log_core;
@@ -163,14 +167,14 @@ impl OverloadRun {
 
     fn finish(mut self) -> Result<OverloadStats, String> {
         while self.elapsed() < WATCHES_LAG {
-            self.turn()?;
+            self.iterate()?;
         }
         let progress = self.check_progress();
         progress.and_then(|()| self.check_shares())?;
         self.log_core
             .handle(0, Request::WatchPressure(WatchPressure::Synced), self.now());
         while self.elapsed() < END || !self.in_flight.is_empty() {
-            self.turn()?;
+            self.iterate()?;
         }
         Ok(self.stats)
     }
@@ -196,10 +200,10 @@ impl OverloadRun {
     }
 
     /// One loop iteration of the serve cores and of the log core.
-    fn turn(&mut self) -> Result<(), String> {
+    fn iterate(&mut self) -> Result<(), String> {
         let now = self.now();
         for number in 0..self.connections.len() {
-            // A turn reads a bounded amount from a connection.
+            // An iteration reads a bounded amount from a connection.
             for _ in 0..64 {
                 if self.elapsed() < END && self.connections[number].due_at.is_some_and(|at| at <= now) {
                     self.send(number)?;
@@ -266,7 +270,12 @@ impl OverloadRun {
             OverloadBug::OneFlow => Flow::default(),
             OverloadBug::FlowPerConnection => Flow {
                 id: number as u64,
-                weight: self.weights[index],
+                // The light flow keeps its share, so that the shares of the others reveal the bug.
+                weight: if index == LIGHT {
+                    FLOOD_CONNECTIONS as u32
+                } else {
+                    self.weights[index]
+                },
             },
             _ => Flow {
                 id: index as u64,
@@ -286,11 +295,14 @@ impl OverloadRun {
         }
         .encode_to_vec();
         let bytes = payload.len();
-        let verdict = self.cores[core].check(flow, bytes, number, false, now);
+        let verdict = match self.bug {
+            OverloadBug::BackpressureIgnored => Backpressure::Accept,
+            _ => self.cores[core].check(flow, bytes, number, false, now),
+        };
         if index == LIGHT && verdict != Backpressure::Accept && self.elapsed() < WATCHES_LAG {
             return Err(format!("fairness: the light flow got {verdict:?}"));
         }
-        let is_paused = verdict == Backpressure::Pause && self.bug != OverloadBug::PauseIgnored;
+        let is_paused = verdict == Backpressure::Pause;
         let is_waiting = index == LIGHT || verdict == Backpressure::Refuse;
         self.stats.pauses += u64::from(is_paused);
         self.connections[number].due_at = (!is_paused).then(|| now + LIGHT_INTERVAL * u32::from(is_waiting));

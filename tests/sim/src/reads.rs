@@ -16,7 +16,7 @@ use ringd::state::range::RangeEvaluator;
 /// The maximum number of concurrent range reads that span several loop iterations.
 const REGISTERED_MAX: usize = 3;
 /// On average, a range read in progress advances once in this many loop iterations.
-const TURNS_PER_STEP: u64 = 12;
+const ITERATIONS_PER_STEP: u64 = 12;
 
 /// How a read protects its revision from compaction.
 enum RevisionPin {
@@ -109,10 +109,10 @@ impl InProgressRangeReads {
     }
 
     /// Runs one loop iteration: advances some range reads and checks those that finish.
-    pub fn turn(&mut self, core: &LogCore) -> Result<(), String> {
+    pub fn iterate(&mut self, core: &LogCore) -> Result<(), String> {
         let mut at = 0;
         while at < self.reads.len() {
-            if self.random.below(TURNS_PER_STEP) > 0 || !self.reads[at].run.step(&core.state().index().pin()) {
+            if self.random.below(ITERATIONS_PER_STEP) > 0 || !self.reads[at].run.step(&core.state().index().pin()) {
                 at += 1;
                 continue;
             }

@@ -1,9 +1,10 @@
 //! The bugs (canaries) that a simulation run can inject, and the run's results.
 
 /// A deliberately injected bug that the checks must detect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InjectedBug {
     /// No bug is injected: the simulation must succeed.
+    #[default]
     None,
     /// Injected bug: the disk acknowledges syncs without performing them.
     SyncsLie,
@@ -84,7 +85,7 @@ pub struct SimulationRunStats {
     /// Full disks on which writes resumed after a deletion and a compaction.
     pub full_disk_recoveries: u64,
     /// Loop iterations after which the uncheckpointed changes exceeded their memory limit.
-    pub saturated_turns: u64,
+    pub saturated_iterations: u64,
     /// Guarded puts that were proposed as delta entries, and those that were not because the flag was off.
     pub delta_entries: u64,
     pub unused_deltas: u64,

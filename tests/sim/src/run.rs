@@ -2,10 +2,12 @@
 //! error or a clean shutdown, and is verified at the next startup.
 
 mod liveness;
+pub mod script;
 pub(super) mod serve;
 pub(super) mod settle;
 
 use super::deltas;
+use super::driver::stream;
 use super::leases::ExpectedLeaseExpiries;
 use super::load::{SHORT_LEASES, WorkloadProfile};
 use super::member::{draw, page_file, page_options};
@@ -46,7 +48,12 @@ pub(super) enum MemberStatus {
 
 pub(super) struct SimulationRun {
     pub canary: InjectedBug,
+    /// Whether a script chooses the faults, rather than the seed.
+    is_scripted: bool,
+    /// The random streams of the fault schedule, the clients and the checks.
     pub random: SeededRng,
+    workload_random: SeededRng,
+    check_random: SeededRng,
     pub boot: BootOptions,
     pub profile: WorkloadProfile,
     pub disk: FaultyDisk,
@@ -66,8 +73,6 @@ pub(super) struct SimulationRun {
     pub reads: InProgressRangeReads,
     /// An earlier read snapshot of the store, for the injected bug `StaleRead`.
     pub earlier: Option<View>,
-    /// Whether an injected bug that occurs only once has occurred.
-    pub canary_fired: bool,
     /// Whether possibly fatal I/O errors were injected.
     pub errors_injected: bool,
     /// The configuration and its memory checker, if the seed selects the configuration (a swarm run).
@@ -80,21 +85,21 @@ pub(super) struct SimulationRun {
 }
 
 /// Runs a seed with small values and files.
-pub fn run(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
-    run_with(seed, canary, None, false)
+pub fn run(seed: u64) -> Result<SimulationRunStats, SimulationFailure> {
+    run_with(seed, None, false)
 }
 
 /// Runs a seed with guarded puts, in which each startup turns delta entries on or off. Every fourth seed also selects
 /// the configuration.
-pub fn run_with_deltas(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
+pub fn run_with_deltas(seed: u64) -> Result<SimulationRunStats, SimulationFailure> {
     let swarm = (seed % 4 == 3).then(|| SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX / 8));
-    run_with(seed, canary, swarm, true)
+    run_with(seed, swarm, true)
 }
 
 /// Runs a seed that also selects the configuration.
-pub fn run_swarm(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, SimulationFailure> {
+pub fn run_swarm(seed: u64) -> Result<SimulationRunStats, SimulationFailure> {
     let swarm = SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX);
-    run_with(seed, canary, Some(swarm), false).map_err(|failure| SimulationFailure {
+    run_with(seed, Some(swarm), false).map_err(|failure| SimulationFailure {
         reason: format!("{}\n{swarm:?}", failure.reason),
         ..failure
     })
@@ -102,71 +107,84 @@ pub fn run_swarm(seed: u64, canary: InjectedBug) -> Result<SimulationRunStats, S
 
 fn run_with(
     seed: u64,
-    canary: InjectedBug,
     swarm: Option<SeedDerivedConfig>,
     has_deltas: bool,
 ) -> Result<SimulationRunStats, SimulationFailure> {
-    let mut random = SeededRng::new(seed);
-    let profile = swarm.map_or_else(|| WorkloadProfile::draw(&mut random), |swarm| swarm.profile);
-    let profile = if has_deltas {
-        profile.with_guarded_puts()
-    } else {
-        profile
-    };
-    let mut boot = draw(&mut random, profile.value_bytes_max);
-    if let Some(swarm) = &swarm {
-        swarm.configure(&mut boot);
+    let mut profile = swarm.map_or_else(
+        || WorkloadProfile::draw(&mut stream(seed, "profile")),
+        |swarm| swarm.profile,
+    );
+    if has_deltas {
+        profile = profile.with_guarded_puts();
     }
-    if !matches!(canary, InjectedBug::None | InjectedBug::QuotaIgnored) {
-        boot.options.quota_bytes = None;
-    }
-    if canary == InjectedBug::BudgetIgnored {
-        boot.options.memory = MemoryLimits::default();
-    }
-    let disk = FaultyDisk::new(random.bits());
-    let mut watchers = SimulatedWatchers::new(canary, random.bits(), profile);
-    if let Some(swarm) = &swarm {
-        watchers.set_cache_bytes(swarm.budget.page_caches / swarm.serve_cores);
-    }
-    let reads = InProgressRangeReads::new(canary, random.bits(), boot.readers.clone());
-    let mut run = SimulationRun {
-        canary,
-        random,
-        boot,
-        profile,
-        disk,
-        model: ReferenceKvStore::default(),
-        in_flight: VecDeque::new(),
-        renewing: Vec::new(),
-        renewers: BTreeMap::new(),
-        not_renewed: Vec::new(),
-        next_token: 0,
-        leases: ExpectedLeaseExpiries::default(),
-        near_expiry: Vec::new(),
-        watchers,
-        storage: PageStoreDriver::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
-        reads,
-        earlier: None,
-        canary_fired: false,
-        errors_injected: false,
-        defragments: canary == InjectedBug::None && seed % 7 == 5,
-        swarm: swarm.map(|swarm| (swarm, swarm.memory_checker())),
-        is_disk_stuck_full: false,
-        report: SimulationRunStats::default(),
-    };
-    run.disk.set_syncs_lie(canary == InjectedBug::SyncsLie);
-    run.disk.set_barriers_lie(canary == InjectedBug::MetaBeforeData);
-    run.run_lifetimes().map_err(|reason| SimulationFailure {
-        seed,
-        reason: format!("lifetime {}, {} us: {reason}", run.report.starts, run.disk.now()),
-    })?;
-    run.report.messages = run.watchers.messages;
-    run.report.compacted_watches = run.watchers.compacted;
-    run.report.progresses = run.watchers.progresses;
-    Ok(run.report)
+    let mut run = SimulationRun::new(seed, InjectedBug::None, profile, swarm);
+    let result = run.run_lifetimes();
+    run.conclude(seed, result)
 }
 
 impl SimulationRun {
+    fn new(
+        seed: u64,
+        canary: InjectedBug,
+        profile: WorkloadProfile,
+        swarm: Option<SeedDerivedConfig>,
+    ) -> SimulationRun {
+        let mut random = stream(seed, "faults");
+        let mut boot = draw(&mut random, profile.value_bytes_max);
+        if let Some(swarm) = &swarm {
+            swarm.configure(&mut boot);
+        }
+        if canary == InjectedBug::BudgetIgnored {
+            boot.options.memory = MemoryLimits::default();
+        }
+        let mut disk = FaultyDisk::new(random.bits());
+        disk.set_syncs_lie(canary == InjectedBug::SyncsLie);
+        disk.set_barriers_lie(canary == InjectedBug::MetaBeforeData);
+        let mut watchers = SimulatedWatchers::new(canary, random.bits(), profile);
+        if let Some(swarm) = &swarm {
+            watchers.set_cache_bytes(swarm.budget.page_caches / swarm.serve_cores);
+        }
+        let reads = InProgressRangeReads::new(canary, random.bits(), boot.readers.clone());
+        SimulationRun {
+            canary,
+            is_scripted: false,
+            random,
+            workload_random: stream(seed, "workload"),
+            check_random: stream(seed, "checks"),
+            boot,
+            profile,
+            disk,
+            model: ReferenceKvStore::default(),
+            in_flight: VecDeque::new(),
+            renewing: Vec::new(),
+            renewers: BTreeMap::new(),
+            not_renewed: Vec::new(),
+            next_token: 0,
+            leases: ExpectedLeaseExpiries::default(),
+            near_expiry: Vec::new(),
+            watchers,
+            storage: PageStoreDriver::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
+            reads,
+            earlier: None,
+            errors_injected: false,
+            defragments: seed % 7 == 5,
+            swarm: swarm.map(|swarm| (swarm, swarm.memory_checker())),
+            is_disk_stuck_full: false,
+            report: SimulationRunStats::default(),
+        }
+    }
+
+    fn conclude(mut self, seed: u64, result: Result<(), String>) -> Result<SimulationRunStats, SimulationFailure> {
+        result.map_err(|reason| SimulationFailure {
+            seed,
+            reason: format!("lifetime {}, {} us: {reason}", self.report.starts, self.disk.now()),
+        })?;
+        self.report.messages = self.watchers.messages;
+        self.report.compacted_watches = self.watchers.compacted;
+        self.report.progresses = self.watchers.progresses;
+        Ok(self.report)
+    }
+
     fn run_lifetimes(&mut self) -> Result<(), String> {
         for _ in 0..3 + self.random.below(4) {
             let core = self.start()?;
@@ -184,7 +202,7 @@ impl SimulationRun {
     /// Whether a check that reads the whole state is due; `times` is its period for a short history.
     pub fn is_check_due(&mut self, times: u64) -> bool {
         let growth = self.swarm.map_or(0, |_| self.model.bytes() / CHECKED_BYTES);
-        self.one_in(times * (1 + growth))
+        self.check_random.below(times * (1 + growth)) == 0
     }
 
     pub fn now(&self) -> Duration {
@@ -203,10 +221,10 @@ impl SimulationRun {
     fn start(&mut self) -> Result<LogCore, String> {
         self.heal_disk();
         self.storage.configure(&mut self.boot);
-        if self.profile.guarded_puts > 0 {
+        if self.profile.guarded_puts > 0 && !self.is_scripted {
             deltas::draw_flag(&mut self.boot.options, &mut self.random);
         }
-        while self.canary == InjectedBug::None && self.one_in(4) {
+        while !self.is_scripted && self.one_in(4) {
             // No read faults: in the checkpoint after startup, one would raise a permanent CORRUPT alarm.
             let operations = ["write", "sync", "sync directory", "rename", "open"];
             let operation = operations[self.random.below(operations.len() as u64) as usize];
@@ -232,8 +250,6 @@ impl SimulationRun {
         {
             return Err(format!("lease {id} was renewed after its lessor was dropped"));
         }
-        // The injected early lease revocation may have been lost in the crash, so inject it again.
-        self.canary_fired &= self.canary != InjectedBug::EarlyExpiry;
         self.reads.forget();
         let now = self.now();
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))
@@ -264,7 +280,7 @@ impl SimulationRun {
 
     fn crash(&mut self) {
         let seed = self.random.bits();
-        if self.one_in(3) {
+        if !self.is_scripted && self.one_in(3) {
             self.disk.kill(seed);
         } else {
             self.report.power_cuts += 1;
@@ -333,7 +349,7 @@ impl SimulationRun {
         self.note(view.revision as u64);
         self.note(self.model.hash(view.revision).into());
         self.note(self.disk.now());
-        check_view(core, &view, &self.disk, &self.model, &mut self.random)
+        check_view(core, &view, &self.disk, &self.model, &mut self.check_random)
     }
 
     /// Runs one lifetime of the member's process, from after startup to its crash or shutdown.
@@ -374,18 +390,18 @@ impl SimulationRun {
     fn step(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
         self.vary_disk();
         let expiring = self.is_expiring();
-        if self.in_flight.is_empty() && self.one_in(if expiring { 2 } else { 12 }) {
+        if self.in_flight.is_empty() && self.workload_random.below(if expiring { 2 } else { 12 }) == 0 {
             // Advance the clock so that a checkpoint or a lease expiry becomes due.
             let seconds = if expiring { 10 } else { 31 };
             self.disk.set_now(self.disk.now() + seconds * 1_000_000);
         }
         self.renew(core)?;
-        for _ in 0..self.random.below(6) {
+        for _ in 0..self.workload_random.below(6) {
             if !self.is_expiring() && self.in_flight.len() < IN_FLIGHT_MAX {
                 self.submit(core);
             }
         }
-        let status = self.turn(core)?;
+        let status = self.iterate(core)?;
         if status == MemberStatus::Running && self.in_flight.is_empty() && !self.is_expiring() && self.is_check_due(20)
         {
             self.check(core)?;
@@ -400,7 +416,7 @@ impl SimulationRun {
             let chosen = self.random.below(delays.len() as u64) as usize;
             self.disk.set_delay_us(delays[chosen].clone());
         }
-        if self.canary != InjectedBug::None {
+        if self.is_scripted {
             return;
         }
         if self.boot.options.quota_bytes.is_some() && self.swarm.is_none() {
@@ -428,7 +444,6 @@ impl SimulationRun {
     /// Whether the member is about to revoke a lease itself. Nothing else is proposed meanwhile, so that the log order
     /// is known.
     pub fn is_expiring(&self) -> bool {
-        let is_revoking = self.canary == InjectedBug::EarlyExpiry && self.canary_fired;
-        is_revoking || self.leases.is_expiry_near(self.now())
+        self.leases.is_expiry_near(self.now())
     }
 }

@@ -5,12 +5,12 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// The loop iteration limit of a startup: far more than replaying any simulated WAL takes.
-const TURNS_MAX: u32 = 50_000;
+const ITERATIONS_MAX: u32 = 50_000;
 
 /// A clock on which time passes only while startup sleeps.
 pub struct SimulatedClock {
     now: Cell<Duration>,
-    turns: Cell<u32>,
+    iterations: Cell<u32>,
 }
 
 impl SimulatedClock {
@@ -18,15 +18,18 @@ impl SimulatedClock {
     pub fn at(now: Duration) -> SimulatedClock {
         SimulatedClock {
             now: Cell::new(now),
-            turns: Cell::new(0),
+            iterations: Cell::new(0),
         }
     }
 }
 
 impl StartupClock for SimulatedClock {
     fn now(&self) -> Duration {
-        let turns = self.turns.replace(self.turns.get() + 1);
-        assert!(turns < TURNS_MAX, "liveness: startup does not finish in {turns} turns");
+        let iterations = self.iterations.replace(self.iterations.get() + 1);
+        assert!(
+            iterations < ITERATIONS_MAX,
+            "liveness: startup does not finish in {iterations} iterations"
+        );
         self.now.get()
     }
 

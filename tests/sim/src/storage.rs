@@ -37,7 +37,7 @@ impl PageStoreDriver {
     }
 
     /// Runs the queued compression job before a loop iteration, sometimes a few loop iterations late.
-    pub fn turn(&mut self, core: &mut LogCore) {
+    pub fn iterate(&mut self, core: &mut LogCore) {
         core.compression().offload();
         if self.random.coin()
             && let Some(job) = core.compression().take_job()

@@ -113,6 +113,32 @@ impl SeedDerivedConfig {
         config
     }
 
+    /// The smallest budget, shared by many serve cores, with values that soon fill it.
+    pub fn with_small_budget() -> SeedDerivedConfig {
+        let request_bytes = 256 * KIB;
+        let bulk = LargeRequestMix {
+            value_bytes_min: 0,
+            key_bytes: 0,
+            long_key_stride: 1,
+            request_bytes,
+            sweeps: 0,
+            mass_deletions: 0,
+            bytes_max: 32 * MIB,
+        };
+        SeedDerivedConfig {
+            budget: MemoryBudget::shares(MEMORY_BUDGET_MIN / 8, request_bytes as usize, None),
+            profile: WorkloadProfile {
+                value_bytes_max: 100 * KIB,
+                bulk: Some(bulk),
+                ..WorkloadProfile::scripted(0)
+            },
+            quota_bytes: None,
+            disk_bytes: None,
+            catchup_entries: 5000,
+            serve_cores: 64,
+        }
+    }
+
     pub(super) fn memory_checker(&self) -> MemoryBudgetChecker {
         let request_bytes = self.profile.bulk.map_or(REQUEST_BYTES, |bulk| bulk.request_bytes);
         MemoryBudgetChecker::new(self.budget, request_bytes as usize)

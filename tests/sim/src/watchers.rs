@@ -265,7 +265,7 @@ impl SimulatedWatchers {
     }
 
     /// Simulates one loop iteration of watch delivery, and of the clients that read the watches.
-    pub fn turn(
+    pub fn iterate(
         &mut self,
         core: &LogCore,
         disk: &FaultyDisk,
@@ -451,6 +451,23 @@ impl SimulatedWatchers {
             }
         }
         Ok(())
+    }
+
+    /// Lets a client wait for the newest revision on two watches that get no events, of which one asks for progress.
+    pub fn probe_idle_watches(
+        &mut self,
+        core: &LogCore,
+        disk: &FaultyDisk,
+        model: &ReferenceKvStore,
+        now: Duration,
+    ) -> Result<(), String> {
+        let view = published(core);
+        for progress_notify in [true, false] {
+            self.create_watch(0, ClientWatch::idle(progress_notify, view.revision - 1), &view, now);
+        }
+        self.run_until_idle(core, disk, model, now)?;
+        self.probe(0, view.revision, now);
+        self.drain(core, disk, model, now)
     }
 
     /// Runs until no response is pending.

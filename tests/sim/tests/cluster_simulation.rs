@@ -1,748 +1,550 @@
 //! Simulates clusters with faulty disks, clocks and networks, and checks them against a naive model and for
 //! linearizability. Each seed is one exactly reproducible run.
 //!
-//! By default this runs as many seeds as fit into a short time. `RINGD_CLUSTER_SEEDS` selects a number of seeds or a
-//! range `from..to`, `RINGD_CLUSTER_SEED` selects one, and `RINGD_CLUSTER_ALL` continues after a failure.
+//! `RINGD_CLUSTER_SEEDS` selects a number of seeds or a range `from..to`, `RINGD_CLUSTER_SEED` selects one, and
+//! `RINGD_CLUSTER_ALL` continues after a failure.
 
-use ringd::injected_bug::ServerBug;
-use ringd_sim::cluster::{
-    ClusterRunStats, InjectedClusterBug, SimulationFailure, run, run_failovers, run_swarm, run_with_autopilot,
-    run_with_corruption, run_with_deltas, run_with_everything, run_with_fences, run_with_native_snapshots,
-    run_with_quotas, run_with_rewrites, run_with_small_index,
-};
-use ringd_sim::driver::{self, DefaultSeeds, SimulationSuite};
-use std::time::Duration;
+use ringd_sim::cluster::Feature::{self, *};
+use ringd_sim::cluster::{ClusterRunStats, FAULTS, InjectedClusterBug, Step, run, run_script};
+use ringd_sim::counters;
+use ringd_sim::driver::{PassedSeedReports, SimulationSuite};
 
 const SUITE: SimulationSuite = SimulationSuite {
     env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation -- --exact cluster_invariants_hold",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(15),
-        seeds_min: 81,
-        seeds_max: 300,
-        // These seeds cover rare cases: an aborted snapshot transfer, and a request rejected on a full disk.
-        first: &[137, 709],
-    },
+    program: "cluster_simulation",
 };
-const EVERYTHING: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_everything",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(15),
-        seeds_min: 60,
-        seeds_max: 60,
-        first: &[],
-    },
-};
-const SWARM: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation in_any_configuration",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(10),
-        seeds_min: 12,
-        seeds_max: 100,
-        // In these seeds, entries are read back from the WAL.
-        first: &[13, 20],
-    },
-};
-const SMALL_INDEX: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_a_full_index",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(5),
-        seeds_min: 3,
-        seeds_max: 100,
-        // With these seeds, a member kept its alarm after another member had disarmed its own.
-        first: &[4, 8, 12],
-    },
-};
-const AUTOPILOT: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation with_the_autopilot",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(4),
-        seeds_min: 8,
-        seeds_max: 100,
-        first: &[],
-    },
-};
-const NATIVE_SNAPSHOTS: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_native_snapshots",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(4),
-        seeds_min: 14,
-        seeds_max: 100,
-        first: &[],
-    },
-};
-const CORRUPTION: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_corruption",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(5),
-        seeds_min: 25,
-        seeds_max: 100,
-        // It restarts a member for a repair, which few seeds do.
-        first: &[40],
-    },
-};
-const REWRITES: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_rewrites",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(4),
-        seeds_min: 6,
-        seeds_max: 100,
-        first: &[],
-    },
-};
-const FAILOVERS: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hardly_notice",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(5),
-        seeds_min: 4,
-        seeds_max: 100,
-        first: &[],
-    },
-};
-const QUOTAS: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_quotas",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(4),
-        seeds_min: 8,
-        seeds_max: 100,
-        // In these seeds, a member that cannot enforce quotas catches up after their deletion.
-        first: &[11, 23],
-    },
-};
-const FENCES: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_fences",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(5),
-        seeds_min: 8,
-        seeds_max: 100,
-        first: &[],
-    },
-};
-const DELTAS: SimulationSuite = SimulationSuite {
-    env_prefix: "RINGD_CLUSTER",
-    test: "--test cluster_simulation hold_with_delta_entries",
-    default_seeds: DefaultSeeds {
-        time: Duration::from_secs(4),
-        seeds_min: 14,
-        seeds_max: 100,
-        // In these a leader expands entries for an older member.
-        first: &[19, 56],
-    },
-};
-/// Every injected bug must be detected within this many seeds. Each canary starts at a seed that has detected it. When
-/// a change shifts the runs and a canary becomes slow, `--show-output` prints its new seed.
-const CANARY_SEEDS: u64 = 60;
 
-fn run_caught(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    driver::run_caught(seed, |seed| run(seed, canary))
+/// Runs seeds with random faults, of which the given percentage has each feature.
+fn simulate(seeds: u64, percentages: &[(Feature, u64)]) -> PassedSeedReports<ClusterRunStats> {
+    SUITE.run(seeds, |seed| run(seed, percentages))
 }
 
 #[test]
 fn cluster_invariants_hold() {
-    SUITE.run(|seed| run(seed, InjectedClusterBug::None)).summarize(&[
-        ("entries", |report| report.entries),
-        ("writes acknowledged", |report| report.acknowledged),
-        ("requests dropped", |report| report.dropped),
-        ("writes that survived a change of term", |report| report.survived),
-        ("leaders reported gone", |report| report.leaders_gone),
-        ("requests timed out", |report| report.unknown),
-        ("linearizable reads", |report| report.reads),
-        ("serializable reads", |report| report.local_reads),
-        ("crashes", |report| report.crashes),
-        ("startups", |report| report.starts),
-        ("pauses", |report| report.pauses),
-        ("partitions", |report| report.partitions),
-        ("clock jumps", |report| report.jumps),
-        ("terms with a leader", |report| report.leaders),
-        ("transfers", |report| report.transfers),
-        ("members joined", |report| report.joined),
-        ("leases renewed", |report| report.renewed),
-        ("leases renewed without a log core", |report| report.renewed_locally),
-        ("leases expired", |report| report.expired),
-        ("watch messages", |report| report.watch_messages),
-        ("messages arrived", |report| report.messages),
-        ("messages lost", |report| report.lost),
-        ("checkpoints", |report| report.checkpoints),
-        ("snapshots", |report| report.snapshots),
-        ("snapshots aborted", |report| report.broken_snapshots),
-        ("snapshots duplicated", |report| report.repeated_snapshots),
-        ("snapshots already applied", |report| report.known_snapshots),
-        ("native snapshots", |report| report.native_snapshots),
-        ("snapshots installed", |report| report.installed),
-        ("snapshots installed without a restart", |report| {
-            report.installed_in_process
-        }),
-        ("entries read back from the WAL", |report| report.read_back),
-        ("members promoted", |report| report.promoted),
-        ("members removed", |report| report.removed),
-        ("interrupted startups", |report| report.interrupted_starts),
-        ("lifetimes ended by disk errors", |report| report.disk_errors),
-        ("full disks", |report| report.full_disks),
-        ("requests rejected for lack of space", |report| report.refused),
-    ]);
+    simulate(30, &[])
+        .covers(counters! {
+            entries acknowledged survived leaders_gone unknown reads local_reads crashes starts pauses
+            partitions leaders renewed expired watch_messages messages lost checkpoints interrupted_starts
+        })
+        .covers_in_long_runs(counters! {
+            jumps transfers joined promoted removed snapshots broken_snapshots repeated_snapshots known_snapshots
+            native_snapshots installed installed_in_process read_back disk_errors full_disks refused dropped
+            renewed_locally
+        });
 }
 
 #[test]
 fn cluster_invariants_hold_with_everything() {
-    EVERYTHING
-        .run(|seed| run_with_everything(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("writes cancelled", |report| report.cancelled),
-            ("delta entries with a base", |report| report.delta_entries),
-            ("writes refused by a quota", |report| report.quota_refusals),
-            ("writes refused by a fence", |report| report.fence_refusals),
-            ("native snapshots", |report| report.native_snapshots),
-            ("corruptions", |report| report.corruptions),
-            ("page files repaired from a peer", |report| report.repairs_from_peers),
-            ("members joined", |report| report.joined),
-            ("learners promoted automatically", |report| report.automatic_promotions),
-            ("exports", |report| report.exports),
-            ("exports refused", |report| report.refused_exports),
-            ("exports during an installation", |report| report.exports_in_installs),
-            ("backups", |report| report.backups),
-            ("backups refused", |report| report.refused_backups),
-            ("elections on slow disks", |report| report.slow_elections),
-            ("slow leaders that stayed", |report| report.slow_leaders),
-            ("diverged members repaired", |report| report.divergences),
-        ]);
-}
-
-/// As `assert_detected_as`, in simulations with every feature.
-fn assert_detected_with_everything(canary: InjectedClusterBug, from: u64, expected: &str) {
-    let run = |seed| run_with_everything(seed, canary);
-    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, &[expected], run);
-}
-
-#[test]
-fn export_that_drops_acknowledged_entries_is_detected() {
-    let canary = InjectedClusterBug::Server(ServerBug::ExportDropsLog);
-    assert_detected_with_everything(canary, 1, "drops acknowledged entries");
-}
-
-#[test]
-fn backup_from_a_member_without_its_log_is_detected() {
-    assert_detected_with_everything(InjectedClusterBug::BackupInAnyState, 1, "is stale");
-}
-
-#[test]
-fn proposal_of_a_cancelled_write_is_detected() {
-    let canary = InjectedClusterBug::Server(ServerBug::IgnoresWithdrawals);
-    assert_detected_with_everything(canary, 1, "after it was cancelled");
-}
-
-#[test]
-fn election_that_slow_syncs_prevent_is_detected() {
-    let canary = InjectedClusterBug::Server(ServerBug::SlowVotes);
-    assert_detected_with_everything(canary, 9, "until writes resume with the sync times");
-}
-
-#[test]
-fn needless_handover_of_a_slow_leader_is_detected() {
-    let canary = InjectedClusterBug::Server(ServerBug::HandsOverEarly);
-    assert_detected_with_everything(canary, 1, "a working leader was replaced");
-}
-
-#[test]
-fn diverged_member_that_is_not_repaired_is_detected() {
-    let canary = InjectedClusterBug::UnreportedDifference;
-    assert_detected_with_everything(canary, 1, "until the diverged member is repaired");
+    let percentages = [
+        (Deltas, 60),
+        (DeltaFlags, 20),
+        (Quotas, 30),
+        (Fences, 25),
+        (NativeSnapshots, 75),
+        (ShortLogs, 30),
+        (Corruption, 60),
+        (Rewrites, 20),
+        (Autopilot, 20),
+        (SlowDisks, 60),
+        (CancelledCalls, 60),
+        (Divergence, 50),
+        (Copies, 100),
+    ];
+    simulate(30, &percentages)
+        .covers(
+            counters! { acknowledged cancelled exports backups refused_backups refused_exports exports_in_installs },
+        )
+        .covers_in_long_runs(counters! {
+            delta_entries quota_refusals fence_refusals native_snapshots corruptions repairs_from_peers joined
+            automatic_promotions slow_elections slow_leaders divergences
+        });
 }
 
 #[test]
 fn cluster_invariants_hold_in_any_configuration() {
-    SWARM.run(run_swarm).summarize(&[
-        ("writes acknowledged", |report| report.acknowledged),
-        ("crashes", |report| report.crashes),
-        ("checkpoints", |report| report.checkpoints),
-        ("entries read back from the WAL", |report| report.read_back),
-    ]);
+    simulate(10, &[(Swarm, 100)])
+        .covers(counters! { acknowledged crashes checkpoints })
+        .covers_in_long_runs(counters! { read_back });
 }
 
 #[test]
 fn cluster_invariants_hold_with_a_full_index() {
-    SMALL_INDEX
-        .run(|seed| run_with_small_index(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("requests rejected for lack of space", |report| report.refused),
-            ("alarms raised", |report| report.alarms_raised),
-            ("alarms disarmed by their member", |report| report.alarms_disarmed),
-        ]);
+    simulate(6, &[(SmallIndex, 100)]).covers(counters! { acknowledged refused alarms_raised alarms_disarmed });
 }
 
 #[test]
 fn cluster_invariants_hold_with_the_autopilot() {
-    AUTOPILOT
-        .run(|seed| run_with_autopilot(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("crashes", |report| report.crashes),
-            ("pauses", |report| report.pauses),
-            ("partitions", |report| report.partitions),
-            ("learners promoted automatically", |report| report.automatic_promotions),
-            ("voters removed automatically", |report| report.automatic_removals),
-            ("standbys promoted", |report| report.standby_promotions),
-            ("replacements finished by a later leader", |report| {
-                report.inherited_replacements
-            }),
-            ("automatic transfers", |report| report.automatic_transfers),
-            ("linearizable reads on replicas", |report| report.replica_reads),
-            ("refused promotions of replicas", |report| {
-                report.replica_promotions_refused
-            }),
-        ]);
+    simulate(10, &[(Autopilot, 100)])
+        .covers(counters! { acknowledged crashes partitions automatic_removals standby_promotions automatic_transfers })
+        .covers_in_long_runs(counters! {
+            pauses automatic_promotions inherited_replacements replica_reads replica_promotions_refused
+        });
 }
 
 #[test]
 fn cluster_invariants_hold_with_quotas() {
-    QUOTAS
-        .run(|seed| run_with_quotas(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("writes refused by a quota", |report| report.quota_refusals),
-            ("crashes", |report| report.crashes),
-            ("members joined", |report| report.joined),
-            ("snapshots installed", |report| report.installed),
-            ("checks of an older member after quotas", |report| {
-                report.checks_after_quotas
-            }),
-        ]);
+    simulate(8, &[(Quotas, 100), (OlderFourth, 50), (Membership, 75)])
+        .covers(counters! { acknowledged quota_refusals crashes })
+        .covers_in_long_runs(counters! { joined installed checks_after_quotas });
 }
 
 #[test]
 fn cluster_invariants_hold_with_fences() {
-    FENCES
-        .run(|seed| run_with_fences(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("writes refused by a fence", |report| report.fence_refusals),
-            ("crashes", |report| report.crashes),
-            ("leases expired", |report| report.expired),
-            ("snapshots installed", |report| report.installed),
-        ]);
-}
-
-#[test]
-fn member_that_ignores_a_fence_is_detected() {
-    let run = |seed| run_with_fences(seed, InjectedClusterBug::Server(ServerBug::IgnoresFences));
-    driver::assert_detected("IgnoresFences", 0..CANARY_SEEDS, &["passed the fence"], run);
+    simulate(8, &[(Fences, 100), (OlderFounder, 0), (OlderFourth, 0)])
+        .covers(counters! { acknowledged fence_refusals crashes expired })
+        .covers_in_long_runs(counters! { installed });
 }
 
 #[test]
 fn cluster_invariants_hold_with_native_snapshots() {
-    NATIVE_SNAPSHOTS
-        .run(|seed| run_with_native_snapshots(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("snapshots", |report| report.snapshots),
-            ("native snapshots", |report| report.native_snapshots),
-            ("native snapshots from followers", |report| {
-                report.snapshots_from_followers
-            }),
-            ("native snapshots resumed", |report| report.resumed_snapshots),
-            ("partial snapshots found on disk", |report| {
-                report.partial_snapshots_found
-            }),
-            ("snapshots installed", |report| report.installed),
-        ]);
+    simulate(12, &[(NativeSnapshots, 100), (ShortLogs, 100)])
+        .covers(counters! { snapshots native_snapshots installed })
+        .covers_in_long_runs(counters! { snapshots_from_followers resumed_snapshots partial_snapshots_found });
 }
 
 #[test]
 fn cluster_invariants_hold_with_delta_entries() {
-    DELTAS
-        .run(|seed| run_with_deltas(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("delta entries with a base", |report| report.delta_entries),
-            ("delta entries whose compare failed", |report| report.failed_deltas),
-            ("delta entries expanded by a leader", |report| report.expanded_deltas),
-            ("messages dropped for delta entries", |report| report.dropped_deltas),
-            ("crashes", |report| report.crashes),
-            ("members joined", |report| report.joined),
-            ("snapshots installed", |report| report.installed),
-        ]);
-}
-
-/// As `assert_detected_as`, in simulations with delta entries.
-fn assert_detected_with_deltas(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
-    let run = |seed| run_with_deltas(seed, canary);
-    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, expected, run);
-}
-
-#[test]
-fn delta_against_another_base_is_detected() {
-    assert_detected_with_deltas(InjectedClusterBug::OtherDeltaBase, 13, &["differs from that of"]);
-}
-
-#[test]
-fn sending_a_delta_entry_to_an_older_member_is_detected() {
-    assert_detected_with_deltas(InjectedClusterBug::DeltasToAnyMember, 56, &["cannot read"]);
-}
-
-#[test]
-fn older_member_that_gets_no_substitute_for_a_delta_entry_is_detected() {
-    assert_detected_with_deltas(InjectedClusterBug::NoDeltaSubstitutes, 62, &["timed out"]);
-}
-
-#[test]
-fn sending_quotas_to_an_older_member_is_detected() {
-    let run = |seed| run_with_quotas(seed, InjectedClusterBug::Server(ServerBug::OpensFeatureGate));
-    driver::assert_detected("OpensFeatureGate", 9..9 + CANARY_SEEDS, &["cannot enforce"], run);
+    simulate(
+        6,
+        &[(Deltas, 100), (DeltaFlags, 33), (OlderFounder, 0), (OlderFourth, 33)],
+    )
+    .covers(counters! { acknowledged delta_entries failed_deltas crashes })
+    .covers_in_long_runs(counters! { expanded_deltas dropped_deltas joined installed });
 }
 
 #[test]
 fn cluster_invariants_hold_with_corruption() {
-    CORRUPTION
-        .run(|seed| run_with_corruption(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("crashes", |report| report.crashes),
-            ("partitions", |report| report.partitions),
-            ("corruptions", |report| report.corruptions),
-            ("findings of the scrubber", |report| report.scrubber_findings),
-            ("page files repaired from a peer", |report| report.repairs_from_peers),
-            ("startups without a page file", |report| report.starts_without_state),
-            ("WALs replaced", |report| report.replaced_wals),
-            ("restarts for a repair", |report| report.repairs_by_restart),
-        ]);
-}
-
-fn assert_repair_bug_is_detected(bug: InjectedClusterBug, first_seed: u64, expected: &[&str]) {
-    let seeds = first_seed..first_seed + CANARY_SEEDS;
-    driver::assert_detected(&format!("{bug:?}"), seeds, expected, |seed| {
-        run_with_corruption(seed, bug)
-    });
-}
-
-#[test]
-fn vote_with_a_lost_log_is_detected() {
-    let expected = ["a different one", "both lead", "no member applied"];
-    assert_repair_bug_is_detected(InjectedClusterBug::Server(ServerBug::VotesWithLostLog), 0, &expected);
-}
-
-#[test]
-fn following_the_old_leader_with_a_lost_log_is_detected() {
-    let expected = ["has lost entries", "until all members are repaired"];
-    assert_repair_bug_is_detected(InjectedClusterBug::Server(ServerBug::FollowsOldLeader), 34, &expected);
-}
-
-#[test]
-fn repair_that_drops_the_log_is_detected() {
-    assert_repair_bug_is_detected(InjectedClusterBug::RepairDropsLog, 10, &["has lost entries"]);
-}
-
-#[test]
-fn forgotten_term_is_detected() {
-    assert_repair_bug_is_detected(
-        InjectedClusterBug::ForgottenTerm,
-        4,
-        &["has lost entries", "a different one", "both lead"],
-    );
-}
-
-#[test]
-fn repair_from_an_older_snapshot_is_detected() {
-    assert_repair_bug_is_detected(
-        InjectedClusterBug::Server(ServerBug::TakesOlderSnapshot),
-        57,
-        &["went back"],
-    );
+    simulate(12, &[(Corruption, 100), (NativeSnapshots, 75), (Membership, 0)])
+        .covers(counters! { acknowledged crashes partitions corruptions })
+        .covers_in_long_runs(counters! {
+            scrubber_findings repairs_from_peers starts_without_state replaced_wals repairs_by_restart
+        });
 }
 
 #[test]
 fn cluster_invariants_hold_with_rewrites() {
-    REWRITES
-        .run(|seed| run_with_rewrites(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("scrubs of files being written", |report| report.concurrent_scrubs),
-            ("segments retired", |report| report.retired_segments),
-            ("segments recycled", |report| report.recycled_segments),
-            ("crashes in rewrites", |report| report.crashes_in_rewrites),
-        ]);
-}
-
-fn assert_detected_with_rewrites(bug: InjectedClusterBug, expected: &str) {
-    let run = |seed| run_with_rewrites(seed, bug);
-    driver::assert_detected(&format!("{bug:?}"), 0..CANARY_SEEDS, &[expected], run);
-}
-
-#[test]
-fn scrubber_that_confirms_against_old_targets_is_detected() {
-    assert_detected_with_rewrites(InjectedClusterBug::StaleScrubTargets, "reports intact files");
-}
-
-#[test]
-fn segment_retired_before_its_checkpoint_is_detected() {
-    assert_detected_with_rewrites(
-        InjectedClusterBug::Server(ServerBug::RetiresEarly),
-        "a segment is missing",
-    );
-}
-
-#[test]
-fn segment_recycled_before_its_checkpoint_is_detected() {
-    assert_detected_with_rewrites(
-        InjectedClusterBug::Server(ServerBug::RecyclesEarly),
-        "older than the WAL",
-    );
+    simulate(6, &[(Rewrites, 100), (Membership, 0)])
+        .covers(counters! { acknowledged concurrent_scrubs retired_segments recycled_segments crashes_in_rewrites });
 }
 
 #[test]
 fn clients_hardly_notice_a_single_fault() {
-    FAILOVERS
-        .run(|seed| run_failovers(seed, InjectedClusterBug::None))
-        .summarize(&[
-            ("writes acknowledged", |report| report.acknowledged),
-            ("writes that survived a change of term", |report| report.survived),
-            ("linearizable reads", |report| report.reads),
-        ]);
-}
-
-/// Guards against a past bug: requests that a deposed leader had appended beyond the end of its successor's log stayed
-/// pending until the next write.
-#[test]
-fn regression_seeds_pass() {
-    for seed in [12472] {
-        if let Err(failure) = run_caught(seed, InjectedClusterBug::None) {
-            panic!("seed {seed} failed: {}", failure.reason);
-        }
-    }
-}
-
-/// Long keys fill the index's share of the memory budget, and members raise NOSPACE.
-#[test]
-fn swarm_seeds_with_long_keys_raise_nospace_and_pass() {
-    let mut alarms = 0;
-    for seed in [880016, 880026, 880029, 880033] {
-        let report = driver::run_caught(seed, run_swarm);
-        let report = report.unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.reason));
-        alarms += report.alarms_raised;
-    }
-    assert!(alarms > 0, "these seeds no longer raise NOSPACE");
-}
-
-/// A sole voter's startup applies an entry that no member had applied, and keeps it only in the WAL.
-#[test]
-fn entry_that_startup_releases_from_memory_is_checked() {
-    if let Err(failure) = driver::run_caught(910373, run_swarm) {
-        panic!("seed {} failed: {}", failure.seed, failure.reason);
-    }
+    let run = |seed: u64| {
+        let mut steps = FAULTS.map(Step::Failover);
+        steps.rotate_left(seed as usize % FAULTS.len());
+        let features = Vec::from_iter(seed.is_multiple_of(3).then_some(FiveMembers));
+        run_script(seed, InjectedClusterBug::None, &features, &steps)
+    };
+    SUITE.run(3, run).covers(counters! { acknowledged survived reads });
 }
 
 #[test]
 fn seed_is_deterministic() {
-    for seed in [3, 8] {
-        let first = run_caught(seed, InjectedClusterBug::None)
-            .unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.reason));
-        let again = run_caught(seed, InjectedClusterBug::None).expect("it succeeded before");
-        assert_eq!(again, first, "seed {seed}");
+    SUITE.run(2, |seed| {
+        run(seed, &[]).inspect(|first| assert_eq!(run(seed, &[]).ok(), Some(*first)))
+    });
+}
+
+/// Canaries, rare events and regressions. Each line of a script is one phase.
+#[rustfmt::skip]
+mod scripts {
+    use super::*;
+    use ringd::config::membership::LearnerRole::{ReadOnly, Standby};
+    use ringd::injected_bug::ServerBug::*;
+    use ringd_sim::cluster::Fault;
+    use ringd_sim::cluster::InjectedClusterBug::{self as Bug, Server};
+    use ringd_sim::cluster::Step::*;
+    use ringd_sim::load::SHORT_LEASES;
+    use ringd_sim::model::Op;
+
+    fn assert_passes(features: &[Feature], steps: &[Step]) {
+        SUITE.assert_passes(|seed| run_script(seed, Bug::None, features, steps));
     }
-}
 
-/// Runs seeds until the injected bug causes a failure whose reason contains any of `expected`. `from` is a seed that
-/// detected it before.
-fn assert_detected_as(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
-    let seeds = from..from + CANARY_SEEDS;
-    driver::assert_detected(&format!("{canary:?}"), seeds, expected, |seed| run(seed, canary));
-}
+    fn assert_detected(bug: Bug, expected: &str, features: &[Feature], steps: &[Step]) {
+        SUITE.assert_detects(bug, expected, |seed, bug| run_script(seed, bug, features, steps));
+    }
 
-#[test]
-fn sending_before_persisting_is_detected() {
-    assert_detected_as(
-        InjectedClusterBug::Server(ServerBug::SendsBeforePersist),
-        1,
-        &["not linearizable", "both lead", "was applied"],
-    );
-}
+    #[test]
+    fn sending_before_persisting_is_detected() {
+        assert_detected(Server(SendsBeforePersist), "a different one", &[], &[
+            StallDisk(2, 2_000), StallDisk(3, 2_000), Load(1), Run(500),
+            Crash(1), Crash(2), Crash(3),
+            Start(2), Start(3), Write(2, 5),
+        ]);
+    }
 
-#[test]
-fn appending_a_proposal_of_another_term_is_detected() {
-    let canary = InjectedClusterBug::Server(ServerBug::IgnoresTerm);
-    assert_detected_as(canary, 1, &["applied twice"]);
-}
+    #[test]
+    fn appending_a_proposal_of_another_term_is_detected() {
+        assert_detected(Server(IgnoresTerm), "applied twice", &[], &[Delay(2, 1, 500), Put(2, 1), Run(10), Lead(3)]);
+    }
 
-#[test]
-fn appending_a_repeated_proposal_is_detected() {
-    let canary = InjectedClusterBug::Server(ServerBug::IgnoresSequence);
-    assert_detected_as(canary, 1, &["applied twice"]);
-}
+    #[test]
+    fn appending_a_repeated_proposal_is_detected() {
+        assert_detected(Server(IgnoresSequence), "applied twice", &[], &[DuplicateMessages, Write(2, 5)]);
+    }
 
-#[test]
-fn election_on_one_members_word_is_detected() {
-    let run = |seed| run_failovers(seed, InjectedClusterBug::Server(ServerBug::SkipsPreVote));
-    // The first fault of this seed is the false report.
-    driver::assert_detected("SkipsPreVote", 6..6 + CANARY_SEEDS, &["caused an election"], run);
-}
+    #[test]
+    fn proposal_of_a_cancelled_write_is_detected() {
+        assert_detected(Server(IgnoresWithdrawals), "after it was cancelled", &[CancelledCalls], &[
+            Crash(1), CancelledPut(2), Until(|stats| stats.cancelled > 0), Write(3, 5),
+        ]);
+    }
 
-#[test]
-fn counting_receipts_toward_a_quorum_is_detected() {
-    let run = |seed| run_failovers(seed, InjectedClusterBug::Server(ServerBug::CountsReceipts));
-    driver::assert_detected("CountsReceipts", 5..5 + CANARY_SEEDS, &["not durable on a quorum"], run);
-}
+    #[test]
+    fn election_on_one_members_word_is_detected() {
+        assert_detected(Server(SkipsPreVote), "caused an election", &[], &[Failover(Fault::FalseReports)]);
+    }
 
-#[test]
-fn lying_syncs_are_detected() {
-    assert_detected_as(InjectedClusterBug::SyncsLie, 1, &[""]);
-}
+    #[test]
+    fn counting_receipts_toward_a_quorum_is_detected() {
+        assert_detected(Server(CountsReceipts), "not durable on a quorum", &[], &[Failover(Fault::QuorumDisksStalled)]);
+    }
 
-#[test]
-fn stale_read_is_detected() {
-    assert_detected_as(InjectedClusterBug::StaleRead, 1, &["not linearizable"]);
-}
+    #[test]
+    fn election_that_slow_syncs_prevent_is_detected() {
+        let steps = [SlowSyncs(1_500), Crash(1), ExpectProgress];
+        assert_detected(Server(SlowVotes), "a leader is elected with the sync times", &[], &steps);
+    }
 
-#[test]
-fn serving_before_catching_up_is_detected() {
-    assert_detected_as(InjectedClusterBug::EarlyReadiness, 1, &["before it has caught up"]);
-}
+    #[test]
+    fn needless_handover_of_a_slow_leader_is_detected() {
+        let steps = [Write(1, 5), ExpectLeaderStays(600)];
+        assert_detected(Server(HandsOverEarly), "a working leader was replaced", &[], &steps);
+    }
 
-#[test]
-fn dropped_event_is_detected() {
-    assert_detected_as(InjectedClusterBug::DroppedEvent, 1, &["watch client"]);
-}
+    #[test]
+    fn lying_syncs_are_detected() {
+        let round = [Write(1, 20), Crash(1), Crash(2), Crash(3), Start(1), Start(2), Start(3)];
+        assert_detected(Bug::SyncsLie, "", &[], &vec![round; 4].concat());
+    }
 
-#[test]
-fn response_before_commit_is_detected() {
-    assert_detected_as(InjectedClusterBug::AnswerBeforeCommit, 1, &["not linearizable"]);
-}
+    #[test]
+    fn stale_read_is_detected() {
+        assert_detected(Bug::StaleRead, "not linearizable", &[], &[Cut(1, 3), Write(1, 20), StopLoad, Read(3)]);
+    }
 
-#[test]
-fn expiry_without_confirmed_leadership_is_detected() {
-    assert_detected_as(
-        InjectedClusterBug::UnconfirmedExpiry,
-        26,
-        &["a member revoked lease", "was renewed but expired"],
-    );
-}
+    #[test]
+    fn serving_before_catching_up_is_detected() {
+        assert_detected(Bug::EarlyReadiness, "before it has caught up", &[], &[Crash(3), Write(1, 20), Start(3)]);
+    }
 
-#[test]
-fn corrupted_snapshot_value_is_detected() {
-    assert_detected_as(InjectedClusterBug::AlteredSnapshot, 4, &["HashKV", "not linearizable"]);
-}
+    #[test]
+    fn dropped_event_is_detected() {
+        assert_detected(Bug::DroppedEvent, "watch client", &[], &[Write(1, 100)]);
+    }
 
-/// As `assert_detected_as`, in simulations with many native snapshots.
-fn assert_detected_with_native_snapshots(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
-    let run = |seed| run_with_native_snapshots(seed, canary);
-    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, expected, run);
-}
+    #[test]
+    fn response_before_commit_is_detected() {
+        assert_detected(Bug::AnswerBeforeCommit, "not linearizable", &[], &[Put(1, 1), Crash(1), Write(2, 5)]);
+    }
 
-#[test]
-fn unverified_pages_of_a_native_snapshot_are_detected() {
-    assert_detected_with_native_snapshots(InjectedClusterBug::UnverifiedPages, 1, &["is corrupt"]);
-}
+    #[test]
+    fn expiry_without_confirmed_leadership_is_detected() {
+        assert_detected(Bug::UnconfirmedExpiry, "a member revoked lease", &[], &[
+            Request(1, Op::Grant { id: SHORT_LEASES.start, ttl_s: 5 }), Quiesce,
+            Lead(2), Run(3_000), Renew, Run(4_000),
+        ]);
+    }
 
-#[test]
-fn unsynced_native_snapshot_is_detected() {
-    assert_detected_with_native_snapshots(InjectedClusterBug::UnsyncedSnapshot, 1, &["db.ringd"]);
-}
+    #[test]
+    fn sole_voter_renews_leases_without_its_log_core() {
+        assert_passes(&[SoleFounder], &[Load(1), Until(|stats| stats.renewed_locally > 0)]);
+    }
 
-#[test]
-fn sources_identity_in_a_native_snapshot_is_detected() {
-    assert_detected_with_native_snapshots(InjectedClusterBug::SourcesIdentity, 1, &["the WAL belongs to"]);
-}
+    /// The deposed leader's requests lie beyond the end of its successor's log, and no later write resolves them.
+    #[test]
+    fn requests_of_a_deposed_leader_do_not_stay_pending() {
+        assert_passes(&[OlderFounder], &[Isolate(1), Put(1, 1), Put(1, 1), Put(1, 1), Run(3_000), Heal, Quiesce]);
+    }
 
-#[test]
-fn native_snapshot_older_than_its_offer_is_detected() {
-    assert_detected_with_native_snapshots(InjectedClusterBug::StaleSnapshotSource, 79, &["retained log"]);
-}
+    #[test]
+    fn entry_that_startup_releases_from_memory_is_checked() {
+        assert_passes(&[SoleFounder, ShortLogs], &[
+            vec![Put(1, 3_000); 20],
+            vec![CrashAfterWrite(1), Start(1), Until(|stats| stats.entries_only_in_wal > 0)],
+        ].concat());
+    }
 
-#[test]
-fn alarm_before_the_index_is_full_is_detected() {
-    let run = |seed| run_with_small_index(seed, InjectedClusterBug::EarlyAlarm);
-    driver::assert_detected("EarlyAlarm", 1..1 + CANARY_SEEDS, &["raised NOSPACE although"], run);
-}
+    #[test]
+    fn members_join_and_leave_despite_a_disk_error_and_a_clock_jump() {
+        assert_passes(&[], &[
+            Write(1, 5), BreakDisk(1), Until(|stats| stats.disk_errors > 0), Settle,
+            JumpClock(2, 3_000), Run(1_000), Add(4), StopLoad, Settle,
+            Promote(4), Until(|stats| stats.promoted > 0), Settle, Lead(4), Settle,
+            Remove(2), Until(|stats| stats.removed > 0),
+        ]);
+    }
 
-#[test]
-fn disarming_with_a_full_index_is_detected() {
-    let run = |seed| run_with_small_index(seed, InjectedClusterBug::EarlyDisarm);
-    driver::assert_detected("EarlyDisarm", 1..1 + CANARY_SEEDS, &["disarmed NOSPACE although"], run);
-}
+    #[test]
+    fn member_with_a_full_disk_rejects_writes() {
+        assert_passes(&[ShortLogs, Deltas], &[FillDisk(1), Load(1), Until(|stats| stats.refused > 0)]);
+    }
 
-/// As `assert_detected_as`, in simulations with automatic membership changes.
-fn assert_detected_with_autopilot(canary: InjectedClusterBug, from: u64, expected: &[&str]) {
-    let run = |seed| run_with_autopilot(seed, canary);
-    driver::assert_detected(&format!("{canary:?}"), from..from + CANARY_SEEDS, expected, run);
-}
+    #[test]
+    fn member_catches_up_from_the_leaders_wal_after_a_slow_snapshot() {
+        assert_passes(&[ShortLogs], &[
+            Crash(3), Write(1, 100), Start(3), Until(|stats| stats.snapshots > 0),
+            Isolate(3), Write(1, 50), Heal, Until(|stats| stats.read_back > 0),
+        ]);
+    }
 
-#[test]
-fn promotion_of_a_lagging_learner_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresLag),
-        73,
-        &["the learner lags", "PromoteStandby"],
-    );
-}
+    /// With short logs, member 3 needs a snapshot.
+    const SNAPSHOT: &[Step] = &[Crash(3), Write(1, 100), Start(3), Until(|stats| stats.installed > 0)];
 
-#[test]
-fn automatic_change_without_a_quorum_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresQuorum),
-        3,
-        &["there is no quorum"],
-    );
-}
+    #[test]
+    fn corrupted_snapshot_value_is_detected() {
+        assert_detected(Bug::AlteredSnapshot, "HashKV", &[ShortLogs], SNAPSHOT);
+    }
 
-#[test]
-fn promotion_of_a_learner_with_a_role_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresRole),
-        1,
-        &["the learner has a role"],
-    );
-}
+    #[test]
+    fn snapshot_is_installed_once_although_aborted_and_duplicated() {
+        assert_passes(&[ShortLogs], &[
+            Crash(3), Write(1, 100), Start(3), Until(|stats| stats.snapshots > 0),
+            LoseMessages, Until(|stats| stats.broken_snapshots > 0),
+            Heal, Until(|stats| stats.installed_in_process > 0 && stats.known_snapshots > 0),
+        ]);
+    }
 
-#[test]
-fn replacement_before_the_delay_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresDelay),
-        1,
-        &["within the standby's delay"],
-    );
-}
+    #[test]
+    fn native_snapshot_resumes_after_a_broken_connection_and_a_crash() {
+        assert_passes(&[ShortLogs, NativeSnapshots], &[
+            Crash(3), Write(1, 100), Start(3), Until(|stats| stats.snapshots > 0),
+            LoseMessages, Until(|stats| stats.resumed_snapshots > 0),
+            Heal, Kill(3), Start(3), Until(|stats| stats.partial_snapshots_found > 0 && stats.installed > 0),
+        ]);
+    }
 
-#[test]
-fn promotion_before_removal_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresOrder),
-        1,
-        &["lowers the fault tolerance"],
-    );
-}
+    #[test]
+    fn unverified_pages_of_a_native_snapshot_are_detected() {
+        assert_detected(Bug::UnverifiedPages, "is corrupt", &[ShortLogs, NativeSnapshots], SNAPSHOT);
+    }
 
-#[test]
-fn action_before_the_stable_time_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresStability),
-        2,
-        &["for the stable time"],
-    );
-}
+    #[test]
+    fn unsynced_native_snapshot_is_detected() {
+        // A power cut may keep all unsynced writes, so there are many.
+        let steps = vec![[Crash(3), Write(1, 40), Start(3), Settle]; 10].concat();
+        assert_detected(Bug::UnsyncedSnapshot, "db.ringd", &[ShortLogs, NativeSnapshots], &steps);
+    }
 
-#[test]
-fn choice_of_a_member_with_an_alarm_is_detected() {
-    assert_detected_with_autopilot(
-        InjectedClusterBug::Server(ServerBug::IgnoresFitness),
-        1,
-        &["an alarm names the member"],
-    );
-}
+    #[test]
+    fn sources_identity_in_a_native_snapshot_is_detected() {
+        assert_detected(Bug::SourcesIdentity, "the WAL belongs to", &[ShortLogs, NativeSnapshots], SNAPSHOT);
+    }
 
-#[test]
-fn stale_read_on_a_replica_is_detected() {
-    assert_detected_with_autopilot(InjectedClusterBug::StaleReplicaRead, 1, &["not linearizable"]);
-}
+    #[test]
+    fn native_snapshot_older_than_its_offer_is_detected() {
+        assert_detected(Bug::StaleSnapshotSource, "retained log", &[ShortLogs, NativeSnapshots], &[
+            Crash(3), Write(1, 100), StopLoad, Run(100),
+            Checkpoint(2), Put(1, 1), Run(10), Checkpoint(1),
+            Start(3), Until(|stats| stats.snapshots_from_followers > 0),
+        ]);
+    }
 
-#[test]
-fn member_added_as_a_voter_is_detected() {
-    assert_detected_with_autopilot(InjectedClusterBug::VoterFirst, 1, &["added as a voter"]);
+    /// Member 3 acknowledges entries while it fetches the snapshot that repairs it. Its source's checkpoint is old.
+    const REPAIR: &[Step] = &[
+        Write(1, 10), Checkpoint(2), Write(1, 20),
+        Latency(100), CorruptPage(3), Until(|stats| stats.repairs_from_peers > 0),
+    ];
+
+    #[test]
+    fn repair_that_drops_the_log_is_detected() {
+        assert_detected(Bug::RepairDropsLog, "has lost entries", &[Corruption, NativeSnapshots], REPAIR);
+    }
+
+    #[test]
+    fn repair_from_an_older_snapshot_is_detected() {
+        assert_detected(Server(TakesOlderSnapshot), "went back", &[Corruption, NativeSnapshots], REPAIR);
+    }
+
+    #[test]
+    fn export_that_drops_acknowledged_entries_is_detected() {
+        let features = [Corruption, NativeSnapshots, Copies];
+        assert_detected(Server(ExportDropsLog), "drops acknowledged entries", &features, REPAIR);
+    }
+
+    #[test]
+    fn member_restarts_for_a_repair_without_native_snapshots() {
+        assert_passes(&[Corruption], &[Write(1, 20), CorruptPage(3), Until(|stats| stats.repairs_by_restart > 0)]);
+    }
+
+    #[test]
+    fn member_starts_without_its_page_file_and_is_repaired() {
+        assert_passes(&[Corruption, NativeSnapshots, ShortLogs, SmallSegments], &[
+            Write(1, 200), Crash(3), CorruptMetaPages(3),
+            Start(3), Until(|stats| stats.starts_without_state > 0 && stats.repairs_from_peers > 0),
+        ]);
+    }
+
+    #[test]
+    fn backup_from_a_member_without_its_log_is_detected() {
+        assert_detected(Bug::BackupInAnyState, "is stale", &[Corruption, Copies], &[
+            Write(1, 30), Crash(3), CorruptWal(3), Isolate(3), Start(3), Run(3_000),
+        ]);
+    }
+
+    #[test]
+    fn vote_with_a_lost_log_is_detected() {
+        assert_detected(Server(VotesWithLostLog), "a different one", &[Corruption], &[
+            Cut(1, 3), Write(1, 50),
+            Crash(1), Crash(2), CorruptWal(2), Start(2), Run(8_000),
+        ]);
+    }
+
+    /// The leader stays, and remembers the entries that member 2 has acknowledged and lost.
+    const LOST_LOG: &[Step] = &[
+        Write(1, 30), StopLoad, Quiesce,
+        Crash(2), CorruptWal(2), Start(2), Until(|stats| stats.replaced_wals > 0), Run(2_000),
+    ];
+
+    #[test]
+    fn following_the_old_leader_with_a_lost_log_is_detected() {
+        assert_detected(Server(FollowsOldLeader), "has lost entries", &[Corruption], LOST_LOG);
+    }
+
+    #[test]
+    fn forgotten_term_is_detected() {
+        assert_detected(Bug::ForgottenTerm, "has lost entries", &[Corruption], LOST_LOG);
+    }
+
+    #[test]
+    fn diverged_member_that_is_not_repaired_is_detected() {
+        let (features, steps) = ([Divergence, NativeSnapshots], [Diverge(2, 2), Until(|stats| stats.divergences > 0)]);
+        assert_detected(Bug::UnreportedDifference, "until the diverged member is repaired", &features, &steps);
+    }
+
+    #[test]
+    fn scrubber_that_confirms_against_old_targets_is_detected() {
+        assert_detected(Bug::StaleScrubTargets, "reports intact files", &[Rewrites, ShortLogs], &[Write(1, 200)]);
+    }
+
+    #[test]
+    fn segment_retired_before_its_checkpoint_is_detected() {
+        assert_detected(Server(RetiresEarly), "a segment is missing", &[Rewrites], &[
+            Write(1, 30), CorruptWal(2), Until(|stats| stats.retired_segments > 0), Crash(2), Start(2),
+        ]);
+    }
+
+    /// The first recycling may follow a checkpoint that has let the member remove its other segments.
+    #[test]
+    fn segment_recycled_before_its_checkpoint_is_detected() {
+        assert_detected(Server(RecyclesEarly), "older than the WAL", &[Rewrites, SmallSegments], &[
+            DenySegments(2), Load(1), Until(|stats| stats.recycled_segments > 1), Run(5), Crash(2), Start(2),
+        ]);
+    }
+
+    #[test]
+    fn delta_against_another_base_is_detected() {
+        let steps = [Load(1), Until(|stats| stats.delta_entries > stats.failed_deltas)];
+        assert_detected(Bug::OtherDeltaBase, "alarm: Corrupt", &[Deltas], &steps);
+    }
+
+    /// An older member joins a cluster whose log has delta entries.
+    const OLDER_JOINS: &[Step] = &[
+        Load(1), Until(|stats| stats.delta_entries > 10), StopLoad,
+        Add(4), Settle, Until(|stats| stats.dropped_deltas > 0 && stats.expanded_deltas > 0),
+    ];
+
+    #[test]
+    fn sending_a_delta_entry_to_an_older_member_is_detected() {
+        assert_detected(Bug::DeltasToAnyMember, "cannot read", &[Deltas, OlderFourth], OLDER_JOINS);
+    }
+
+    #[test]
+    fn older_member_that_gets_no_substitute_for_a_delta_entry_is_detected() {
+        assert_detected(Bug::NoDeltaSubstitutes, "until all members follow", &[Deltas, OlderFourth], OLDER_JOINS);
+    }
+
+    #[test]
+    fn sending_quotas_to_an_older_member_is_detected() {
+        assert_detected(Server(OpensFeatureGate), "cannot enforce", &[Quotas, OlderFourth], &[
+            Quota(1_000), Load(1), Until(|stats| stats.quota_refusals > 0),
+            Add(4), Run(3_000),
+            Quota(0), Until(|stats| stats.checks_after_quotas > 0),
+        ]);
+    }
+
+    #[test]
+    fn member_that_ignores_a_fence_is_detected() {
+        let steps = [Fence, Run(100), Put(1, 1), Until(|stats| stats.fence_refusals > 0)];
+        assert_detected(Server(IgnoresFences), "passed the fence", &[Fences], &steps);
+    }
+
+    /// Every member raises its own alarm, and must disarm it whether or not another has done so first.
+    const FULL_INDEX: &[Step] =
+        &[Load(1), Until(|stats| stats.alarms_raised >= 3), StopLoad, Quiesce, RecoverFromNospace];
+
+    #[test]
+    fn alarm_before_the_index_is_full_is_detected() {
+        assert_detected(Bug::EarlyAlarm, "raised NOSPACE although", &[SmallIndex], FULL_INDEX);
+    }
+
+    #[test]
+    fn disarming_with_a_full_index_is_detected() {
+        assert_detected(Bug::EarlyDisarm, "disarmed NOSPACE although", &[SmallIndex], FULL_INDEX);
+    }
+
+    #[test]
+    fn member_added_as_a_voter_is_detected() {
+        assert_detected(Bug::VoterFirst, "added as a voter", &[Autopilot], &[Add(4)]);
+    }
+
+    /// The voter that is down postpones the promotion until the learner lags.
+    #[test]
+    fn promotion_of_a_lagging_learner_is_detected() {
+        assert_detected(Server(IgnoresLag), "the learner lags", &[Autopilot], &[
+            Load(1), Crash(3), Add(4), Run(2_000), StallDisk(4, 8_000), Run(3_000), Start(3), Run(3_000),
+        ]);
+    }
+
+    /// Member 3 is due for replacement when member 2 has stopped responding, but its old responses still arrive.
+    #[test]
+    fn automatic_change_without_a_quorum_is_detected() {
+        assert_detected(Server(IgnoresQuorum), "there is no quorum", &[Autopilot, Role(Standby)], &[
+            Add(4), Delay(2, 1, 800), Run(3_000), Crash(3), Run(1_600), Cut(1, 2), Run(3_000),
+        ]);
+    }
+
+    #[test]
+    fn promotion_of_a_learner_with_a_role_is_detected() {
+        assert_detected(Server(IgnoresRole), "the learner has a role", &[Autopilot, Role(ReadOnly)], &[
+            Add(4), Run(4_000), Promote(4), Until(|stats| stats.replica_promotions_refused > 0),
+        ]);
+    }
+
+    /// A standby replaces member 3, and the leader changes between the removal and the promotion.
+    const REPLACEMENT: &[Step] = &[
+        Add(4), Run(3_000), Crash(3), Until(|stats| stats.automatic_removals > 0),
+        Isolate(4), Run(50), Lead(2), Heal, Until(|stats| stats.inherited_replacements > 0),
+    ];
+
+    #[test]
+    fn replacement_before_the_delay_is_detected() {
+        assert_detected(Server(IgnoresDelay), "within the standby's delay", &[Autopilot, Role(Standby)], REPLACEMENT);
+    }
+
+    #[test]
+    fn promotion_before_removal_is_detected() {
+        assert_detected(Server(IgnoresOrder), "lowers the fault tolerance", &[Autopilot, Role(Standby)], REPLACEMENT);
+    }
+
+    #[test]
+    fn action_before_the_stable_time_is_detected() {
+        assert_detected(Server(IgnoresStability), "for the stable time", &[Autopilot], &[
+            Add(4), Run(500), Lead(2), Until(|stats| stats.automatic_promotions > 0),
+        ]);
+    }
+
+    #[test]
+    fn choice_of_a_member_with_an_alarm_is_detected() {
+        let steps = [Add(4), Request(1, Op::Alarm { member: 4 }), Run(4_000)];
+        assert_detected(Server(IgnoresFitness), "an alarm names the member", &[Autopilot], &steps);
+    }
+
+    #[test]
+    fn stale_read_on_a_replica_is_detected() {
+        assert_detected(Bug::StaleReplicaRead, "not linearizable", &[Autopilot, Role(ReadOnly)], &[
+            Add(4), Settle, Cut(1, 4), Write(1, 20), StopLoad, Read(4),
+        ]);
+    }
 }

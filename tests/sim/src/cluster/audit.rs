@@ -87,7 +87,7 @@ impl AutopilotChecker {
     }
 
     /// Records a loop iteration of a member that considers itself the leader.
-    pub fn on_leader_turn(&mut self, leader: &LeaderAtMemberChange<'_>, applied: u64, now_us: u64) {
+    pub fn on_leader_iteration(&mut self, leader: &LeaderAtMemberChange<'_>, applied: u64, now_us: u64) {
         self.elected_us.entry(leader.term).or_insert(leader.clock_us);
         if self.applied.last_key_value().is_none_or(|(_, last)| *last < applied) {
             self.applied.insert(now_us, applied);

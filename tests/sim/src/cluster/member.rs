@@ -134,15 +134,17 @@ pub fn member_record(id: u64) -> MemberRecord {
 /// The configuration shared by all members of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
+    /// The number of initial members.
+    pub founders: u64,
     pub profile: WorkloadProfile,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
     /// The entry bytes after which a checkpoint is due.
     pub checkpoint_at: u64,
-    /// Whether WAL segments are so small that the member retains some for lagging members, because replaying them takes
-    /// fewer bytes than a snapshot.
-    pub has_small_segments: bool,
-    pub small_segment_bytes: u64,
+    /// The size of WAL segments, if they are especially small.
+    pub segment_bytes: Option<u64>,
+    /// Whether some members pad their WAL batches. Those never recycle a segment.
+    pub may_pad_batches: bool,
     /// `--strict-reconfig-check`.
     pub strict_reconfiguration: bool,
     pub pre_vote: bool,
@@ -164,26 +166,6 @@ pub struct ClusterConfig {
     pub roles: Option<RolePlan>,
 }
 
-impl ClusterConfig {
-    /// Keeps the log so short that a member needs a snapshot after any absence.
-    pub fn provoke_native_snapshots(&mut self) {
-        (self.catchup_entries, self.checkpoint_at) = (5, 2 << 10);
-        (self.has_small_segments, self.has_native_snapshots) = (false, true);
-    }
-
-    /// Makes checkpoints early. In one run of four, peers send only bbolt, like etcd.
-    pub fn provoke_repairs(&mut self, seed: u64) {
-        self.checkpoint_at = self.checkpoint_at.min(16 << 10);
-        (self.has_corruption, self.has_native_snapshots) = (true, !seed.is_multiple_of(4));
-    }
-
-    /// Replaces the choices that provoke snapshots, blocked apply and needless elections.
-    pub fn use_server_defaults(&mut self) {
-        (self.catchup_entries, self.checkpoint_at) = (5_000, 32 << 20);
-        (self.has_small_segments, self.pre_vote, self.older_member) = (false, true, 0);
-    }
-}
-
 impl Member {
     /// Creates a member that has never run. `founders` are the initial members, or empty for a member that joins later.
     pub fn new(id: u64, founders: &[u64], plan: &ClusterConfig, random: &mut SeededRng) -> Member {
@@ -197,9 +179,8 @@ impl Member {
         boot.readers = ActiveReadRevisions::new(1);
         boot.replica.pre_vote = plan.pre_vote;
         boot.replica.catchup_entries = plan.catchup_entries;
-        if plan.has_small_segments {
-            boot.replica.wal.segment_bytes = plan.small_segment_bytes;
-        }
+        boot.replica.wal.segment_bytes = plan.segment_bytes.unwrap_or(boot.replica.wal.segment_bytes);
+        boot.replica.wal.pad_batches &= plan.may_pad_batches;
         boot.options.catchup_entries = plan.catchup_entries;
         boot.options.strict_reconfiguration = plan.strict_reconfiguration;
         boot.options.memory.checkpoint_at = plan.checkpoint_at;
@@ -420,6 +401,13 @@ impl Member {
         }
     }
 
+    /// Completes the disk operations in flight without telling the log core, which must crash next.
+    pub fn complete_disk_operations_unnoticed(&mut self) {
+        while self.disk.in_flight() > 0 {
+            self.disk.wait(&mut Vec::new());
+        }
+    }
+
     /// Exits the process without losing any writes.
     pub fn exit_cleanly(&mut self) {
         self.clear_volatile_state();
@@ -469,7 +457,7 @@ impl Member {
     }
 
     /// Runs one iteration of the member's log core, with its steps in the same order as in the server.
-    pub fn turn(&mut self, true_us: u64) -> LoopIterationOutput {
+    pub fn iterate(&mut self, true_us: u64) -> LoopIterationOutput {
         let now = self.now(true_us);
         self.disk.set_now(true_us);
         let core = self.core.as_mut().expect("the member is up");

@@ -11,7 +11,7 @@
 //! and all members end with the same state. A [`InjectedClusterBug`] injects a deliberate bug to show that the checks
 //! detect it.
 //!
-//! [`run_with_everything`] draws every feature and fault independently. The other runs each provoke one of them.
+//! [`run`] draws the [`Feature`]s and the faults. [`run_script`] is given them, for a canary or a rare event.
 //! Runs with the autopilot also give the members membership flags (`roles`), and check each of its actions (`audit`).
 
 mod alarms;
@@ -28,15 +28,16 @@ mod world;
 pub use super::report::SimulationFailure;
 use ringd::injected_bug::ServerBug;
 use world::SimulatedCluster;
-pub use world::{
-    run, run_failovers, run_swarm, run_with_autopilot, run_with_corruption, run_with_deltas, run_with_everything,
-    run_with_fences, run_with_native_snapshots, run_with_quotas, run_with_rewrites, run_with_small_index,
-};
+pub use world::failover::{FAULTS, Fault};
+pub use world::mix::Feature;
+pub use world::script::Step;
+pub use world::{run, run_script};
 
 /// A deliberately injected bug that the checks must detect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InjectedClusterBug {
     /// No bug is injected: the simulation must succeed.
+    #[default]
     None,
     /// Injected bug: disks acknowledge syncs without performing them.
     SyncsLie,
@@ -100,10 +101,10 @@ impl InjectedClusterBug {
 /// Statistics of a successful cluster simulation run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterRunStats {
-    /// The size of the initial cluster.
-    pub initial_members: u64,
     /// Entries applied.
     pub entries: u64,
+    /// Entries that a startup applied first, and kept only in its WAL.
+    pub entries_only_in_wal: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
     /// Requests that members dropped.

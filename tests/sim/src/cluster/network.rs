@@ -47,6 +47,8 @@ pub struct Network {
     conditions: NetworkConditions,
     /// Blocked directions, as (from, to).
     cut: BTreeSet<(u64, u64)>,
+    /// The extra latency of some directions.
+    delayed_us: BTreeMap<(u64, u64), u64>,
     /// Messages in flight, keyed by arrival time and a random tiebreaker.
     in_flight: BTreeMap<(u64, u64), Message>,
     random: SeededRng,
@@ -62,6 +64,7 @@ impl Network {
         Network {
             conditions: NetworkConditions::healthy(),
             cut: BTreeSet::new(),
+            delayed_us: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             random: SeededRng::new(seed),
             lost: 0,
@@ -78,9 +81,22 @@ impl Network {
         self.cut.insert((from, to));
     }
 
-    /// Removes all partitions.
+    /// Blocks the messages between two members.
+    pub fn separate(&mut self, one: u64, other: u64) {
+        if one != other {
+            self.cut.extend([(one, other), (other, one)]);
+        }
+    }
+
+    /// Delays the messages from `from` to `to`.
+    pub fn delay(&mut self, from: u64, to: u64, by_us: u64) {
+        self.delayed_us.insert((from, to), by_us);
+    }
+
+    /// Removes all partitions and extra latencies.
     pub fn heal(&mut self) {
         self.cut.clear();
+        self.delayed_us.clear();
     }
 
     /// Whether the direction from `from` to `to` is not partitioned.
@@ -108,7 +124,7 @@ impl Network {
     }
 
     fn put(&mut self, message: Message, now_us: u64) {
-        let delay = self.delay_us();
+        let delay = self.delay_us() + self.delayed_us.get(&(message.from, message.to)).unwrap_or(&0);
         let order = self.random.bits();
         self.in_flight.insert((now_us + delay, order), message);
     }

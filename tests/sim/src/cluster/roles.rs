@@ -15,7 +15,10 @@ pub const LEARNERS_MAX: usize = 3;
 /// Assigns the flags for automatic membership changes to the simulated members.
 #[derive(Clone, Copy, Debug)]
 pub struct RolePlan {
-    pub seed: u64,
+    /// `None` in a script, where all members have the flags and the same priority.
+    pub seed: Option<u64>,
+    /// The role of the members that join in a script.
+    pub scripted_role: Option<LearnerRole>,
     /// The number of initial members, which have no learner role.
     pub initial_members: u64,
     /// For the injected bug `VoterFirst`: members run without `--add-members-as-learners`, although `flags` includes
@@ -26,7 +29,17 @@ pub struct RolePlan {
 impl RolePlan {
     /// The profile of member `id`. For a third of the seeds, half of the members have none but their role.
     pub fn flags(&self, id: u64) -> MembershipConfig {
-        let mut random = SeededRng::new(self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32));
+        let scripted = MembershipConfig {
+            adds_learners: true,
+            promotes_learners: true,
+            learner_role: self.scripted_role.filter(|_| id > self.initial_members),
+            standby_delay: Duration::from_secs(3),
+            leader_priority: 0,
+            max_lag: MAX_LAG,
+            stable_time: STABLE_TIME,
+        };
+        let Some(seed) = self.seed else { return scripted };
+        let mut random = SeededRng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (id << 32));
         let roles = [
             Some(LearnerRole::Standby),
             Some(LearnerRole::Standby),
@@ -34,7 +47,7 @@ impl RolePlan {
             None,
         ];
         let learner_role = roles[random.below(4) as usize].filter(|_| id > self.initial_members);
-        let has_flags = random.coin() || !self.seed.is_multiple_of(3);
+        let has_flags = random.coin() || !seed.is_multiple_of(3);
         let may_lead = has_flags && learner_role != Some(LearnerRole::ReadOnly);
         MembershipConfig {
             adds_learners: has_flags,
@@ -42,8 +55,7 @@ impl RolePlan {
             learner_role,
             standby_delay: Duration::from_millis([1_200, 3_000][random.below(2) as usize]),
             leader_priority: if may_lead { random.below(3) as u32 } else { 0 },
-            max_lag: MAX_LAG,
-            stable_time: STABLE_TIME,
+            ..scripted
         }
     }
 

@@ -9,14 +9,15 @@ mod corruption;
 mod deltas;
 mod divergence;
 mod exports;
-mod failover;
+pub(super) mod failover;
 mod fences;
 pub(super) mod finish;
-mod mix;
+pub(super) mod mix;
 mod native;
 pub(super) mod nemesis;
 mod quotas;
 mod rewrites;
+pub(super) mod script;
 mod slow_disks;
 pub(super) mod snapshots;
 mod space;
@@ -28,38 +29,40 @@ use super::ledger::{AppliedLog, LeaseEvent, request_id};
 use super::linearizability::RecordedOperation;
 use super::member::{ClusterConfig, Member, StartupFault};
 use super::network::Network;
-use super::roles::RolePlan;
 use super::{ClusterRunStats, InjectedClusterBug, SimulationFailure};
-use crate::load::WorkloadProfile;
+use crate::driver::stream;
 use crate::model::Op;
 use crate::observe::check_lagging_member;
-use crate::report;
-use crate::swarm::SeedDerivedConfig;
 use clients::Client;
-use mix::{FeatureMix, MixedFaults};
+use mix::{Feature, MixedFaults};
 use nemesis::FaultSchedule;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 use rewrites::RewriteObserver;
-use ringd::injected_bug::{self, ServerBug};
+use ringd::injected_bug;
 use ringd::io::medium::SeededRng;
 use ringd::log_core::core::{FatalError, LogCore};
 use ringd::log_core::mailbox::messages::MemberChange;
 use ringd::peers::messages::TransportEvent;
 use ringd::proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
+use script::Step;
 use snapshots::SnapshotTransfer;
 use space::KeyIndexSizeSample;
 use std::collections::BTreeMap;
 
 const CLIENTS: u64 = 5;
 /// On average, watches advance once in this many iterations of a member's log core.
-const TURNS_PER_WATCH_TURN: u64 = 4;
-/// The most bytes that large requests write in a swarm run (one whose seed also selects the configuration).
-const SWARM_BYTES_MAX: u64 = 16 << 20;
+const ITERATIONS_PER_WATCH_ITERATION: u64 = 4;
 
 pub struct SimulatedCluster {
     pub(super) canary: InjectedClusterBug,
+    /// Whether a script chooses the faults, rather than the seed.
+    is_scripted: bool,
+    /// The random streams of the fault schedule, the clients, the snapshot transfers and the checks.
     pub(super) random: SeededRng,
+    workload_random: SeededRng,
+    transfer_random: SeededRng,
+    check_random: SeededRng,
     pub(super) plan: ClusterConfig,
     /// The simulation's true time, from which the members' clocks drift, in microseconds.
     pub(super) now_us: u64,
@@ -73,6 +76,8 @@ pub struct SimulatedCluster {
     pub(super) pause_us: u64,
     /// Whether clients send new requests.
     pub(super) is_load_running: bool,
+    /// The member to which a script directs all clients.
+    load_target: Option<u64>,
     pub(super) ledger: AppliedLog,
     pub(super) history: Vec<RecordedOperation>,
     pub(super) moments: u64,
@@ -102,249 +107,49 @@ pub struct SimulatedCluster {
     pub(super) report: ClusterRunStats,
 }
 
-/// The kind of faults and members in a run.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Scenario {
-    RandomFaults,
-    /// Random faults, among members with the flags for automatic membership changes.
-    Autopilot,
-    /// Random faults, with logs so short that members often need a native snapshot.
-    NativeSnapshots,
-    /// Random faults, with guarded puts that become delta entries.
-    Deltas,
-    /// Random faults, and corruption in the files of a minority.
-    Corruption,
-    /// Random faults, while members scrub their files, and retire and recycle WAL segments.
-    Rewrites,
-    /// One fault at a time.
-    Failovers,
-    /// Random faults, with any combination of features.
-    Everything(FeatureMix),
+/// Runs a seed with random faults. `percentages` are the shares of the seeds that have each feature.
+pub fn run(seed: u64, percentages: &[(Feature, u64)]) -> Result<ClusterRunStats, SimulationFailure> {
+    let features = mix::draw_features(seed, percentages);
+    let mut world = SimulatedCluster::new(seed, InjectedClusterBug::None, &features, false);
+    let result = world.run().map_err(|reason| format!("{reason}\n{features:?}"));
+    world.conclude(seed, result)
 }
 
-impl Scenario {
-    fn may_start_alone(self) -> bool {
-        match self {
-            Scenario::Everything(mix) => !mix.has_corruption,
-            _ => !matches!(self, Scenario::Failovers | Scenario::Corruption | Scenario::Rewrites),
-        }
-    }
-
-    fn has_autopilot(self) -> bool {
-        matches!(
-            self,
-            Scenario::Autopilot
-                | Scenario::Everything(FeatureMix {
-                    has_autopilot: true,
-                    ..
-                })
-        )
-    }
-
-    fn adjust(self, plan: &mut ClusterConfig, seed: u64) {
-        match self {
-            Scenario::Failovers => plan.use_server_defaults(),
-            Scenario::NativeSnapshots => plan.provoke_native_snapshots(),
-            Scenario::Deltas => (plan.profile, plan.older_member) = (plan.profile.with_guarded_puts(), 0),
-            Scenario::Corruption => plan.provoke_repairs(seed),
-            Scenario::Rewrites => (plan.has_corruption, plan.has_small_segments) = (true, true),
-            Scenario::Everything(mix) => mix.adjust(plan),
-            Scenario::RandomFaults | Scenario::Autopilot => {}
-        }
-    }
-}
-
-/// Runs a seed with small values and files.
-pub fn run(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    run_world(seed, SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults))
-}
-
-/// Runs a seed that draws every feature and every kind of fault independently.
-pub fn run_with_everything(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mix = FeatureMix::draw(seed).aimed_at(canary);
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Everything(mix));
-    world.mix_in(mix, seed);
-    run_world(seed, world)
-}
-
-/// Runs a seed that also selects the memory budget and request sizes.
-pub fn run_swarm(seed: u64) -> Result<ClusterRunStats, SimulationFailure> {
-    let swarm = SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX);
-    run_world(
-        seed,
-        SimulatedCluster::new(seed, InjectedClusterBug::None, Some(swarm), Scenario::RandomFaults),
-    )
-}
-
-/// Runs a seed in which the key index keeps filling its share of the memory budget.
-pub fn run_with_small_index(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let swarm = SeedDerivedConfig::with_small_index(seed);
-    run_world(
-        seed,
-        SimulatedCluster::new(seed, canary, Some(swarm), Scenario::RandomFaults),
-    )
-}
-
-/// Runs a seed in which members have the flags for automatic membership changes.
-pub fn run_with_autopilot(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Autopilot);
-    world.nemesis.make_time_for_the_autopilot();
-    world.pause_us = world.pause_us.max(400_000);
-    run_world(seed, world)
-}
-
-/// Runs a seed in which the operator sets and deletes quotas by prefix. In half of them, the first member to join three
-/// founders cannot enforce quotas.
-pub fn run_with_quotas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults);
-    world.next_quota_change_us = Some(0);
-    if seed % 2 == 1 && world.plan.older_member == 0 && world.members.len() < 4 {
-        (world.plan.older_member, world.nemesis.membership) = (4, true);
-    }
-    run_world(seed, world)
-}
-
-/// Runs a seed in which the operator sets and removes the fence of a switchover.
-pub fn run_with_fences(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::RandomFaults);
-    (world.next_fence_change_us, world.plan.older_member) = (Some(0), 0);
-    run_world(seed, world)
-}
-
-/// Runs a seed in which members often need a native snapshot.
-pub fn run_with_native_snapshots(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    run_world(
-        seed,
-        SimulatedCluster::new(seed, canary, None, Scenario::NativeSnapshots),
-    )
-}
-
-/// Runs a seed with delta entries. The feature stays on, is switched by restarts, or goes off for an older member.
-pub fn run_with_deltas(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Deltas);
-    world.plan.switches_deltas = seed % 3 == 1 || world.members.len() == 1;
-    if seed % 3 == 2 && world.members.len() < 4 {
-        (world.plan.older_member, world.nemesis.membership) = (4, true);
-    }
-    run_world(seed, world)
-}
-
-/// Runs a seed in which files of a minority are corrupted.
-pub fn run_with_corruption(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Corruption);
-    world.nemesis.membership = false;
-    (world.members.values_mut()).for_each(|member| member.forgets_term = canary == InjectedClusterBug::ForgottenTerm);
-    run_world(seed, world)
-}
-
-/// Runs a seed in which members scrub their files, retire corrupt WAL segments and recycle the only one.
-pub fn run_with_rewrites(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Rewrites);
-    world.nemesis.membership = false;
-    world.pause_us = world.pause_us.min(100_000);
-    run_world(seed, world)
-}
-
-/// Runs a seed with each of the faults that clients must hardly notice.
-pub fn run_failovers(seed: u64, canary: InjectedClusterBug) -> Result<ClusterRunStats, SimulationFailure> {
-    let mut world = SimulatedCluster::new(seed, canary, None, Scenario::Failovers);
-    world.pause_us = 200_000;
-    let result = world.run_failovers(seed);
-    summarize(seed, world, result)
-}
-
-fn run_world(seed: u64, mut world: SimulatedCluster) -> Result<ClusterRunStats, SimulationFailure> {
-    let result = world.run();
-    summarize(seed, world, result)
-}
-
-fn summarize(
+/// Runs a script.
+pub fn run_script(
     seed: u64,
-    world: SimulatedCluster,
-    result: Result<(), String>,
+    canary: InjectedClusterBug,
+    features: &[Feature],
+    steps: &[Step],
 ) -> Result<ClusterRunStats, SimulationFailure> {
-    let seconds = world.now_us as f64 / 1e6;
-    result.map_err(|reason| SimulationFailure {
-        seed,
-        reason: format!("at {seconds:.6} s: {reason}"),
-    })?;
-    let mut report = world.report;
-    report.entries = world.ledger.applied();
-    report.quota_refusals = world.ledger.model().quotas().refusals;
-    report.fence_refusals = world.ledger.fence_refusals;
-    (report.delta_entries, report.failed_deltas) = (world.ledger.delta_entries, world.ledger.failed_deltas);
-    report.expanded_deltas = world.ledger.expanded_deltas;
-    report.leaders = world.leaders.len() as u64;
-    report.expired = world.leases.expired;
-    report.renewed = world.leases.renewed;
-    report.messages = world.network.arrived;
-    report.lost = world.network.lost;
-    report.replaced_wals = world.members.values().map(|member| member.replaced_wals).sum();
-    report.watch_messages = world.members.values().map(|member| member.watchers.messages).sum();
-    Ok(report)
-}
-
-/// The part of a canary that the watchers inject.
-fn watch_canary(canary: InjectedClusterBug) -> report::InjectedBug {
-    match canary {
-        InjectedClusterBug::DroppedEvent => report::InjectedBug::DroppedEvent,
-        _ => report::InjectedBug::None,
-    }
+    let mut world = SimulatedCluster::new(seed, canary, features, true);
+    let result = world.run_steps(steps);
+    world.conclude(seed, result)
 }
 
 impl SimulatedCluster {
-    fn new(
-        seed: u64,
-        canary: InjectedClusterBug,
-        swarm: Option<SeedDerivedConfig>,
-        scenario: Scenario,
-    ) -> SimulatedCluster {
+    fn new(seed: u64, canary: InjectedClusterBug, features: &[Feature], is_scripted: bool) -> SimulatedCluster {
         injected_bug::inject(canary.server_bug());
-        let mut random = SeededRng::new(seed);
-        let mut profile = WorkloadProfile::draw(&mut random);
-        profile.keys = profile.keys.min(30);
-        profile.value_bytes_max = profile.value_bytes_max.min(3_000);
-        let mut plan = ClusterConfig {
-            profile: swarm.map_or(profile, |swarm| swarm.profile),
-            catchup_entries: [5, 5, 50, 1_000_000][random.below(4) as usize],
-            checkpoint_at: [2 << 10, 16 << 10, 256 << 10, 32 << 20][random.below(4) as usize],
-            has_small_segments: seed.is_multiple_of(3),
-            small_segment_bytes: 8 << 10,
-            strict_reconfiguration: random.coin(),
-            pre_vote: random.below(5) > 0,
-            // Member 4 is a founder of five, or the first to join three.
-            older_member: [0, 0, 0, 0, 0, 2, 4][(seed % 7) as usize],
-            switches_deltas: false,
-            has_native_snapshots: canary == InjectedClusterBug::None && seed % 4 >= 2,
-            has_corruption: false,
-            has_divergence: false,
-            watch_canary: watch_canary(canary),
-            swarm,
-            roles: None,
-        };
-        let drawn = if random.below(3) == 0 { 5 } else { 3 };
-        // Some runs start as a single-node cluster that others join.
-        let is_alone = seed % 8 == 5 && scenario.may_start_alone();
-        let count = if is_alone { 1 } else { drawn };
-        scenario.adjust(&mut plan, seed);
-        plan.roles = scenario.has_autopilot().then_some(RolePlan {
-            seed,
-            initial_members: count,
-            drops_learner_first: canary == InjectedClusterBug::VoterFirst,
-        });
+        let plan = mix::configure(seed, features, canary, is_scripted);
+        let (count, swarm) = (plan.founders, plan.swarm);
         let founders: Vec<u64> = (1..=count).collect();
+        let mut random = stream(seed, "faults");
         let member = |id: &u64| (*id, Member::new(*id, &founders, &plan, &mut random));
         let members = founders.iter().map(member).collect();
-        let pauses_us = [20_000, 100_000, 400_000];
-        SimulatedCluster {
+        let mut world = SimulatedCluster {
             canary,
+            is_scripted,
             network: Network::new(random.bits()),
             transfers: Vec::new(),
-            nemesis: FaultSchedule::draw(&mut random, canary, count == 1),
+            nemesis: FaultSchedule::draw(&mut random),
             clients: (0..CLIENTS).map(|at| Client::new(1 + at % count)).collect(),
-            pause_us: pauses_us[random.below(3) as usize],
+            pause_us: [20_000, 100_000, 400_000][random.below(3) as usize],
             random,
+            workload_random: stream(seed, "workload"),
+            transfer_random: stream(seed, "snapshot transfers"),
+            check_random: stream(seed, "checks"),
             plan,
+            load_target: None,
             now_us: 0,
             members,
             is_load_running: true,
@@ -360,16 +165,42 @@ impl SimulatedCluster {
             removal_terms: BTreeMap::new(),
             alarms: AlarmAudit::new(swarm.map_or(usize::MAX, |swarm| swarm.budget.log_core.index_max)),
             alarm_proposals: Vec::new(),
-            disarms_all_alarms: seed % 4 == 3,
+            disarms_all_alarms: !is_scripted && seed % 4 == 3,
             next_quota_change_us: None,
             next_fence_change_us: None,
-            rewrites: (scenario == Scenario::Rewrites).then(BTreeMap::new),
+            rewrites: None,
             mixed: MixedFaults::default(),
-            report: ClusterRunStats {
-                initial_members: count,
-                ..ClusterRunStats::default()
-            },
+            report: ClusterRunStats::default(),
+        };
+        world.mix_in(features, seed);
+        world
+    }
+
+    fn conclude(self, seed: u64, result: Result<(), String>) -> Result<ClusterRunStats, SimulationFailure> {
+        let seconds = self.now_us as f64 / 1e6;
+        result.map(|()| self.stats()).map_err(|reason| SimulationFailure {
+            seed,
+            reason: format!("at {seconds:.6} s: {reason}"),
+        })
+    }
+
+    fn stats(&self) -> ClusterRunStats {
+        let mut report = self.report;
+        report.entries = self.ledger.applied();
+        report.quota_refusals = self.ledger.model().quotas().refusals;
+        report.fence_refusals = self.ledger.fence_refusals;
+        (report.delta_entries, report.failed_deltas) = (self.ledger.delta_entries, self.ledger.failed_deltas);
+        report.expanded_deltas = self.ledger.expanded_deltas;
+        report.leaders = self.leaders.len() as u64;
+        (report.expired, report.renewed) = (self.leases.expired, self.leases.renewed);
+        (report.messages, report.lost) = (self.network.arrived, self.network.lost);
+        for member in self.members.values() {
+            report.replaced_wals += member.replaced_wals;
+            report.watch_messages += member.watchers.messages;
+            report.checkpoints += (member.core.as_ref()).map_or(0, |core| core.pages().root().generation());
+            report.read_back += member.core.as_ref().map_or(0, LogCore::entries_read_back);
         }
+        report
     }
 
     fn start_all(&mut self) -> Result<(), String> {
@@ -388,6 +219,19 @@ impl SimulatedCluster {
 
     pub(super) fn one_in(&mut self, times: u64) -> bool {
         self.random.below(times) == 0
+    }
+
+    /// Whether the seed may inject a fault now.
+    fn has_random_faults(&self) -> bool {
+        !self.is_scripted && self.now_us < self.nemesis.ends_us
+    }
+
+    fn member(&mut self, id: u64) -> &mut Member {
+        self.members.get_mut(&id).expect("the member exists")
+    }
+
+    fn leader(&mut self) -> Result<u64, String> {
+        self.leading().pop().ok_or_else(|| "there is no leader".to_string())
     }
 
     pub(super) fn note(&mut self, value: u64) {
@@ -419,7 +263,7 @@ impl SimulatedCluster {
     /// Starts a member, sometimes after interrupted startups.
     pub(super) fn start(&mut self, id: u64) -> Result<(), String> {
         self.switch_deltas(id);
-        while self.canary == InjectedClusterBug::None && self.one_in(5) {
+        while !self.is_scripted && self.one_in(5) {
             let interruption = self.draw_interruption();
             self.report.interrupted_starts += 1;
             let member = self.members.get_mut(&id).expect("the member exists");
@@ -431,6 +275,7 @@ impl SimulatedCluster {
         self.alarms.on_process_start(id);
         let member = self.members.get_mut(&id).expect("the member exists");
         member.applied_at_startup = self.ledger.applied();
+        member.forgets_term = self.canary == InjectedClusterBug::ForgottenTerm;
         match member.start(self.now_us, timeouts) {
             Ok(()) => {}
             Err(error) if error.to_string().contains("os error 28") => {
@@ -440,14 +285,9 @@ impl SimulatedCluster {
             }
             Err(error) => return Err(format!("member {id} failed to start: {error}")),
         }
-        let early = self.canary == InjectedClusterBug::Server(ServerBug::SendsBeforePersist);
         member.disk.set_syncs_lie(self.canary == InjectedClusterBug::SyncsLie);
         let core = member.core.as_mut().expect("the member is up");
         self.report.starts_without_state += u64::from(core.is_repairing());
-        if early && id > 1 {
-            // A slow disk lengthens the time between sending a raft message and persisting its state.
-            member.disk.set_delay_us(100_000..600_000);
-        }
         self.check_startup(id)
     }
 
@@ -515,7 +355,7 @@ impl SimulatedCluster {
             .filter(|member| member.is_awake(self.now_us) && member.wake_us <= self.now_us)
             .map(|member| member.id)
             .collect();
-        due.into_iter().try_for_each(|id| self.turn(id))
+        due.into_iter().try_for_each(|id| self.iterate(id))
     }
 
     fn deliver(&mut self, message: raft::eraftpb::Message) {
@@ -546,31 +386,31 @@ impl SimulatedCluster {
     }
 
     /// Runs one loop iteration of a member and checks the result.
-    fn turn(&mut self, id: u64) -> Result<(), String> {
+    fn iterate(&mut self, id: u64) -> Result<(), String> {
         let voters = self.members.len();
         let before = KeyIndexSizeSample::of(&self.members[&id]);
         self.misjudge_space(id, &before);
         let proposals = self.sample_proposals(id);
         let member = self.members.get_mut(&id).expect("the member exists");
-        let turn = member.turn(self.now_us);
+        let output = member.iterate(self.now_us);
         if let (Some(memory), Some(core)) = (&mut member.memory, &member.core) {
             let checked = memory.check_serving(core, voters);
             checked.map_err(|reason| format!("member {id}: {reason}"))?;
         }
         self.observe(id)?;
-        self.check_alarms(id, &before, &turn)?;
+        self.check_alarms(id, &before, &output)?;
         self.check_autopilot(id)?;
-        self.check_cancellations(id, proposals, &turn.messages)?;
+        self.check_cancellations(id, proposals, &output.messages)?;
         self.track_acknowledged(id);
-        for reply in turn.replies {
+        for reply in output.replies {
             self.continue_backup(id, &reply)?;
             self.on_reply(id, reply)?;
         }
-        if let Some(end) = turn.end {
+        if let Some(end) = output.end {
             return self.handle_exit(id, end);
         }
         let lifetime = self.members[&id].lifetimes;
-        for (message, export, followers) in turn.snapshots {
+        for (message, export, followers) in output.snapshots {
             self.report.snapshots += 1;
             let transfer = match self.native_transfer(&message, &followers) {
                 Some(native) => SnapshotTransfer::native(message, native, lifetime, self.now_us),
@@ -578,13 +418,14 @@ impl SimulatedCluster {
             };
             self.transfers.push(transfer);
         }
-        turn.repairs
+        output
+            .repairs
             .into_iter()
             .for_each(|request| self.fetch_for_repair(request));
-        for (to, query) in turn.queries {
+        for (to, query) in output.queries {
             self.mixed.versions.send((id, to), query, None, self.now_us);
         }
-        for message in turn.messages {
+        for message in output.messages {
             let to = message.to;
             self.audit.on_send(&message, self.now_us);
             if !self.network.send(message, self.now_us) {
@@ -609,7 +450,7 @@ impl SimulatedCluster {
             FatalError::Installed => {
                 self.report.installed += 1;
                 self.report.repairs_from_peers += u64::from(member.core.as_ref().is_some_and(LogCore::is_repairing));
-                if (self.canary == InjectedClusterBug::None || self.plan.has_corruption) && self.one_in(2) {
+                if self.is_scripted || self.transfer_random.coin() {
                     return self.resume_after_install(id);
                 }
                 // Simulate a process that exits before it switches to the installed snapshot.
@@ -658,9 +499,6 @@ impl SimulatedCluster {
 
     /// Simulates a member's serve core: advances its watches and reads.
     fn serve(&mut self, id: u64) -> Result<(), String> {
-        if !self.one_in(TURNS_PER_WATCH_TURN) || self.members[&id].is_diverged {
-            return Ok(());
-        }
         let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
         let core = member.core.as_ref().expect("the member is up");
@@ -668,8 +506,11 @@ impl SimulatedCluster {
         if (core.is_ready() || is_early) && core.state().applied_index() < member.applied_at_startup {
             return Err(format!("member {id} serves clients before it has caught up"));
         }
-        let served = member.watchers.turn(core, &member.disk, self.ledger.model(), now);
-        let served = served.and_then(|()| member.reads.turn(core));
+        if self.check_random.below(ITERATIONS_PER_WATCH_ITERATION) > 0 || member.is_diverged {
+            return Ok(());
+        }
+        let served = member.watchers.iterate(core, &member.disk, self.ledger.model(), now);
+        let served = served.and_then(|()| member.reads.iterate(core));
         self.report_corrupt_read(id, served.map_err(|reason| format!("member {id}: {reason}")))
     }
 
@@ -695,7 +536,9 @@ impl SimulatedCluster {
             core.node().entry(index).filter(|_| is_committed).cloned()
         });
         // Startup can apply an entry for the first time, checkpoint it and release it from memory before it returns.
-        match holders.next().or_else(|| self.members[&id].entry_in_wal(index)) {
+        let held = holders.next();
+        self.report.entries_only_in_wal += u64::from(held.is_none());
+        match held.or_else(|| self.members[&id].entry_in_wal(index)) {
             Some(entry) => Ok(Some(Some(entry))),
             None => Err(format!("member {id} has applied entry {index}, which no member has")),
         }

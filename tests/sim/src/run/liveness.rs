@@ -2,7 +2,8 @@
 //! and deleting and compacting recovers from a disk that stays full. (`settle` covers writes, and `startup` covers
 //! startup.)
 
-use crate::model::{Op, Put};
+use crate::load::noise;
+use crate::model::Op;
 use crate::run::SimulationRun;
 use crate::run::serve::{NO_WAITER, is_full};
 use ringd::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
@@ -11,7 +12,7 @@ use ringd::log_core::mailbox::messages::Request;
 use std::time::Duration;
 
 /// The most loop iterations that a compaction or checkpoint may take, however much data it handles.
-const JOB_TURNS: u32 = 20_000;
+const JOB_ITERATIONS: u32 = 20_000;
 /// The value size of the puts that fill a disk.
 const FILL_BYTES: usize = 100 << 10;
 const FILL_PUTS_MAX: u64 = 100;
@@ -37,24 +38,21 @@ impl SimulationRun {
         let length = EXTENT_TARGET_BYTES - self.random.below(PAGE_BYTES as u64) as usize;
         let numbers: Vec<usize> = (0..FRAGMENTED_KEYS).chain((0..FRAGMENTED_KEYS).step_by(2)).collect();
         for numbers in numbers.chunks(FILL_BYTES / EXTENT_TARGET_BYTES) {
-            let put = |number: &usize| {
-                let (key, value) = (format!("key6{number:03}"), vec![*number as u8 | 1; length]);
-                Op::Put(Put { key, value, lease: 0 })
-            };
+            let put = |number: &usize| Op::put(format!("key6{number:03}"), vec![*number as u8 | 1; length]);
             self.execute(core, Op::unconditional(numbers.iter().map(put).collect()))?;
         }
         self.await_checkpoints(core)
     }
 
-    fn compact_all(&mut self, core: &mut LogCore) -> Result<(), String> {
+    pub(super) fn compact_all(&mut self, core: &mut LogCore) -> Result<(), String> {
         let (revision, physical) = (self.model.revision(), true);
         self.execute(core, Op::Compact { revision, physical })
     }
 
-    fn await_checkpoints(&mut self, core: &mut LogCore) -> Result<(), String> {
+    pub(super) fn await_checkpoints(&mut self, core: &mut LogCore) -> Result<(), String> {
         let applied = core.state().applied_index();
         let mut requested_after = None;
-        for _ in 0..JOB_TURNS {
+        for _ in 0..JOB_ITERATIONS {
             let root = core.pages().root();
             let is_stored = root.fields().applied_index >= applied && core.state().compaction_target().is_none();
             if is_stored && !core.has_removed() && core.pages().is_idle() {
@@ -63,11 +61,11 @@ impl SimulationRun {
             if requested_after.replace(root.generation()) != Some(root.generation()) {
                 core.handle(0, Request::Checkpoint { token: NO_WAITER }, self.now());
             }
-            self.turn(core)?;
+            self.iterate(core)?;
         }
         let stored = core.pages().root().fields().applied_index;
         Err(format!(
-            "liveness: checkpoints do not finish in {JOB_TURNS} turns: entry {applied} is applied, {stored} is stored"
+            "liveness: checkpoints do not finish in {JOB_ITERATIONS} iterations: {applied} is applied, {stored} stored"
         ))
     }
 
@@ -75,7 +73,7 @@ impl SimulationRun {
     pub(crate) fn check_full_disk_recovery(&mut self, mut core: LogCore) -> Result<LogCore, String> {
         // The space freed must suffice for the next WAL segment and the page file's headroom.
         let needed = self.boot.replica.wal.segment_bytes + u64::from(HEADROOM_PAGES) * PAGE_BYTES as u64;
-        if self.one_in(2) {
+        if self.is_scripted || self.one_in(2) {
             self.fill(&mut core, "key7", needed / FILL_BYTES as u64 + 1)?;
         }
         self.await_checkpoints(&mut core)?;
@@ -83,7 +81,11 @@ impl SimulationRun {
         self.disk.set_capacity(Some(capacity));
         self.is_disk_stuck_full = true;
         let refused = self.report.refused;
-        let puts = self.random.below(FILL_PUTS_MAX);
+        let puts = if self.is_scripted {
+            FILL_PUTS_MAX
+        } else {
+            self.random.below(FILL_PUTS_MAX)
+        };
         self.fill(&mut core, "key8", puts)?;
         self.report.full_disks += u64::from(self.report.refused > refused);
         core = self.maybe_restart(core)?;
@@ -111,8 +113,7 @@ impl SimulationRun {
 
     fn fill(&mut self, core: &mut LogCore, prefix: &str, puts: u64) -> Result<(), String> {
         (0..puts).try_for_each(|number| {
-            let (key, value) = (format!("{prefix}{number:03}"), vec![number as u8 | 1; FILL_BYTES]);
-            self.execute(core, Op::Put(Put { key, value, lease: 0 }))
+            self.execute(core, Op::put(format!("{prefix}{number:03}"), noise(number, FILL_BYTES)))
         })
     }
 

@@ -15,7 +15,7 @@ use ringd::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd::mvcc::readers::CompactionGuard;
 use ringd::mvcc::view::View;
 use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
-use ringd::proto::etcdserverpb::{AlarmType, InternalRaftRequest, LeaseRevokeRequest, RangeRequest};
+use ringd::proto::etcdserverpb::{AlarmType, InternalRaftRequest, RangeRequest};
 use ringd::state::StateError;
 use ringd::state::lease::DelegatedRenewer;
 use ringd::state::outcome::{self, Outcome};
@@ -63,11 +63,7 @@ pub(crate) fn revoked_next(model: &crate::model::ReferenceKvStore, gone: &[i64],
 
 impl SimulationRun {
     pub(crate) fn submit(&mut self, core: &mut LogCore) {
-        let mut op = self.profile.draw_op(&mut self.random, &self.model);
-        if self.canary == InjectedBug::AnswerBeforePersist && matches!(op, Op::Grant { .. }) {
-            // The injected bug must be detected by a lost write, not by a lease that appears too early.
-            op = Op::Revoke { id: 1 };
-        }
+        let op = self.profile.draw_op(&mut self.workload_random, &self.model);
         if self.defragments && self.next_token % DEFRAGMENT_PERIOD == DEFRAGMENT_PERIOD - 1 {
             core.handle(0, Request::Defragment { token: NO_WAITER }, self.now());
         }
@@ -134,27 +130,11 @@ impl SimulationRun {
     pub(crate) fn renew(&mut self, core: &mut LogCore) -> Result<(), String> {
         let known: Vec<i64> = SHORT_LEASES.filter(|id| self.model.leases().contains_key(id)).collect();
         let now = self.now();
-        if self.canary == InjectedBug::LateExpiry && self.leases.is_expiry_near(now) {
-            for id in known {
-                core.handle(0, Request::Renew { token: NO_WAITER, id }, now);
-            }
-            return Ok(());
-        }
         let period = if self.is_expiring() { 40 } else { 12 };
-        if known.is_empty() || !self.one_in(period) {
+        if known.is_empty() || self.workload_random.below(period) > 0 {
             return Ok(());
         }
-        let id = known[self.random.below(known.len() as u64) as usize];
-        if self.canary == InjectedBug::EarlyExpiry && !self.canary_fired && self.in_flight.is_empty() {
-            self.canary_fired = true;
-            let lease_revoke = Some(LeaseRevokeRequest { id });
-            let request = InternalRaftRequest {
-                lease_revoke,
-                ..Default::default()
-            };
-            core.propose_internal(request, now);
-            return Ok(());
-        }
+        let id = known[self.workload_random.below(known.len() as u64) as usize];
         self.next_token += 1;
         let token = self.next_token;
         if token.is_multiple_of(2) && self.renew_on_serve_core(core, id)? {
@@ -185,21 +165,21 @@ impl SimulationRun {
     }
 
     /// Runs one iteration of the log core and of the simulated serve core, and advances the clock.
-    pub(crate) fn turn(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
+    pub(crate) fn iterate(&mut self, core: &mut LogCore) -> Result<MemberStatus, String> {
         // Wait out the epoch guards of concurrent simulations, which would delay freeing this one's old pages.
         core.state().index().wait_for_guards();
         let now = self.now();
         let last_index = core.last_index();
-        self.storage.turn(core);
-        let turned = core.turn(&mut self.disk, now);
+        self.storage.iterate(core);
+        let result = core.turn(&mut self.disk, now);
         self.note_own_disarm(core, last_index);
-        let busy = match turned {
+        let busy = match result {
             Ok(busy) => busy,
             Err(error) => return self.fatal_error(core, error.to_string()),
         };
         if let Some((swarm, memory)) = &mut self.swarm {
             memory.check_serving(core, 1)?;
-            self.report.saturated_turns += u64::from(core.memory().unstored > swarm.budget.log_core.unstored_max);
+            self.report.saturated_iterations += u64::from(core.memory().unstored > swarm.budget.log_core.unstored_max);
         }
         let replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         for reply in replies {
@@ -227,14 +207,10 @@ impl SimulationRun {
 
     /// Advances the member's watches and range reads.
     fn serve(&mut self, core: &LogCore) -> Result<(), String> {
-        if self.canary == InjectedBug::AnswerBeforePersist {
-            // With the injected bug `AnswerBeforePersist` the model is ahead of the visible state.
-            return Ok(());
-        }
         let now = self.now();
-        self.watchers.turn(core, &self.disk, &self.model, now)?;
-        self.reads.turn(core)?;
-        if self.one_in(60) {
+        self.watchers.iterate(core, &self.disk, &self.model, now)?;
+        self.reads.iterate(core)?;
+        if self.check_random.below(60) == 0 {
             self.reads.begin(core, &self.model);
         }
         if self.is_check_due(40) {
@@ -430,7 +406,7 @@ impl SimulationRun {
             // The compaction may be visible before its response arrives.
             return Ok(());
         }
-        check_view(core, &view, &self.disk, &self.model, &mut self.random)
+        check_view(core, &view, &self.disk, &self.model, &mut self.check_random)
     }
 }
 

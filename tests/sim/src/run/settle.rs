@@ -1,25 +1,26 @@
 //! The fault-free phase before a member's shutdown: requests in flight complete, due leases expire, blocked writes
 //! resume, and watches catch up.
 
-use crate::load::LONG_TTL_S;
+use crate::load::{LONG_TTL_S, SHORT_LEASES, request};
 use crate::member::MEMBER_ID;
 use crate::model::Op;
 use crate::report::InjectedBug;
-use crate::run::serve::is_full;
+use crate::run::serve::{NO_WAITER, is_full};
 use crate::run::{MemberStatus, SimulationRun};
 use ringd::log_core::core::LogCore;
+use ringd::log_core::mailbox::messages::Request;
 use std::time::Duration;
 
 /// Loop iterations within which all requests must complete once faults stop.
-const SETTLE_TURNS: u32 = 50_000;
+const SETTLE_ITERATIONS: u32 = 50_000;
 /// Loop iterations within which a due lease must expire.
-const EXPIRY_TURNS: u32 = 2_000;
+const EXPIRY_ITERATIONS: u32 = 2_000;
 /// Simulated time within which writes must resume after a full disk has space again.
 const WRITES_RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 /// Rounds of deletion, compaction and checkpoint within which the store must fall below the quota.
 const QUOTA_RECOVERY_ROUNDS: u32 = 8;
 /// Loop iterations per simulated second while waiting for writes to resume.
-const TURNS_PER_SECOND: u32 = 100;
+const ITERATIONS_PER_SECOND: u32 = 100;
 /// Time after which a checkpoint is due.
 const CHECKPOINT_DUE: Duration = Duration::from_secs(31);
 
@@ -37,10 +38,8 @@ impl SimulationRun {
         }
         self.recover_from_full_quota(core)?;
         self.await_writes_resumed(core, WRITES_RESUME_TIMEOUT)?;
-        if self.canary != InjectedBug::AnswerBeforePersist {
-            let now = self.now();
-            self.watchers.drain(core, &self.disk, &self.model, now)?;
-        }
+        let now = self.now();
+        self.watchers.drain(core, &self.disk, &self.model, now)?;
         self.check(core)
     }
 
@@ -51,16 +50,16 @@ impl SimulationRun {
     /// Runs loop iterations until no request is in flight and no lease is about to expire.
     pub(super) fn run_until_idle(&mut self, core: &mut LogCore) -> Result<(), String> {
         let mut overdue = 0;
-        for _ in 0..SETTLE_TURNS {
+        for _ in 0..SETTLE_ITERATIONS {
             if self.in_flight.is_empty() && !self.is_expiring() {
                 return Ok(());
             }
             self.renew(core)?;
-            if self.turn(core)? == MemberStatus::Failed {
+            if self.iterate(core)? == MemberStatus::Failed {
                 return Err("fatal error after faults had stopped".to_string());
             }
             overdue += u32::from(self.leases.overdue(self.now()).is_some());
-            if overdue > EXPIRY_TURNS {
+            if overdue > EXPIRY_ITERATIONS {
                 return Err(format!("lease {:?} outlived its TTL", self.leases.overdue(self.now())));
             }
         }
@@ -68,18 +67,21 @@ impl SimulationRun {
     }
 
     /// Advances time until all short leases are due, and checks that they expire.
-    fn await_lease_expiry(&mut self, core: &mut LogCore) -> Result<(), String> {
-        for _ in 0..EXPIRY_TURNS {
+    pub(super) fn await_lease_expiry(&mut self, core: &mut LogCore) -> Result<(), String> {
+        for _ in 0..EXPIRY_ITERATIONS {
             let Some(until) = self.leases.all_gone_at() else {
                 return Ok(());
             };
-            if self.now() < until {
-                self.disk.set_now(until.as_micros() as u64);
+            let (id, now) = (SHORT_LEASES.start, self.now());
+            match self.canary {
+                InjectedBug::EarlyExpiry => core.propose_internal(request(&Op::Revoke { id }), now),
+                InjectedBug::LateExpiry => {
+                    core.handle(0, Request::Renew { token: NO_WAITER, id }, now);
+                    self.advance_clock(Duration::from_secs(1));
+                }
+                _ => self.disk.set_now(until.as_micros() as u64),
             }
-            if self.canary == InjectedBug::LateExpiry {
-                self.renew(core)?;
-            }
-            self.turn(core)?;
+            self.iterate(core)?;
         }
         Err(format!("lease {:?} outlived its TTL", self.leases.overdue(self.now())))
     }
@@ -104,6 +106,8 @@ impl SimulationRun {
             return Ok(());
         }
         for _ in 0..QUOTA_RECOVERY_ROUNDS {
+            // Above the quota, a write that would store nothing is refused without an alarm.
+            self.execute(core, Op::Revoke { id: 1 })?;
             self.probe_write(core)?;
             if !is_full(core) {
                 return Ok(());
@@ -121,8 +125,8 @@ impl SimulationRun {
             )?;
             self.advance_clock(CHECKPOINT_DUE);
             let generation = core.pages().root().generation();
-            for _ in 0..EXPIRY_TURNS {
-                self.turn(core)?;
+            for _ in 0..EXPIRY_ITERATIONS {
+                self.iterate(core)?;
                 if core.pages().root().generation() > generation && core.pages().is_idle() {
                     break;
                 }
@@ -146,8 +150,8 @@ impl SimulationRun {
                 return Ok(());
             }
             self.advance_clock(Duration::from_secs(1));
-            for _ in 0..TURNS_PER_SECOND {
-                self.turn(core)?;
+            for _ in 0..ITERATIONS_PER_SECOND {
+                self.iterate(core)?;
             }
         }
         let (pages, used) = (core.pages(), self.disk.volume().allocated());
@@ -163,7 +167,7 @@ impl SimulationRun {
 
     /// Shuts down cleanly, and checks that the page store then holds the entire state.
     pub(crate) fn finish(&mut self, core: &mut LogCore) -> Result<(), String> {
-        for _ in 0..SETTLE_TURNS {
+        for _ in 0..SETTLE_ITERATIONS {
             if core.finish_shutdown() {
                 let held = core.pages().root().fields().applied_index;
                 let applied = core.state().applied_index();
@@ -175,7 +179,7 @@ impl SimulationRun {
                     ))
                 };
             }
-            self.turn(core)?;
+            self.iterate(core)?;
         }
         Err("the member does not shut down".to_string())
     }

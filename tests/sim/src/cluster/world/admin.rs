@@ -10,7 +10,7 @@ const MEMBERS_MAX: usize = 6;
 const VOTERS_MIN: usize = 3;
 
 impl SimulatedCluster {
-    fn send_admin_request(&mut self, member: u64, request: impl FnOnce(u64) -> Request) {
+    pub(super) fn send_admin_request(&mut self, member: u64, request: impl FnOnce(u64) -> Request) {
         let token = self.next_token();
         let now_us = self.now_us;
         let target = self.members.get_mut(&member).expect("the member is up");
@@ -74,6 +74,16 @@ impl SimulatedCluster {
         self.request_change(target, change);
     }
 
+    /// Asks for a voter instead if the leader's flags must make it a learner.
+    pub(super) fn add_learner(&mut self, leader: u64, id: u64) {
+        let member = MemberRecord {
+            name: String::new(),
+            is_learner: self.plan.roles.is_none_or(|roles| !roles.flags(leader).adds_learners),
+            ..member_record(id)
+        };
+        self.request_change(leader, MemberChange::Add(member));
+    }
+
     pub(in crate::cluster) fn request_change(&mut self, target: u64, change: MemberChange) {
         let pending = change.clone();
         self.send_admin_request(target, |token| Request::ChangeMembers {
@@ -122,7 +132,7 @@ impl SimulatedCluster {
             let member = Member::new(id, &[], &self.plan, &mut self.random);
             self.members.insert(id, member);
             self.start(id)?;
-            if self.plan.roles.is_some() && self.one_in(3) {
+            if self.plan.roles.is_some() && !self.is_scripted && self.one_in(3) {
                 // The new learner responds to heartbeats long before it has caught up.
                 let member = self.members.get_mut(&id).expect("the member exists");
                 member.disk.set_delay_us(1_500_000..2_500_000);

@@ -2,13 +2,11 @@
 //! adding learners, faults are aimed at the autopilot, and its actions are checked. Without the membership flags these
 //! functions return at once.
 
+use crate::cluster::SimulatedCluster;
 use crate::cluster::audit::LeaderAtMemberChange;
-use crate::cluster::member::member_record;
 use crate::cluster::roles::LEARNERS_MAX;
-use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::model::Op;
 use ringd::config::membership::LearnerRole;
-use ringd::injected_bug::ServerBug;
 use ringd::log_core::AutopilotAction;
 use ringd::log_core::mailbox::messages::{MemberChange, Request};
 use ringd::state::members::Member as MemberRecord;
@@ -24,10 +22,12 @@ impl SimulatedCluster {
     /// Lets members poll their peers' roles and flags, sometimes repairs a slow disk, and adds a learner if the limits
     /// allow another.
     pub(in crate::cluster) fn serve_autopilots(&mut self) {
-        let Some(roles) = self.plan.roles else { return };
+        if self.plan.roles.is_none() {
+            return;
+        }
         let up: Vec<u64> = self.up().collect();
         for own in &up {
-            if self.one_in(8) {
+            if !self.is_scripted && self.one_in(8) {
                 let member = self.members.get_mut(own).expect("the member is up");
                 member.disk.set_delay_us(10..200);
             }
@@ -39,28 +39,20 @@ impl SimulatedCluster {
                 }
             }
         }
-        let Some((leader, members)) = self.membership().filter(|_| self.now_us < self.nemesis.ends_us) else {
+        let Some((leader, members)) = self.membership().filter(|_| self.has_random_faults()) else {
             return;
         };
         self.raise_alarms(leader, &members);
         let learners = members.iter().filter(|member| member.is_learner).count();
         if learners < LEARNERS_MAX && members.len() < MEMBERS_MAX {
             let id = 1 + self.members.keys().last().copied().unwrap_or_default();
-            let member = MemberRecord {
-                name: String::new(),
-                is_learner: !roles.flags(leader).adds_learners,
-                ..member_record(id)
-            };
-            self.request_change(leader, MemberChange::Add(member));
+            self.add_learner(leader, id);
         }
     }
 
     /// Whether the operator now keeps alarms raised for some members. A third of the seeds have such periods.
     pub(in crate::cluster) fn holds_alarms(&self) -> bool {
-        let has_alarms = self.plan.roles.is_some_and(|roles| match self.canary {
-            InjectedClusterBug::None => roles.seed % 3 == 1,
-            canary => canary == InjectedClusterBug::Server(ServerBug::IgnoresFitness),
-        });
+        let has_alarms = (self.plan.roles.and_then(|roles| roles.seed)).is_some_and(|seed| seed % 3 == 1);
         has_alarms && self.now_us < self.nemesis.ends_us && self.now_us % ALARM_PERIOD_US < ALARM_PERIOD_US / 2
     }
 
@@ -107,19 +99,13 @@ impl SimulatedCluster {
             return false;
         };
         let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_learner);
-        let fault = match self.canary {
-            InjectedClusterBug::Server(ServerBug::IgnoresQuorum) => 0,
-            InjectedClusterBug::Server(ServerBug::IgnoresOrder) => 3,
-            _ => self.random.below(5),
-        };
-        match fault {
+        match self.random.below(5) {
             0 => {
                 // Partition the leader and its learners from the other voters, so that it loses its quorum.
                 let side = learners.iter().map(|learner| learner.id).chain([leader]);
                 for own in side {
                     for voter in voters.iter().filter(|voter| voter.id != leader) {
-                        self.network.cut(own, voter.id);
-                        self.network.cut(voter.id, own);
+                        self.network.separate(own, voter.id);
                     }
                 }
                 self.report.partitions += 1;
@@ -175,7 +161,8 @@ impl SimulatedCluster {
         let named = actor.members.iter().map(|member| member.id).filter(is_named);
         self.audit.on_alarms(id, named.collect());
         if is_leader {
-            self.audit.on_leader_turn(&actor, self.ledger.applied(), self.now_us);
+            self.audit
+                .on_leader_iteration(&actor, self.ledger.applied(), self.now_us);
         }
         if actor.members.voters().any(|voter| voter.id == id) && roles.is_read_only(id) {
             return Err(format!("the read-only replica {id} has become a voter"));
@@ -188,7 +175,7 @@ impl SimulatedCluster {
             AutopilotAction::RemoveVoter { voter, .. } => {
                 self.report.automatic_removals += 1;
                 self.removal_terms.insert(voter, term);
-                if self.canary == InjectedClusterBug::None && self.random.coin() {
+                if !self.is_scripted && self.random.coin() {
                     // Crash the leader between removing a voter and promoting the standby learner in its place.
                     self.nemesis.doomed = Some(id);
                 }
@@ -204,15 +191,9 @@ impl SimulatedCluster {
 
     /// Waits until no automatic membership change or leadership transfer remains to be made.
     pub(in crate::cluster) fn await_autopilot(&mut self) -> Result<(), String> {
-        let until = self.now_us + SETTLE_TIMEOUT_US;
-        while let Some(work) = self.autopilot_work() {
-            if self.now_us > until {
-                return Err(format!("timed out because {work}; {}", self.describe()));
-            }
-            self.step()?;
-            self.heal_due_faults()?;
-        }
-        Ok(())
+        let what = "the autopilot has finished";
+        let waited = self.wait_within(SETTLE_TIMEOUT_US, what, |world| world.autopilot_work().is_none());
+        waited.map_err(|reason| format!("{}: {reason}", self.autopilot_work().unwrap_or_default()))
     }
 
     fn autopilot_work(&mut self) -> Option<&'static str> {

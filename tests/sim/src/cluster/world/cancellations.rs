@@ -5,6 +5,7 @@ use crate::cluster::SimulatedCluster;
 use crate::cluster::ledger::request_id;
 use crate::cluster::member::Member;
 use crate::deltas::request_in;
+use crate::model::Op;
 use raft::eraftpb::{Entry, Message, MessageType};
 use ringd::io::medium::SeededRng;
 use ringd::log_core::mailbox::messages::Request;
@@ -72,6 +73,19 @@ fn proposed_in(message: &Message) -> impl Iterator<Item = u64> {
 }
 
 impl SimulatedCluster {
+    /// Sends a write, and cancels it a millisecond later.
+    pub(super) fn send_cancelled(&mut self, member: u64, op: Op) {
+        let mut calls = self.mixed.cancellations.take().expect("the run has cancelled calls");
+        self.send_op(0, member, op);
+        let call = ImpatientCall {
+            member,
+            gives_up_us: self.now_us + 1_000,
+            deadline: None,
+        };
+        calls.waiting.insert(self.tokens, call);
+        self.mixed.cancellations = Some(calls);
+    }
+
     pub(super) fn cancel_due_calls(&mut self) {
         let Some(calls) = &mut self.mixed.cancellations else {
             return;

@@ -121,7 +121,7 @@ impl SimulatedCluster {
             if client.next_us > self.now_us {
                 continue;
             }
-            let pause = self.random.below(self.pause_us);
+            let pause = self.workload_random.below(self.pause_us);
             client.next_us = self.now_us + 1 + pause;
             if let Some(waiting) = &client.waiting {
                 if self.now_us < waiting.since_us + REQUEST_TIMEOUT_US {
@@ -139,16 +139,17 @@ impl SimulatedCluster {
     }
 
     fn send_random_request(&mut self, at: usize) -> Result<(), String> {
-        let up: Vec<u64> = self.up().collect();
+        let is_target = |id: &u64| self.load_target.is_none_or(|target| target == *id);
+        let up: Vec<u64> = self.up().filter(is_target).collect();
         if up.is_empty() {
             return Ok(());
         }
         let member = self.clients[at].member;
-        if !up.contains(&member) || self.one_in(12) {
-            self.clients[at].member = up[self.random.below(up.len() as u64) as usize];
+        if !up.contains(&member) || self.workload_random.below(12) == 0 {
+            self.clients[at].member = up[self.workload_random.below(up.len() as u64) as usize];
         }
         let member = self.clients[at].member;
-        match self.random.below(100) {
+        match self.workload_random.below(100) {
             0..55 => self.send_write(at, member),
             55..75 => self.send_read(at, member),
             75..88 => return self.read_locally(member),
@@ -176,7 +177,10 @@ impl SimulatedCluster {
 
     /// A random write.
     fn draw_op(&mut self) -> Op {
-        let mut op = self.plan.profile.draw_op(&mut self.random, self.ledger.model());
+        let mut op = self
+            .plan
+            .profile
+            .draw_op(&mut self.workload_random, self.ledger.model());
         if let Op::Grant { id, ttl_s } = &mut op {
             *ttl_s = if SHORT_LEASES.contains(id) {
                 3 + *id % 4
@@ -251,14 +255,14 @@ impl SimulatedCluster {
         }
     }
 
-    fn send_read(&mut self, at: usize, member: u64) {
+    pub(super) fn send_read(&mut self, at: usize, member: u64) {
         let called = self.moment();
         let keys = self.plan.profile.keys;
-        let first = self.random.below(keys);
+        let first = self.workload_random.below(keys);
         let end = self
-            .random
+            .workload_random
             .coin()
-            .then(|| format!("key{:04}", first + 1 + self.random.below(keys)));
+            .then(|| format!("key{:04}", first + 1 + self.workload_random.below(keys)));
         let key = self.plan.profile.key_at(first);
         self.history.push(RecordedOperation {
             input: OperationInput::Read { key, end },
@@ -286,7 +290,7 @@ impl SimulatedCluster {
         self.plan.roles.is_some_and(|roles| roles.is_read_only(member))
     }
 
-    fn send_renewal(&mut self, at: usize) -> Result<(), String> {
+    pub(super) fn send_renewal(&mut self, at: usize) -> Result<(), String> {
         let known: Vec<i64> = SHORT_LEASES
             .filter(|id| self.ledger.model().leases().contains_key(id))
             .collect();
@@ -295,8 +299,8 @@ impl SimulatedCluster {
         if known.is_empty() || leading.is_empty() {
             return Ok(());
         }
-        let id = known[self.random.below(known.len() as u64) as usize];
-        let member = leading[self.random.below(leading.len() as u64) as usize];
+        let id = known[self.workload_random.below(known.len() as u64) as usize];
+        let member = leading[self.workload_random.below(leading.len() as u64) as usize];
         let (grants, requested, token) = (self.leases.grants(), self.clocks(), self.next_token());
         if token.is_multiple_of(2) && self.renew_without_log_core(id) {
             self.report.renewed_locally += 1;

@@ -172,6 +172,16 @@ impl SimulatedCluster {
         self.corrupt(id, &path, 0..before_last_batch(&member.disk, &path), &page_file());
     }
 
+    /// Unlike random corruption, this cannot miss the entries. A member that is up learns of it at once.
+    pub(super) fn overwrite_newest_segment(&mut self, id: u64) -> Result<(), String> {
+        let member = self.member(id);
+        let path = segments(member).pop().expect("there is a WAL");
+        let quarter = before_last_batch(&member.disk, &path) / 4;
+        (member.disk).tamper(&path, |file| file.write(2 * quarter, &vec![0x55; quarter as usize]));
+        member.is_tainted = true;
+        self.scrub()
+    }
+
     /// Corrupts one place in any file of a member, which may be running.
     fn corrupt_a_file(&mut self, id: u64) -> Result<(), String> {
         let member = &self.members[&id];

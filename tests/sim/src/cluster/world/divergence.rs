@@ -34,7 +34,7 @@ const DELAY_MAX_US: u64 = 300_000;
 /// A request for a peer's values, or its reply.
 struct VersionExchange {
     due_us: u64,
-    asker: u64,
+    requester: u64,
     peer: u64,
     query: VersionQuery,
     reply: Option<VersionReply>,
@@ -58,11 +58,17 @@ impl VersionExchanges {
         VersionExchanges { random, in_flight }
     }
 
-    pub fn send(&mut self, (asker, peer): (u64, u64), query: VersionQuery, reply: Option<VersionReply>, now_us: u64) {
+    pub fn send(
+        &mut self,
+        (requester, peer): (u64, u64),
+        query: VersionQuery,
+        reply: Option<VersionReply>,
+        now_us: u64,
+    ) {
         if self.random.below(5) > 0 {
             self.in_flight.push(VersionExchange {
                 due_us: now_us + self.random.below(DELAY_MAX_US),
-                asker,
+                requester,
                 peer,
                 query,
                 reply,
@@ -137,11 +143,13 @@ impl SimulatedCluster {
     pub(super) fn deliver_versions(&mut self) {
         let (now_us, exchanges) = (self.now_us, &mut self.mixed.versions);
         for exchange in Vec::from_iter(exchanges.in_flight.extract_if(.., |exchange| exchange.due_us <= now_us)) {
-            let VersionExchange { asker, peer, query, .. } = exchange;
-            if !self.can_talk(asker, peer) {
+            let VersionExchange {
+                requester, peer, query, ..
+            } = exchange;
+            if !self.can_talk(requester, peer) {
                 continue;
             }
-            let receiver = if exchange.reply.is_some() { asker } else { peer };
+            let receiver = if exchange.reply.is_some() { requester } else { peer };
             let member = self.members.get_mut(&receiver).expect("the member is up");
             member.wake(now_us);
             if let Some(reply) = exchange.reply {
@@ -149,7 +157,7 @@ impl SimulatedCluster {
                 member.inbox.push(TransportEvent::Versions { from: peer, exchange });
             } else if let Some(reply) = respond(member, &query, self.canary != InjectedClusterBug::UnreportedDifference)
             {
-                self.mixed.versions.send((asker, peer), query, Some(reply), now_us);
+                self.mixed.versions.send((requester, peer), query, Some(reply), now_us);
             }
         }
     }
@@ -170,7 +178,13 @@ impl SimulatedCluster {
         }
         let [odd, other] = [(); 2].map(|()| members[random.below(members.len() as u64) as usize]);
         let via = if random.coin() { odd } else { other };
-        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| b'a' + random.below(4) as u8).collect();
+        self.diverge([odd, via, other])
+    }
+
+    /// Creates the key through `other`, gives `odd` another value for it, and updates it through `via`.
+    pub(super) fn diverge(&mut self, [odd, via, other]: [u64; 3]) -> Result<(), String> {
+        (self.is_load_running, self.load_target) = (true, None);
+        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| b'a' + self.random.below(4) as u8).collect();
         // A compaction would remove the difference, which would hide a member that is not repaired.
         let compactions = std::mem::take(&mut self.plan.profile.compactions);
         if self.update_odd_key(other, value.clone())?.is_some() {
@@ -228,10 +242,10 @@ impl SimulatedCluster {
         self.await_settled()
     }
 
-    fn restart_with_value(&mut self, id: u64, old: &[u8], new: &[u8]) -> Result<(), String> {
-        self.await_settled()?;
+    /// Waits until a member's checkpoint has the entries that are applied now.
+    pub(super) fn await_checkpoint(&mut self, id: u64) -> Result<(), String> {
         let index = self.ledger.applied();
-        self.wait("a checkpoint has the value", |world| {
+        self.wait("a checkpoint has the applied entries", |world| {
             let core = world.members.get_mut(&id).and_then(|member| member.core.as_mut());
             core.is_some_and(|core| {
                 let is_stored = core.pages().root().fields().applied_index >= index;
@@ -240,7 +254,12 @@ impl SimulatedCluster {
                 }
                 is_stored
             })
-        })?;
+        })
+    }
+
+    fn restart_with_value(&mut self, id: u64, old: &[u8], new: &[u8]) -> Result<(), String> {
+        self.await_settled()?;
+        self.await_checkpoint(id)?;
         let member = self.members.get_mut(&id).expect("the member exists");
         member.exit_cleanly();
         replace_value(member, old, new).map_err(|error| format!("failed to alter member {id}: {error}"))?;

@@ -1,5 +1,4 @@
-//! Runs with one fault at a time in an otherwise healthy cluster, where clients must hardly notice it. Their bounds are
-//! in simulated time.
+//! Single faults in an otherwise healthy cluster, which clients must hardly notice. The bounds are in simulated time.
 
 use crate::cluster::SimulatedCluster;
 use crate::cluster::network::NetworkConditions;
@@ -12,7 +11,7 @@ const FAULT_US: u64 = 2_500_000;
 const TIMEOUT_BOUND_US: u64 = 1_200_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+pub enum Fault {
     LeaderKilled,
     LeaderFrozen,
     LeaderCutOff,
@@ -24,7 +23,7 @@ enum Fault {
     FalseReports,
 }
 
-const FAULTS: [Fault; 7] = [
+pub const FAULTS: [Fault; 7] = [
     Fault::LeaderKilled,
     Fault::LeaderFrozen,
     Fault::LeaderCutOff,
@@ -56,35 +55,25 @@ impl Episode {
 }
 
 impl SimulatedCluster {
-    /// Injects each fault once, beginning with the one that `seed` selects.
-    pub(super) fn run_failovers(&mut self, seed: u64) -> Result<(), String> {
-        self.nemesis.disable();
-        self.start_all()?;
-        self.run_until(EPISODE_US, |_| Ok(()))?;
-        for fault in FAULTS
-            .into_iter()
-            .cycle()
-            .skip(seed as usize % FAULTS.len())
-            .take(FAULTS.len())
-        {
-            let episode = Episode {
-                fault,
-                leader: *self.leading().first().ok_or("there is no leader between two faults")?,
-                began_us: self.now_us,
-                leaders: self.leaders.len(),
-            };
-            self.begin_fault(&episode)?;
-            let check = |world: &mut SimulatedCluster| world.check_episode(&episode);
-            // A disk operation that begins in this time takes as long as the whole fault.
-            self.run_until(episode.began_us + FAULT_US / 10, check)?;
-            for member in self.members.values_mut() {
-                member.disk.set_delay_us(10..200);
-            }
-            // The next fault comes at any moment between two ticks.
-            let jitter_us = self.random.below(100_000);
-            self.run_until(episode.began_us + EPISODE_US + jitter_us, check)?;
+    pub(super) fn run_episode(&mut self, fault: Fault) -> Result<(), String> {
+        (self.is_load_running, self.load_target) = (true, None);
+        // The fault comes at any moment between two ticks.
+        let jitter_us = self.random.below(100_000);
+        self.run_until(self.now_us + 100_000 + jitter_us, |_| Ok(()))?;
+        let episode = Episode {
+            fault,
+            leader: self.leader()?,
+            began_us: self.now_us,
+            leaders: self.leaders.len(),
+        };
+        self.begin_fault(&episode)?;
+        let check = |world: &mut SimulatedCluster| world.check_episode(&episode);
+        // A disk operation that begins in this time takes as long as the whole fault.
+        self.run_until(episode.began_us + FAULT_US / 10, check)?;
+        for member in self.members.values_mut() {
+            member.disk.set_delay_us(10..200);
         }
-        self.finish()
+        self.run_until(episode.began_us + EPISODE_US, check)
     }
 
     pub(super) fn run_until(
@@ -117,10 +106,7 @@ impl SimulatedCluster {
             }
             Fault::LeaderFrozen => self.members.get_mut(&leader).expect("it leads").paused_us = until_us,
             Fault::LeaderCutOff => {
-                for id in followers.iter().copied() {
-                    self.network.cut(id, leader);
-                    self.network.cut(leader, id);
-                }
+                followers.iter().for_each(|id| self.network.separate(*id, leader));
                 self.nemesis.cut_until_us = until_us;
             }
             Fault::LeaderDiskStalled => stalled = std::slice::from_ref(&episode.leader),

@@ -22,9 +22,12 @@ impl SimulatedCluster {
             _ => Action::Fence,
         };
         let prefix = PREFIXES[self.random.below(PREFIXES.len() as u64) as usize];
-        let Some(id) = self.pick_member().filter(|id| *id != self.plan.older_member) else {
-            return;
-        };
+        if let Some(id) = self.pick_member().filter(|id| *id != self.plan.older_member) {
+            self.propose_fence(id, action, prefix);
+        }
+    }
+
+    pub(super) fn propose_fence(&mut self, id: u64, action: Action, prefix: &'static str) {
         let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
         let Some(core) = &mut member.core else { return };

@@ -38,7 +38,6 @@ impl SimulatedCluster {
             self.recover_from_nospace()?;
             self.check_members()?;
         }
-        self.count_checkpoints();
         linearizability::check(&self.history, self.ledger.model())
     }
 
@@ -125,29 +124,9 @@ impl SimulatedCluster {
     }
 
     fn await_lease_expiry(&mut self) -> Result<(), String> {
-        let until = self.now_us + EXPIRY_TIMEOUT_US;
-        let left = |world: &SimulatedCluster| {
-            SHORT_LEASES
-                .clone()
-                .any(|id| world.ledger.model().leases().contains_key(&id))
-        };
-        while left(self) {
-            if self.now_us > until {
-                let leases: Vec<i64> = self.ledger.model().leases().keys().copied().collect();
-                return Err(format!("some of the leases {leases:?} outlived their TTL"));
-            }
-            self.step()?;
-            self.heal_due_faults()?;
-        }
-        Ok(())
-    }
-
-    fn count_checkpoints(&mut self) {
-        for id in self.current() {
-            let core = self.members[&id].core.as_ref().expect("the member is up");
-            self.report.checkpoints += core.pages().root().generation();
-            self.report.read_back += core.entries_read_back();
-        }
+        self.wait_within(EXPIRY_TIMEOUT_US, "no lease outlives its TTL", |world| {
+            !(SHORT_LEASES.clone()).any(|id| world.ledger.model().leases().contains_key(&id))
+        })
     }
 
     /// Compares every member's entire state with the model.
@@ -163,7 +142,7 @@ impl SimulatedCluster {
             let checked =
                 ObservedMemberState::of(core, &member.disk).and_then(|observed| match observed.differs(model) {
                     Some(difference) => Err(difference),
-                    None => check_view(core, &view, &member.disk, model, &mut self.random),
+                    None => check_view(core, &view, &member.disk, model, &mut self.check_random),
                 });
             let now = std::time::Duration::from_micros(now);
             let checked = checked.and_then(|()| member.watchers.drain(core, &member.disk, model, now));

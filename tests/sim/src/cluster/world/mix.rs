@@ -1,6 +1,4 @@
-//! Draws the features and faults of a run independently of each other, so that every combination occurs.
-//!
-//! Each concern has its own random stream, so that a change to one does not alter what the others draw.
+//! The features of a run. A script lists them. A random run draws each independently, so that every combination occurs.
 
 use super::backups::BackupProbes;
 use super::cancellations::Cancellations;
@@ -8,94 +6,163 @@ use super::divergence::VersionExchanges;
 use super::exports::ExportProbes;
 use super::slow_disks::SyncTimes;
 use crate::cluster::member::ClusterConfig;
+use crate::cluster::roles::RolePlan;
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
-use ringd::injected_bug::ServerBug;
+use crate::driver::stream;
+use crate::load::WorkloadProfile;
+use crate::report::InjectedBug;
+use crate::swarm::SeedDerivedConfig;
+use Feature::*;
+use ringd::config::membership::LearnerRole;
 use ringd::io::medium::SeededRng;
 use std::collections::BTreeMap;
 
-/// The random stream of one concern in the run with this seed.
-fn stream(seed: u64, concern: &str) -> SeededRng {
-    SeededRng::new(SeededRng::new(seed).bits() ^ u64::from(crc32c::crc32c(concern.as_bytes())))
-}
+/// The most bytes that large requests write in a swarm run.
+const SWARM_BYTES_MAX: u64 = 16 << 20;
 
-/// The features and faults that a seed has drawn.
+/// A way in which a run differs from three members with the server's defaults, small values and small files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FeatureMix {
-    has_deltas: bool,
-    switches_deltas: bool,
-    has_quotas: bool,
-    has_fences: bool,
-    has_native_snapshots: bool,
-    has_short_logs: bool,
-    pub has_corruption: bool,
-    has_rewrites: bool,
-    changes_members: bool,
-    older_member: u64,
-    pub has_autopilot: bool,
-    has_slow_disks: bool,
-    has_cancellations: bool,
-    has_divergence: bool,
+pub enum Feature {
+    FiveMembers,
+    /// The run starts as a single-node cluster.
+    SoleFounder,
+    /// The operator adds, promotes and removes members.
+    Membership,
+    NoPreVote,
+    /// Member 2 supports no cluster feature, like etcd.
+    OlderFounder,
+    /// Neither does member 4, which is a founder of five, or the first to join three.
+    OlderFourth,
+    /// WAL segments are so small that a member retains some for lagging members.
+    SmallSegments,
+    /// Logs are so short that a member needs a snapshot after any absence.
+    ShortLogs,
+    NativeSnapshots,
+    /// Clients make guarded puts, which become delta entries.
+    Deltas,
+    /// Each startup draws the member's `--value-deltas`.
+    DeltaFlags,
+    /// The operator sets and deletes quotas by prefix.
+    Quotas,
+    /// The operator sets and removes the fence of a switchover.
+    Fences,
+    /// Files of a minority are corrupted, and members repair them.
+    Corruption,
+    /// Members scrub files while they write them, retire corrupt WAL segments and recycle the only one.
+    Rewrites,
+    /// Members have the flags for automatic membership changes.
+    Autopilot,
+    /// In a script with the autopilot, the role of the members that join.
+    Role(LearnerRole),
+    SlowDisks,
+    /// Clients cancel writes, or give them a deadline.
+    CancelledCalls,
+    /// A member gets another value for a key.
+    Divergence,
+    /// Backups and exports are taken.
+    Copies,
+    /// The seed also selects the memory budget and request sizes.
+    Swarm,
+    /// The key index keeps filling its share of the memory budget.
+    SmallIndex,
 }
 
-impl FeatureMix {
-    pub fn draw(seed: u64) -> FeatureMix {
-        let has = |concern, percent| stream(seed, concern).below(100) < percent;
-        let has_rewrites = has("rewrites", 20);
-        FeatureMix {
-            has_deltas: has("deltas", 60),
-            switches_deltas: has("delta flags", 20),
-            has_quotas: has("quotas", 30),
-            has_fences: has("fences", 25),
-            has_native_snapshots: has("native snapshots", 75),
-            has_short_logs: has("short logs", 30),
-            has_corruption: has("corruption", 50) || has_rewrites,
-            has_rewrites,
-            changes_members: has("members", 50),
-            older_member: [0, 0, 0, 0, 0, 0, 2, 4][stream(seed, "older member").below(8) as usize],
-            has_autopilot: has("autopilot", 20),
-            has_slow_disks: has("slow disks", 60),
-            has_cancellations: has("cancellations", 60),
-            has_divergence: has("divergence", 50),
+/// The percentage of random runs that have each feature, unless their suite gives another.
+const PERCENTAGES: [(Feature, u64); 8] = [
+    (FiveMembers, 33),
+    (SoleFounder, 12),
+    (Membership, 50),
+    (NoPreVote, 20),
+    (OlderFounder, 14),
+    (OlderFourth, 17),
+    (SmallSegments, 33),
+    (NativeSnapshots, 50),
+];
+
+/// Draws the features of a random run, and resolves their conflicts.
+pub(super) fn draw_features(seed: u64, percentages: &[(Feature, u64)]) -> Vec<Feature> {
+    let is_default = |(feature, _): &&(Feature, u64)| percentages.iter().all(|(given, _)| given != feature);
+    let all = PERCENTAGES.iter().filter(is_default).chain(percentages);
+    let drawn = all.filter(|(feature, percent)| stream(seed, &format!("{feature:?}")).below(100) < *percent);
+    let mut features: Vec<Feature> = drawn.map(|(feature, _)| *feature).collect();
+    for (feature, excluded) in [
+        (Corruption, SoleFounder),
+        (Rewrites, SoleFounder),
+        (ShortLogs, SmallSegments),
+    ] {
+        if features.contains(&feature) {
+            features.retain(|other| *other != excluded);
         }
     }
-
-    /// Turns on what an injected bug needs, and off what hides it, so that a canary takes few seeds.
-    pub fn aimed_at(mut self, canary: InjectedClusterBug) -> FeatureMix {
-        use {InjectedClusterBug::*, ServerBug::*};
-        match canary {
-            None => return self,
-            Server(ExportDropsLog) | BackupInAnyState => {
-                (self.has_corruption, self.has_native_snapshots, self.has_rewrites) = (true, true, false);
-                (self.has_quotas, self.has_fences, self.has_slow_disks) = (false, false, false);
-            }
-            Server(SlowVotes | HandsOverEarly) => self.has_slow_disks = true,
-            UnreportedDifference => (self.has_divergence, self.switches_deltas) = (true, false),
-            _ => {}
-        }
-        (self.has_autopilot, self.older_member) = (false, 0);
-        self
+    features.extend(features.contains(&Rewrites).then_some(SmallSegments));
+    if features.contains(&SoleFounder) {
+        features.push(Membership);
+        // A sole voter uses delta entries only if its flag demands them.
+        features.extend(features.contains(&Deltas).then_some(DeltaFlags));
     }
+    features
+}
 
-    pub fn adjust(self, plan: &mut ClusterConfig) {
-        if self.has_deltas {
-            plan.profile = plan.profile.with_guarded_puts();
-        }
-        if self.has_short_logs {
-            plan.provoke_native_snapshots();
-        }
-        if self.has_corruption {
-            plan.checkpoint_at = plan.checkpoint_at.min(16 << 10);
-        }
+/// The members' configuration. A script's sizes are fixed, so that its steps have the same effect with any seed.
+pub(super) fn configure(
+    seed: u64,
+    features: &[Feature],
+    canary: InjectedClusterBug,
+    is_scripted: bool,
+) -> ClusterConfig {
+    let has = |feature| features.contains(&feature);
+    let random = &mut stream(seed, "configuration");
+    let mut profile = WorkloadProfile::draw(random);
+    profile.keys = profile.keys.min(30);
+    profile.value_bytes_max = profile.value_bytes_max.min(3_000);
+    let mut catchup_entries = [5, 5, 50, 1_000_000][random.below(4) as usize];
+    let mut checkpoint_at: u64 = [2 << 10, 16 << 10, 256 << 10, 32 << 20][random.below(4) as usize];
+    if is_scripted {
+        (profile, catchup_entries, checkpoint_at) = (WorkloadProfile::scripted(0), 5_000, 32 << 20);
+    } else if has(Corruption) {
+        checkpoint_at = checkpoint_at.min(16 << 10);
+    }
+    if has(ShortLogs) {
+        (catchup_entries, checkpoint_at) = (5, 2 << 10);
+    }
+    if has(Deltas) {
+        profile = profile.with_guarded_puts();
+    }
+    let swarm = has(Swarm).then(|| SeedDerivedConfig::draw(seed, SWARM_BYTES_MAX));
+    let swarm = swarm.or_else(|| has(SmallIndex).then(|| SeedDerivedConfig::with_small_index(seed)));
+    let first_of = |choices: [(Feature, u64); 2]| choices.into_iter().find(|(feature, _)| has(*feature));
+    let founders = first_of([(SoleFounder, 1), (FiveMembers, 5)]).map_or(3, |(_, count)| count);
+    let mut roles = [LearnerRole::Standby, LearnerRole::ReadOnly].into_iter();
+    ClusterConfig {
+        founders,
+        profile: swarm.map_or(profile, |swarm| swarm.profile),
+        catchup_entries,
+        checkpoint_at,
         // A padded batch fills a segment of 8 KiB, so each write would take a rotation's five syncs, as on no server.
-        plan.small_segment_bytes = 32 << 10;
-        plan.has_divergence = self.has_divergence;
-        plan.has_small_segments |= self.has_rewrites;
-        (plan.has_corruption, plan.has_native_snapshots) = (self.has_corruption, self.has_native_snapshots);
-        (plan.switches_deltas, plan.older_member) = (self.switches_deltas, self.older_member);
+        segment_bytes: has(SmallSegments).then_some(if has(SlowDisks) { 32 << 10 } else { 8 << 10 }),
+        may_pad_batches: !(is_scripted && has(Rewrites)),
+        strict_reconfiguration: !is_scripted && random.coin(),
+        pre_vote: !has(NoPreVote),
+        older_member: first_of([(OlderFounder, 2), (OlderFourth, 4)]).map_or(0, |(_, id)| id),
+        switches_deltas: has(DeltaFlags),
+        has_native_snapshots: has(NativeSnapshots),
+        has_corruption: has(Corruption) || has(Rewrites),
+        has_divergence: has(Divergence),
+        watch_canary: match canary {
+            InjectedClusterBug::DroppedEvent => InjectedBug::DroppedEvent,
+            _ => InjectedBug::None,
+        },
+        swarm,
+        roles: has(Autopilot).then_some(RolePlan {
+            seed: (!is_scripted).then_some(seed),
+            scripted_role: roles.find(|role| has(Role(*role))),
+            initial_members: founders,
+            drops_learner_first: canary == InjectedClusterBug::VoterFirst,
+        }),
     }
 }
 
-/// The faults and probes of the runs with everything. In the other runs they are `None`.
+/// The faults and probes that only some runs have.
 #[derive(Default)]
 pub(super) struct MixedFaults {
     pub sync_times: Option<SyncTimes>,
@@ -107,24 +174,28 @@ pub(super) struct MixedFaults {
 }
 
 impl SimulatedCluster {
-    /// Turns on the parts of `mix` that are not the members' configuration.
-    pub(super) fn mix_in(&mut self, mix: FeatureMix, seed: u64) {
-        self.nemesis.membership = mix.changes_members || self.members.len() == 1;
-        self.next_quota_change_us = mix.has_quotas.then_some(0);
-        self.next_fence_change_us = mix.has_fences.then_some(0);
-        self.rewrites = mix.has_rewrites.then(BTreeMap::new);
-        if mix.has_autopilot {
+    /// Turns on the features that are not the members' configuration.
+    pub(super) fn mix_in(&mut self, features: &[Feature], seed: u64) {
+        let has = |feature| features.contains(&feature);
+        self.nemesis.membership = has(Membership);
+        self.next_quota_change_us = has(Quotas).then_some(0);
+        self.next_fence_change_us = has(Fences).then_some(0);
+        self.rewrites = has(Rewrites).then(BTreeMap::new);
+        if self.is_scripted || has(Rewrites) && !has(Copies) {
+            self.pause_us = 100_000;
+        } else if has(Autopilot) {
             self.nemesis.make_time_for_the_autopilot();
-            self.pause_us = self.pause_us.max(400_000);
+            self.pause_us = 400_000;
+        } else if has(Copies) {
+            // These runs are longer than the others, and their histories must remain quick to check.
+            self.pause_us = self.pause_us.max(100_000);
         }
-        // These runs are longer than the others, and their histories must remain quick to check.
-        self.pause_us = self.pause_us.max(100_000);
         self.mixed = MixedFaults {
-            sync_times: (mix.has_slow_disks).then(|| SyncTimes::new(stream(seed, "sync times"))),
-            cancellations: (mix.has_cancellations).then(|| Cancellations::new(stream(seed, "cancelled calls"))),
-            exports: Some(ExportProbes::new(stream(seed, "exports"))),
-            backups: Some(BackupProbes::new(stream(seed, "backups"))),
-            divergence: (mix.has_divergence).then(|| stream(seed, "diverged member")),
+            sync_times: has(SlowDisks).then(|| SyncTimes::new(stream(seed, "sync times"))),
+            cancellations: has(CancelledCalls).then(|| Cancellations::new(stream(seed, "cancelled calls"))),
+            exports: has(Copies).then(|| ExportProbes::new(stream(seed, "exports"))),
+            backups: has(Copies).then(|| BackupProbes::new(stream(seed, "backups"))),
+            divergence: (has(Divergence) && !self.is_scripted).then(|| stream(seed, "diverged member")),
             versions: VersionExchanges::new(stream(seed, "version exchanges")),
         };
     }

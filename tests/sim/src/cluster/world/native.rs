@@ -114,7 +114,7 @@ impl SimulatedCluster {
         if std::mem::take(&mut self.members.get_mut(&message.to)?.needs_bbolt) {
             return None;
         }
-        if self.one_in(3) {
+        if !self.is_scripted && self.transfer_random.below(3) == 0 {
             sources.clear();
         }
         sources.push(message.from);
@@ -174,10 +174,13 @@ impl SimulatedCluster {
                 return Ok(self.next_source(transfer, to));
             }
         };
+        // The source's checkpoint may be newer than the receiver's removal, and then lacks it.
+        let is_removed =
+            (self.members[&source].core.as_ref()).is_some_and(|core| core.state().members().is_removed(to));
         match step {
             Ok(step) => Ok(step),
             Err(error @ (NativeReceiveError::Invalid(_) | NativeReceiveError::TooOld { .. }))
-                if self.lifetime(to).is_some() && self.canary == InjectedClusterBug::None =>
+                if self.lifetime(to).is_some() && !is_removed =>
             {
                 Err(format!("member {to} refused a native snapshot: {error}"))
             }
@@ -281,8 +284,12 @@ impl SimulatedCluster {
         to: u64,
         call: impl FnOnce(&mut ReceiverDisk<'_>) -> Result<T, NativeReceiveError>,
     ) -> Result<T, NativeReceiveError> {
-        let crashes = self.now_us < self.nemesis.ends_us && self.one_in(10);
-        let left = if crashes { 1 + self.random.below(12) } else { u64::MAX };
+        let crashes = self.has_random_faults() && self.transfer_random.below(10) == 0;
+        let left = if crashes {
+            1 + self.transfer_random.below(12)
+        } else {
+            u64::MAX
+        };
         let member = self.members.get_mut(&to).expect("the member is up");
         let result = call(&mut ReceiverDisk(&mut member.disk.helper(left), self.canary));
         if !crashes {
@@ -327,14 +334,14 @@ impl SimulatedCluster {
         let PageStreamStep::Part(mut part) = export(exporter, &self.members[&transfer.sources[0]].disk)? else {
             return self.finish_native(transfer, message);
         };
-        let has_faults = self.now_us < self.nemesis.ends_us;
+        let has_faults = self.has_random_faults();
         let (at, is_altered) = (
-            self.random.below(part.len() as u64) as usize,
-            has_faults && self.one_in(30),
+            self.transfer_random.below(part.len() as u64) as usize,
+            has_faults && self.transfer_random.below(30) == 0,
         );
         if is_altered {
             part[at] ^= 1;
-        } else if self.network.breaks() || has_faults && self.one_in(5) {
+        } else if self.network.breaks() || has_faults && self.transfer_random.below(5) == 0 {
             part.truncate(at);
             transfer.exporter = None;
         }
@@ -345,7 +352,7 @@ impl SimulatedCluster {
         });
         match written {
             Ok(_) if is_altered => Err(format!("member {} accepted an altered page stream", message.to)),
-            Err(NativeReceiveError::Page(error)) if !is_altered && self.canary == InjectedClusterBug::None => {
+            Err(NativeReceiveError::Page(error)) if !is_altered => {
                 Err(format!("member {} refused an intact page stream: {error}", message.to))
             }
             written => Ok(written.map(|_| NativeStep::Continue(self.network.delay_us()))),

@@ -3,7 +3,6 @@
 use crate::cluster::network::NetworkConditions;
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::load::SHORT_LEASES;
-use ringd::injected_bug::ServerBug;
 use ringd::io::faulty::DiskFaultRule;
 use ringd::io::medium::SeededRng;
 use ringd::peers::messages::TransportEvent;
@@ -58,8 +57,7 @@ pub struct FaultSchedule {
 }
 
 impl FaultSchedule {
-    /// A random schedule of faults. A single-node cluster always gets membership changes, so that others join.
-    pub fn draw(random: &mut SeededRng, canary: InjectedClusterBug, is_alone: bool) -> FaultSchedule {
+    pub fn draw(random: &mut SeededRng) -> FaultSchedule {
         let intervals_us = [400_000, 1_500_000, 4_000_000];
         FaultSchedule {
             ends_us: QUIET_US + 5_000_000 + random.below(25_000_000),
@@ -68,12 +66,12 @@ impl FaultSchedule {
             interval_max_us: intervals_us[random.below(3) as usize],
             down: BTreeMap::new(),
             full: BTreeMap::new(),
-            bad_disks: random.coin() && canary == InjectedClusterBug::None,
+            bad_disks: random.coin(),
             cut_until_us: 0,
             doomed: None,
             only_holders: None,
-            clocks: random.below(3) == 0 && canary == InjectedClusterBug::None,
-            membership: random.coin() || is_alone,
+            clocks: random.below(3) == 0,
+            membership: false,
             connected: BTreeMap::new(),
         }
     }
@@ -90,9 +88,9 @@ impl FaultSchedule {
         self.next_us = time_us;
     }
 
-    /// Leaves the choice of faults to the caller.
+    /// Leaves the choice of faults to a script.
     pub fn disable(&mut self) {
-        (self.next_us, self.membership) = (u64::MAX, false);
+        (self.next_us, self.ends_us) = (u64::MAX, u64::MAX);
     }
 
     /// Makes the next report of connectivity include member `id`, which has restarted.
@@ -122,16 +120,6 @@ impl SimulatedCluster {
         if self.disturb_autopilot() {
             return Ok(());
         }
-        if self.canary == InjectedClusterBug::Server(ServerBug::IgnoresTerm) {
-            // This bug needs a proposal that arrives after its leader has been replaced.
-            self.network.set_conditions(NetworkConditions {
-                delay_us: 5_000..40_000,
-                late: 100,
-                ..NetworkConditions::healthy()
-            });
-            self.move_leadership();
-            return Ok(());
-        }
         if self.rewrites.is_some() && self.random.coin() {
             return self.provoke_rewrite();
         }
@@ -141,7 +129,7 @@ impl SimulatedCluster {
         match self.random.below(23) {
             20 if self.nemesis.bad_disks => self.break_a_disk(),
             // Skip this fault with small WAL segments: a batch larger than one needs space beyond the preallocation.
-            21 if self.nemesis.bad_disks && !self.plan.has_small_segments => self.fill_a_disk(),
+            21 if self.nemesis.bad_disks && self.plan.segment_bytes.is_none() => self.fill_a_disk(),
             0..4 => self.crash_members(),
             4..6 => self.pause_member(),
             6..10 => self.partition_network(),
@@ -225,7 +213,7 @@ impl SimulatedCluster {
     }
 
     fn crash_members(&mut self) {
-        let all = self.one_in(6) || self.canary == InjectedClusterBug::Server(ServerBug::SendsBeforePersist);
+        let all = self.one_in(6);
         let Some(one) = self.pick_member() else { return };
         let ids: Vec<u64> = if all { self.up().collect() } else { vec![one] };
         ids.into_iter().for_each(|id| self.crash(id));
@@ -234,7 +222,7 @@ impl SimulatedCluster {
     /// Crashes a member and schedules its restart.
     pub(in crate::cluster) fn crash(&mut self, id: u64) {
         self.report.crashes += 1;
-        let (seed, is_power_cut) = (self.random.bits(), self.random.below(3) > 0);
+        let (seed, is_power_cut) = (self.random.bits(), self.is_scripted || self.random.below(3) > 0);
         let down_us = self.random.below(3_000_000);
         let member = self.members.get_mut(&id).expect("the member is up");
         if let Some(core) = &member.core {
@@ -323,10 +311,17 @@ impl SimulatedCluster {
     /// Makes an upcoming operation on a member's WAL, page file or any file fail.
     fn break_a_disk(&mut self) {
         let Some(id) = self.pick_member() else { return };
+        let operation = OPERATIONS[self.random.below(OPERATIONS.len() as u64) as usize];
+        let path = ["wal", "db", ""][self.random.below(3) as usize];
+        let skip = self.random.below(5);
+        self.break_disk(id, operation, path, skip);
+    }
+
+    pub(super) fn break_disk(&mut self, id: u64, operation: &'static str, path: &str, skip: u64) {
         let fault = DiskFaultRule {
-            operation: OPERATIONS[self.random.below(OPERATIONS.len() as u64) as usize],
-            path: ["wal", "db", ""][self.random.below(3) as usize].to_string(),
-            skip: self.random.below(5),
+            operation,
+            path: path.to_string(),
+            skip,
             times: 1,
             errno: libc::EIO,
         };
@@ -338,10 +333,14 @@ impl SimulatedCluster {
     /// Temporarily leaves a member's disk with little or no free space.
     fn fill_a_disk(&mut self) {
         let Some(id) = self.pick_member() else { return };
-        self.report.full_disks += 1;
         let free_bytes = [0, 64 << 10, 2 << 20][self.random.below(3) as usize];
         let free_bytes = self.random.below(free_bytes + 1);
         let until_us = self.now_us + 500_000 + self.random.below(8_000_000);
+        self.fill_disk(id, free_bytes, until_us);
+    }
+
+    pub(super) fn fill_disk(&mut self, id: u64, free_bytes: u64, until_us: u64) {
+        self.report.full_disks += 1;
         let member = self.members.get_mut(&id).expect("the member is up");
         let allocated = member.disk.volume().allocated();
         member.disk.set_capacity(Some(allocated + free_bytes));

@@ -30,9 +30,12 @@ impl SimulatedCluster {
                 (prefix.to_string(), 1 + self.random.below(1 + 2 * bytes), max_keys)
             }
         };
-        let Some(id) = self.pick_member().filter(|id| *id != self.plan.older_member) else {
-            return;
-        };
+        if let Some(id) = self.pick_member().filter(|id| *id != self.plan.older_member) {
+            self.propose_quota(id, prefix, max_bytes, max_keys);
+        }
+    }
+
+    pub(super) fn propose_quota(&mut self, id: u64, prefix: String, max_bytes: u64, max_keys: u64) {
         let member = self.members.get_mut(&id).expect("the member exists");
         let now = member.now(self.now_us);
         let Some(core) = &mut member.core else { return };

@@ -10,7 +10,7 @@ use ringd::log_core::scrub::{ScrubStep, Scrubber};
 /// The least time between two steps of a member's scrubber, in which its log core runs on.
 const SCRUB_STEP_US: u64 = 100_000;
 /// A recycling takes fewer loop iterations than this.
-const RECYCLING_TURNS: u64 = 8;
+const RECYCLING_ITERATIONS: u64 = 8;
 
 /// The progress of one log core's scrubs and rewrites.
 #[derive(Default)]
@@ -33,19 +33,22 @@ impl SimulatedCluster {
             self.corrupt_newest_segment(id);
             return self.scrub();
         }
-        // Unlike a capacity, this also takes the space of the segments that the member removes.
-        let member = self.members.get_mut(&id).expect("the member is up");
-        member.disk.add_fault(DiskFaultRule {
+        let until_us = self.now_us + 2_000_000 + self.random.below(8_000_000);
+        self.deny_segments(id, until_us);
+        Ok(())
+    }
+
+    /// Unlike a capacity, this also takes the space of the segments that the member removes.
+    pub(super) fn deny_segments(&mut self, id: u64, until_us: u64) {
+        self.member(id).disk.add_fault(DiskFaultRule {
             operation: "allocate",
             path: "wal".to_string(),
             skip: 0,
             times: u64::MAX,
             errno: libc::ENOSPC,
         });
-        let until_us = self.now_us + 2_000_000 + self.random.below(8_000_000);
         self.nemesis.full.insert(id, until_us);
         self.report.full_disks += 1;
-        Ok(())
     }
 
     /// Call this after each loop iteration of a member that is still up.
@@ -99,15 +102,15 @@ impl SimulatedCluster {
             self.scrub()?;
             observer.crash_in = self.random.coin().then_some(0);
         } else if recycled > observer.recycled && self.one_in(3) {
-            observer.crash_in = Some(self.random.below(RECYCLING_TURNS));
+            observer.crash_in = Some(self.random.below(RECYCLING_ITERATIONS));
         }
         self.report.retired_segments += retired - std::mem::replace(&mut observer.retired, retired);
         self.report.recycled_segments += recycled - std::mem::replace(&mut observer.recycled, recycled);
-        if observer.crash_in == Some(0) && self.now_us < self.nemesis.ends_us {
+        if observer.crash_in == Some(0) && self.has_random_faults() {
             self.report.crashes_in_rewrites += 1;
             self.crash(id);
         }
-        observer.crash_in = observer.crash_in.and_then(|turns| turns.checked_sub(1));
+        observer.crash_in = observer.crash_in.and_then(|iterations| iterations.checked_sub(1));
         Ok(())
     }
 }

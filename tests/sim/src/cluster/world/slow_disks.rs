@@ -4,10 +4,9 @@
 //! * A quorum elects a leader with any of these times, as etcd's does.
 //! * A leader stays if its syncs take at most twice as long as those of the other voters.
 
+use crate::cluster::SimulatedCluster;
 use crate::cluster::linearizability::OperationInput;
-use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use ringd::consensus::node::quorum;
-use ringd::injected_bug::ServerBug;
 use ringd::io::medium::SeededRng;
 
 const ELECTION_TIMEOUT_US: u64 = 1_000_000;
@@ -58,7 +57,7 @@ impl SimulatedCluster {
         }
     }
 
-    fn set_sync_times(&mut self, sync_us: u64) {
+    pub(super) fn set_sync_times(&mut self, sync_us: u64) {
         (self.members.values_mut()).for_each(|member| member.set_sync_us(sync_us));
     }
 
@@ -90,7 +89,7 @@ impl SimulatedCluster {
     }
 
     /// Requires of the cluster what its quorum's disks allow.
-    fn await_progress(&mut self) -> Result<(), String> {
+    pub(super) fn await_progress(&mut self) -> Result<(), String> {
         let Some(sync_us) = self.quorum_sync_us() else {
             return Ok(());
         };
@@ -118,9 +117,7 @@ impl SimulatedCluster {
         };
         let (followers_us, watches_leader) = (times.draw(), times.random.coin());
         self.await_settled()?;
-        if self.canary == InjectedClusterBug::Server(ServerBug::HandsOverEarly) {
-            self.watch_slow_leader(600_000)?;
-        } else if watches_leader {
+        if watches_leader {
             self.watch_slow_leader(followers_us)?;
         }
         self.draw_sync_times();
@@ -133,12 +130,18 @@ impl SimulatedCluster {
             self.nemesis.down.insert(leader, self.now_us);
         }
         self.set_sync_times(0);
+        // A member whose slow sync is still in flight could fall behind, and take a snapshot from a diverged member.
+        self.run_until(self.now_us + SYNC_US[SYNC_US.len() - 1], |_| Ok(()))?;
         self.await_settled()
     }
 
     /// Waits until writes succeed, and every member serves them in the term of the only leader.
     pub(super) fn await_settled(&mut self) -> Result<(), String> {
         self.await_write("writes resume on fast disks")?;
+        self.await_followers()
+    }
+
+    pub(super) fn await_followers(&mut self) -> Result<(), String> {
         self.wait("all members follow one leader", |world| {
             let (leading, applied) = (world.leading(), world.ledger.applied());
             let follows = |id: &u64| {
@@ -149,11 +152,11 @@ impl SimulatedCluster {
                         && core.state().applied_index() == applied
                 })
             };
-            world.transfers.is_empty() && world.current().iter().all(follows)
+            world.transfers.is_empty() && leading.len() == 1 && world.current().iter().all(follows)
         })
     }
 
-    fn watch_slow_leader(&mut self, followers_us: u64) -> Result<(), String> {
+    pub(super) fn watch_slow_leader(&mut self, followers_us: u64) -> Result<(), String> {
         // The autopilot moves the leadership for its own reasons, and a disk fault may be still to come.
         let has_other_cause = self.plan.roles.is_some() || self.members.values().any(|member| member.is_disk_failing);
         let Some(leader) = self.leading().pop().filter(|_| !has_other_cause) else {

@@ -220,7 +220,7 @@ impl SimulatedCluster {
             }
         }
         if self.is_blocked(&transfer) {
-            transfer.next_us = self.now_us + 50_000 + self.random.below(100_000);
+            transfer.next_us = self.now_us + 50_000 + self.transfer_random.below(100_000);
             let may_end = matches!(
                 transfer.stage,
                 SnapshotSendState::Dialing | SnapshotSendState::Sending(_)
@@ -366,9 +366,7 @@ impl SimulatedCluster {
                 return Ok(self.fails());
             }
         };
-        // Random breaks are too rare for a short suite, so the second transfer of a run always has one.
-        let is_forced = self.report.snapshots == 2 && self.report.broken_snapshots == 0;
-        let breaks = part.is_some() && (self.network.breaks() || is_forced);
+        let breaks = part.is_some() && self.network.breaks();
         let receiver = self.members.get_mut(&to).expect("the member is up");
         let Some(mut part) = part.filter(|_| !breaks) else {
             if breaks {
@@ -399,12 +397,13 @@ impl SimulatedCluster {
         ))
     }
 
-    /// Occasionally schedules a duplicate of the snapshot transfer, for which no sender is waiting.
+    /// Schedules a duplicate of the snapshot transfer, for which no sender is waiting: occasionally, or in a script.
     fn repeat(&mut self, transfer: &SnapshotTransfer) {
-        if !self.one_in(5) {
+        let is_demanded = self.is_scripted && transfer.sender.is_some();
+        if !is_demanded && self.transfer_random.below(5) > 0 {
             return;
         }
-        let next_us = self.now_us + self.random.below(4_000_000);
+        let next_us = self.now_us + self.transfer_random.below(4_000_000);
         self.report.repeated_snapshots += 1;
         self.transfers.push(SnapshotTransfer {
             is_repair: false,
@@ -421,8 +420,8 @@ impl SimulatedCluster {
 
     /// The number of disk operations after which the snapshot's receiver crashes; `u64::MAX` for no crash.
     fn operations_until_crash(&mut self) -> u64 {
-        match self.now_us < self.nemesis.ends_us && self.one_in(4) {
-            true => 1 + self.random.below(CRASH_OPERATIONS_MAX),
+        match self.has_random_faults() && self.transfer_random.below(4) == 0 {
+            true => 1 + self.transfer_random.below(CRASH_OPERATIONS_MAX),
             false => u64::MAX,
         }
     }

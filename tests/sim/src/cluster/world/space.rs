@@ -4,7 +4,7 @@ use crate::cluster::alarms::{alarm_request, index_bytes_max};
 use crate::cluster::member::{LoopIterationOutput, Member};
 use crate::cluster::{InjectedClusterBug, SimulatedCluster};
 use crate::load::{LONG_TTL_S, request};
-use crate::model::{Op, Put};
+use crate::model::Op;
 use raft::eraftpb::{Entry, MessageType};
 use ringd::log_core::mailbox::messages::Request;
 use ringd::proto::etcdserverpb::AlarmType;
@@ -43,7 +43,7 @@ impl SimulatedCluster {
         &mut self,
         id: u64,
         before: &KeyIndexSizeSample,
-        turn: &LoopIterationOutput,
+        output: &LoopIterationOutput,
     ) -> Result<(), String> {
         let index_bytes = before.index_bytes;
         if self.alarms.is_full(index_bytes) && index_bytes > index_bytes_max(self.ledger.model()) {
@@ -80,7 +80,7 @@ impl SimulatedCluster {
             self.alarms.on_write(id, index_bytes_max);
         }
         let is_proposal = |kind| kind == MessageType::MsgPropose;
-        let forwarded = turn.messages.iter().filter(|sent| is_proposal(sent.get_msg_type()));
+        let forwarded = output.messages.iter().filter(|sent| is_proposal(sent.get_msg_type()));
         for entry in forwarded.flat_map(|message| message.entries.iter()) {
             self.note_alarm_proposal(entry);
         }
@@ -162,8 +162,7 @@ impl SimulatedCluster {
                 self.execute(Op::Disarm { member })?;
             }
             // This put creates the revision at which the next compaction removes the last tombstones.
-            let (key, value, lease) = ("key".to_string(), Vec::new(), 0);
-            self.execute(Op::Put(Put { key, value, lease }))?;
+            self.execute(Op::put("key", Vec::new()))?;
             self.execute(Op::Revoke { id: 1 })?;
             let (id, ttl_s) = (1, LONG_TTL_S);
             self.execute(Op::Grant { id, ttl_s })?;

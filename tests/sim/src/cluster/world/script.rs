@@ -1,0 +1,238 @@
+//! Scripted schedules, which produce a situation by construction. The seed still selects the requests, the latencies
+//! and what a power cut loses, but no fault. The checks are those of every run.
+
+use super::clients::Client;
+use super::failover::Fault;
+use crate::cluster::network::NetworkConditions;
+use crate::cluster::{ClusterRunStats, SimulatedCluster};
+use crate::member::page_file;
+use crate::model::Op;
+use ringd::log_core::mailbox::messages::{MemberChange, Request};
+use ringd::proto::ringdpb::standby_change_request::Action;
+
+/// A step of a script. Its first number is a member's ID, and times are in simulated milliseconds. A script begins
+/// without load, with member 1 as the leader. At its end all faults heal, and the cluster must recover.
+#[derive(Clone, Debug)]
+pub enum Step {
+    Run(u64),
+    /// Runs until the statistics satisfy a condition.
+    Until(fn(&ClusterRunStats) -> bool),
+    /// Runs until all members follow one leader, and have applied the same entries.
+    Settle,
+    /// Runs until no member has a request pending.
+    Quiesce,
+    /// From now on, all clients send their random requests to this member.
+    Load(u64),
+    /// [`Step::Load`], until so many writes are acknowledged.
+    Write(u64, u64),
+    StopLoad,
+    /// Sends one request, and does not wait for its response.
+    Request(u64, Op),
+    /// Sends a put with a value of this length.
+    Put(u64, usize),
+    /// Sends a put, and cancels it a millisecond later.
+    CancelledPut(u64),
+    /// Sends a linearizable read.
+    Read(u64),
+    /// Renews one of the leases that can expire.
+    Renew,
+    /// Drops the messages from the first member to the second.
+    Cut(u64, u64),
+    /// Delays the messages from the first member to the second.
+    Delay(u64, u64, u64),
+    Isolate(u64),
+    Latency(u64),
+    DuplicateMessages,
+    /// Loses every message, and breaks every connection of a snapshot.
+    LoseMessages,
+    /// Ends all faults of the network.
+    Heal,
+    /// Cuts a member's power. It stays down until [`Step::Start`].
+    Crash(u64),
+    /// Cuts it when its next disk operations have completed, but before it learns of that.
+    CrashAfterWrite(u64),
+    /// Kills its process instead.
+    Kill(u64),
+    Start(u64),
+    JumpClock(u64, u64),
+    /// Makes each operation of a member's disk take this time.
+    StallDisk(u64, u64),
+    /// Makes the syncs of all members take this time.
+    SlowSyncs(u64),
+    /// Fails a member's next write to its WAL.
+    BreakDisk(u64),
+    FillDisk(u64),
+    /// Leaves a member no space for another WAL segment.
+    DenySegments(u64),
+    /// Overwrites a part of a member's newest WAL segment.
+    CorruptWal(u64),
+    /// Overwrites both meta pages of a member that is down.
+    CorruptMetaPages(u64),
+    /// Tells a member that a reader has met a corrupt page.
+    CorruptPage(u64),
+    /// Gives a member another value for a key, and updates that key through the second member.
+    Diverge(u64, u64),
+    /// Runs until a member's checkpoint has all applied entries.
+    Checkpoint(u64),
+    /// Transfers the leadership to a member.
+    Lead(u64),
+    /// Adds a learner, and runs until it has started.
+    Add(u64),
+    Promote(u64),
+    Remove(u64),
+    /// Has member 1 limit the bytes of all keys; 0 deletes the quota.
+    Quota(u64),
+    /// Has member 1 fence all keys.
+    Fence,
+    /// Follows the manual until writes succeed again.
+    RecoverFromNospace,
+    /// Injects a fault under load, and checks that clients hardly notice it.
+    Failover(Fault),
+    /// Checks that the cluster makes the progress that its quorum's sync times allow.
+    ExpectProgress,
+    /// Checks that the leader stays if its followers' syncs take this time, and its own twice as long.
+    ExpectLeaderStays(u64),
+}
+
+impl SimulatedCluster {
+    pub(super) fn run_steps(&mut self, steps: &[Step]) -> Result<(), String> {
+        self.nemesis.disable();
+        self.is_load_running = false;
+        self.schedule_operator(u64::MAX);
+        self.start_all()?;
+        // The members have learned each other's features after two seconds.
+        let prelude = [Step::Settle, Step::Lead(1), Step::Run(2_000)];
+        prelude.iter().try_for_each(|step| self.take_step(step))?;
+        for (number, step) in (1..).zip(steps) {
+            (self.take_step(step)).map_err(|reason| format!("step {number}, {step:?}: {reason}"))?;
+        }
+        self.nemesis.ends_us = self.now_us;
+        (self.is_load_running, self.load_target) = (true, None);
+        self.schedule_operator(self.now_us);
+        self.set_sync_times(0);
+        self.finish()
+    }
+
+    fn schedule_operator(&mut self, time_us: u64) {
+        let changes = self
+            .next_quota_change_us
+            .iter_mut()
+            .chain(&mut self.next_fence_change_us);
+        changes.for_each(|next_us| *next_us = time_us);
+    }
+
+    fn take_step(&mut self, step: &Step) -> Result<(), String> {
+        match *step {
+            Step::Run(ms) => self.run_until(self.now_us + ms * 1_000, |_| Ok(()))?,
+            Step::Until(holds) => self.wait("the script's condition holds", |world| holds(&world.stats()))?,
+            Step::Settle => self.await_followers()?,
+            Step::Quiesce => self.wait("no request is pending", SimulatedCluster::is_quiescent)?,
+            Step::Load(id) => {
+                (self.is_load_running, self.load_target) = (true, Some(id));
+                self.clients.fill_with(|| Client::new(id));
+            }
+            Step::Write(id, count) => {
+                self.take_step(&Step::Load(id))?;
+                let total = self.report.acknowledged + count;
+                self.wait("the writes are acknowledged", |world| {
+                    world.report.acknowledged >= total
+                })?;
+            }
+            Step::StopLoad => self.is_load_running = false,
+            Step::Request(id, ref op) => self.send_op(0, id, op.clone()),
+            Step::Put(id, bytes) => self.send_op(0, id, Op::put("key0000", vec![b'v'; bytes])),
+            Step::CancelledPut(id) => self.send_cancelled(id, Op::put("key0000", Vec::new())),
+            Step::Read(id) => self.send_read(0, id),
+            Step::Renew => self.send_renewal(0)?,
+            Step::Start(id) => {
+                self.nemesis.down.remove(&id);
+                self.start(id)?;
+            }
+            Step::Checkpoint(id) => self.await_checkpoint(id)?,
+            Step::Lead(to) => {
+                let leader = self.leader()?;
+                self.send_admin_request(leader, |token| Request::MoveLeader { token, to });
+                self.wait("the leadership has moved", |world| world.leading() == [to])?;
+            }
+            Step::Add(id) => {
+                let leader = self.leader()?;
+                self.add_learner(leader, id);
+                self.wait("the member has started", |world| world.members.contains_key(&id))?;
+            }
+            Step::Promote(id) => {
+                let leader = self.leader()?;
+                self.request_change(leader, MemberChange::Promote(id));
+            }
+            Step::Remove(id) => {
+                let leader = self.leader()?;
+                self.request_change(leader, MemberChange::Remove(id));
+            }
+            Step::Quota(max_bytes) => self.propose_quota(1, "key".to_string(), max_bytes, 0),
+            Step::Fence => self.propose_fence(1, Action::Fence, ""),
+            Step::RecoverFromNospace => self.recover_from_nospace()?,
+            Step::ExpectProgress => self.await_progress()?,
+            Step::ExpectLeaderStays(ms) => self.watch_slow_leader(ms * 1_000)?,
+            Step::Failover(fault) => self.run_episode(fault)?,
+            Step::Diverge(odd, via) => self.diverge([odd, via, via])?,
+            _ => return self.inject_scripted_fault(step),
+        }
+        Ok(())
+    }
+
+    fn inject_scripted_fault(&mut self, step: &Step) -> Result<(), String> {
+        let now_us = self.now_us;
+        let mut conditions = NetworkConditions::healthy();
+        self.nemesis.cut_until_us = u64::MAX;
+        match *step {
+            Step::Cut(from, to) => self.network.cut(from, to),
+            Step::Delay(from, to, ms) => self.network.delay(from, to, ms * 1_000),
+            Step::Isolate(id) => self.members.keys().for_each(|other| self.network.separate(id, *other)),
+            Step::Latency(ms) => {
+                conditions.delay_us = ms * 1_000..ms * 1_000 + 1;
+                self.network.set_conditions(conditions);
+            }
+            Step::DuplicateMessages => {
+                conditions.repeated = 1_000;
+                self.network.set_conditions(conditions);
+            }
+            Step::LoseMessages => {
+                conditions.lost = 1_000;
+                self.network.set_conditions(conditions);
+            }
+            Step::Heal => {
+                self.network.heal();
+                self.network.set_conditions(conditions);
+            }
+            Step::Crash(id) => {
+                self.crash(id);
+                self.nemesis.down.insert(id, u64::MAX);
+            }
+            Step::CrashAfterWrite(id) => {
+                self.wait("the member writes", |world| world.members[&id].disk.in_flight() > 0)?;
+                self.member(id).complete_disk_operations_unnoticed();
+                self.inject_scripted_fault(&Step::Crash(id))?;
+            }
+            Step::Kill(id) => {
+                self.member(id).crash(now_us, false);
+                self.nemesis.down.insert(id, u64::MAX);
+            }
+            Step::JumpClock(id, ms) => self.member(id).clock.jump(now_us, ms * 1_000),
+            Step::StallDisk(id, ms) => self.member(id).disk.set_delay_us(ms * 1_000..ms * 1_000 + 1),
+            Step::SlowSyncs(ms) => self.set_sync_times(ms * 1_000),
+            Step::BreakDisk(id) => self.break_disk(id, "write", "wal", 0),
+            Step::FillDisk(id) => self.fill_disk(id, 0, u64::MAX),
+            Step::DenySegments(id) => self.deny_segments(id, u64::MAX),
+            Step::CorruptWal(id) => self.overwrite_newest_segment(id)?,
+            Step::CorruptMetaPages(id) => {
+                (self.member(id).disk).tamper(&page_file(), |file| file.write(0, &[0x55; 8192]));
+                self.member(id).is_tainted = true;
+            }
+            Step::CorruptPage(id) => {
+                self.member(id).is_tainted = true;
+                self.report_corrupt_read(id, Err("a page is corrupt".to_string()))?;
+            }
+            _ => unreachable!("{step:?} is not a fault"),
+        }
+        Ok(())
+    }
+}
