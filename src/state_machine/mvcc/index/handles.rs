@@ -51,9 +51,14 @@ impl<V: Send + Sync + 'static> SharedKeyIndex<V> {
     /// Waits until no guard of any thread, even for another index, can hold a replaced state. For simulations, which
     /// must not depend on other threads. The calling thread must not hold a guard.
     pub fn wait_for_guards(&self) {
+        let mut flushes = 0;
         while self.current.outstanding() > 0 {
             pin().flush();
-            std::thread::yield_now();
+            flushes += 1;
+            // A few flushes suffice unless another thread holds a guard, and on a busy machine a yield takes long.
+            if flushes > 4 {
+                std::thread::yield_now();
+            }
         }
     }
 }
