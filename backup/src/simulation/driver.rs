@@ -96,6 +96,54 @@ pub async fn run(seed: u64) -> Result<(), Violation> {
     simulation.finish().await
 }
 
+/// A step of a script.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    Apply(Operation),
+    /// Waits until the backup has reached the present, and records that moment.
+    Sample,
+    /// Replaces the cluster with a copy that has this operation in place of the last one, and no older history.
+    ReplaceLast(Operation),
+    /// Replaces the cluster with an empty one.
+    Empty,
+    FailSnapshots,
+    StepClock {
+        seconds: i64,
+    },
+    Wait {
+        seconds: u64,
+    },
+}
+
+/// Runs a script, and returns the violations that several checks of its final state find. The seed selects latencies
+/// and the revisions that are restored, but no fault.
+pub async fn run_script(seed: u64, steps: &[Step]) -> Vec<Violation> {
+    let mut simulation = Simulation::new(StdRng::seed_from_u64(seed));
+    simulation.start();
+    for step in steps {
+        let world = simulation.world.clone();
+        match *step {
+            Step::Apply(operation) => world.borrow_mut().apply(operation),
+            Step::Sample => {
+                simulation.sample().await;
+                simulation.check(false).expect("a script begins without violations");
+            }
+            Step::ReplaceLast(operation) => {
+                let mut world = world.borrow_mut();
+                let kept = world.history.operations.len() - 1;
+                world.restore(kept);
+                world.apply(operation);
+                world.history.compact_revision = world.history.revision();
+            }
+            Step::Empty => world.borrow_mut().restore(0),
+            Step::FailSnapshots => world.borrow_mut().fails_snapshots = true,
+            Step::StepClock { seconds } => world.borrow_mut().step_clock(seconds * 1_000_000),
+            Step::Wait { seconds } => sleep(Duration::from_secs(seconds)).await,
+        }
+    }
+    (0..20).filter_map(|_| simulation.check(false).err()).collect()
+}
+
 /// Compacts during every reading of the keys. The backup must start all the same, and keep its timeline.
 pub async fn run_with_compactions_during_proofs(seed: u64) -> Result<(), Violation> {
     let mut simulation = Simulation::new(StdRng::seed_from_u64(seed));

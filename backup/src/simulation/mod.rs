@@ -11,12 +11,14 @@ mod storage;
 mod world;
 
 use crate::safeguard::{DISABLED, Safeguard};
-use checks::{Check, Violation};
+use checks::Check;
+use driver::Step::{self, *};
 use std::ops::Range;
+use world::Operation;
 
 const SEEDS: u64 = 40;
-/// A canary fails if none of this many seeds detects it.
-const CANARY_SEEDS: u64 = 200;
+/// A canary's script must work with each of this many seeds.
+const CANARY_SEEDS: u64 = 5;
 
 fn on_paused_clock<T>(run: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -24,9 +26,9 @@ fn on_paused_clock<T>(run: impl Future<Output = T>) -> T {
     tokio::task::LocalSet::new().block_on(&runtime, run)
 }
 
-fn simulate(seed: u64, disabled: Option<Safeguard>) -> Result<(), Violation> {
-    DISABLED.set(disabled);
-    let result = on_paused_clock(driver::run(seed));
+fn without<T>(safeguard: Safeguard, run: impl Future<Output = T>) -> T {
+    DISABLED.set(Some(safeguard));
+    let result = on_paused_clock(run);
     DISABLED.set(None);
     result
 }
@@ -43,7 +45,7 @@ fn seeds() -> Range<u64> {
 #[test]
 fn backup_never_misleads_under_faults() {
     for seed in seeds() {
-        if let Err(violation) = simulate(seed, None) {
+        if let Err(violation) = on_paused_clock(driver::run(seed)) {
             panic!("RINGD_BACKUP_SEEDS={seed}..{}: {violation:?}", seed + 1);
         }
     }
@@ -56,58 +58,103 @@ fn compactions_during_a_proof_neither_block_the_start_nor_end_the_timeline() {
     }
 }
 
-#[test]
-fn same_seed_gives_the_same_run() {
-    let run = |seed| format!("{:?}", simulate(seed, Some(Safeguard::WholeAge)));
-    let seed = (0..CANARY_SEEDS).find(|seed| run(*seed).starts_with("Err")).unwrap();
-    assert_eq!(run(seed), run(seed));
+const fn put(first: u8, value: u8) -> Operation {
+    Operation::Put { first, count: 1, value }
 }
 
+const fn password(password: u8) -> Operation {
+    let password = Some(password);
+    Operation::User { user: 0, password }
+}
+
+/// A change of users that no full backup gets, and a later write.
+const STALE_USERS: &[Step] = &[
+    FailSnapshots,
+    Apply(password(2)),
+    Wait { seconds: 10 },
+    Apply(put(1, 1)),
+    Wait { seconds: 10 },
+];
+
+/// The script must pass, and must fail `check` without the safeguard. It begins with a backup of one key and one user.
 #[track_caller]
-fn assert_detected(disabled: Safeguard, check: Check) {
-    let is_detected = |seed| simulate(seed, Some(disabled)).is_err_and(|violation| violation.check == check);
-    assert!((0..CANARY_SEEDS).any(is_detected), "no seed fails {check:?}");
+fn assert_detected(disabled: Safeguard, check: Check, steps: &[Step]) {
+    let steps = [
+        &[Apply(put(0, 1)), Apply(password(1)), Wait { seconds: 5 }, Sample],
+        steps,
+    ]
+    .concat();
+    for seed in 0..CANARY_SEEDS {
+        let found = on_paused_clock(driver::run_script(seed, &steps));
+        assert!(found.is_empty(), "seed {seed}: {found:?}");
+        let run = || without(disabled, driver::run_script(seed, &steps));
+        let found = run();
+        assert!(
+            found.iter().any(|violation| violation.check == check),
+            "seed {seed}: {found:?}"
+        );
+        assert_eq!(
+            format!("{found:?}"),
+            format!("{:?}", run()),
+            "a seed must repeat its run"
+        );
+    }
 }
 
 #[test]
 fn canary_without_the_proof_of_keys_splices_histories() {
-    assert_detected(Safeguard::KeysProof, Check::Revision);
+    let steps = [
+        Apply(put(1, 1)),
+        Sample,
+        ReplaceLast(put(1, 2)),
+        Apply(put(2, 1)),
+        Wait { seconds: 10 },
+    ];
+    assert_detected(Safeguard::KeysProof, Check::Revision, &steps);
 }
 
 #[test]
 fn canary_without_the_proof_of_users_claims_a_whole_backup() {
-    assert_detected(Safeguard::UsersProof, Check::Age);
+    let steps = [FailSnapshots, ReplaceLast(password(2)), Wait { seconds: 10 }];
+    assert_detected(Safeguard::UsersProof, Check::Age, &steps);
 }
 
 #[test]
 fn canary_without_the_backlog_never_starts_under_compactions() {
-    DISABLED.set(Some(Safeguard::Backlog));
-    let result = on_paused_clock(driver::run_with_compactions_during_proofs(0));
-    DISABLED.set(None);
+    let result = without(Safeguard::Backlog, driver::run_with_compactions_during_proofs(0));
     assert_eq!(result.unwrap_err().check, Check::Liveness);
 }
 
 #[test]
 fn canary_without_clock_periods_restores_the_wrong_time() {
-    assert_detected(Safeguard::ClockPeriods, Check::Time);
+    let steps = [
+        StepClock { seconds: -3600 },
+        Apply(put(1, 1)),
+        Sample,
+        Apply(put(1, 2)),
+        Wait { seconds: 10 },
+    ];
+    assert_detected(Safeguard::ClockPeriods, Check::Time, &steps);
 }
 
 #[test]
 fn canary_with_retention_by_the_wall_clock_loses_recent_moments() {
-    assert_detected(Safeguard::RuntimeRetention, Check::Time);
+    let steps = [Apply(put(1, 1)), StepClock { seconds: 86_400 }, Wait { seconds: 70 }];
+    assert_detected(Safeguard::RuntimeRetention, Check::Time, &steps);
 }
 
 #[test]
 fn canary_without_timeline_retention_loses_an_ended_timeline() {
-    assert_detected(Safeguard::TimelineRetention, Check::EndedTimeline);
+    let steps = [Empty, Apply(put(1, 1)), Wait { seconds: 200 }];
+    assert_detected(Safeguard::TimelineRetention, Check::EndedTimeline, &steps);
 }
 
 #[test]
 fn canary_with_an_age_that_ignores_users_claims_a_whole_backup() {
-    assert_detected(Safeguard::WholeAge, Check::Age);
+    assert_detected(Safeguard::WholeAge, Check::Age, STALE_USERS);
 }
 
 #[test]
 fn canary_with_restores_that_ignore_users_brings_users_back() {
-    assert_detected(Safeguard::WholeRestore, Check::Revision);
+    assert_detected(Safeguard::WholeRestore, Check::Revision, STALE_USERS);
 }

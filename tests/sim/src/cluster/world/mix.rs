@@ -181,8 +181,10 @@ impl SimulatedCluster {
         self.next_quota_change_us = has(Quotas).then_some(0);
         self.next_fence_change_us = has(Fences).then_some(0);
         self.rewrites = has(Rewrites).then(BTreeMap::new);
-        if self.is_scripted || has(Rewrites) && !has(Copies) {
+        if self.is_scripted {
             self.pause_us = 100_000;
+        } else if has(Rewrites) && !has(Copies) {
+            self.pause_us = self.pause_us.min(100_000);
         } else if has(Autopilot) {
             self.nemesis.make_time_for_the_autopilot();
             self.pause_us = 400_000;
