@@ -139,7 +139,13 @@ fn canary_without_clock_periods_restores_the_wrong_time() {
 
 #[test]
 fn canary_with_retention_by_the_wall_clock_loses_recent_moments() {
-    let steps = [Apply(put(1, 1)), StepClock { seconds: 86_400 }, Wait { seconds: 70 }];
+    // The first full backup is needed only for the sample, once a second one exists.
+    let steps = [
+        Apply(put(1, 1)),
+        Wait { seconds: 35 },
+        StepClock { seconds: 86_400 },
+        Wait { seconds: 45 },
+    ];
     assert_detected(Safeguard::RuntimeRetention, Check::Time, &steps);
 }
 
