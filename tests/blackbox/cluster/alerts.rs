@@ -41,7 +41,7 @@ async fn expect(members: &[Server], expected: &[&str], cause: impl AsyncFn()) {
 
 /// Puts `count` values of `size` bytes concurrently, and returns how many puts succeeded.
 async fn put_concurrently(server: &Server, count: usize, size: usize) -> usize {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let puts = (0..count).map(|key| {
         let channel = channel.clone();
         tokio::spawn(async move {
@@ -58,10 +58,9 @@ async fn put_concurrently(server: &Server, count: usize, size: usize) -> usize {
 
 /// Puts and reads small values sequentially.
 async fn work(server: &Server) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     for key in 0..100 {
-        let put = etcd::put(format!("key/{key}"), "value");
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        channel.put(format!("key/{key}"), "value").await;
         let _: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("key/1")).await.expect("a read");
     }
 }
@@ -129,7 +128,7 @@ fn slow_network_fires_alerts() {
 /// Writes enough to trigger a checkpoint, and waits for it.
 async fn force_checkpoint(server: &Server) {
     let commits = || {
-        let page = server.http_body("/metrics").expect("metrics");
+        let page = server.metrics();
         let name = "etcd_disk_backend_commit_duration_seconds_count ";
         page.lines()
             .find_map(|line| line.strip_prefix(name).map(str::to_string))
@@ -203,16 +202,9 @@ fn firing_except_slow_requests(before: &[MetricsScrape], members: &[Server]) -> 
 }
 
 async fn delete_all(channel: &Channel, prefix: &str) {
-    let all = pb::DeleteRangeRequest {
-        range_end: etcd::prefix_end(prefix.as_bytes()).into(),
-        ..etcd::delete(prefix)
-    };
+    let all = etcd::delete_prefix(prefix);
     let deleted: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &all).await.expect("a delete");
-    let compaction = pb::CompactionRequest {
-        revision: deleted.header.expect("a header").revision,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+    channel.compact(deleted.header.expect("a header").revision, true).await;
 }
 
 #[test]
@@ -220,7 +212,7 @@ fn exhausted_quota_fires_alerts() {
     let flags = ["--metrics=extensive", "--cores=1", "--quota-backend-bytes=16777216"];
     let members = [Server::start(Program::subject(), &flags)];
     block_on(async {
-        let channel = Channel::connect(&members[0].address()).await.expect("a connection");
+        let channel = members[0].channel().await;
         let read = async || {
             let _: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("a")).await.expect("a read");
             sleep(Duration::from_millis(500)).await;
@@ -251,12 +243,11 @@ fn fragmented_database_fires_alert() {
     let members = [Server::start(Program::subject(), &flags)];
     let value = crate::support::incompressible(0, 1_000_000);
     block_on(async {
-        let channel = Channel::connect(&members[0].address()).await.expect("a connection");
+        let channel = members[0].channel().await;
         // Free pages at the end of the file do not count towards its size, so the deleted values must come first.
         for (prefix, count) in [("gone", 125), ("kept", 107)] {
             for key in 0..count {
-                let put = etcd::put(format!("{prefix}/{key}"), &value);
-                let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+                channel.put(format!("{prefix}/{key}"), &value).await;
             }
         }
         let before = MetricsScrape::all(&members);

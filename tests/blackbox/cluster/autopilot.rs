@@ -60,7 +60,7 @@ pub fn add_member(cluster: &mut Cluster, name: &str, flags: &[&str], is_learner:
 
 /// The members' roles by ID, as `member` knows them.
 pub async fn roles(member: &Server) -> BTreeMap<u64, Role> {
-    let channel = Channel::connect(&member.address()).await.expect("a connection");
+    let channel = member.channel().await;
     let response = channel.call(MEMBER_ROLES, &MemberRolesRequest {}).await;
     let response: MemberRolesResponse = response.expect("the roles");
     let members = response.members.into_iter();
@@ -72,10 +72,6 @@ pub fn await_role(member: &Server, id: u64, role: Role) {
     wait::until(&format!("{id:x} is {role:?}"), || {
         block_on(roles(member)).get(&id) == Some(&role)
     });
-}
-
-fn metrics(member: &Server) -> String {
-    member.http_body("/metrics").expect("the metrics")
 }
 
 fn all_logs(cluster: &Cluster) -> String {
@@ -107,8 +103,16 @@ fn added_member_is_a_learner_until_it_has_caught_up_and_other_roles_stay() {
     let listed = block_on(roles(leader));
     assert_eq!((listed[&replica], listed[&standby]), (Role::ReadOnly, Role::Standby));
     assert!(leader.log().contains("promoting learner automatically"));
-    assert!(metrics(leader).contains("ringd_membership_actions_total{action=\"promote_learner\"} 1\n"));
-    assert!(metrics(&cluster.members[2]).contains("ringd_member_role{role=\"standby\"} 1\n"));
+    assert!(
+        leader
+            .metrics()
+            .contains("ringd_membership_actions_total{action=\"promote_learner\"} 1\n")
+    );
+    assert!(
+        cluster.members[2]
+            .metrics()
+            .contains("ringd_member_role{role=\"standby\"} 1\n")
+    );
     wait::until("the voter without the flags is reported", || {
         leader.log().contains("lacks --auto-promote-learners")
     });
@@ -144,7 +148,7 @@ fn leadership_follows_the_highest_priority_that_is_up() {
             .log()
             .contains("a voter with a higher --leader-priority")
     );
-    assert!(metrics(&cluster.members[2]).contains("ringd_leader_priority 2\n"));
+    assert!(cluster.members[2].metrics().contains("ringd_leader_priority 2\n"));
 }
 
 #[test]
@@ -195,7 +199,7 @@ fn member_without_flags_shows_no_profile_and_no_role_metrics() {
         response.field("x-ringd-profile").is_some()
     };
     assert_eq!((profile("/version"), profile("/version?ringd=profile")), (false, true));
-    let metrics = metrics(&server);
+    let metrics = server.metrics();
     assert!(!metrics.contains("ringd_member") && !metrics.contains("ringdpb"));
 }
 

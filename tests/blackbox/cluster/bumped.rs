@@ -1,6 +1,6 @@
 //! Clusters that were restored with `--bump-revision`, whose marker record etcd hashes for ever after.
 
-use crate::support::bump::{BUMP, call, compact, hash, put, restore, save};
+use crate::support::bump::{BUMP, restore, save};
 use crate::support::cluster::{Cluster, STEADY};
 use crate::support::conversion::export;
 use crate::support::server::{Program, Server};
@@ -25,7 +25,7 @@ const CHECKS: [&str; 6] = [
 fn backup() -> NamedTempFile {
     let (server, file) = (Server::start(ETCD, &[]), NamedTempFile::new().expect("a file"));
     for key in ["a", "b", "a"] {
-        put(&server, key, "before the restore");
+        server.put(key, "before the restore");
     }
     save(&server, file.path());
     file
@@ -50,17 +50,13 @@ fn serve_load(cluster: &mut Cluster, leader: usize) {
     block_on(cluster.transfer_leadership(leader));
     let mut revision = 0;
     for (number, member) in cluster.members.iter().cycle().take(30).enumerate() {
-        revision = put(
-            member,
-            &format!("pods/{}", number % 7),
-            incompressible(revision, 10_000),
-        );
+        revision = member.put(&format!("pods/{}", number % 7), incompressible(revision, 10_000));
     }
     block_on(cluster.settle());
     let compacted = revision - 5;
-    compact(&cluster.members[leader], compacted);
+    cluster.members[leader].compact(compacted);
     // A compaction's own hash is reported with the previous compact revision.
-    let stored = |member: &Server| Some(hash(member, compacted)).filter(|found| found.1 < compacted);
+    let stored = |member: &Server| Some(member.hash(compacted)).filter(|found| found.1 < compacted);
     wait::until("all members have hashed the compaction", || {
         cluster.members.iter().all(|member| stored(member).is_some())
     });
@@ -74,7 +70,7 @@ fn serve_load(cluster: &mut Cluster, leader: usize) {
         let checks = ["finished peer corruption check", "finished compaction hash check"];
         checks.iter().all(|check| log[logged..].matches(check).count() >= 2)
     });
-    let alarms: pb::AlarmResponse = call(leader, etcd::ALARM, &pb::AlarmRequest::default());
+    let alarms: pb::AlarmResponse = leader.call(etcd::ALARM, &pb::AlarmRequest::default());
     assert_eq!(alarms.alarms, []);
 }
 
@@ -102,13 +98,13 @@ fn cluster_switched_in_place_after_a_bumped_restore_passes_all_corruption_checks
 fn join(cluster: &mut Cluster, program: Program, name: &str, leader: usize) {
     block_on(cluster.transfer_leadership(leader));
     // A new etcd leader drops membership changes until it has applied its log, which a linearizable read waits for.
-    call::<()>(&cluster.members[leader], etcd::RANGE, &etcd::get("a"));
+    cluster.members[leader].call::<()>(etcd::RANGE, &etcd::get("a"));
     let new = cluster.prepare_with(program, name, &CHECKS);
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![cluster.members[new].peer_url()],
         is_learner: false,
     };
-    call::<()>(&cluster.members[leader], etcd::MEMBER_ADD, &add);
+    cluster.members[leader].call::<()>(etcd::MEMBER_ADD, &add);
     cluster.members[new].restart();
     block_on(cluster.settle());
     assert!(cluster.members[new].log().contains("applied snapshot"));
@@ -122,11 +118,11 @@ fn marker_travels_in_snapshots_between_ringd_and_etcd() {
     restore(&reference, file.path(), None, &BUMP);
     reference.restart();
     for server in [&cluster.members[0], &reference] {
-        put(server, "c", "after the restore");
+        server.put("c", "after the restore");
     }
     join(&mut cluster, ETCD, "two", 0);
     join(&mut cluster, RINGD, "three", 1);
-    assert_eq!(hash(&cluster.members[2], 0), hash(&reference, 0));
+    assert_eq!(cluster.members[2].hash(0), reference.hash(0));
     serve_load(&mut cluster, 2);
 }
 
@@ -170,7 +166,7 @@ fn members_without_a_marker_stay_without_one() {
     let database = fs::read(bumped.data_directory().join("member/snap/db")).expect("a database");
     fs::write(file.path(), without_marker(&database)).expect("a file");
     let mut cluster = restored(&[RINGD, ETCD], file.path(), &["--skip-hash-check"]);
-    assert_eq!(hash(&cluster.members[0], 0).2, 1_000_000_004);
+    assert_eq!(cluster.members[0].hash(0).2, 1_000_000_004);
     join(&mut cluster, RINGD, "three", 0);
     serve_load(&mut cluster, 2);
 }

@@ -121,11 +121,7 @@ async fn assert_serves_only_local_reads(member: &Server, token: Option<&str>, vo
         )
     });
     served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot | Usage | Load | QuotaList));
-    if member
-        .http_body("/metrics")
-        .expect("metrics")
-        .contains("etcd_server_has_leader 0")
-    {
+    if member.metrics().contains("etcd_server_has_leader 0") {
         served.retain(|method| *method != Defragment);
     }
     assert_eq!(served, []);
@@ -168,14 +164,14 @@ async fn fill(channel: &Channel, value_bytes: usize) {
 
 /// Everything that the requests of [`served`] could change.
 async fn state(leader: &Server, root: &AuthTokenClient) -> String {
-    let channel = Channel::connect(&leader.address()).await.expect("a connection");
+    let channel = leader.channel().await;
     let members: pb::MemberListResponse = root.call(&channel, etcd::MEMBER_LIST, &()).await.expect("members");
     let members: Vec<_> = members.members.iter().map(|it| (it.id, &it.peer_ur_ls)).collect();
     let hash: pb::HashKvResponse = root.call(&channel, etcd::HASH_KV, &()).await.expect("a hash");
     let alarms: pb::AlarmResponse = root.call(&channel, etcd::ALARM, &()).await.expect("alarms");
     let leases: pb::LeaseLeasesResponse = root.call(&channel, etcd::LEASE_LEASES, &()).await.expect("leases");
     let auth: pb::AuthStatusResponse = root.call(&channel, etcd::AUTH_STATUS, &()).await.expect("a status");
-    let metrics = leader.http_body("/metrics").expect("metrics");
+    let metrics = leader.metrics();
     let renewed = metrics
         .lines()
         .find(|line| line.starts_with("etcd_debugging_lease_renewed_total"));
@@ -198,9 +194,7 @@ async fn add_member(cluster: &mut Cluster, client: &AuthTokenClient, name: &str,
         peer_ur_ls: vec![cluster.members[new].peer_url()],
         is_learner,
     };
-    let channel = Channel::connect(&cluster.members[0].address())
-        .await
-        .expect("it serves");
+    let channel = cluster.members[0].channel().await;
     let added = client
         .call::<pb::MemberAddResponse>(&channel, etcd::MEMBER_ADD, &request)
         .await;
@@ -213,9 +207,7 @@ fn joining_voter_and_learner_serve_no_anonymous_call() {
     let mut cluster = started(&FLAGS);
     block_on(async {
         let voter = cluster.id(1).await;
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("it serves");
+        let channel = cluster.members[0].channel().await;
         fill(&channel, 40_000).await;
         let root = users::enable(&channel).await;
         for (name, is_learner) in [("voter", false), ("learner", true)] {
@@ -232,9 +224,7 @@ fn joining_voter_and_learner_serve_no_anonymous_call() {
 fn joining_member_serves_no_read_or_watch_from_before_it_started() {
     let mut cluster = started(&FLAGS);
     block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("it serves");
+        let channel = cluster.members[0].channel().await;
         fill(&channel, 1).await;
         let new = add_member(&mut cluster, &AuthTokenClient::default(), "four", false).await;
         cluster.members[new].spawn().expect("it starts");
@@ -270,9 +260,7 @@ fn restarted_member_without_a_quorum_gives_only_its_status_and_a_backup() {
     block_on(async {
         cluster.transfer_leadership(0).await;
         let voter = cluster.id(1).await;
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("it serves");
+        let channel = cluster.members[0].channel().await;
         fill(&channel, 1).await;
         cluster.settle().await;
         cluster.members[2].kill();
@@ -289,9 +277,9 @@ fn restarted_member_without_a_quorum_gives_only_its_status_and_a_backup() {
         let readiness = member.http_get("/readyz").expect("a response");
         assert!(readiness.contains(" 503 "), "{readiness}");
         assert!(readiness.contains("no leader"), "it waited for a read: {readiness}");
-        let metrics = member.http_body("/metrics").expect("metrics");
+        let metrics = member.metrics();
         assert!(metrics.contains("etcd_server_has_leader 0"));
-        let restarted = Channel::connect(&member.address()).await.expect("a connection");
+        let restarted = member.channel().await;
         let probe = restarted
             .unary("/grpc.health.v1.Health/Check", Default::default(), &[])
             .await;
@@ -327,9 +315,7 @@ fn lagging_member_authorizes_no_change() {
     block_on(async {
         cluster.transfer_leadership(0).await;
         let voter = cluster.id(1).await;
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("it serves");
+        let channel = cluster.members[0].channel().await;
         fill(&channel, 1).await;
         cluster.settle().await;
         let (leader, lagging) = (&cluster.members[0], &cluster.members[2]);

@@ -13,11 +13,11 @@ const FLAGS: [&str; 2] = ["--cores=1", "--memory-budget=128MiB"];
 
 /// Gives a key a history of which the compaction keeps one record: version 3 of a creation at revision 4.
 fn recreate_and_compact(server: &Server) {
-    bump::put(server, "key", "first");
-    bump::call::<()>(server, etcd::DELETE_RANGE, &etcd::delete("key"));
-    let revisions = ["1", "2", "3"].map(|value| bump::put(server, "key", value));
+    server.put("key", "first");
+    server.call::<()>(etcd::DELETE_RANGE, &etcd::delete("key"));
+    let revisions = ["1", "2", "3"].map(|value| server.put("key", value));
     assert_eq!(revisions, [4, 5, 6]);
-    bump::compact(server, 6);
+    server.compact(6);
 }
 
 /// The key's create revision and version, from a server's own state.
@@ -27,14 +27,14 @@ fn history(server: &Server) -> Option<(i64, i64)> {
         serializable: true,
         ..Default::default()
     };
-    let response: pb::RangeResponse = bump::call(server, etcd::RANGE, &get);
+    let response: pb::RangeResponse = server.call(etcd::RANGE, &get);
     response.kvs.first().map(|found| (found.create_revision, found.version))
 }
 
 fn assert_continued_by_etcd(server: &mut Server) {
     server.set_arguments(&[]);
     server.restart();
-    bump::put(server, "key", "4");
+    server.put("key", "4");
     assert_eq!(history(server), Some((4, 4)));
 }
 
@@ -65,7 +65,7 @@ fn snapshot_after_a_compaction_keeps_versions() {
         peer_ur_ls: vec![cluster.members[new].peer_url()],
         is_learner: true,
     };
-    bump::call::<()>(&cluster.members[0], etcd::MEMBER_ADD, &add);
+    cluster.members[0].call::<()>(etcd::MEMBER_ADD, &add);
     // A backup makes the checkpoint that the leader then sends.
     let directory = tempfile::tempdir().expect("a directory");
     bump::save(&cluster.members[0], &directory.path().join("backup"));
@@ -74,7 +74,7 @@ fn snapshot_after_a_compaction_keeps_versions() {
     wait::until("etcd serves", || {
         learner.log().contains("ready to serve client requests")
     });
-    bump::put(&cluster.members[0], "key", "4");
+    cluster.members[0].put("key", "4");
     wait::until("etcd applies the put", || history(learner) != Some((4, 3)));
     assert_eq!(history(learner), Some((4, 4)));
     assert!(learner.log().contains("applying snapshot"), "{}", learner.log());

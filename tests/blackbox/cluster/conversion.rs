@@ -5,7 +5,6 @@ use crate::support::conversion::{
     LAZY_COMMITS, RootUserConnection, describe, expect_keys, expect_same, export, kill_under_load, populate, ringctl,
 };
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, wait};
 use futures::StreamExt;
@@ -26,9 +25,7 @@ fn flags(program: Program) -> Vec<&'static str> {
 async fn cluster_with_a_promoted_member(program: Program) -> Cluster {
     let mut cluster = Cluster::start_with(&[program; 2], &flags(program));
     let third = cluster.prepare_with(program, "three", &flags(program));
-    let channel = Channel::connect(&cluster.members[0].address())
-        .await
-        .expect("a connection");
+    let channel = cluster.members[0].channel().await;
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![cluster.members[third].peer_url()],
         is_learner: true,
@@ -161,7 +158,7 @@ fn member_of_an_etcd_3_7_cluster_converts_both_ways() {
 
 /// Puts more entries than a leader retains for a lagging follower.
 async fn outrun_follower(server: &Server, program: Program) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let puts = futures::stream::iter(0..if program == Program::Etcd351 { 5300 } else { 300 });
     let put = async |number: usize| {
         let put = etcd::put(format!("/{}", number % 50), number.to_string());

@@ -5,9 +5,8 @@ use crate::support::{
     block_on,
     cluster::Cluster,
     conversion::{export, ringctl},
-    etcd::{COMPACT, DEFRAGMENT, TXN, operation, put},
+    etcd::{TXN, operation, put},
     exited::ProcessOutput,
-    grpc::Channel,
     incompressible,
     server::{Program, Server},
     wait,
@@ -23,7 +22,7 @@ const BUDGET: &str = "--memory-budget=1GiB";
 
 /// Creates the pods family by family, updates them in random order, and compacts.
 async fn fill(server: &Server) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let mut order: Vec<usize> = (0..FAMILIES * PODS).collect();
     let mut revision = 0;
     for version in 0..2 {
@@ -45,17 +44,11 @@ async fn fill(server: &Server) {
             let response: pb::TxnResponse = channel.call(TXN, &txn).await.expect("a transaction");
             revision = response.header.expect("a header").revision;
         }
-        let stored = channel.call(DEFRAGMENT, &pb::DefragmentRequest {}).await;
-        let _: pb::DefragmentResponse = stored.expect("a checkpoint");
+        channel.defragment().await;
         order.shuffle(&mut rand_chacha::ChaCha8Rng::seed_from_u64(1));
     }
-    let compaction = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
-    let stored = channel.call(DEFRAGMENT, &pb::DefragmentRequest {}).await;
-    let _: pb::DefragmentResponse = stored.expect("a checkpoint");
+    channel.compact(revision, true).await;
+    channel.defragment().await;
 }
 
 /// The size in use, once `member` has the pods.
@@ -97,7 +90,7 @@ fn restored_imported_and_replicated_copies_are_as_small_as_their_source() {
 
     let server = &mut cluster.members[0];
     server.stop();
-    std::fs::copy(server.data_directory().join("member/snap/db.ringd"), &pages).expect("a page file");
+    std::fs::copy(server.page_file(), &pages).expect("a page file");
     export(server, Program::Ringd);
     server.restart();
     copies.push(("import", size(&cluster, 0)));

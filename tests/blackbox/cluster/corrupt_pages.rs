@@ -97,9 +97,7 @@ fn member_that_cannot_apply_an_entry_raises_the_alarm_before_it_exits() {
         fill(&cluster.members[0]).await;
         flip_bit(&cluster.members[0], KEY_ON_DISK).await;
         let id = cluster.id(0).await;
-        let channel = Channel::connect(&cluster.members[1].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[1].channel().await;
         let compared = channel
             .call::<pb::TxnResponse>(etcd::TXN, &compare_value(KEY_ON_DISK))
             .await;

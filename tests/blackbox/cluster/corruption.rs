@@ -16,7 +16,7 @@ use ringd::wal::{self, Entry, HardState};
 use crate::support::{
     block_on,
     cluster::{Cluster, STEADY},
-    etcd::{ALARM, COMPACT, PUT, hash_at, put},
+    etcd::{ALARM, PUT, hash_at, put},
     grpc::{Channel, Status},
     http,
     server::Program,
@@ -55,9 +55,7 @@ async fn write(
     key: &str,
     value: impl AsRef<[u8]>,
 ) -> Result<pb::PutResponse, Status> {
-    let channel = Channel::connect(&cluster.members[member].address())
-        .await
-        .expect("a connection");
+    let channel = cluster.members[member].channel().await;
     channel.call(PUT, &put(key, value)).await
 }
 
@@ -104,9 +102,7 @@ pub fn diverge_with(cluster: &mut Cluster, leader: usize, right: &[u8], wrong: &
 /// Waits for the CORRUPT alarm, checks that writes are rejected, and returns the IDs of the alarmed members.
 fn alarmed(cluster: &Cluster, member: usize) -> Vec<u64> {
     block_on(async {
-        let channel = Channel::connect(&cluster.members[member].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[member].channel().await;
         let raised = wait::until_async("an alarm", async || {
             let listed: pb::AlarmResponse = channel.call(ALARM, &pb::AlarmRequest::default()).await.expect("a list");
             let raised = listed
@@ -196,7 +192,7 @@ fn assert_leader_detects_divergence(leader: usize, flags: &[&str], act: impl Fn(
     cluster.members[2].spawn().expect("a member starts");
     assert_eq!(alarmed(&cluster, leader), [id]);
     for (member, is_ringd) in cluster.members.iter().zip([true, false]) {
-        let metrics = member.http_body("/metrics").expect("metrics");
+        let metrics = member.metrics();
         let labels = [format!(r#"server_id="{id:x}""#), r#"alarm_type="CORRUPT""#.to_string()];
         let is_alarm_series = |line: &&str| {
             line.starts_with("etcd_debugging_server_alarms{") && labels.iter().all(|label| line.contains(label))
@@ -225,14 +221,8 @@ fn compact_hash_check_detects_divergence() {
         assert_leader_detects_divergence(leader, &flags, |cluster| {
             block_on(async {
                 // etcd must have its hash before the diverged member does, or no hash has a majority.
-                let channel = Channel::connect(&cluster.members[1].address())
-                    .await
-                    .expect("a connection");
-                let request = pb::CompactionRequest {
-                    revision: 3,
-                    physical: true,
-                };
-                let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
+                let channel = cluster.members[1].channel().await;
+                channel.compact(3, true).await;
             });
         });
     }
@@ -280,13 +270,9 @@ fn peer_hashkv_endpoint_matches_etcd() {
     same("", r#"{"revision":"3"}"#, 400);
     assert_eq!(request_hash(0, "POST", "", "{}"), request_hash(1, "POST", "", "{}"));
     block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         for revision in [3, 4] {
-            let physical = true;
-            let request = pb::CompactionRequest { revision, physical };
-            let _: pb::CompactionResponse = channel.call(COMPACT, &request).await.expect("a compaction");
+            channel.compact(revision, true).await;
             wait::until_async("all members compact", async || hash_compacted(&cluster, revision).await).await;
         }
     });

@@ -11,7 +11,6 @@ use crate::support::{
     cluster::Cluster,
     conversion, etcd,
     exited::ProcessOutput,
-    grpc::Channel,
     incompressible,
     server::{Program, Server},
     updates::{OBJECT_BYTES, UpdatedObjects, delta_entries, guarded_put, object},
@@ -66,7 +65,7 @@ fn update_through_a_follower_sends_a_small_part_of_the_object_unless_it_is_encry
     let before = delta_entries(member);
     for version in 0..5 {
         let txn = guarded_put(etcd::put("/secret", incompressible(version, OBJECT_BYTES)), revision);
-        let response: pb::TxnResponse = bump::call(member, etcd::TXN, &txn);
+        let response: pb::TxnResponse = member.call(etcd::TXN, &txn);
         revision = response.header.expect("a header").revision;
     }
     assert_eq!(delta_entries(member), before);
@@ -80,7 +79,7 @@ fn log_is_replayed_and_sent_to_a_lagging_member_after_its_bases_are_compacted() 
     assert!(cluster.members[2].stop().success());
     block_on(cluster.leader());
     for _ in 0..2 {
-        bump::compact(&cluster.members[0], objects.update(&cluster.members[0], 3));
+        cluster.members[0].compact(objects.update(&cluster.members[0], 3));
     }
     objects.update(&cluster.members[1], 3);
     cluster.members[..2].iter_mut().for_each(Server::kill);
@@ -97,14 +96,14 @@ fn etcd_joins_a_cluster_whose_log_has_delta_entries() {
         let (mut cluster, mut objects) = updated_cluster();
         let revision = objects.update(&cluster.members[1], 1);
         if is_compacted {
-            bump::compact(&cluster.members[0], revision);
+            cluster.members[0].compact(revision);
         }
         let etcd = cluster.prepare_with(Program::Reference, "four", &arguments(Program::Reference, &[]));
         let add = pb::MemberAddRequest {
             peer_ur_ls: vec![cluster.members[etcd].peer_url()],
             is_learner: true,
         };
-        let added: pb::MemberAddResponse = bump::call(&cluster.members[0], etcd::MEMBER_ADD, &add);
+        let added: pb::MemberAddResponse = cluster.members[0].call(etcd::MEMBER_ADD, &add);
         objects.update(&cluster.members[1], 1);
         block_on(cluster.spawn_added(etcd));
         await_feature(&cluster, 0..3, false);
@@ -164,7 +163,7 @@ fn offline_commands_and_a_new_cluster_read_the_log_of_a_killed_member() {
     let (mut cluster, objects) = updated_cluster();
     let directory = tempfile::tempdir().expect("a directory");
     // The commit index in the WAL lags, so give it a later write.
-    bump::put(&cluster.members[0], "/later", "");
+    cluster.members[0].put("/later", "");
     cluster.members.iter_mut().for_each(Server::kill);
     let survivor = &mut cluster.members[0];
     ProcessOutput::of(conversion::ringctl(survivor, &["dump-logs"])).expect(0, &["/pods/4", "against revision"]);
@@ -198,8 +197,8 @@ fn only_member_makes_delta_entries_only_if_asked() {
 fn page_file_is_marked_for_older_releases_although_the_member_is_idle() {
     let server = Server::start(Program::Ringd, &ALWAYS);
     let txn = guarded_put(etcd::put("/key", "v".repeat(OBJECT_BYTES)), 0);
-    bump::call::<()>(&server, etcd::TXN, &txn);
-    let path = server.data_directory().join("member/snap/db.ringd");
+    server.call::<()>(etcd::TXN, &txn);
+    let path = server.page_file();
     wait::until("both meta pages name the WAL's version", || {
         let file = std::fs::read(&path).expect("the page file");
         let is_marked = |start: &[u8]| start.starts_with(b"ringdpgs") && start[8] > 200;
@@ -210,19 +209,15 @@ fn page_file_is_marked_for_older_releases_although_the_member_is_idle() {
 #[test]
 fn rule_47_user_who_may_not_read_a_key_gets_no_delta_against_it() {
     let server = Server::start(Program::Ringd, &[&ALWAYS[..], &["--bcrypt-cost=4"]].concat());
-    let revision = bump::put(&server, "/key", object(0, 0, OBJECT_BYTES));
+    let revision = server.put("/key", object(0, 0, OBJECT_BYTES));
     let txn = guarded_put(etcd::put("/key", object(0, 1, OBJECT_BYTES)), revision);
-    bump::call::<()>(
-        &server,
-        etcd::ROLE_ADD,
-        &pb::AuthRoleAddRequest { name: "writer".into() },
-    );
+    server.call::<()>(etcd::ROLE_ADD, &pb::AuthRoleAddRequest { name: "writer".into() });
     let permit = users::permit("writer", Type::Write, "/", "0");
-    bump::call::<()>(&server, etcd::ROLE_GRANT_PERMISSION, &permit);
-    bump::call::<()>(&server, etcd::USER_ADD, &users::user("ann", "ann"));
-    bump::call::<()>(&server, etcd::USER_GRANT_ROLE, &users::grant("ann", "writer"));
+    server.call::<()>(etcd::ROLE_GRANT_PERMISSION, &permit);
+    server.call::<()>(etcd::USER_ADD, &users::user("ann", "ann"));
+    server.call::<()>(etcd::USER_GRANT_ROLE, &users::grant("ann", "writer"));
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let root = users::enable(&channel).await;
         let ann = AuthTokenClient::login(&channel, "ann", "ann").await.expect("a login");
         assert!(ann.call::<()>(&channel, etcd::TXN, &txn).await.is_err());

@@ -1,12 +1,8 @@
 //! Bootstrap through v3 discovery: the initial members find each other through a running server.
 
-use ringd::proto::etcdserverpb as pb;
-
 use crate::support::{
     block_on,
     cluster::Cluster,
-    etcd::{PUT, put},
-    grpc::Channel,
     server::{InitialCluster, Program, Server},
     users, wait,
 };
@@ -17,9 +13,8 @@ fn bootstrap_through(registry: Program) {
     let endpoints = format!("--discovery-endpoints=http://{}", registry.address());
     let token = "--discovery-token=token-1";
     block_on(async {
-        let channel = Channel::connect(&registry.address()).await.expect("a connection");
-        let size = put("/_etcd/registry/token-1/_config/size", "3");
-        let _: pb::PutResponse = channel.call(PUT, &size).await.expect("a write");
+        let channel = registry.channel().await;
+        channel.put("/_etcd/registry/token-1/_config/size", "3").await;
         users::enable(&channel).await;
     });
     let user = "--discovery-user=root:root";

@@ -10,7 +10,7 @@ use crate::repair::{expect_repaired, metric};
 use crate::support::cluster::Cluster;
 use crate::support::server::Program;
 use crate::support::updates::{OBJECT_BYTES, guarded_put, object};
-use crate::support::{block_on, bump, etcd, wait};
+use crate::support::{block_on, etcd, wait};
 
 const ODD: usize = 2;
 const KEY: &str = "other";
@@ -50,9 +50,9 @@ fn update(value: &[u8]) -> (pb::TxnRequest, Vec<u8>) {
 }
 
 fn update_through(cluster: &Cluster, member: usize) -> Vec<u8> {
-    let read: pb::RangeResponse = bump::call(&cluster.members[member], etcd::RANGE, &etcd::get(KEY));
+    let read: pb::RangeResponse = cluster.members[member].call(etcd::RANGE, &etcd::get(KEY));
     let (txn, updated) = update(&read.kvs[0].value);
-    let response: pb::TxnResponse = bump::call(&cluster.members[member], etcd::TXN, &txn);
+    let response: pb::TxnResponse = cluster.members[member].call(etcd::TXN, &txn);
     assert!(response.succeeded);
     updated
 }
@@ -68,7 +68,7 @@ fn expect_converged(cluster: &mut Cluster, updated: &[u8]) {
                 revision,
                 ..etcd::get(KEY)
             };
-            let read: pb::RangeResponse = bump::call(member, etcd::RANGE, &request);
+            let read: pb::RangeResponse = member.call(etcd::RANGE, &request);
             assert!(read.kvs[0].value == value, "member {number} at revision {revision}");
         }
     }
@@ -90,7 +90,7 @@ fn rule_53_member_that_was_down_applies_the_entry_and_completes_the_vote() {
     let mut cluster = diverged_and_running();
     cluster.members[1].kill();
     let updated = update_through(&cluster, ODD);
-    bump::put(&cluster.members[0], "while one", "is down");
+    cluster.members[0].put("while one", "is down");
     assert_eq!(metric(&cluster.members[ODD], "ringd_repair_in_progress"), Some(0));
     cluster.members[1].restart();
     expect_converged(&mut cluster, &updated);
@@ -133,13 +133,13 @@ fn rule_53_members_restart_on_an_entry_that_only_a_stopped_peer_can_expand() {
 #[test]
 fn initial_check_repairs_a_member_that_a_quorum_disagrees_with() {
     let mut cluster = diverged(&["--feature-gates=InitialCorruptCheck=true"]);
-    bump::put(&cluster.members[0], "it also", "lags");
+    cluster.members[0].put("it also", "lags");
     cluster.members[ODD].restart();
     let request = pb::RangeRequest {
         serializable: true,
         ..etcd::get(KEY)
     };
-    let first_read: pb::RangeResponse = bump::call(&cluster.members[ODD], etcd::RANGE, &request);
+    let first_read: pb::RangeResponse = cluster.members[ODD].call(etcd::RANGE, &request);
     assert!(first_read.kvs[0].value == values().1);
     expect_converged(&mut cluster, &values().1);
 }

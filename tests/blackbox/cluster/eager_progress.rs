@@ -19,13 +19,9 @@ struct WatchCache {
     stream: Stream,
 }
 
-async fn connect(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
-
 impl WatchCache {
     async fn open(server: &Server, prefix: &str, progress_notify: bool) -> WatchCache {
-        let channel = connect(server).await;
+        let channel = server.channel().await;
         let stream = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
         let mut cache = WatchCache { channel, stream };
         let create = etcd::create_watch(pb::WatchCreateRequest {
@@ -113,7 +109,7 @@ async fn assert_notified(cache: &mut WatchCache, channel: &Channel, trigger: Tri
 }
 
 fn metric(server: &Server, name: &str) -> f64 {
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     let values = metrics.lines().filter(|line| line.starts_with(name));
     values
         .map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
@@ -190,7 +186,7 @@ fn a_call_on_any_member_notifies_a_watch_on_any_other_also_after_a_restart() {
         for watched in 0..3 {
             let mut cache = WatchCache::open(&cluster.members[watched], "/registry/pods/", true).await;
             for (called, trigger) in [(1, Trigger::Probe), (2, Trigger::Conflict)] {
-                let channel = connect(&cluster.members[(watched + called) % 3]).await;
+                let channel = cluster.members[(watched + called) % 3].channel().await;
                 assert_notified(&mut cache, &channel, trigger).await;
             }
         }
@@ -198,7 +194,7 @@ fn a_call_on_any_member_notifies_a_watch_on_any_other_also_after_a_restart() {
         let mut cache = WatchCache::open(&cluster.members[(follower + 1) % 3], "/registry/pods/", true).await;
         cluster.members[follower].kill();
         cluster.members[follower].restart();
-        let channel = connect(&cluster.members[follower]).await;
+        let channel = cluster.members[follower].channel().await;
         assert_notified(&mut cache, &channel, Trigger::Probe).await;
     });
 }
@@ -208,7 +204,7 @@ fn two_members_notify_each_other_beside_an_etcd_member() {
     let cluster = Cluster::start(&[Program::Ringd, Program::Ringd, Program::Reference]);
     block_on(async {
         let mut cache = WatchCache::open(&cluster.members[0], "/registry/pods/", true).await;
-        assert_notified(&mut cache, &connect(&cluster.members[1]).await, Trigger::Probe).await;
-        write_node(&connect(&cluster.members[2]).await).await;
+        assert_notified(&mut cache, &cluster.members[1].channel().await, Trigger::Probe).await;
+        write_node(&cluster.members[2].channel().await).await;
     });
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, thread, time::Duration};
 use crate::names::resolver::{DnsAnswer, with_resolver};
 use crate::support::{
     block_on,
-    cli::CliProgram,
+    cli::{CliProgram, mask_after},
     cluster::{Cluster, CommandOutput, STEADY},
     server::{Program, Server},
 };
@@ -123,16 +123,6 @@ fn sort_members(line: &str) -> String {
         }
         _ => line.to_string(),
     }
-}
-
-/// Replaces the run of characters that match `is_masked` after each occurrence of `name`.
-fn mask_after(text: &str, name: &str, is_masked: impl Fn(char) -> bool + Copy) -> String {
-    let mut pieces = text.split(name);
-    let mut masked = pieces.next().unwrap_or_default().to_string();
-    for piece in pieces {
-        masked = masked + name + "0" + piece.trim_start_matches(is_masked);
-    }
-    masked
 }
 
 const STEPS: &[(&[usize], &[&str])] = &[

@@ -13,7 +13,7 @@ use super::cluster_features::await_failover;
 use crate::support::{
     block_on,
     cluster::{Cluster, STEADY},
-    etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE, PUT, RANGE, get, put},
+    etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_TIME_TO_LIVE, RANGE, get},
     grpc::Channel,
     number_from_environment,
     pass_through::PassThroughFuseMount,
@@ -49,7 +49,7 @@ impl Clients {
         };
         for _ in 0..WRITERS {
             clients.repeat(async move |channel, acknowledged| {
-                let _: pb::PutResponse = channel.call(PUT, &put(key, "")).await.expect("a put");
+                channel.put(key, "").await;
                 acknowledged.set(acknowledged.get() + 1);
             });
         }

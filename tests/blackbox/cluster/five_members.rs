@@ -65,9 +65,7 @@ fn five_members_tolerate_two_failures_but_not_three() {
         write(&cluster, "again").await;
         cluster.settle().await;
         assert!(cluster.members.iter_mut().all(|member| member.is_running()));
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         let found: pb::RangeResponse = channel.call(RANGE, &get_prefix("five/")).await.expect("a read");
         assert_eq!(found.count, 3 * WRITES);
     });

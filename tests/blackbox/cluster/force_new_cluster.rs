@@ -17,9 +17,7 @@ async fn write(cluster: &Cluster, member: usize, key: &str) -> Result<pb::PutRes
 }
 
 async fn count(cluster: &Cluster, member: usize, prefix: &str) -> i64 {
-    let channel = Channel::connect(&cluster.members[member].address())
-        .await
-        .expect("a connection");
+    let channel = cluster.members[member].channel().await;
     let found: pb::RangeResponse = channel.call(RANGE, &get_prefix(prefix)).await.expect("a read");
     found.count
 }
@@ -56,9 +54,7 @@ fn last_member_forms_a_new_cluster_that_others_can_join() {
     last.restart();
     block_on(async {
         assert_eq!(count(&cluster, 0, "kept/").await, 50);
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         let found: pb::RangeResponse = channel.call(RANGE, &get("lost")).await.expect("a read");
         // With `--force-new-cluster` etcd drops uncommitted entries, and even writes acknowledged just before a crash.
         let kept = program == Program::Ringd;

@@ -1,7 +1,6 @@
 //! A follower whose disk has no space for another WAL segment keeps up, and recovers without an operator.
 
 use crate::support::cluster::Cluster;
-use crate::support::grpc::Channel;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::Program;
 use crate::support::{block_on, etcd, incompressible, wait};
@@ -11,11 +10,6 @@ use std::io::Write;
 
 const FOLLOWER: usize = 2;
 const VALUE_BYTES: usize = 1 << 20;
-
-async fn put(channel: &Channel, key: String, value: Vec<u8>) -> i64 {
-    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, value)).await.expect("a put");
-    response.header.expect("a header").revision
-}
 
 /// Takes every free block of the file system.
 fn fill(ballast: &mut File) {
@@ -37,11 +31,11 @@ fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
     let mut ballast = File::create(mount.path().join("ballast")).expect("a file");
     block_on(async {
         cluster.transfer_leadership(0).await;
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         for key in 0..90 {
-            put(&channel, format!("old/{key}"), incompressible(key, VALUE_BYTES)).await;
+            channel
+                .put(format!("old/{key}"), incompressible(key, VALUE_BYTES))
+                .await;
         }
         cluster.settle().await;
         // These entries fill the WAL but not the page file, while another process takes all space that gets free.
@@ -58,20 +52,12 @@ fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
         cluster.members[FOLLOWER].kill();
         cluster.members[FOLLOWER].restart();
 
-        let all = pb::DeleteRangeRequest {
-            range_end: etcd::prefix_end(b"old/").into(),
-            ..etcd::delete("old/")
-        };
+        let all = etcd::delete_prefix("old/");
         let _: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &all).await.expect("a delete");
-        let compaction = pb::CompactionRequest {
-            revision: put(&channel, "last".to_string(), Vec::new()).await,
-            physical: true,
-        };
-        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        channel.compact(channel.put("last", "").await, true).await;
         let has_space = async || cluster.sum_series(FOLLOWER, "ringd_disk_full") == 0;
         wait::until_async("the follower has space", has_space).await;
-        let follower = Channel::connect(&cluster.members[FOLLOWER].address()).await;
-        put(&follower.expect("a connection"), "again".to_string(), Vec::new()).await;
+        cluster.members[FOLLOWER].channel().await.put("again", "").await;
         cluster.settle().await;
     });
 }

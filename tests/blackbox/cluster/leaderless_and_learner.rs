@@ -175,10 +175,8 @@ async fn learner_responses(program: Program) -> Vec<String> {
     let url = format!("--peer-urls=http://{}", cluster.members[new].peer_address());
     cluster.change_membership(0, &["member", "add", "four", "--learner", &url]);
     cluster.spawn_added(new).await;
-    let leader = Channel::connect(&cluster.members[0].address())
-        .await
-        .expect("a connection");
-    let _: pb::PutResponse = leader.call(PUT, &put("a", "1")).await.expect("a write");
+    let leader = cluster.members[0].channel().await;
+    leader.put("a", "1").await;
     let address = cluster.members[new].address();
     let channel = wait::until_async("the learner catches up", async || {
         let channel = Channel::connect(&address).await.ok()?;
@@ -212,9 +210,7 @@ async fn learner_responses(program: Program) -> Vec<String> {
 async fn promoted(cluster: &mut Cluster, new: usize, mut responses: Vec<String>) -> Vec<String> {
     let id = format!("{:x}", cluster.id(new).await);
     cluster.change_membership(1, &["member", "promote", &id]);
-    let channel = Channel::connect(&cluster.members[new].address())
-        .await
-        .expect("a connection");
+    let channel = cluster.members[new].channel().await;
     wait::until_async("the promoted member accepts writes", async || {
         outcome(&channel, PUT, put("b", "2").encode_to_vec(), &[]).await == "status 0 \"\""
     })

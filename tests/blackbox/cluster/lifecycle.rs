@@ -1,7 +1,7 @@
 //! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
 use crate::support::cluster::{Cluster, STEADY};
-use crate::support::etcd::{self, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, MOVE_LEADER, PUT, STATUS};
+use crate::support::etcd::{self, MEMBER_ADD, MEMBER_LIST, MEMBER_REMOVE, MOVE_LEADER, PUT};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::Program;
 use crate::support::{block_on, wait};
@@ -56,7 +56,7 @@ fn live_member_is_not_removed_right_after_another_died() {
     block_on(async {
         for address in cluster.addresses() {
             let channel = Channel::connect(&address).await.expect("a connection");
-            let status: pb::StatusResponse = channel.call(STATUS, &pb::StatusRequest {}).await.expect("a status");
+            let status = channel.status().await;
             ids.push(status.header.expect("a header").member_id);
             leader = status.leader;
         }
@@ -64,18 +64,14 @@ fn live_member_is_not_removed_right_after_another_died() {
     let old_leader = ids.iter().position(|id| *id == leader).expect("a leader");
     let (new_leader, dead, live) = ((old_leader + 1) % 3, old_leader, (old_leader + 2) % 3);
     block_on(async {
-        let to_leader = Channel::connect(&cluster.members[old_leader].address())
-            .await
-            .expect("a connection");
+        let to_leader = cluster.members[old_leader].channel().await;
         let request = pb::MoveLeaderRequest {
             target_id: ids[new_leader],
         };
         let moved: pb::MoveLeaderResponse = to_leader.call(MOVE_LEADER, &request).await.expect("it moves");
         assert_eq!(moved, pb::MoveLeaderResponse::default(), "etcd's response is empty");
 
-        let channel = Channel::connect(&cluster.members[new_leader].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[new_leader].channel().await;
         let learner = pb::MemberAddRequest {
             peer_ur_ls: vec!["http://127.0.0.1:1".into()],
             is_learner: true,

@@ -20,7 +20,7 @@ async fn begin(server: &Server, channel: &Channel, (method, name): (&str, &str),
     };
     call.send(&request).expect("a request");
     let line = format!("\netcd_server_proposals_pending {pending}\n");
-    let is_proposed = async || server.http_body("/metrics").expect("metrics").contains(&line);
+    let is_proposed = async || server.metrics().contains(&line);
     wait::until_async(&format!("the key of {name} is proposed"), is_proposed).await;
     call
 }
@@ -36,7 +36,7 @@ fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
     block_on(async {
         let leader = cluster.leader().await;
         let (server, follower) = (&cluster.members[leader], &cluster.members[1 - leader]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 600 };
         let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
         let held = LockRequest {
@@ -65,7 +65,7 @@ fn call_canceled_during_its_write_leaves_no_key_unless_another_call_owns_it() {
         let are_deleted = async || keys(&channel).await.len() <= 2;
         wait::within_async(CLUSTER_TIMEOUT, "the canceled calls' keys are deleted", are_deleted).await;
         // The deletions of the canceled calls' keys are all in the raft log before this write.
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+        channel.put("other", "").await;
         assert_eq!(keys(&channel).await, ["job-held/7", "job-retried/7"]);
     });
 }

@@ -39,7 +39,7 @@ async fn writes_are_seen_everywhere(cluster: &Cluster, round: &str) {
     }
     for (writer, channel) in channels.iter().enumerate() {
         let (key, text) = (format!("{round}/{writer}"), format!("by {writer}"));
-        let _: pb::PutResponse = channel.call(PUT, &put(&key, &text)).await.expect("a write");
+        channel.put(&key, &text).await;
         for (reader, channel) in channels.iter().enumerate() {
             assert_eq!(value(channel, &key).await.as_deref(), Some(&*text), "{reader} reads");
         }

@@ -9,14 +9,13 @@ use crate::support::{
     block_on,
     cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd::{RANGE, get},
-    grpc::Channel,
     server::Program,
     wait,
 };
 
 /// A member's series whose names start with `prefix`.
 pub fn series(cluster: &Cluster, member: usize, prefix: &str) -> Vec<String> {
-    let page = cluster.members[member].http_body("/metrics").expect("a page");
+    let page = cluster.members[member].metrics();
     let lines = page.lines().filter(|line| line.starts_with(prefix));
     let mut lines: Vec<String> = lines.map(str::to_string).collect();
     lines.sort();
@@ -94,9 +93,7 @@ fn reads_that_lose_their_leader_are_counted() {
     let mut cluster = Cluster::start_with(&[Program::subject(); 3], &[STEADY]);
     block_on(async {
         cluster.transfer_leadership(0).await;
-        let channel = Channel::connect(&cluster.members[1].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[1].channel().await;
         let get = get("key");
         // The reads of a member that is still starting are not counted.
         channel.call::<pb::RangeResponse>(RANGE, &get).await.expect("a read");

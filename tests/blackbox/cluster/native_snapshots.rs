@@ -13,12 +13,12 @@ use crate::autopilot::{add_member, arguments};
 use crate::cluster_features::await_failover;
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::corruption::flip_bit_at;
-use crate::support::etcd::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, delete, put};
+use crate::support::etcd::{COMPACT, DELETE_RANGE, PUT, delete, put};
 use crate::support::exited::ProcessOutput;
 use crate::support::http::peer_request;
 use crate::support::proxy::PeerTrafficProxies;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, bump, cli::ringctl_path, cluster::Cluster, grpc::Channel, incompressible, wait};
+use crate::support::{block_on, cli::ringctl_path, cluster::Cluster, incompressible, wait};
 
 /// Keeps the log short, so that a lagging member needs a snapshot, and the leader in office on a busy machine.
 const FLAGS: [&str; 5] = [
@@ -55,16 +55,13 @@ fn start(programs: &[Program]) -> (Cluster, PeerTrafficProxies) {
 /// Writes values that compress to half their size, and checkpoints them. Returns the size in use.
 fn fill(cluster: &Cluster, keys: usize) -> u64 {
     block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         for key in 0..keys {
             let halves = incompressible(key, VALUE_BYTES / 2);
             let value: Vec<u8> = halves.chunks(1000).flat_map(|chunk| chunk.repeat(2)).collect();
-            let _: pb::PutResponse = channel.call(PUT, &put(key.to_string(), value)).await.expect("a put");
+            channel.put(key.to_string(), value).await;
         }
-        let stored = channel.call(DEFRAGMENT, &pb::DefragmentRequest {}).await;
-        let _: pb::DefragmentResponse = stored.expect("a checkpoint");
+        channel.defragment().await;
         cluster.status(0).await.expect("a status").db_size_in_use as u64
     })
 }
@@ -124,19 +121,13 @@ fn new_member_receives_only_the_live_pages_of_a_fragmented_store() {
     let mut cluster = crate::autopilot::start(&[Program::Ringd], |_| FLAGS.to_vec());
     fill(&cluster, 2 * SMALL);
     let before = block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         for key in (0..2 * SMALL).step_by(2) {
             let deleted = channel.call(DELETE_RANGE, &delete(key.to_string())).await;
             let _: pb::DeleteRangeResponse = deleted.expect("a delete");
         }
         let status = cluster.status(0).await.expect("a status");
-        let compaction = pb::CompactionRequest {
-            revision: status.header.expect("a header").revision,
-            physical: true,
-        };
-        let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+        channel.compact(status.header.expect("a header").revision, true).await;
         status.db_size_in_use
     });
     add_member(&mut cluster, "new", &FLAGS, true);
@@ -201,9 +192,7 @@ fn killed_receiver_resumes_although_the_source_has_moved_on() {
     cluster.members[2].kill();
     proxies.delay(Duration::ZERO);
     block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         for round in 0..3 {
             let mut revision = 0;
             for key in 0..30 {
@@ -367,7 +356,7 @@ fn scrubber_continues_on_the_page_file_of_a_snapshot() {
     respawn(&mut cluster, &proxies);
     cluster.wait();
     // Once the member has acknowledged an entry, the leader sends it the next ones without waiting.
-    bump::put(&cluster.members[2], "acknowledged", "");
+    cluster.members[2].put("acknowledged", "");
     cluster.members[2].signal("STOP");
     fill(&cluster, SMALL);
     // Those must be lost, or the member needs no snapshot.
@@ -379,7 +368,7 @@ fn scrubber_continues_on_the_page_file_of_a_snapshot() {
     let until = read() + (2 * SMALL * VALUE_BYTES) as u64;
     wait::until("the new file is scrubbed", || read() > until);
     assert_eq!(cluster.sum_series(2, "ringd_scrub_findings_total"), 0);
-    let page_file = cluster.members[2].data_directory().join("member/snap/db.ringd");
+    let page_file = cluster.members[2].page_file();
     // A checkpoint may overwrite the page before the scrubber gets to it.
     let mut offsets = (0..8192).cycle();
     wait::until("a corrupt meta page is found", || {

@@ -7,7 +7,7 @@ use crate::support::{
     block_on,
     cluster::Cluster,
     etcd::{self, put},
-    grpc::{Channel, Status},
+    grpc::Status,
     incompressible,
     server::{Program, Server},
     wait,
@@ -24,19 +24,12 @@ const FLAGS: [&str; 3] = [
 ];
 const ROOT: &str = "--user=root:secret";
 
-fn call<R: prost::Message + Default>(server: &Server, path: &str, request: &impl prost::Message) -> Result<R, Status> {
-    block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        channel.call(path, request).await
-    })
-}
-
 fn status(server: &Server) -> pb::StatusResponse {
-    call(server, etcd::STATUS, &pb::StatusRequest {}).expect("a status")
+    server.call(etcd::STATUS, &pb::StatusRequest {})
 }
 
 fn try_put(server: &Server, key: &str, length: usize) -> Result<pb::PutResponse, Status> {
-    call(server, etcd::PUT, &put(key, incompressible(key, length)))
+    server.try_call(etcd::PUT, &put(key, incompressible(key, length)))
 }
 
 /// Stores values until less than `free_bytes` of the quota are left, even after a checkpoint.
@@ -58,7 +51,7 @@ fn fill(server: &Server, members: &[Server], free_bytes: i64) {
 fn refuse(server: &Server, path: &str, request: &impl prost::Message, expected: &str) {
     block_on(async {
         for _ in 0..3 {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let body = bytes::Bytes::from(request.encode_to_vec());
             let calls = (0..6).map(|_| channel.unary(path, body.clone(), &[]));
             for reply in futures::future::join_all(calls).await {
@@ -159,11 +152,8 @@ fn assert_manual_clears_nospace(mut server: Server, key_length: usize, keys_min:
     let mut keys = 0;
     let refused = loop {
         let operation = |n| Request::RequestPut(put(format!("/events/{n:0key_length$}"), incompressible(n, 20)));
-        let txn = pb::TxnRequest {
-            success: (keys..keys + 128).map(operation).map(etcd::operation).collect(),
-            ..Default::default()
-        };
-        match call::<pb::TxnResponse>(&server, etcd::TXN, &txn) {
+        let txn = etcd::txn((keys..keys + 128).map(operation));
+        match server.try_call::<pb::TxnResponse>(etcd::TXN, &txn) {
             Ok(_) => keys += 128,
             Err(refused) => break refused,
         }
@@ -184,7 +174,7 @@ fn assert_manual_clears_nospace(mut server: Server, key_length: usize, keys_min:
 
     // As in etcd, a watch from the compact revision still gets the deletions.
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let mut watch = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
         let create = etcd::create_watch(pb::WatchCreateRequest {
             key: "/events/".into(),

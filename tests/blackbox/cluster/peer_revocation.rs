@@ -3,7 +3,7 @@
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::cluster::Cluster;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, grpc::Channel, wait};
+use crate::support::{block_on, etcd, wait};
 use crate::versions::write;
 use ringd::proto::etcdserverpb as pb;
 use std::collections::BTreeSet;
@@ -14,12 +14,6 @@ fn secure(member: &mut Server, files: &TlsFiles) {
     flags.push(format!("--peer-crl-file={}", files.path("crl").display()));
     flags.extend(["--cores=1", "--memory-budget=128MiB"].map(String::from));
     member.set_arguments(&as_args(&flags));
-}
-
-async fn connect(cluster: &Cluster, member: usize) -> Channel {
-    Channel::connect(&cluster.members[member].address())
-        .await
-        .expect("a connection")
 }
 
 /// The source addresses of the established connections to a member's peer port.
@@ -48,7 +42,8 @@ fn revoked_peer_loses_its_connections_and_receives_no_more_writes() {
         // A follower forwards this call to the leader, and keeps the connection for the next one.
         cluster.transfer_leadership(2).await;
         let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
-        let lease = connect(&cluster, 0)
+        let lease = cluster.members[0]
+            .channel()
             .await
             .call(etcd::LEASE_TIME_TO_LIVE, &request)
             .await;
@@ -74,7 +69,7 @@ fn revoked_peer_loses_its_connections_and_receives_no_more_writes() {
             serializable: true,
             ..etcd::get("key")
         };
-        let found = block_on(async { connect(&cluster, 2).await.call(etcd::RANGE, &request).await });
+        let found = block_on(async { cluster.members[2].channel().await.call(etcd::RANGE, &request).await });
         found.map(|found: pb::RangeResponse| found.count)
     };
     assert_eq!(count(), Ok(0));

@@ -1,8 +1,7 @@
 //! A physical compaction is exempt from the request timeout only once it is applied.
 
 use crate::support::cluster::Cluster;
-use crate::support::etcd::{COMPACT, PUT, put};
-use crate::support::grpc::Channel;
+use crate::support::etcd::COMPACT;
 use crate::support::{block_on, server::Program};
 use ringd::proto::etcdserverpb as pb;
 
@@ -11,14 +10,9 @@ fn physical_compactions_time_out_without_a_quorum() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     block_on(async {
         let leader = cluster.leader().await;
-        let channel = Channel::connect(&cluster.members[leader].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[leader].channel().await;
         for _ in 0..10 {
-            channel
-                .call::<pb::PutResponse>(PUT, &put("key", "value"))
-                .await
-                .expect("a put");
+            channel.put("key", "value").await;
         }
         let compact = async |revision| {
             let request = pb::CompactionRequest {

@@ -12,7 +12,6 @@ use crate::support::{
     conversion,
     etcd::{MEMBER_ADD, PUT, put},
     exited::ProcessOutput,
-    grpc::Channel,
     server::{Program, Server},
     wait,
 };
@@ -36,7 +35,7 @@ pub fn ringctl(server: &Server, line: &str) -> ProcessOutput {
 /// Puts a value of `length` bytes. Returns false if a quota refuses it.
 fn fits(server: &Server, key: &str, length: usize) -> bool {
     let written: Result<pb::PutResponse, _> = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         channel.call(PUT, &put(key, vec![b'v'; length])).await
     });
     let Err(status) = written else { return true };
@@ -73,7 +72,7 @@ fn commands_metrics_and_audit_log_show_a_full_prefix() {
     }
     ringctl(&server, "quota list /t/b/ -w json").expect(0, &[r#""bytes":106"#, r#""prefixes":1"#]);
     ringctl(&server, "quota list --limit 1").expect(0, &["/t/a/", "not shown: 1."]);
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     for series in [
         r#"ringd_quota_used_bytes{prefix="/t/*/",quota="/t/*/"} 3006"#,
         r#"ringd_quota_limit_keys{prefix="/t/b/",quota="/t/*/"} 10"#,
@@ -141,7 +140,7 @@ fn quotas_survive_restarts_and_restores_and_etcd_opens_the_files() {
     bump::save(&server, &ours);
     assert_full(&restored(Program::Ringd, &ours));
     let etcd = restored(Program::Reference, &ours);
-    assert_eq!(bump::hash(&etcd, 4).0, bump::hash(&server, 4).0);
+    assert_eq!(etcd.hash(4).0, server.hash(4).0);
     assert!(fits(&etcd, "/t/a/2", 100));
     bump::save(&etcd, &theirs);
     ringctl(&restored(Program::Ringd, &theirs), "quota list").expect(0, &["No quotas"]);
@@ -169,7 +168,7 @@ fn members_restored_with_and_without_the_quotas_refuse_each_other() {
         bump::restore(&member, &backup, None, &[]);
         member.set_program(Program::Ringd);
         member.restart();
-        let written: pb::PutResponse = bump::call(&member, PUT, &put("/other", ""));
+        let written: pb::PutResponse = member.call(PUT, &put("/other", ""));
         written.header.expect("a header").cluster_id
     };
     assert_ne!(cluster_id(Program::Ringd), cluster_id(Program::Reference));
@@ -179,7 +178,7 @@ fn members_restored_with_and_without_the_quotas_refuse_each_other() {
 fn older_releases_stay_out_after_the_last_quota_until_an_export_drops_the_refused_writes() {
     let stopped_format = |server: &mut Server| {
         assert!(server.stop().success());
-        let file = std::fs::read(server.data_directory().join("member/snap/db.ringd")).expect("the page file");
+        let file = std::fs::read(server.page_file()).expect("the page file");
         let metas = file.windows(9).filter(|bytes| bytes.starts_with(b"ringdpgs"));
         metas.map(|bytes| bytes[8]).min()
     };
@@ -258,7 +257,7 @@ fn etcd_is_kept_out_until_the_last_quota_is_deleted_and_never_replays_a_refused_
         peer_ur_ls: vec![cluster.members[etcd].peer_url()],
         is_learner: true,
     };
-    let _: pb::MemberAddResponse = bump::call(&cluster.members[0], MEMBER_ADD, &add);
+    let _: pb::MemberAddResponse = cluster.members[0].call(MEMBER_ADD, &add);
     (cluster.members[..etcd].iter()).for_each(assert_full);
     block_on(cluster.spawn_added(etcd));
     wait::until("the refusal is reported", || {

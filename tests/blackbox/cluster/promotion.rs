@@ -6,7 +6,6 @@ use crate::support::{
     block_on,
     cluster::Cluster,
     etcd::{AUTHENTICATE, MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, USER_ADD},
-    grpc::Channel,
     http,
     server::Program,
     users::{self, AuthTokenClient},
@@ -22,9 +21,7 @@ fn with_learner(voters: &[Program]) -> (Cluster, u64) {
     let learner = cluster.prepare_with(Program::Ringd, "learner", &FLAGS);
     let id = block_on(async {
         cluster.transfer_leadership(0).await;
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         let add = pb::MemberAddRequest {
             peer_ur_ls: vec![cluster.members[learner].peer_url()],
             is_learner: true,
@@ -46,9 +43,7 @@ fn call<R: prost::Message + Default>(
     request: &impl prost::Message,
 ) -> Result<R, String> {
     block_on(async {
-        let channel = Channel::connect(&cluster.members[member].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[member].channel().await;
         client
             .call(&channel, method, request)
             .await

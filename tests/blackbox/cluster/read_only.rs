@@ -11,7 +11,6 @@ use crate::support::{
     block_on,
     cluster::Cluster,
     etcd::{self, create_watch, get, operation, put},
-    grpc::Channel,
     http,
     server::Program,
     users::{self, AuthTokenClient},
@@ -29,11 +28,6 @@ fn with_replica(voters: [Program; 2]) -> (Cluster, u64) {
     (cluster, id)
 }
 
-async fn connect(cluster: &Cluster, member: usize) -> Channel {
-    let address = cluster.members[member].address();
-    Channel::connect(&address).await.expect("a connection")
-}
-
 fn txn(request: pb::request_op::Request) -> Vec<u8> {
     let request = pb::TxnRequest {
         failure: vec![operation(request)],
@@ -44,7 +38,10 @@ fn txn(request: pb::request_op::Request) -> Vec<u8> {
 
 /// Each write on a voter must be visible to the next read on the replica, and reach its watch.
 async fn assert_reads_are_current(cluster: &Cluster) {
-    let (voter, replica) = (connect(cluster, 0).await, connect(cluster, REPLICA).await);
+    let (voter, replica) = (
+        cluster.members[0].channel().await,
+        cluster.members[REPLICA].channel().await,
+    );
     let mut watch = replica.stream(etcd::WATCH, &[]).await.expect("a stream");
     let request = create_watch(pb::WatchCreateRequest {
         key: "a".into(),
@@ -54,7 +51,7 @@ async fn assert_reads_are_current(cluster: &Cluster) {
     watch.next::<pb::WatchResponse>().await.expect("the watch is created");
     for number in 0..50 {
         let value = number.to_string();
-        let _: pb::PutResponse = voter.call(etcd::PUT, &put("a", &value)).await.expect("a put");
+        voter.put("a", &value).await;
         let read: pb::RangeResponse = replica.call(etcd::RANGE, &get("a")).await.expect("a read");
         assert_eq!(read.kvs[0].value, value);
         let events: pb::WatchResponse = watch.next().await.expect("a response").expect("an event");
@@ -64,7 +61,10 @@ async fn assert_reads_are_current(cluster: &Cluster) {
 
 async fn assert_only_reads_are_served(cluster: &Cluster) {
     use pb::request_op::Request::{RequestPut, RequestRange};
-    let (voter, replica) = (connect(cluster, 0).await, connect(cluster, REPLICA).await);
+    let (voter, replica) = (
+        cluster.members[0].channel().await,
+        cluster.members[REPLICA].channel().await,
+    );
     let grant = pb::LeaseGrantRequest { ttl: 600, id: 9 };
     let _: pb::LeaseGrantResponse = voter.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
     let lease = || vec![8, 9];
@@ -100,7 +100,10 @@ async fn assert_only_reads_are_served(cluster: &Cluster) {
 }
 
 async fn assert_permissions_apply(cluster: &Cluster) {
-    let (voter, replica) = (connect(cluster, 0).await, connect(cluster, REPLICA).await);
+    let (voter, replica) = (
+        cluster.members[0].channel().await,
+        cluster.members[REPLICA].channel().await,
+    );
     let root = users::enable(&voter).await;
     let role = pb::AuthRoleAddRequest { name: "reader".into() };
     let permission = users::permit("reader", Type::Read, "a", "");

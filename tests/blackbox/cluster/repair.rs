@@ -5,9 +5,8 @@ pub mod random;
 
 use crate::support::cluster::Cluster;
 use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, fill, flip_bit};
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, bump, etcd, wait};
+use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -34,19 +33,11 @@ async fn start(programs: &[Program], flags: &[&str]) -> Cluster {
     cluster
 }
 
-async fn connect(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
-
 /// Corrupts a value, and has the member read it.
 async fn corrupt_value(server: &Server) {
     flip_bit(server, KEY_ON_DISK).await;
-    let hash = etcd::hash_at(&connect(server).await, 0).await;
+    let hash = etcd::hash_at(&server.channel().await, 0).await;
     assert_eq!(hash.expect_err("no wrong hash").message, "etcdserver: corrupt cluster");
-}
-
-fn page_file(server: &Server) -> PathBuf {
-    server.data_directory().join("member/snap/db.ringd")
 }
 
 /// The WAL's files that end with `suffix`, oldest first.
@@ -93,7 +84,7 @@ pub async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
     let is_repaired = async || metric(server, "ringd_repairs_total") == Some(count) && is_ready(server);
     wait::until_async("the member is repaired", is_repaired).await;
     let put = etcd::put("after the repair", count.to_string());
-    (connect(server).await.call::<()>(etcd::PUT, &put).await).expect("a put");
+    (server.channel().await.call::<()>(etcd::PUT, &put).await).expect("a put");
     cluster.settle().await;
     assert_eq!(alarmed(&cluster.members[member]).await, Some(vec![]));
 }
@@ -102,7 +93,7 @@ pub async fn expect_repaired(cluster: &mut Cluster, member: usize, count: u64) {
 fn corrupt_leader_hands_over_and_is_repaired_while_its_watch_continues() {
     block_on(async {
         let mut cluster = start(&[RINGD; 3], &[]).await;
-        let channel = connect(&cluster.members[0]).await;
+        let channel = cluster.members[0].channel().await;
         let mut watch = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
         let create = pb::WatchCreateRequest {
             key: "after the repair".into(),
@@ -116,7 +107,7 @@ fn corrupt_leader_hands_over_and_is_repaired_while_its_watch_continues() {
         let response = watch.next::<pb::WatchResponse>().await.expect("an event");
         assert_eq!(response.expect("an event").events.len(), 1);
         let log = cluster.members[0].log();
-        let is_kept = page_file(&cluster.members[0]).with_extension("ringd.corrupt").exists();
+        let is_kept = cluster.members[0].page_file().with_extension("ringd.corrupt").exists();
         assert!(is_kept || log.contains("deleted a corrupt file"), "{log}");
         assert!(!log.contains("restarting"), "{log}");
     });
@@ -129,7 +120,7 @@ fn rule_39_member_that_cannot_apply_an_entry_keeps_its_log_and_its_place_in_the_
         let mut cluster = start(&[RINGD; 3], &[]).await;
         flip_bit(&cluster.members[1], KEY_ON_DISK).await;
         cluster.members[2].kill();
-        let channel = connect(&cluster.members[0]).await;
+        let channel = cluster.members[0].channel().await;
         let compared: pb::TxnResponse = (channel.call(etcd::TXN, &compare_value(KEY_ON_DISK)).await).expect("a txn");
         assert!(compared.succeeded);
         let is_repaired = async || {
@@ -147,12 +138,12 @@ fn member_that_cannot_open_its_page_file_is_repaired_at_startup() {
     block_on(async {
         let mut cluster = start(&[RINGD; 3], &[]).await;
         cluster.members[1].stop();
-        overwrite(&page_file(&cluster.members[1]), 0, &[0xaa; 8192]);
-        overwrite(&page_file(&cluster.members[1]).with_file_name("db"), 0, &[0; 512]);
+        overwrite(&cluster.members[1].page_file(), 0, &[0xaa; 8192]);
+        overwrite(&cluster.members[1].page_file().with_file_name("db"), 0, &[0; 512]);
         cluster.members[1].restart();
         expect_repaired(&mut cluster, 1, 1).await;
         cluster.members[1].kill();
-        fs::remove_file(page_file(&cluster.members[1])).expect("a file");
+        fs::remove_file(cluster.members[1].page_file()).expect("a file");
         cluster.members[1].restart();
         expect_repaired(&mut cluster, 1, 2).await;
     });
@@ -168,7 +159,7 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
         cluster.members[1].restart();
         cluster.members[2].kill();
         let put = etcd::put("acknowledged", "by two");
-        (connect(&cluster.members[0]).await.call::<()>(etcd::PUT, &put).await).expect("a put");
+        (cluster.members[0].channel().await.call::<()>(etcd::PUT, &put).await).expect("a put");
         (0..2).for_each(|member| cluster.members[member].kill());
         corrupt_wal(&cluster.members[1]);
         (1..3).for_each(|member| cluster.members[member].spawn().expect("it starts"));
@@ -184,7 +175,8 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
         );
         cluster.members[0].restart();
         expect_repaired(&mut cluster, 1, 1).await;
-        let found: pb::RangeResponse = (connect(&cluster.members[1])
+        let found: pb::RangeResponse = (cluster.members[1]
+            .channel()
             .await
             .call(etcd::RANGE, &etcd::get("acknowledged"))
             .await)
@@ -198,7 +190,7 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
 fn member_that_has_become_the_sole_voter_keeps_its_corrupt_wal() {
     block_on(async {
         let mut cluster = start(&[RINGD; 3], &["--strict-reconfig-check=false"]).await;
-        let channel = connect(&cluster.members[0]).await;
+        let channel = cluster.members[0].channel().await;
         for member in 1..3 {
             let id = cluster.id(member).await;
             (channel
@@ -221,7 +213,7 @@ fn member_whose_files_are_both_corrupt_catches_up_but_founds_no_cluster_before()
         let mut cluster = start(&[RINGD; 3], &[]).await;
         cluster.members.iter_mut().for_each(Server::kill);
         let member = &mut cluster.members[1];
-        overwrite(&page_file(member), 0, &[0xaa; 8192]);
+        overwrite(&member.page_file(), 0, &[0xaa; 8192]);
         overwrite(&wal_files(member, ".wal")[0], 0, &[0xaa; 512]);
         member.spawn().expect("it starts");
         wait::until_async("it reports its loss", async || {
@@ -259,7 +251,7 @@ fn member_whose_wal_has_lost_its_end_recovers_it_from_a_new_leader() {
         let before = fs::read(&segment).expect("a segment");
         cluster.members[1].signal("CONT");
         let put = etcd::put("acknowledged", "and lost");
-        (connect(&cluster.members[1]).await.call::<()>(etcd::PUT, &put).await).expect("a put");
+        (cluster.members[1].channel().await.call::<()>(etcd::PUT, &put).await).expect("a put");
         cluster.members[1].kill();
         fs::write(&segment, before).expect("a segment");
         cluster.members[1].spawn().expect("it starts");
@@ -287,7 +279,7 @@ fn member_that_is_repaired_too_often_stays_out_of_service_and_blames_its_disk() 
     let mut cluster = block_on(async {
         let mut cluster = start(&[RINGD; 3], &["--self-repair-limit=1"]).await;
         cluster.members[1].stop();
-        overwrite(&page_file(&cluster.members[1]), 0, &[0xaa; 8192]);
+        overwrite(&cluster.members[1].page_file(), 0, &[0xaa; 8192]);
         cluster.members[1].restart();
         expect_repaired(&mut cluster, 1, 1).await;
         let put = compare_value(KEY_ON_DISK);
@@ -295,15 +287,15 @@ fn member_that_is_repaired_too_often_stays_out_of_service_and_blames_its_disk() 
         // The preload may have brought the value into memory.
         cluster.members[1].kill();
         cluster.members[1].spawn().expect("it starts");
-        (connect(&cluster.members[0]).await.call::<()>(etcd::TXN, &put).await).expect("a txn");
+        (cluster.members[0].channel().await.call::<()>(etcd::TXN, &put).await).expect("a txn");
         let is_failing = async || readiness(&cluster.members[1]).contains("disk is probably failing");
         wait::until_async("/readyz names the disk", is_failing).await;
         assert_eq!(alarmed(&cluster.members[0]).await, Some(vec![]));
         cluster
     });
-    bump::put(&cluster.members[0], "the others", "take writes");
+    cluster.members[0].put("the others", "take writes");
     assert!(cluster.members[1].stop().success());
-    overwrite(&page_file(&cluster.members[1]), 0, &[0xaa; 8192]);
+    overwrite(&cluster.members[1].page_file(), 0, &[0xaa; 8192]);
     let logged = cluster.members[1].log().len();
     cluster.members[1].spawn().expect("it starts");
     assert_eq!(cluster.members[1].wait_for_exit().code(), Some(1));
@@ -317,10 +309,10 @@ fn members_without_a_healthy_peer_raise_the_alarm() {
         for member in &cluster.members {
             flip_bit(member, KEY_ON_DISK).await;
         }
-        let channels = [connect(&cluster.members[0]).await, connect(&cluster.members[1]).await];
+        let channels = [cluster.members[0].channel().await, cluster.members[1].channel().await];
         let _ = tokio::join!(etcd::hash_at(&channels[0], 0), etcd::hash_at(&channels[1], 0));
         let is_raised = async || alarmed(&cluster.members[0]).await.is_some_and(|ids| ids.len() == 2);
         wait::until_async("both members have an alarm", is_raised).await;
-        assert!(!page_file(&cluster.members[0]).with_extension("ringd.corrupt").exists());
+        assert!(!cluster.members[0].page_file().with_extension("ringd.corrupt").exists());
     });
 }

@@ -216,9 +216,7 @@ fn watches_continue_across_a_snapshot() {
     cluster.wait();
     block_on(async {
         cluster.transfer_leadership(0).await;
-        let channel = Channel::connect(&cluster.members[2].address())
-            .await
-            .expect("it serves");
+        let channel = cluster.members[2].channel().await;
         let mut watcher = PrefixWatcher::new(&channel).await;
         let present = cluster.addresses()[..2].to_vec();
         let mut client = FailoverClient::new(present, 0);

@@ -13,9 +13,8 @@ use crate::catching_up::served;
 use crate::support::cli::ringctl_path;
 use crate::support::cluster::Cluster;
 use crate::support::conversion::export;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, bump, etcd, users, wait};
+use crate::support::{block_on, etcd, users, wait};
 
 /// Runs every offline command on a stopped member. Those that `is_allowed` must succeed, and the others name `cause`.
 pub fn assert_offline_commands(member: &Server, is_allowed: impl Fn(Operation) -> bool, cause: &str) {
@@ -74,7 +73,7 @@ fn assert_calls_without_a_quorum(member: &mut Server, states: MemberStates) {
 
 fn backup_error(member: &Server) -> (i32, String) {
     block_on(async {
-        let channel = Channel::connect(&member.address()).await.expect("a connection");
+        let channel = member.channel().await;
         let reply = channel.unary(etcd::SNAPSHOT, Default::default(), &[]).await;
         (reply.status.code, reply.status.message)
     })
@@ -87,12 +86,12 @@ fn killed_after_enabling_authentication() -> Cluster {
     cluster.members[1].stop();
     cluster.members[1].restart();
     for number in 0..50 {
-        bump::put(&cluster.members[1], &format!("key/{number}"), [b'v'; 4000]);
+        cluster.members[1].put(&format!("key/{number}"), [b'v'; 4000]);
     }
     let member = &cluster.members[1];
-    bump::call::<()>(member, etcd::USER_ADD, &users::user("root", "root"));
-    bump::call::<()>(member, etcd::USER_GRANT_ROLE, &users::grant("root", "root"));
-    bump::call::<()>(member, etcd::AUTH_ENABLE, &());
+    member.call::<()>(etcd::USER_ADD, &users::user("root", "root"));
+    member.call::<()>(etcd::USER_GRANT_ROLE, &users::grant("root", "root"));
+    member.call::<()>(etcd::AUTH_ENABLE, &());
     [1, 0, 2].into_iter().for_each(|member| cluster.members[member].kill());
     cluster
 }
@@ -129,14 +128,14 @@ fn rule_52_member_gives_no_backup_by_the_users_from_before_its_last_entry() {
 fn rule_52_export_of_a_member_that_installs_a_snapshot_keeps_the_entries_after_it() {
     let mut cluster = Cluster::of_three(Program::Ringd);
     block_on(cluster.transfer_leadership(0));
-    bump::put(&cluster.members[1], "before", "the snapshot");
+    cluster.members[1].put("before", "the snapshot");
     cluster.members[1].stop();
     let snap = cluster.members[1].data_directory().join("member/snap");
     let snapshot = fs::read(snap.join("db.ringd")).expect("a page file");
     cluster.members[1].restart();
     cluster.members[2].stop();
     for number in 0..100 {
-        bump::put(&cluster.members[1], &format!("key/{number}"), "acknowledged");
+        cluster.members[1].put(&format!("key/{number}"), "acknowledged");
     }
     (0..2).for_each(|member| cluster.members[member].kill());
     fs::write(snap.join(INSTALLING_FILE), snapshot).expect("a write");
@@ -155,6 +154,6 @@ fn rule_52_export_of_a_member_that_installs_a_snapshot_keeps_the_entries_after_i
         member.spawn().expect("etcd starts");
     }
     cluster.members[1].wait_until_healthy().expect("a quorum");
-    let listed: pb::RangeResponse = bump::call(&cluster.members[1], etcd::RANGE, &etcd::get_prefix("key/"));
+    let listed: pb::RangeResponse = cluster.members[1].call(etcd::RANGE, &etcd::get_prefix("key/"));
     assert_eq!(listed.count, 100);
 }

@@ -8,7 +8,6 @@ use crate::support::{
     certificates::{CertificateAuthority, TlsFiles, as_args},
     cluster::Cluster,
     etcd::{LEASE_TIME_TO_LIVE, MEMBER_UPDATE},
-    grpc::Channel,
     http::status_with_tls,
     server::{Program, Server},
 };
@@ -75,9 +74,7 @@ fn members_move_from_http_to_https_one_by_one() {
     let mut keys = Vec::new();
     for moved in 0..3 {
         block_on(async {
-            let channel = Channel::connect(&cluster.members[moved].address())
-                .await
-                .expect("a connection");
+            let channel = cluster.members[moved].channel().await;
             let update = pb::MemberUpdateRequest {
                 id: cluster.id(moved).await,
                 peer_ur_ls: vec![cluster.members[moved].peer_url()],
@@ -89,7 +86,7 @@ fn members_move_from_http_to_https_one_by_one() {
             cluster.transfer_leadership(moved).await;
             // A follower has to dial the leader to forward this request.
             for member in &cluster.members {
-                let channel = Channel::connect(&member.address()).await.expect("a connection");
+                let channel = member.channel().await;
                 let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
                 let lease = channel.call(LEASE_TIME_TO_LIVE, &request).await;
                 assert_eq!(lease.map(|lease: pb::LeaseTimeToLiveResponse| lease.ttl), Ok(-1));

@@ -1,15 +1,7 @@
 //! Members that are out of space or have an alarm get neither a vote nor the leadership.
 
 use crate::autopilot::{add_member, arguments, await_role, roles, start};
-use crate::support::{
-    block_on,
-    cluster::Cluster,
-    etcd::{ALARM, PUT, put},
-    grpc::Channel,
-    incompressible,
-    server::Program,
-    wait,
-};
+use crate::support::{block_on, cluster::Cluster, etcd::ALARM, incompressible, server::Program, wait};
 use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use ringd::proto::ringdpb::member_role::Role;
 
@@ -22,12 +14,11 @@ fn await_log(cluster: &Cluster, member: usize, message: &str) {
 /// Writes twice the small quota.
 fn write(cluster: &Cluster, round: usize) {
     block_on(async {
-        let channel = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[0].channel().await;
         for number in 0..10 {
-            let request = put(format!("key{round}/{number}"), incompressible((round, number), 200_000));
-            let _: pb::PutResponse = channel.call(PUT, &request).await.expect("a write");
+            channel
+                .put(format!("key{round}/{number}"), incompressible((round, number), 200_000))
+                .await;
         }
     });
 }
@@ -61,7 +52,7 @@ fn learner_over_its_quota_stops_no_writes_and_is_promoted_only_with_a_larger_one
         errors,
         ["this learner is out of space: its data exceeds its --quota-backend-bytes"]
     );
-    let metrics = cluster.members[1].http_body("/metrics").expect("the metrics");
+    let metrics = cluster.members[1].metrics();
     assert!(metrics.contains("ringd_out_of_space 1\n"));
     restart_learner_with_space(&mut cluster);
     wait::until("the learner is promoted", || {
@@ -93,9 +84,7 @@ fn set_corrupt(cluster: &Cluster, member: usize, action: AlarmAction) {
     };
     wait::until("the alarm request is applied", || {
         block_on(async {
-            let channel = Channel::connect(&cluster.members[0].address())
-                .await
-                .expect("a connection");
+            let channel = cluster.members[0].channel().await;
             channel.call::<pb::AlarmResponse>(ALARM, &request).await.is_ok()
         })
     });

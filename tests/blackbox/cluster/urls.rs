@@ -62,8 +62,8 @@ fn member_url_validation_and_normalization_match_etcd() {
         let flags = ["--strict-reconfig-check=false", "--unsafe-no-fsync"];
         let (ours, theirs) = (Server::start(Program::Ringd, &flags), Server::reference(&flags));
         block_on(async {
-            let ours = Channel::connect(&ours.address()).await.expect("a connection");
-            let theirs = Channel::connect(&theirs.address()).await.expect("a connection");
+            let ours = ours.channel().await;
+            let theirs = theirs.channel().await;
             let mut differences = Vec::new();
             for url in FORMS.split('|') {
                 let (found, expected) = (stored(&ours, url).await, stored(&theirs, url).await);

@@ -21,7 +21,7 @@ const UNAVAILABLE: i32 = 14;
 async fn channels(cluster: &Cluster) -> Vec<Channel> {
     let mut channels = Vec::new();
     for member in &cluster.members {
-        channels.push(Channel::connect(&member.address()).await.expect("a connection"));
+        channels.push(member.channel().await);
     }
     channels
 }
@@ -203,9 +203,7 @@ fn learns_users(programs: [Program; 3]) {
     block_on(async {
         cluster.transfer_leadership(0).await;
         cluster.members[2].kill();
-        let first = Channel::connect(&cluster.members[0].address())
-            .await
-            .expect("a connection");
+        let first = cluster.members[0].channel().await;
         let root = users::enable(&first).await;
         add(&root, &first, "ann").await;
         for number in 0..200 {
@@ -222,9 +220,7 @@ fn learns_users(programs: [Program; 3]) {
 
 /// Checks that a user can read its own keys on this member, and no others.
 async fn expect_permissions(cluster: &Cluster, member: usize) {
-    let channel = Channel::connect(&cluster.members[member].address())
-        .await
-        .expect("a connection");
+    let channel = cluster.members[member].channel().await;
     let ann = AuthTokenClient::login(&channel, "ann", "ann").await.expect("a token");
     let get = |key: &str| pb::RangeRequest {
         serializable: true,

@@ -1,6 +1,5 @@
 //! The entries that etcd 3.5's v2 API puts into the log change nothing on ringd, and never stop it.
 
-use crate::support::bump::put;
 use crate::support::cluster::Cluster;
 use crate::support::conversion::{LAZY_COMMITS, ringctl};
 use crate::support::exited::ProcessOutput;
@@ -46,7 +45,7 @@ fn v2_requests_at_an_etcd_3_5_member_are_skipped_in_apply_and_replay() {
     wait::until("the key expires", || {
         v2(&cluster.members[0], "GET", "keys/x", "") == 404
     });
-    assert_eq!(put(&cluster.members[2], "a", "1"), 2);
+    assert_eq!(cluster.members[2].put("a", "1"), 2);
     block_on(cluster.settle());
     assert_eq!(
         cluster.members[2]
@@ -60,20 +59,20 @@ fn v2_requests_at_an_etcd_3_5_member_are_skipped_in_apply_and_replay() {
     let kinds = ["v2 QGET\t/1/x", "v2 SYNC", "v2 POST\t/1/\\xfe", "v2 PUT\t/2/users/u0"];
     ProcessOutput::of(ringctl(&cluster.members[2], &["dump-logs"])).expect(0, &kinds);
     cluster.members[2].restart();
-    assert_eq!(put(&cluster.members[2], "a", "2"), 3);
+    assert_eq!(cluster.members[2].put("a", "2"), 3);
     block_on(cluster.settle());
 }
 
 #[test]
 fn v2_entries_that_write_no_key_are_imported() {
     let mut server = Server::start(Program::Etcd351, &[&LAZY_COMMITS[..], &["--enable-v2"]].concat());
-    put(&server, "a", "1");
+    server.put("a", "1");
     assert_eq!(v2(&server, "GET", "keys/x?quorum=true", ""), 404);
     assert_eq!(
         v2(&server, "PUT", "auth/users/u", r#"{"user":"u","password":"p"}"#),
         201
     );
-    put(&server, "b", "2");
+    server.put("b", "2");
     let wanted = block_on(etcd::all_at(&server, &[0]));
     // etcd 3.5.1 responds before it has written its WAL, so the last put is durable only after a later entry.
     v2(&server, "GET", "keys/x?quorum=true", "");

@@ -6,7 +6,6 @@ use crate::support::{
     block_on,
     cluster::Cluster,
     etcd::{PUT, RANGE, get_prefix, put},
-    grpc::Channel,
     http,
     server::Program,
     wait,
@@ -39,9 +38,7 @@ pub(super) fn expect(cluster: &Cluster, version: &str) {
 
 pub(super) fn write(cluster: &Cluster, member: usize, key: &str) {
     block_on(async {
-        let channel = Channel::connect(&cluster.members[member].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[member].channel().await;
         wait::until_async(&format!("{key} is written"), async || {
             channel.call::<()>(PUT, &put(key, key)).await
         })
@@ -53,7 +50,7 @@ pub(super) fn write(cluster: &Cluster, member: usize, key: &str) {
 pub(super) fn expect_keys(cluster: &Cluster, keys: &[String]) {
     block_on(async {
         for member in &cluster.members {
-            let channel = Channel::connect(&member.address()).await.expect("a connection");
+            let channel = member.channel().await;
             let found: pb::RangeResponse = channel.call(RANGE, &get_prefix("key/")).await.expect("a read");
             let found = found
                 .kvs

@@ -33,11 +33,6 @@ async fn start(flags: &[&str]) -> Cluster {
     cluster
 }
 
-async fn connect(cluster: &Cluster, member: usize) -> Channel {
-    let channel = Channel::connect(&cluster.members[member].address()).await;
-    channel.expect("a connection")
-}
-
 /// The frames of a unary call.
 fn call_frames(stream: u32, path: &str, request: &impl Message) -> Vec<u8> {
     let fields: [(&[u8], &[u8]); 5] = [
@@ -62,7 +57,7 @@ async fn write_through(channel: &Channel) {
 
 /// Checks that nothing that was given up has taken effect, once `member` has had every chance to propose it.
 async fn assert_nothing_abandoned_is_applied(cluster: &Cluster, member: usize) {
-    let channel = connect(cluster, member).await;
+    let channel = cluster.members[member].channel().await;
     write_through(&channel).await;
     sleep(Duration::from_secs(1)).await;
     write_through(&channel).await;
@@ -85,9 +80,12 @@ async fn grant_lease(channel: &Channel) {
 fn writes_given_up_in_the_sockets_of_a_frozen_leader_are_never_proposed() {
     block_on(async {
         let cluster = start(&[]).await;
-        let (address, channel) = (cluster.members[LEADER].address(), connect(&cluster, LEADER).await);
+        let (address, channel) = (
+            cluster.members[LEADER].address(),
+            cluster.members[LEADER].channel().await,
+        );
         grant_lease(&channel).await;
-        let patient = connect(&cluster, LEADER).await;
+        let patient = cluster.members[LEADER].channel().await;
         write_through(&patient).await;
         let raw = || RawConnection::connect(&address).expect("a connection");
         let (mut reset, mut closed) = (raw(), raw());
@@ -119,7 +117,7 @@ fn writes_given_up_in_the_sockets_of_a_frozen_leader_are_never_proposed() {
             .and_then(|mut socket| socket.write_all(json.as_bytes()))
             .expect("a write");
 
-        write_through(&connect(&cluster, FOLLOWER).await).await;
+        write_through(&cluster.members[FOLLOWER].channel().await).await;
         cluster.members[LEADER].signal("CONT");
         assert_nothing_abandoned_is_applied(&cluster, LEADER).await;
         assert_ne!(silent.await.expect("a status"), Status::ok());
@@ -130,7 +128,7 @@ fn writes_given_up_in_the_sockets_of_a_frozen_leader_are_never_proposed() {
 fn writes_given_up_at_a_follower_are_not_proposed_to_the_next_leader() {
     block_on(async {
         let cluster = start(&[]).await;
-        let channel = connect(&cluster, FOLLOWER).await;
+        let channel = cluster.members[FOLLOWER].channel().await;
         grant_lease(&channel).await;
         let mut raw = RawConnection::connect(&cluster.members[FOLLOWER].address()).expect("a connection");
         // Without a quorum, there is no next leader before the clients have given up.
@@ -169,7 +167,7 @@ fn large_puts_at_a_follower_with_a_small_budget_wait_for_the_next_leader() {
     block_on(async {
         // The long election timeout keeps the puts from timing out on a loaded machine.
         let cluster = start(&["--memory-budget=64MiB", "--cores=1", "--election-timeout=5000"]).await;
-        let channels = join_all((0..WRITERS).map(|_| connect(&cluster, FOLLOWER))).await;
+        let channels = join_all((0..WRITERS).map(|_| cluster.members[FOLLOWER].channel())).await;
         let resident = || cluster.members[FOLLOWER].usage().resident_bytes;
         let before = resident();
         // Without a quorum, there is no next leader before all puts wait.
@@ -205,7 +203,7 @@ fn large_puts_at_a_follower_with_a_small_budget_wait_for_the_next_leader() {
 fn denied_writes_get_no_log_entry() {
     block_on(async {
         let cluster = start(&["--bcrypt-cost=4", STEADY]).await;
-        let channel = connect(&cluster, FOLLOWER).await;
+        let channel = cluster.members[FOLLOWER].channel().await;
         let root = users::enable(&channel).await;
         let _: pb::AuthUserAddResponse =
             (root.call(&channel, etcd::USER_ADD, &users::user("ann", "ann")).await).expect("a user");
@@ -215,10 +213,7 @@ fn denied_writes_get_no_log_entry() {
             status.await.expect("a status").raft_index
         };
         let before = raft_index().await;
-        let txn = pb::TxnRequest {
-            success: vec![etcd::operation(pb::request_op::Request::RequestPut(put("key", "")))],
-            ..Default::default()
-        };
+        let txn = etcd::txn([pb::request_op::Request::RequestPut(put("key", ""))]);
         for (method, request) in [
             (PUT, put("key", "").encode_to_vec()),
             (etcd::DELETE_RANGE, etcd::delete("key").encode_to_vec()),

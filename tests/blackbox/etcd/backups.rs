@@ -6,19 +6,12 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    etcd::{
-        COMPACT, DEFRAGMENT, DELETE_RANGE, LEASE_GRANT, LEASE_LEASES, PUT, RANGE, STATUS, get_prefix, hash_at,
-        prefix_end, put,
-    },
+    etcd::{DELETE_RANGE, LEASE_GRANT, LEASE_LEASES, PUT, RANGE, get_prefix, hash_at, prefix_end, put},
     grpc::Channel,
     server::{Program, Server, tool},
 };
 
 const KEYS: usize = 300;
-
-async fn channel(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
 
 /// Writes a history with a lease, deletions, values of many lengths and a compaction. Returns the compact revision.
 async fn fill(channel: &Channel) -> i64 {
@@ -38,11 +31,7 @@ async fn fill(channel: &Channel) -> i64 {
     };
     let _: pb::DeleteRangeResponse = channel.call(DELETE_RANGE, &delete).await.expect("a deletion");
     let revision = KEYS as i64 / 2;
-    let compaction = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+    channel.compact(revision, true).await;
     revision
 }
 
@@ -78,7 +67,7 @@ fn etcd_restores_from_a_ringd_backup() {
     let directory = tempfile::tempdir().expect("a directory");
     let backup = directory.path().join("backup.db").display().to_string();
     block_on(async {
-        let channel = channel(&server).await;
+        let channel = server.channel().await;
         let compacted = fill(&channel).await;
         let newest = KEYS as i64 + 2;
         let revisions = [compacted + 1, newest - 20, newest];
@@ -86,8 +75,7 @@ fn etcd_restores_from_a_ringd_backup() {
         // Concurrent writes may or may not be in the backup, but must not corrupt it.
         let writing = async {
             for number in 0..200 {
-                let request = put(format!("later/{number}"), vec![b'l'; 5000]);
-                let _: pb::PutResponse = channel.call(PUT, &request).await.expect("a put");
+                channel.put(format!("later/{number}"), vec![b'l'; 5000]).await;
             }
         };
         let endpoint = format!("--endpoints={}", server.address());
@@ -126,7 +114,7 @@ fn etcd_restores_from_a_ringd_backup() {
                 ],
             );
             restored.restart();
-            let channel = self::channel(&restored).await;
+            let channel = restored.channel().await;
             // etcd 3.5.1 hashes a compacted history differently.
             let revisions = if program == Program::Reference {
                 &revisions[..]
@@ -145,10 +133,11 @@ fn etcd_restores_from_a_ringd_backup() {
 fn defragment_releases_free_space() {
     let server = Server::subject(&["--unsafe-no-fsync"]);
     block_on(async {
-        let channel = channel(&server).await;
+        let channel = server.channel().await;
         for number in 0..60 {
-            let request = put(format!("big/{number}"), crate::support::incompressible(number, 300_000));
-            let _: pb::PutResponse = channel.call(PUT, &request).await.expect("a put");
+            channel
+                .put(format!("big/{number}"), crate::support::incompressible(number, 300_000))
+                .await;
         }
         let delete = pb::DeleteRangeRequest {
             key: "big/".into(),
@@ -156,16 +145,9 @@ fn defragment_releases_free_space() {
             ..Default::default()
         };
         let deleted: pb::DeleteRangeResponse = channel.call(DELETE_RANGE, &delete).await.expect("a deletion");
-        let compaction = pb::CompactionRequest {
-            revision: deleted.header.expect("a header").revision,
-            physical: true,
-        };
-        let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
-        let _: pb::DefragmentResponse = channel
-            .call(DEFRAGMENT, &pb::DefragmentRequest {})
-            .await
-            .expect("defragmentation");
-        let status: pb::StatusResponse = channel.call(STATUS, &pb::StatusRequest {}).await.expect("a status");
+        channel.compact(deleted.header.expect("a header").revision, true).await;
+        channel.defragment().await;
+        let status = channel.status().await;
         let free = status.db_size - status.db_size_in_use;
         assert!(free < 1 << 20 && status.db_size_in_use < 1 << 20, "{status:?}");
     });

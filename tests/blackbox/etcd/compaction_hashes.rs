@@ -44,7 +44,7 @@ impl ComparedServers {
     async fn connect(&mut self) {
         self.channels.clear();
         for server in &self.servers {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             self.channels.push(channel);
         }
     }

@@ -19,7 +19,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::cli::CliProgram;
+use crate::support::cli::{CliProgram, mask_after};
+use crate::support::cluster::without_log;
 use crate::support::server::{Program, Server};
 
 /// Timeout for a watch to print the expected output on a loaded machine.
@@ -172,24 +173,6 @@ impl EtcdctlRunner {
         }
         mask_after(&masked, "took = ", |character| !character.is_whitespace())
     }
-}
-
-/// Replaces the run of characters matching `of_kind` after each occurrence of `name` by `0`.
-fn mask_after(text: &str, name: &str, of_kind: impl Fn(char) -> bool + Copy) -> String {
-    let mut pieces = text.split(name);
-    let mut masked = pieces.next().unwrap_or_default().to_string();
-    for piece in pieces {
-        masked = masked + name + "0" + piece.trim_start_matches(of_kind);
-    }
-    masked
-}
-
-/// Drops etcdctl's JSON log lines from stderr, since they contain addresses and timestamps.
-fn without_log(text: &str) -> String {
-    text.lines()
-        .filter(|line| !line.starts_with('{'))
-        .map(|line| format!("{line}\n"))
-        .collect()
 }
 
 const FILL: &[&[&str]] = &[

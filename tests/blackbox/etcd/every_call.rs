@@ -79,9 +79,7 @@ impl RpcTranscriptRecorder {
             let name = server.name().to_string();
             recorder.names.push((server.address(), format!("clients of {name}")));
             recorder.names.push((server.peer_address(), format!("peers of {name}")));
-            recorder
-                .channels
-                .push(Channel::connect(&server.address()).await.expect("a connection"));
+            recorder.channels.push(server.channel().await);
             let status = recorder.wait_until_ready(member).await;
             let header = status.header.expect("a header");
             recorder

@@ -29,7 +29,7 @@ struct ApiserverStorage {
 impl ApiserverStorage {
     async fn start(arguments: &[&str]) -> Self {
         let server = Server::subject(arguments);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         Self {
             _server: server,
             channel,

@@ -74,7 +74,7 @@ fn lock(name: &'static str) -> LockRequest {
 /// The Lock service waits for a lock held through the client library, and vice versa.
 async fn locks_exclude_each_other(cli: CliProgram, program: Program) {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let mut first = EtcdctlProcess::start(cli, &server, &["lock", "job"]);
     wait_for_keys(&channel, "job", 1).await;
     let request = lock("job");
@@ -110,7 +110,7 @@ fn library_and_service_locks_exclude_each_other() {
 /// A waiter whose call is canceled, times out or loses its connection is removed from the queue.
 async fn abandoned_waiters_are_removed(program: Program) {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let _: LockResponse = channel.call(etcd::LOCK, &lock("job")).await.expect("the lock");
     let message = lock("job").encode_to_vec();
 
@@ -126,7 +126,7 @@ async fn abandoned_waiters_are_removed(program: Program) {
     wait_for_keys(&channel, "job", 1).await;
 
     // The waiter's connection closes.
-    let other = Channel::connect(&server.address()).await.expect("a connection");
+    let other = server.channel().await;
     let mut gone = other.stream(etcd::LOCK, &[]).await.expect("a call");
     gone.send_raw(&message).expect("send");
     wait_for_keys(&channel, "job", 2).await;
@@ -146,7 +146,7 @@ fn abandoned_lock_call_leaves_no_key() {
 fn just_canceled_waiter_does_not_get_the_lock() {
     let server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for _ in 0..3 {
             let LockResponse { key, .. } = channel.call(etcd::LOCK, &lock("job")).await.expect("the lock");
             let mut waiting = channel.stream(etcd::LOCK, &[]).await.expect("a call");
@@ -169,7 +169,7 @@ fn just_canceled_waiter_does_not_get_the_lock() {
 fn abandoned_lock_call_leaves_no_key_with_auth() {
     block_on(async {
         let server = Server::start(Program::Ringd, &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let root = users::enable(&channel).await;
         let refused = channel.call::<LockResponse>(etcd::LOCK, &lock("job")).await;
         assert!(refused.is_err(), "an anonymous caller got {refused:?}");
@@ -193,11 +193,9 @@ fn abandoned_lock_call_leaves_no_key_with_auth() {
 /// Records what an observer sees of three candidates, one of which is etcdctl.
 async fn observed(cli: CliProgram, program: Program) -> Vec<String> {
     let server = Server::start(program, &["--unsafe-no-fsync"]);
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let name = || "post".into();
-    let mut observer = channel.stream(etcd::OBSERVE, &[]).await.expect("a call");
-    observer.send(&LeaderRequest { name: name() }).expect("send");
-    observer.finish_sending().expect("send");
+    let mut observer = channel.begin(etcd::OBSERVE, &LeaderRequest { name: name() }).await;
     tokio::time::sleep(QUIET_PERIOD).await;
     let mut transcript = Vec::new();
     let mut observe = async |candidates: &str| {

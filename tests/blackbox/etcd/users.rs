@@ -35,7 +35,7 @@ struct ServerWithUserClients {
 impl ServerWithUserClients {
     async fn start(program: Program) -> ServerWithUserClients {
         let server = Server::start(program, &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let root = users::enable(&channel).await;
         ServerWithUserClients {
             _server: server,

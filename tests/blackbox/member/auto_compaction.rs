@@ -1,7 +1,6 @@
 //! `--auto-compaction-retention` and `--feature-gates` on a running member.
 
 use crate::support;
-use crate::support::grpc::Channel;
 use crate::support::server::Server;
 use crate::support::{etcd, wait};
 use ringd::proto::etcdserverpb as pb;
@@ -13,14 +12,14 @@ const OUT_OF_RANGE: i32 = 11;
 fn history_older_than_the_retention_is_compacted() {
     let server = Server::subject(&["--auto-compaction-retention=1s", "--feature-gates=LeaseCheckpoint=true"]);
     support::block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let old = pb::RangeRequest {
             revision: 2,
             ..etcd::get("a")
         };
         // Keep writing: a compaction removes the history before the revision that was current a second ago.
         let status = wait::until_async("a compaction", async || {
-            let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("a", "b")).await.expect("a put");
+            channel.put("a", "b").await;
             channel.call::<pb::RangeResponse>(etcd::RANGE, &old).await.err()
         })
         .await;

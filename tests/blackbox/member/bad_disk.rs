@@ -24,11 +24,6 @@ const CODE_RESOURCE_EXHAUSTED: i32 = 8;
 const CODE_INTERNAL: i32 = 13;
 const CODE_DATA_LOSS: i32 = 15;
 
-async fn put(channel: &Channel, key: &str, value: &[u8]) -> Result<i64, Status> {
-    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, value)).await?;
-    Ok(response.header.expect("a header").revision)
-}
-
 async fn get(channel: &Channel, key: &str) -> Result<Option<Vec<u8>>, Status> {
     let response: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(key)).await?;
     Ok(response.kvs.first().map(|pair| pair.value.to_vec()))
@@ -46,12 +41,9 @@ async fn alarms(channel: &Channel) -> Vec<i32> {
 async fn fill(channel: &Channel, mut accepted: usize) -> usize {
     let mut refused_since: Option<Instant> = None;
     loop {
-        match put(
-            channel,
-            &format!("fill/{accepted:05}"),
-            &incompressible(accepted, VALUE_BYTES),
-        )
-        .await
+        match channel
+            .try_put(format!("fill/{accepted:05}"), incompressible(accepted, VALUE_BYTES))
+            .await
         {
             Ok(_) => {
                 accepted += 1;
@@ -80,7 +72,8 @@ async fn fill(channel: &Channel, mut accepted: usize) -> usize {
 async fn wait_for_space(channel: &Channel, value: &[u8]) {
     wait::until_async("writes are accepted again", async || {
         let is_expected = |status: &Status| [NO_SPACE, TIMED_OUT].contains(&status.message.as_str());
-        put(channel, "room", value)
+        channel
+            .try_put("room", value)
             .await
             .inspect_err(|status| assert!(is_expected(status), "{status:?}"))
     })
@@ -106,7 +99,7 @@ fn full_disk_rejects_writes_until_space_is_freed() {
     };
     block_on(async {
         let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let grant = pb::LeaseGrantRequest { ttl: 1000, id: 7 };
         let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
         // Another file fills the disk, and is then removed.
@@ -124,31 +117,22 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         // The server's own data fills the disk, and a compaction frees it.
         let accepted = fill(&channel, accepted).await;
         assert_reads_and_renewals_work(&channel, accepted).await;
-        let all = pb::DeleteRangeRequest {
-            range_end: etcd::prefix_end(b"fill/").into(),
-            ..etcd::delete("fill/")
-        };
+        let all = etcd::delete_prefix("fill/");
         let deleted: pb::DeleteRangeResponse = channel
             .call(etcd::DELETE_RANGE, &all)
             .await
             .expect("deletes still work");
-        let compaction = pb::CompactionRequest {
-            revision: deleted.header.expect("a header").revision,
-            physical: true,
-        };
-        let _: pb::CompactionResponse = channel
-            .call(etcd::COMPACT, &compaction)
-            .await
-            .expect("compactions still work");
+        channel.compact(deleted.header.expect("a header").revision, true).await;
         wait_for_space(&channel, b"?").await;
-        let revision = put(&channel, "last", b"write")
+        let revision = channel
+            .try_put("last", b"write")
             .await
             .expect("writes are accepted again");
         server.kill();
         server.restart();
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         assert_eq!(get(&channel, "last").await, Ok(Some(b"write".to_vec())));
-        assert_eq!(put(&channel, "after", b"").await, Ok(revision + 1));
+        assert_eq!(channel.try_put("after", b"").await, Ok(revision + 1));
     });
 }
 
@@ -157,14 +141,11 @@ fn full_disk_rejects_writes_until_space_is_freed() {
 fn compaction_and_one_disarm_recover_from_a_full_quota() {
     block_on(async {
         let server = Server::start(Program::Ringd, &["--quota-backend-bytes=33554432"]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let accepted = fill(&channel, 0).await;
         assert!(accepted * VALUE_BYTES > 24 << 20, "refused after {accepted}");
         assert_eq!(alarms(&channel).await, [pb::AlarmType::Nospace as i32]);
-        let all = pb::DeleteRangeRequest {
-            range_end: etcd::prefix_end(b"fill/").into(),
-            ..etcd::delete("fill/")
-        };
+        let all = etcd::delete_prefix("fill/");
         let deleted: pb::DeleteRangeResponse = channel
             .call(etcd::DELETE_RANGE, &all)
             .await
@@ -193,15 +174,13 @@ async fn start_with_keys_on_disk(parent: &Path, arguments: &[&str]) -> (Server, 
         Program::Ringd,
         &[&["--memory-budget=64MiB"], arguments].concat(),
     );
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     for key in 0..400 {
-        put(&channel, &format!("{key}"), &incompressible(key, 20_000))
-            .await
-            .expect("a put");
+        channel.put(format!("{key}"), incompressible(key, 20_000)).await;
     }
     assert!(server.stop().success());
     server.restart();
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     (server, channel)
 }
 
@@ -227,7 +206,7 @@ fn unreadable_page_fails_only_its_request() {
             alarms(&channel).await.is_empty(),
             "a read error does not imply corruption"
         );
-        put(&channel, "new", b"value").await.expect("writes still work");
+        channel.try_put("new", b"value").await.expect("writes still work");
         assert_eq!(get(&channel, "new").await, Ok(Some(b"value".to_vec())));
         assert!(server.is_running());
         server.kill();
@@ -239,7 +218,7 @@ fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
     let directory = tempfile::tempdir().expect("a directory");
     block_on(async {
         let (mut server, channel) = start_with_keys_on_disk(directory.path(), &[]).await;
-        let path = server.data_directory().join("member/snap/db.ringd");
+        let path = server.page_file();
         let file = File::options().write(true).open(&path).expect("the page file");
         let length = file.metadata().expect("its length").len();
         // Overwrite all pages but the two meta pages.
@@ -270,11 +249,14 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
     for writer in ["ring", "ring-linked", "ring-helper", "threads"] {
         let mut server = Server::start(Program::Ringd, &[&format!("--wal-writer={writer}")]);
         let accepted = block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             limit_file_size(server.process_id(), FILE_BYTES);
             let mut accepted = 0;
             let refusal = loop {
-                match put(&channel, &format!("{accepted}"), &vec![accepted as u8; VALUE_BYTES]).await {
+                match channel
+                    .try_put(format!("{accepted}"), vec![accepted as u8; VALUE_BYTES])
+                    .await
+                {
                     Ok(_) => accepted += 1,
                     Err(status) => break status,
                 }
@@ -301,7 +283,7 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
         );
         server.restart();
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             for key in 0..accepted {
                 let value = get(&channel, &format!("{key}")).await.expect("a read");
                 assert_eq!(
@@ -321,8 +303,8 @@ fn a_file_system_without_direct_io_is_used_with_one_warning() {
     };
     block_on(async {
         let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        put(&channel, "key", b"value").await.expect("a put");
+        let channel = server.channel().await;
+        channel.put("key", b"value").await;
         let warnings = server
             .log()
             .matches("the file system does not support O_DIRECT")
@@ -330,7 +312,7 @@ fn a_file_system_without_direct_io_is_used_with_one_warning() {
         assert_eq!(warnings, 1, "{}", server.log());
         server.kill();
         server.restart();
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         assert_eq!(get(&channel, "key").await, Ok(Some(b"value".to_vec())));
         server.kill();
     });

@@ -39,7 +39,7 @@ pub fn object(number: usize, version: usize, length: usize) -> Vec<u8> {
 }
 
 fn page_file(server: &Server) -> Vec<u8> {
-    std::fs::read(server.data_directory().join("member/snap/db.ringd")).expect("the page file")
+    std::fs::read(server.page_file()).expect("the page file")
 }
 
 /// The higher page format version of the page file's two meta pages. The offsets are those of docs/pages.md.
@@ -61,19 +61,12 @@ pub fn wait_for_log(server: &Server, offset: usize, message: &str) {
     wait::until(message, || server.log()[offset..].contains(message));
 }
 
-async fn connect(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
-
 /// Writes a version of these objects, twenty per transaction. Returns the last revision.
 async fn write(channel: &Channel, numbers: Range<usize>, version: usize) -> i64 {
     let put = |number: &usize| Request::RequestPut(etcd::put(key(*number), object(*number, version, OBJECT_BYTES)));
     let mut revision = 0;
     for numbers in numbers.collect::<Vec<_>>().chunks(20) {
-        let txn = pb::TxnRequest {
-            success: numbers.iter().map(put).map(etcd::operation).collect(),
-            ..Default::default()
-        };
+        let txn = etcd::txn(numbers.iter().map(put));
         let response: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a transaction");
         revision = response.header.expect("a header").revision;
     }
@@ -82,10 +75,8 @@ async fn write(channel: &Channel, numbers: Range<usize>, version: usize) -> i64 
 
 /// Forces a checkpoint, and returns the status after it.
 async fn checkpoint(channel: &Channel) -> pb::StatusResponse {
-    let response = channel.call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}).await;
-    let _: pb::DefragmentResponse = response.expect("a checkpoint");
-    let status = channel.call(etcd::STATUS, &pb::StatusRequest {}).await;
-    status.expect("a status")
+    channel.defragment().await;
+    channel.status().await
 }
 
 /// Watches all objects with `prev_kv`.
@@ -132,9 +123,7 @@ fn assert_updates(events: &[Event], count: usize, version: usize) {
 
 /// Compacts, and returns the hash that the compaction stored.
 async fn compact(channel: &Channel, revision: i64) -> (u32, i64) {
-    let physical = true;
-    let request = pb::CompactionRequest { revision, physical };
-    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &request).await.expect("a compaction");
+    channel.compact(revision, true).await;
     // The hash stored by the compaction has the previous compact revision.
     wait::until_async("the compaction's hash", async || {
         match etcd::hash_at(channel, revision).await {
@@ -148,7 +137,7 @@ async fn compact(channel: &Channel, revision: i64) -> (u32, i64) {
 /// The results of every way to read values, for the history from `old` to `newest`. Ends with a compaction at `old`.
 async fn read_everything(server: &Server, old: i64, newest: i64) -> Vec<(&'static str, Vec<u8>)> {
     use prost::Message;
-    let channel = connect(server).await;
+    let channel = server.channel().await;
     let mut results = Vec::new();
     for revision in [old, newest] {
         for (name, request) in [("get", etcd::get(key(7))), ("list", etcd::get_prefix(PREFIX))] {
@@ -181,7 +170,7 @@ fn compressed_store_is_a_quarter_of_its_values_and_reads_like_an_uncompressed_on
     let [compressed, uncompressed] = [(COMPRESSED, 2), (UNCOMPRESSED, 1)].map(|(flags, format)| {
         let mut server = Server::start(Program::Ringd, &flags);
         let (revisions, status) = block_on(async {
-            let (channel, mut revisions) = (connect(&server).await, Vec::new());
+            let (channel, mut revisions) = (server.channel().await, Vec::new());
             for version in 0..VERSIONS {
                 revisions.push(write(&channel, 0..OBJECTS, version).await);
             }
@@ -209,7 +198,7 @@ fn migration_survives_kills_at_random_moments() {
     const KILLS: usize = 4;
     let mut server = Server::start(Program::Ringd, &UNCOMPRESSED);
     let (revision, hash) = block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let revision = write(&channel, 0..OBJECTS, 0).await;
         (revision, etcd::hash_at(&channel, revision).await.expect("a hash").hash)
     });
@@ -219,7 +208,7 @@ fn migration_survives_kills_at_random_moments() {
     server.set_arguments(&COMPRESSED);
     for number in OBJECTS..OBJECTS + KILLS {
         server.restart();
-        block_on(async { write(&connect(&server).await, number..number + 1, 0).await });
+        block_on(async { write(&server.channel().await, number..number + 1, 0).await });
         let delay = Duration::from_millis(rand::rng().random_range(0..150));
         println!("killing after {delay:?}");
         std::thread::sleep(delay);
@@ -238,7 +227,7 @@ fn migration_survives_kills_at_random_moments() {
     ringctl(&["verify", "--data-dir", text(&server.data_directory())]);
     server.restart();
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         assert_eq!(etcd::hash_at(&channel, revision).await.expect("a hash").hash, hash);
         for number in OBJECTS..OBJECTS + KILLS {
             let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(key(number))).await.expect("a get");
@@ -258,7 +247,7 @@ fn migration_survives_kills_at_random_moments() {
 fn misses(server: &Server) -> f64 {
     // Each core publishes its counters four times a second.
     std::thread::sleep(Duration::from_millis(600));
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     let series = metrics
         .lines()
         .filter(|line| line.starts_with("ringd_page_cache_misses_total{"));
@@ -273,7 +262,7 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     let mut server = Server::start(Program::Ringd, &["--log-level=info", "--memory-budget=128MiB"]);
     let update = |server: &Server, version| {
         block_on(async {
-            let channel = connect(server).await;
+            let channel = server.channel().await;
             let start = checkpoint(&channel).await.header.expect("a header").revision + 1;
             let revision = write(&channel, 0..OBJECTS, version).await;
             // The watch starts after the last checkpoint: a checkpoint evicts the pages that it frees, and a watch that
@@ -284,7 +273,7 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
         })
     };
     let before = misses(&server);
-    block_on(async { write(&connect(&server).await, 0..OBJECTS, 0).await });
+    block_on(async { write(&server.channel().await, 0..OBJECTS, 0).await });
     update(&server, 1);
     assert_eq!(misses(&server), before);
 
@@ -294,7 +283,7 @@ fn updates_watched_with_prev_kv_read_nothing_from_disk_if_the_store_fits_the_bud
     wait_for_log(&server, offset, "preloaded database pages into memory");
     // Startup preloads only the B-tree of key-value records. The first checkpoint reads the small B-trees it changes.
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         write(&channel, OBJECTS..OBJECTS + 1, 0).await;
         checkpoint(&channel).await;
     });
@@ -324,7 +313,7 @@ fn shutdown_sends_published_events_before_closing_their_stream() {
     const OBJECTS: usize = 22;
     let server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let mut revision = write(&channel, 0..OBJECTS, 0).await;
         let mut stream = watch(&channel, revision + 1).await;
         for number in 0..OBJECTS {
@@ -341,7 +330,7 @@ fn stalled_watch_client_does_not_hold_up_writes() {
     const OBJECTS: usize = 2000;
     let server = Server::start(Program::Ringd, &["--unsafe-no-fsync", "--memory-budget=128MiB"]);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let mut revision = write(&channel, 0..OBJECTS, 0).await;
         let stalled = Channel::connect_with_windows(&server.address(), 65_535, 65_535).await;
         let mut stream = watch(&stalled.expect("a connection"), 0).await;
@@ -359,16 +348,12 @@ fn defragmentation_waits_for_a_compaction_in_progress() {
     let slow = ["--compaction-batch-limit=10", "--compaction-sleep-interval=40ms"];
     let server = Server::subject(&[&UNCOMPRESSED[..], &slow].concat());
     block_on(async {
-        let (channel, mut revision) = (connect(&server).await, 0);
+        let (channel, mut revision) = (server.channel().await, 0);
         for version in 0..5 {
             revision = write(&channel, 0..100, version).await;
         }
         let before = checkpoint(&channel).await.db_size;
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: false,
-        };
-        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        channel.compact(revision, false).await;
         let after = checkpoint(&channel).await.db_size;
         assert!(after < before / 2, "{before}, {after}");
     });
@@ -379,12 +364,8 @@ fn defragmentation_does_not_wait_beyond_its_deadline() {
     let slow = ["--compaction-batch-limit=1", "--compaction-sleep-interval=1s"];
     let server = Server::subject(&slow);
     block_on(async {
-        let channel = connect(&server).await;
-        let compaction = pb::CompactionRequest {
-            revision: write(&channel, 0..100, 0).await,
-            physical: false,
-        };
-        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        let channel = server.channel().await;
+        channel.compact(write(&channel, 0..100, 0).await, false).await;
         let deadline = [("grpc-timeout", "10S")];
         let reply = channel.unary(etcd::DEFRAGMENT, Default::default(), &deadline).await;
         let _: pb::DefragmentResponse = reply.message().expect("a response before the deadline");

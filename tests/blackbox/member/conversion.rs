@@ -11,7 +11,6 @@ mod round_trips;
 use crate::ringctl::{save, text};
 use crate::support::conversion::LAZY_COMMITS;
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{InitialCluster, Program, Server, tool};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
@@ -23,17 +22,16 @@ const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 /// Puts the keys `/0`, `/1`, ... of this range, with values of this length.
 fn put_keys(server: &Server, numbers: std::ops::Range<usize>, value_bytes: usize) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for number in numbers {
-            let put = etcd::put(format!("/{number}"), vec![b'v'; value_bytes]);
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(format!("/{number}"), vec![b'v'; value_bytes]).await;
         }
     });
 }
 
 fn count_keys(server: &Server) -> usize {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let count = pb::RangeRequest {
             count_only: true,
             ..etcd::get_prefix("/")

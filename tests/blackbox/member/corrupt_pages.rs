@@ -1,7 +1,7 @@
 //! Whichever reader finds a corrupt page, the CORRUPT alarm is raised and the page is logged.
 
 use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, fill, flip_bit};
-use crate::support::grpc::{Channel, Status};
+use crate::support::grpc::Status;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, wait};
 use prost::Message;
@@ -30,7 +30,7 @@ async fn expect_alarm(server: &Server, reader: &str, count: usize) {
         member_id: members[0],
         alarm: pb::AlarmType::Corrupt as i32,
     };
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let _: pb::AlarmResponse = channel.call(etcd::ALARM, &disarm).await.expect("it is disarmed");
     assert_eq!(alarmed(server).await, Some(Vec::new()));
 }
@@ -41,12 +41,9 @@ fn every_call_that_reads_a_corrupt_value_raises_the_alarm() {
     block_on(async {
         fill(&server).await;
         flip_bit(&server, KEY_ON_DISK).await;
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let key = KEY_ON_DISK.to_string();
-        let txn = pb::TxnRequest {
-            success: vec![etcd::operation(pb::request_op::Request::RequestRange(etcd::get(&key)))],
-            ..Default::default()
-        };
+        let txn = etcd::txn([pb::request_op::Request::RequestRange(etcd::get(&key))]);
         let calls = [
             (etcd::SNAPSHOT, Vec::new()),
             (etcd::HASH, Vec::new()),

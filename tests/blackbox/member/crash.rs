@@ -383,7 +383,7 @@ fn kill_repeatedly(mut server: Server) {
         }));
         server.restart();
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let mut known = ledger.take();
             check(&channel, &mut known).await;
             // After one more kill, with no writes in between, HashKV at this revision must be unchanged.
@@ -391,7 +391,7 @@ fn kill_repeatedly(mut server: Server) {
             let before = hash_at(&channel, revision).await.expect("a hash");
             server.kill();
             server.restart();
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             check(&channel, &mut known).await;
             ledger.replace(known);
             let after = hash_at(&channel, revision).await.expect("a hash");

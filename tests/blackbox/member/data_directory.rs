@@ -4,7 +4,6 @@
 use crate::support;
 use crate::support::etcd;
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server};
 use ringd::proto::etcdserverpb as pb;
@@ -35,17 +34,16 @@ pub fn contents(directory: &Path) -> BTreeMap<PathBuf, Option<(usize, u32)>> {
 
 fn write(server: &Server, round: usize) {
     support::block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for key in 0..KEYS {
-            let put = etcd::put(format!("key/{round}/{key}"), "value");
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(format!("key/{round}/{key}"), "value").await;
         }
     });
 }
 
 fn count(server: &Server) -> usize {
     support::block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let found: pb::RangeResponse = channel
             .call(etcd::RANGE, &etcd::get_prefix("key/"))
             .await

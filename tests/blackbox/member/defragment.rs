@@ -2,67 +2,34 @@
 
 use crate::compression::object;
 use crate::ringctl::{ringctl, text};
-use crate::support::grpc::{Channel, Status};
+use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
-
-async fn connect(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
-
-async fn put(channel: &Channel, key: &str, value: Vec<u8>) -> Result<i64, Status> {
-    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, value)).await?;
-    Ok(response.header.expect("a header").revision)
-}
 
 /// Deletes the keys with these prefixes, and compacts at the last deletion, whose tombstones therefore stay.
 async fn delete_and_compact(channel: &Channel, prefixes: &[&str]) {
     let mut revision = 0;
     for prefix in prefixes {
-        let delete = pb::DeleteRangeRequest {
-            range_end: etcd::prefix_end(prefix.as_bytes()).into(),
-            ..etcd::delete(*prefix)
-        };
+        let delete = etcd::delete_prefix(prefix);
         let deleted: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &delete).await.expect("a deletion");
         revision = deleted.header.expect("a header").revision;
     }
-    let compaction = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+    channel.compact(revision, true).await;
 }
 
 fn defragment(server: &mut Server, is_online: bool) {
     if is_online {
-        let _: pb::DefragmentResponse = block_on(async {
-            let channel = connect(server).await;
-            let response = channel.call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}).await;
-            response.expect("a defragmentation")
-        });
+        block_on(async { server.channel().await.defragment().await });
     } else {
         assert!(server.stop().success());
         ringctl(&["defrag", "--data-dir", text(&server.data_directory())]);
     }
 }
 
-async fn status(channel: &Channel) -> pb::StatusResponse {
-    (channel.call(etcd::STATUS, &pb::StatusRequest {}).await).expect("a status")
-}
-
-fn hash(server: &Server) -> u32 {
-    block_on(async {
-        let channel = connect(server).await;
-        let response = channel.call(etcd::HASH_KV, &pb::HashKvRequest { revision: 0 }).await;
-        let response: pb::HashKvResponse = response.expect("a hash");
-        response.hash
-    })
-}
-
 /// How often the page file has one of `texts`. LZ4 keeps them whole, since they are random.
 fn occurrences(server: &Server, texts: &[Vec<u8>]) -> usize {
-    let file = std::fs::read(server.data_directory().join("member/snap/db.ringd")).expect("the page file");
+    let file = std::fs::read(server.page_file()).expect("the page file");
     let pages: Vec<&[u8]> = file.chunks(8192).filter(|page| **page != [0; 8192]).collect();
     let windows: std::collections::HashSet<&[u8]> = texts.iter().map(Vec::as_slice).collect();
     let file = pages.concat();
@@ -81,13 +48,13 @@ fn erases_what_is_compacted(is_online: bool) {
         value
     };
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         for number in 0..200 {
             let (key, value) = match number % 10 {
                 0 => ("gone", with_secret(incompressible(number, 1000), number / 10)),
                 _ => ("kept", incompressible(number, 1000)),
             };
-            (put(&channel, &format!("/registry/secrets/{key}/{number}"), value).await).expect("a put");
+            channel.put(format!("/registry/secrets/{key}/{number}"), value).await;
         }
         // The first versions are superseded, but dictionaries of the later ones have samples of them.
         for number in 0..80 {
@@ -97,25 +64,25 @@ fn erases_what_is_compacted(is_online: bool) {
             } else {
                 value
             };
-            (put(&channel, &format!("/registry/pods/web-{}", number % 40), value).await).expect("a put");
+            channel.put(format!("/registry/pods/web-{}", number % 40), value).await;
         }
-        (put(&channel, "large", with_secret(incompressible(0, 300_000), 60)).await).expect("a put");
+        channel.put("large", with_secret(incompressible(0, 300_000), 60)).await;
     });
     assert!(server.stop().success());
     let secrets: Vec<_> = (0..=60).map(secret).collect();
     assert!(occurrences(&server, &secrets) > 50);
     server.restart();
-    block_on(async { delete_and_compact(&connect(&server).await, &["/registry/secrets/gone/", "large"]).await });
-    let wanted = hash(&server);
+    block_on(async { delete_and_compact(&server.channel().await, &["/registry/secrets/gone/", "large"]).await });
+    let wanted = server.hash(0).0;
     defragment(&mut server, is_online);
     assert_eq!(occurrences(&server, &secrets), 0);
     if is_online {
-        assert_eq!(hash(&server), wanted);
+        assert_eq!(server.hash(0).0, wanted);
         server.kill();
     }
     ringctl(&["verify", "--data-dir", text(&server.data_directory())]);
     server.restart();
-    assert_eq!(hash(&server), wanted);
+    assert_eq!(server.hash(0).0, wanted);
 }
 
 #[test]
@@ -134,9 +101,11 @@ fn defrag_waits_for_a_backup_beyond_the_request_timeout() {
     let flags = ["--unsafe-no-fsync", "--heartbeat-interval=10", "--election-timeout=100"];
     let server = Server::start(Program::Ringd, &flags);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         for number in 0..12 {
-            (put(&channel, &format!("large/{number}"), incompressible(number, 1_000_000)).await).expect("a put");
+            channel
+                .put(format!("large/{number}"), incompressible(number, 1_000_000))
+                .await;
         }
         let slow = Channel::connect_with_windows(&server.address(), 65_535, 65_535).await;
         let slow = slow.expect("a connection");
@@ -148,7 +117,7 @@ fn defrag_waits_for_a_backup_beyond_the_request_timeout() {
         let mut call = std::pin::pin!(channel.call::<pb::DefragmentResponse>(etcd::DEFRAGMENT, &request));
         let early = tokio::time::timeout(std::time::Duration::from_secs(8), &mut call).await;
         assert!(early.is_err(), "{early:?}");
-        put(&channel, "meanwhile", Vec::new()).await.expect("a put");
+        channel.put("meanwhile", "").await;
         backup.cancel();
         call.await.expect("a defragmentation");
     });
@@ -162,13 +131,14 @@ fn frees_the_quota(is_online: bool) {
     ];
     let mut server = Server::start(Program::Ringd, &flags);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         for number in 0..480 {
             let key = format!("small/{}/{number}", number % 2);
-            (put(&channel, &key, incompressible(number, 40_000)).await).expect("a put");
+            channel.put(key, incompressible(number, 40_000)).await;
         }
         let mut number = 0;
-        while put(&channel, &format!("large/{number}"), incompressible(number, 1_000_000))
+        while channel
+            .try_put(format!("large/{number}"), incompressible(number, 1_000_000))
             .await
             .is_ok()
         {
@@ -177,24 +147,24 @@ fn frees_the_quota(is_online: bool) {
         delete_and_compact(&channel, &["small/0/"]).await;
         let disarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate as i32,
-            member_id: status(&channel).await.header.expect("a header").member_id,
+            member_id: channel.status().await.header.expect("a header").member_id,
             alarm: pb::AlarmType::Nospace as i32,
         };
         let _: pb::AlarmResponse = channel.call(etcd::ALARM, &disarm).await.expect("a response");
     });
     defragment(&mut server, is_online);
     if !is_online {
-        let page_file = std::fs::metadata(server.data_directory().join("member/snap/db.ringd"));
+        let page_file = std::fs::metadata(server.page_file());
         let length = page_file.expect("the page file").len();
         assert!(length < 23 << 20, "{length}");
         server.restart();
     }
     block_on(async {
-        let channel = connect(&server).await;
-        let status = status(&channel).await;
+        let channel = server.channel().await;
+        let status = channel.status().await;
         assert!(status.db_size <= status.db_size_in_use * 11 / 10, "{status:?}");
         for number in 0..4 {
-            (put(&channel, "more", incompressible(number, 1_000_000)).await).expect("a put");
+            channel.put("more", incompressible(number, 1_000_000)).await;
         }
     });
 }

@@ -50,7 +50,7 @@ fn row<'a>(list: &'a Value, field: &str, name: &str) -> &'a Value {
 }
 
 fn metric(server: &Server, series: &str) -> Option<f64> {
-    let page = server.http_body("/metrics").expect("the metrics");
+    let page = server.metrics();
     let mut values = page
         .lines()
         .filter_map(|line| line.strip_prefix(series)?.strip_prefix(' '));

@@ -44,7 +44,7 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
     let mut server = Server::start(Program::Ringd, &[&format!("--wal-dir={}", wal.display())]);
     let page = |path| server.http_body(path).expect("a page");
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         put_until(&channel, true).await;
         let full = format!("the file system of {} is full", wal.display());
         let ready = page("/readyz?verbose");

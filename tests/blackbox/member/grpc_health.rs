@@ -31,7 +31,7 @@ async fn watch(channel: &Channel, service: &str) -> (Stream, i32) {
 
 /// Checks a running server's health responses. Returns the open watch streams.
 async fn check_and_watch(server: &Server) -> Vec<Stream> {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let request = |service: &str| HealthCheckRequest {
         service: service.to_string(),
     };

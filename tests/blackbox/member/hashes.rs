@@ -4,14 +4,13 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    etcd::{COMPACT, DELETE_RANGE, HASH, LEASE_GRANT, PUT, delete, hash_at, put},
-    grpc::Channel,
+    etcd::{DELETE_RANGE, HASH, LEASE_GRANT, PUT, delete, hash_at, put},
     server::Server,
 };
 
 /// `Hash`, and `HashKV` at the newest revision.
 async fn hashes(server: &Server) -> (u32, u32) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let whole: pb::HashResponse = channel.call(HASH, &pb::HashRequest {}).await.expect("a hash");
     let history = hash_at(&channel, 0).await.expect("a hash");
     (whole.hash, history.hash)
@@ -19,7 +18,7 @@ async fn hashes(server: &Server) -> (u32, u32) {
 
 /// Writes keys with and without leases, replaces or deletes some, and compacts half of the history.
 async fn write(server: &Server, lease: i64) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let grant = pb::LeaseGrantRequest { ttl: 1000, id: lease };
     let _: pb::LeaseGrantResponse = channel.call(LEASE_GRANT, &grant).await.expect("a lease");
     let mut revision = 0;
@@ -32,11 +31,7 @@ async fn write(server: &Server, lease: i64) {
         revision = written.header.expect("a header").revision;
     }
     let _: pb::DeleteRangeResponse = channel.call(DELETE_RANGE, &delete("7")).await.expect("a deletion");
-    let compaction = pb::CompactionRequest {
-        revision: revision - 30,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+    channel.compact(revision - 30, true).await;
 }
 
 #[test]
@@ -65,15 +60,11 @@ fn hashes_survive_a_restart() {
 fn hash_survives_a_restart_after_compacting_a_single_long_key() {
     let mut server = Server::subject(&[]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for value in ["old", "new"] {
-            let _: pb::PutResponse = channel.call(PUT, &put("k".repeat(100), value)).await.expect("a put");
+            channel.put("k".repeat(100), value).await;
         }
-        let compaction = pb::CompactionRequest {
-            revision: 3,
-            physical: false,
-        };
-        let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+        channel.compact(3, false).await;
     });
     let (_, before) = block_on(hashes(&server));
     server.stop();

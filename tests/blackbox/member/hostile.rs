@@ -149,10 +149,9 @@ fn warm_up(server: &Server) {
 /// Puts values of `bytes` bytes, one after the other.
 fn put_many(server: &Server, count: u32, key: impl Fn(u32) -> String, bytes: usize) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for number in 0..count {
-            let put = etcd::put(key(number), vec![7; bytes]);
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(key(number), vec![7; bytes]).await;
         }
     });
 }
@@ -519,7 +518,7 @@ fn connections_leave_descriptors_for_the_wal() {
 fn many_leases_that_expire_together() {
     survives("many leases", 0, |server| {
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let count = support::number_from_environment("RINGD_HOSTILE_LEASES", 5000) as i64;
             grant_many(&channel, count, 2).await;
             wait::until_async("all leases expire", async || {
@@ -565,7 +564,7 @@ fn incomplete_messages() {
 fn lease_lists_that_are_never_read() {
     survives("lease lists never read", 8 << 20, |server| {
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             grant_many(&channel, 30_000, 100_000).await;
         });
         let mut all = Vec::new();

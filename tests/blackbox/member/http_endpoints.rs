@@ -60,7 +60,7 @@ fn alarms_fail_the_health_checks() {
     let server = Server::start(Program::Ringd, &[]);
     let set = |alarm: pb::AlarmType, action: pb::alarm_request::AlarmAction| {
         support::block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let request = pb::AlarmRequest {
                 action: action as i32,
                 member_id: 1,
@@ -157,7 +157,7 @@ fn each_listener_serves_only_its_own_endpoints() {
     assert_eq!(exchange(&client, b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"), b"");
     support::block_on(async {
         let channel = Channel::connect(&client).await.expect("a connection");
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("a", "b")).await.expect("a put");
+        channel.put("a", "b").await;
         let channel = Channel::connect(&http).await.expect("a connection");
         assert!(
             channel
@@ -306,18 +306,14 @@ async fn requests(channel: &Channel) {
     assert_eq!(stream.next_raw().await.expect("status OK"), None);
     let lease = pb::LeaseRevokeRequest { id: 77 };
     let _: pb::LeaseRevokeResponse = channel.call(etcd::LEASE_REVOKE, &lease).await.expect("a revocation");
-    let compaction = pb::CompactionRequest {
-        revision: txn.header.expect("a header").revision,
-        physical: true,
-    };
-    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+    channel.compact(txn.header.expect("a header").revision, true).await;
 }
 
 /// The change in each metric series of `COUNTED` and `COUNTED_CALLS`. A series that did not exist before counts from 0.
 fn counted(server: &Server) -> Vec<(String, f64)> {
     let before = get(server, "/metrics").body;
     support::block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         requests(&channel).await;
     });
     let after = get(server, "/metrics").body;

@@ -3,7 +3,7 @@
 
 use crate::support::cluster::Cluster;
 use crate::support::confined::{self, IoUringSeccompMode};
-use crate::support::etcd::{PUT, RANGE, WATCH, create_watch, get, put};
+use crate::support::etcd::{RANGE, WATCH, create_watch, get};
 use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, wait};
@@ -23,10 +23,6 @@ async fn connect(address: &str) -> Channel {
     Channel::connect(address).await.expect("a connection")
 }
 
-async fn write(channel: &Channel, key: &str, value: &str) -> Result<pb::PutResponse, Status> {
-    channel.call(PUT, &put(key, value)).await
-}
-
 async fn read(channel: &Channel, key: &str) -> Vec<u8> {
     let response: Result<pb::RangeResponse, Status> = channel.call(RANGE, &get(key)).await;
     let response = response.expect("a response");
@@ -43,7 +39,7 @@ async fn write_until_killed(server: &mut Server) -> Vec<usize> {
         tasks.spawn_local(async move {
             let channel = connect(&address).await;
             for number in 1.. {
-                let result = write(&channel, &format!("{writer}/{number}"), &number.to_string()).await;
+                let result = channel.try_put(format!("{writer}/{number}"), number.to_string()).await;
                 match result {
                     Ok(_) => acknowledged.borrow_mut()[writer] = number,
                     Err(status) => return assert!(is_killed.get(), "{status:?}"),
@@ -105,7 +101,7 @@ fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
             assert!(created.is_some_and(|created| created.created));
             for (number, address) in addresses.iter().enumerate() {
                 let value = number.to_string();
-                write(&connect(address).await, "key", &value).await.expect("a put");
+                connect(address).await.put("key", &value).await;
                 for reader in &addresses {
                     assert_eq!(read(&connect(reader).await, "key").await, value.as_bytes());
                 }
@@ -117,7 +113,7 @@ fn cluster_without_io_uring_survives_the_loss_of_its_leader() {
             cluster.members[leader].kill();
             let other = (leader + 1) % 3;
             let channel = connect(&addresses[other]).await;
-            wait::until_async("a write", async || write(&channel, "key", "without it").await).await;
+            wait::until_async("a write", async || channel.try_put("key", "without it").await).await;
             cluster.members[leader].restart();
             assert_eq!(read(&connect(&addresses[leader]).await, "key").await, b"without it");
             cluster.settle().await;
@@ -132,7 +128,7 @@ fn epoll_driver_never_calls_io_uring() {
         let mut server = Server::start(Program::Ringd, &["--io-driver=epoll"]);
         block_on(async {
             let channel = connect(&server.address()).await;
-            write(&channel, "key", "value").await.expect("a put");
+            channel.put("key", "value").await;
             assert_eq!(read(&channel, "key").await, b"value");
         });
         assert!(!server.log().contains("io_uring"), "{}", server.log());

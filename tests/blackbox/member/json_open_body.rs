@@ -75,7 +75,7 @@ fn watch_and_keep_alive_respond_while_the_body_is_open() {
         );
         assert_eq!(watch.result().await["watch_id"], "1");
         assert_eq!(watch.result().await["watch_id"], "-1");
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("b", "")).await.expect("a put");
+        channel.put("b", "").await;
         assert_eq!(watch.result().await["events"][0]["kv"]["key"], "Yg==");
         watch.send("{]", false);
         assert_eq!(watch.line().await.expect("an error")["error"]["code"], 3);

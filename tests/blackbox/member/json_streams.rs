@@ -1,7 +1,6 @@
 //! Streaming calls as JSON over HTTP/1.1 and websockets: framing, flow control, and clients that disconnect.
 
 use crate::large_writes::{delete_all, fill, start_small};
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
@@ -113,7 +112,7 @@ fn post_with_thousands_of_stream_messages_gets_every_response() {
 #[test]
 fn disconnect_is_noticed_behind_pipelined_bytes() {
     let server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
-    let connect = async || Channel::connect(&server.address()).await.expect("a connection");
+    let connect = async || server.channel().await;
     let lock = LockRequest {
         name: "job".into(),
         lease: 0,
@@ -124,7 +123,7 @@ fn disconnect_is_noticed_behind_pipelined_bytes() {
         keys.map(|keys: pb::RangeResponse| keys.count).expect("a range")
     };
     let watches = |count: usize| {
-        let metrics = server.http_body("/metrics").expect("metrics");
+        let metrics = server.metrics();
         metrics.contains(&format!("\netcd_debugging_mvcc_watcher_total {count}\n"))
     };
     let mut clients = Vec::new();

@@ -22,15 +22,10 @@ fn all_with_prev_kv() -> pb::WatchCreateRequest {
     }
 }
 
-async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    let response = timeout(TIMEOUT, stream.next()).await.expect("in time");
-    response.expect("no error").expect("a response")
-}
-
 async fn watch(channel: &Channel, request: pb::WatchCreateRequest) -> Stream {
     let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a call");
     stream.send(&etcd::create_watch(request)).expect("a request");
-    assert!(next(&mut stream).await.created);
+    assert!(stream.watch_response().await.created);
     stream
 }
 
@@ -44,7 +39,7 @@ async fn delete(channel: &Channel) -> i64 {
 async fn receive_deletion(stream: &mut Stream, keys: usize) -> usize {
     let (mut number, mut messages) = (0, 0);
     loop {
-        let response = next(stream).await;
+        let response = stream.watch_response().await;
         messages += 1;
         for event in response.events {
             let previous = event.prev_kv.expect("prev_kv");
@@ -73,11 +68,11 @@ fn deletion_larger_than_the_budget_reaches_prev_kv_watches() {
         let channel = fill(&server, KEYS).await;
         let mut live = watch(&channel, all_with_prev_kv()).await;
         let start_revision = delete(&channel).await;
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key(0), "")).await.expect("a put");
+        channel.put(key(0), "").await;
         assert_eq!(receive_deletion(&mut live, KEYS).await, 1);
-        assert_eq!(next(&mut live).await.events.len(), 1);
+        assert_eq!(live.watch_response().await.events.len(), 1);
         live.send(&etcd::cancel_watch(0)).expect("a request");
-        assert!(next(&mut live).await.canceled);
+        assert!(live.watch_response().await.canceled);
         let from_history = pb::WatchCreateRequest {
             start_revision,
             fragment: true,
@@ -105,12 +100,12 @@ fn deletion_of_many_watched_keys_stays_within_the_budget() {
             stream.send(&etcd::create_watch(request)).expect("a request");
         }
         for _ in 0..KEYS {
-            assert!(next(&mut stream).await.created);
+            assert!(stream.watch_response().await.created);
         }
         delete(&channel).await;
         let mut seen = std::collections::BTreeSet::new();
         while seen.len() < KEYS {
-            let response = next(&mut stream).await;
+            let response = stream.watch_response().await;
             let number = response.watch_id as usize;
             assert!(response.events.len() == 1 && seen.insert(number));
             assert!(response.events[0].prev_kv.as_ref().expect("prev_kv").value == value(number));
@@ -123,7 +118,7 @@ fn deletion_of_many_watched_keys_stays_within_the_budget() {
 fn watches_on_long_keys_are_refused_beyond_their_share() {
     let server = Server::start(Program::Ringd, &["--memory-budget=64MiB"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a call");
         let mut create = async |key: Vec<u8>| {
             let request = pb::WatchCreateRequest {
@@ -131,7 +126,7 @@ fn watches_on_long_keys_are_refused_beyond_their_share() {
                 ..Default::default()
             };
             stream.send(&etcd::create_watch(request)).expect("a request");
-            next(&mut stream).await
+            stream.watch_response().await
         };
         assert!(!create(value(0)).await.canceled);
         for number in 0..1000 {
@@ -159,7 +154,7 @@ fn puts_succeed_on_a_connection_that_receives_a_large_revision() {
         delete(&channel).await;
         stream.next_piece().await.expect("the revision has begun");
         for _ in 0..20 {
-            let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+            channel.put("other", "").await;
         }
     });
 }
@@ -177,7 +172,7 @@ fn watcher_stalled_inside_a_compacted_revision_gets_its_events_and_keeps_its_str
             ..Default::default()
         };
         stream.send(&etcd::create_watch(other)).expect("a request");
-        let other = next(&mut stream).await.watch_id;
+        let other = stream.watch_response().await.watch_id;
         let revision = delete(&channel).await;
         let mut received = stream
             .next_piece()
@@ -206,8 +201,8 @@ fn watcher_stalled_inside_a_compacted_revision_gets_its_events_and_keeps_its_str
             assert!(event.kv.expect("a key").key == key(number));
             assert!(event.prev_kv.is_none_or(|previous| previous.value == value(number)));
         }
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
-        let response = next(&mut stream).await;
+        channel.put("other", "").await;
+        let response = stream.watch_response().await;
         assert_eq!((response.watch_id, response.events.len()), (other, 1));
     });
 }
@@ -227,13 +222,14 @@ fn progress_notification_is_not_dropped_while_the_connection_is_full() {
             ..Default::default()
         };
         let mut stream = watch(&channel, request).await;
-        let revision = next(&mut stream).await.header.expect("a header").revision;
-        let mut range = channel.stream(etcd::RANGE, &[]).await.expect("a call");
-        range.send(&etcd::get_prefix("key/")).expect("a request");
-        range.finish_sending().expect("a request");
+        let revision = stream.watch_response().await.header.expect("a header").revision;
+        let mut range = channel.begin(etcd::RANGE, &etcd::get_prefix("key/")).await;
         tokio::time::sleep(INTERVAL * 3 / 2).await;
-        let _: pb::PutResponse = other.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
+        other.put("other", "").await;
         while range.next_piece().await.expect("a range").is_some() {}
-        assert_eq!(next(&mut stream).await.header.expect("a header").revision, revision);
+        assert_eq!(
+            stream.watch_response().await.header.expect("a header").revision,
+            revision
+        );
     });
 }

@@ -28,10 +28,9 @@ pub fn value(number: usize) -> Vec<u8> {
 }
 
 pub async fn fill(server: &Server, keys: usize) -> Channel {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     for number in 0..keys {
-        let put = etcd::put(key(number), value(number));
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        channel.put(key(number), value(number)).await;
     }
     channel
 }
@@ -52,13 +51,6 @@ pub fn assert_within_budget(server: &Server) {
         "{} MiB",
         peak >> 20
     );
-}
-
-fn txn(success: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: success.into_iter().map(etcd::operation).collect(),
-        ..Default::default()
-    }
 }
 
 #[test]
@@ -97,11 +89,7 @@ fn compaction_during_a_response_never_makes_the_write_look_refused() {
             call.send(&delete_all(true)).expect("a request");
             call.next_piece().await.expect("the response has begun");
             let later: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("other", "")).await.expect("a put");
-            let compaction = pb::CompactionRequest {
-                revision: later.header.expect("a header").revision,
-                physical: true,
-            };
-            let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+            channel.compact(later.header.expect("a header").revision, true).await;
             let end = loop {
                 match call.next_piece().await {
                     Ok(Some(_)) => {}
@@ -132,10 +120,10 @@ fn transaction_of_every_kind() -> pb::TxnRequest {
     };
     let failing = pb::TxnRequest {
         compare: vec![etcd::mod_revision_is("missing", 5)],
-        failure: txn([range(|range| range.limit = 3), Request::RequestDeleteRange(delete)]).success,
+        failure: etcd::txn([range(|range| range.limit = 3), Request::RequestDeleteRange(delete)]).success,
         ..Default::default()
     };
-    txn([
+    etcd::txn([
         range(|_| {}),
         range(|range| range.sort_order = SortOrder::Descend as i32),
         Request::RequestPut(put),
@@ -143,7 +131,10 @@ fn transaction_of_every_kind() -> pb::TxnRequest {
         range(|range| range.keys_only = true),
         range(|range| range.count_only = true),
         range(|range| (range.revision, range.sort_target) = (12, SortTarget::Value as i32)),
-        Request::RequestTxn(txn([Request::RequestTxn(failing), Request::RequestTxn(txn([]))])),
+        Request::RequestTxn(etcd::txn([
+            Request::RequestTxn(failing),
+            Request::RequestTxn(etcd::txn([])),
+        ])),
         range(|_| {}),
         Request::RequestRange(etcd::get("missing")),
     ])
@@ -180,7 +171,7 @@ fn range_after_a_write_is_sorted_by_values_that_exceed_the_read_memory() {
             sort_order: SortOrder::Descend as i32,
             ..etcd::get_prefix("key/")
         };
-        let request = txn([
+        let request = etcd::txn([
             Request::RequestPut(etcd::put("other", "")),
             Request::RequestRange(sorted),
         ]);
@@ -199,17 +190,16 @@ fn range_after_a_write_is_sorted_by_values_that_exceed_the_read_memory() {
 fn transaction_whose_sorted_keys_exceed_the_read_memory_is_refused_without_effect() {
     let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--unsafe-no-fsync"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for number in 0..50 {
-            let put = etcd::put(key(number).repeat(1000), "");
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(key(number).repeat(1000), "").await;
         }
         let sorted = Request::RequestRange(pb::RangeRequest {
             keys_only: true,
             sort_order: SortOrder::Descend as i32,
             ..etcd::get_prefix("key/")
         });
-        let request = txn([vec![Request::RequestPut(etcd::put("other", ""))], vec![sorted; 20]].concat());
+        let request = etcd::txn([vec![Request::RequestPut(etcd::put("other", ""))], vec![sorted; 20]].concat());
         let refused = channel.call::<pb::TxnResponse>(etcd::TXN, &request).await;
         let refused = refused.map(drop).expect_err("9 MB of keys");
         assert!(refused.message.contains("--memory-budget"), "{refused:?}");

@@ -1,14 +1,13 @@
 //! ringd starts with the settings that etcd, or an earlier ringd release, starts with.
 
-use crate::support::grpc::Channel;
+use crate::support::block_on;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
 
 fn expect_put(server: &Server) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("k", "v")).await.expect("a put");
+        let channel = server.channel().await;
+        channel.put("k", "v").await;
     });
 }
 
@@ -66,7 +65,7 @@ fn merge_keys_give_the_same_name_as_in_etcd_and_top_level_tls_keys_warn() {
         server.set_arguments(&[&format!("--config-file={}", file.display())]);
         server.restart();
         let members: pb::MemberListResponse = block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let request = pb::MemberListRequest::default();
             let listed = channel.call("/etcdserverpb.Cluster/MemberList", &request).await;
             listed.expect("the members")

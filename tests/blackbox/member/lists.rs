@@ -80,9 +80,7 @@ async fn list(address: String, method: &'static str, end: Instant, bytes_per_sec
     let mut received = 0;
     while received == 0 || Instant::now() < end {
         let is_first = received == 0;
-        let mut stream = channel.stream(method, &[]).await.expect("a call");
-        stream.send(&etcd::get_prefix("list/")).expect("a request");
-        stream.finish_sending().expect("a request");
+        let mut stream = channel.begin(method, &etcd::get_prefix("list/")).await;
         while let Some(piece) = stream.next_piece().await.expect("a list") {
             received += piece.len() as u64;
             let due = Duration::from_secs_f64(received as f64 / bytes_per_second as f64);
@@ -116,10 +114,7 @@ async fn put_until(address: String, end: Instant) -> Vec<Duration> {
     let mut times = Vec::new();
     while Instant::now() < end {
         let began = Instant::now();
-        channel
-            .call::<pb::PutResponse>(etcd::PUT, &etcd::put("concurrent", "value"))
-            .await
-            .expect("a put");
+        channel.put("concurrent", "value").await;
         times.push(began.elapsed());
         sleep(PUT_PAUSE).await;
     }
@@ -134,7 +129,7 @@ fn percentile_99(sorted: &[Duration]) -> Duration {
 /// ringd's own histogram of put latency, from receipt to response: upper bounds in seconds, and cumulative counts. It
 /// begins with the first non-empty bucket.
 fn put_histogram(server: &Server) -> Vec<(f64, u64)> {
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     let begin = r#"ringd_request_duration_seconds_bucket{success="true",type="Put",le=""#;
     let lines = metrics
         .lines()
@@ -298,7 +293,7 @@ fn range_stream_chunks_merge_into_the_unary_response() {
     };
     let server = Server::subject(&["--unsafe-no-fsync"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         fill(&channel, keys).await;
         let request = etcd::get_prefix("list/");
         let unary: pb::RangeResponse = channel.call(etcd::RANGE, &request).await.expect("a list");

@@ -35,8 +35,7 @@ async fn put_numbers(address: &str, writer: u64, acknowledged: &[AtomicU64], sto
         }
         let key = number % KEYS;
         // The value is short enough to be stored in the page file's leaves, all of which startup reads.
-        let put = etcd::put(format!("key/{key}"), format!("{number:0400}"));
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        channel.put(format!("key/{key}"), format!("{number:0400}")).await;
         acknowledged[key as usize].store(number, SeqCst);
     }
 }
@@ -83,7 +82,7 @@ fn opens(copy: &mut Server, before: &[u64]) -> bool {
         return false;
     }
     block_on(async {
-        let channel = Channel::connect(&copy.address()).await.expect("a connection");
+        let channel = copy.channel().await;
         for (key, before) in before.iter().enumerate().filter(|(_, before)| **before > 0) {
             let get = etcd::get(format!("key/{key}"));
             let found: pb::RangeResponse = channel.call(etcd::RANGE, &get).await.expect("a read");

@@ -81,7 +81,7 @@ fn with_short_tokens(test: impl AsyncFn(&Channel)) {
     let flags = [format!("--auth-token-ttl={TOKEN_TTL_S}"), jwt];
     let servers = flags.map(|flag| Server::start(Program::Ringd, &["--bcrypt-cost=4", "--unsafe-no-fsync", &flag]));
     block_on(futures::future::join_all(servers.iter().map(async |server| {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         add_users(&channel, &["ann", "bob"]).await;
         users::enable(&channel).await;
         test(&channel).await;

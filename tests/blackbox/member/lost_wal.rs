@@ -2,24 +2,12 @@
 
 use crate::data_directory::contents;
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd};
-use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::path::PathBuf;
 
 /// With this memory budget no checkpoint is due within a few puts, nor right after them.
 const BUDGET: &str = "--memory-budget=2GiB";
-
-fn put(server: &Server, length: usize) -> i64 {
-    block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let put = etcd::put("key", vec![b'v'; length]);
-        let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
-        response.header.expect("a header").revision
-    })
-}
 
 fn segments(server: &Server) -> Vec<PathBuf> {
     let entries = fs::read_dir(server.data_directory().join("member/wal")).expect("the WAL");
@@ -43,9 +31,9 @@ fn expect_refusal(server: &Server, expected: &[&str]) {
 fn last_segment_deleted_or_truncated_after_kill_is_refused() {
     let mut server = Server::start(Program::Ringd, &[BUDGET]);
     while segments(&server).len() < 2 {
-        put(&server, 1_400_000);
+        server.put("key", vec![b'v'; 1_400_000]);
     }
-    let revision = put(&server, 1);
+    let revision = server.put("key", "v");
     server.kill();
     let last = segments(&server).pop().expect("a segment");
     let name = last.file_name().and_then(|name| name.to_str()).expect("a name");
@@ -59,7 +47,7 @@ fn last_segment_deleted_or_truncated_after_kill_is_refused() {
     }
     fs::rename(&moved, &last).expect("the segment is back");
     server.restart();
-    assert_eq!(put(&server, 1), revision + 1);
+    assert_eq!(server.put("key", "v"), revision + 1);
 }
 
 #[test]
@@ -70,7 +58,7 @@ fn missing_empty_or_foreign_wal_directory_is_refused_before_and_after_the_first_
     let foreign = format!("--wal-dir={}/member/wal", other.data_directory().display());
     let mut server = Server::start(Program::Ringd, &[BUDGET]);
     for has_checkpoint in [false, true] {
-        let revision = put(&server, 1);
+        let revision = server.put("key", "v");
         match has_checkpoint {
             false => server.kill(),
             true => assert!(server.stop().success()),
@@ -87,6 +75,6 @@ fn missing_empty_or_foreign_wal_directory_is_refused_before_and_after_the_first_
         expect_refusal(&server, &["belongs to another data directory"]);
         server.set_arguments(&[BUDGET]);
         server.restart();
-        assert_eq!(put(&server, 1), revision + 1);
+        assert_eq!(server.put("key", "v"), revision + 1);
     }
 }

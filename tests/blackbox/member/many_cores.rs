@@ -2,7 +2,7 @@
 
 use crate::support::grpc::{Channel, Stream};
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, skipped, wait};
+use crate::support::{block_on, etcd, skipped};
 use ringd::proto::etcdserverpb as pb;
 use ringd::reactor::roles::CpuSet;
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ fn sleeps(server: &Server) -> Vec<u64> {
 
 /// Watches `prefix` on a connection of its own.
 async fn watch(server: &Server, prefix: &str) -> (Channel, Stream) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let mut stream = channel.stream(etcd::WATCH, &[]).await.expect("a stream");
     let request = etcd::create_watch(pb::WatchCreateRequest {
         key: prefix.as_bytes().to_vec().into(),
@@ -40,21 +40,8 @@ async fn watch(server: &Server, prefix: &str) -> (Channel, Stream) {
         ..Default::default()
     });
     stream.send(&request).expect("an open stream");
-    assert!(next(&mut stream).await.created);
+    assert!(stream.watch_response().await.created);
     (channel, stream)
-}
-
-async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    let response = tokio::time::timeout(wait::LIMIT, stream.next()).await;
-    response
-        .expect("a response in time")
-        .expect("no error")
-        .expect("an open stream")
-}
-
-async fn put(channel: &Channel, key: &str, value: &[u8]) -> i64 {
-    let response: pb::PutResponse = channel.call(etcd::PUT, &etcd::put(key, value)).await.expect("a put");
-    response.header.expect("a header").revision
 }
 
 #[test]
@@ -66,10 +53,10 @@ fn a_put_wakes_only_the_cores_that_watch_its_key() {
         for number in 0..2 * SERVE_CORES {
             watches.push(watch(&server, &format!("/watched/{number}/")).await);
         }
-        let writer = Channel::connect(&server.address()).await.expect("a connection");
+        let writer = server.channel().await;
         let (before, began) = (sleeps(&server), Instant::now());
         for _ in 0..PUTS {
-            put(&writer, "/watched/0/key", b"value").await;
+            writer.put("/watched/0/key", b"value").await;
         }
         let bound = PUTS / 10 + (began.elapsed().as_secs_f64() * TIMER_WAKEUPS_PER_SECOND) as u64;
         let woken: Vec<u64> = (sleeps(&server).iter().zip(before))
@@ -82,8 +69,8 @@ fn a_put_wakes_only_the_cores_that_watch_its_key() {
         );
 
         for (number, (_, stream)) in watches.iter_mut().enumerate().skip(1) {
-            let revision = put(&writer, &format!("/watched/{number}/key"), b"value").await;
-            let response = next(stream).await;
+            let revision = writer.put(format!("/watched/{number}/key"), b"value").await;
+            let response = stream.watch_response().await;
             assert_eq!(response.events[0].kv.as_ref().map(|kv| kv.mod_revision), Some(revision));
         }
     });
@@ -99,19 +86,15 @@ fn a_watch_on_a_sleeping_core_survives_compactions_of_other_keys() {
         for _ in 0..8 {
             watches.push(watch(&server, "/quiet/").await);
         }
-        let writer = Channel::connect(&server.address()).await.expect("a connection");
+        let writer = server.channel().await;
         let mut revision = 0;
         for _ in 0..200 {
-            revision = put(&writer, "/busy", &[7; 100_000]).await;
+            revision = writer.put("/busy", vec![7; 100_000]).await;
         }
-        let compact = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        let _: pb::CompactionResponse = writer.call(etcd::COMPACT, &compact).await.expect("a compaction");
-        put(&writer, "/quiet/key", b"value").await;
+        writer.compact(revision, true).await;
+        writer.put("/quiet/key", b"value").await;
         for (_, stream) in &mut watches {
-            let response = next(stream).await;
+            let response = stream.watch_response().await;
             assert!(!response.canceled && response.events.len() == 1, "{response:?}");
         }
     });
@@ -138,7 +121,7 @@ fn cores_are_pinned_only_to_named_or_dedicated_cpus() {
         ..Default::default()
     };
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let _: pb::AuthUserAddResponse = channel.call(etcd::USER_ADD, &user).await.expect("a user");
     });
     let named = masks(&server);

@@ -202,10 +202,6 @@ const COUNTED: &[(&str, f64)] = &[
     (r#"promhttp_metric_handler_requests_total{code="200"}"#, 1.0),
 ];
 
-fn page(server: &Server) -> String {
-    server.http_body("/metrics").expect("the page")
-}
-
 /// The value of a series; 0 if it is absent.
 fn series(page: &str, name: &str) -> f64 {
     let found = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -232,11 +228,7 @@ async fn watch(stream: &mut Stream, key: &str, range_end: &[u8]) -> pb::WatchRes
         ..Default::default()
     };
     stream.send(&etcd::create_watch(request)).expect("a create request");
-    next(stream).await
-}
-
-async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    stream.next().await.expect("an open stream").expect("an open stream")
+    stream.watch_response().await
 }
 
 /// Two watches that stay open, one that is canceled and one that is rejected; sequential puts, deletes and a lease, so
@@ -251,12 +243,12 @@ async fn load(channel: &Channel) -> Stream {
         assert_eq!((created.created, created.watch_id), (true, watch_id));
     }
     stream.send(&etcd::cancel_watch(2)).expect("a cancel request");
-    assert!(next(&mut stream).await.canceled);
+    assert!(stream.watch_response().await.canceled);
     // Each key, with the number of events that its put causes on the two watches.
     for (key, messages) in [("a", 1), ("b", 2), ("x", 0)] {
         put(channel, key, 0).await;
         for _ in 0..messages {
-            assert_eq!(next(&mut stream).await.events.len(), 1);
+            assert_eq!(stream.watch_response().await.events.len(), 1);
         }
     }
     let _: pb::DeleteRangeResponse = channel
@@ -264,7 +256,7 @@ async fn load(channel: &Channel) -> Stream {
         .await
         .expect("a delete");
     for _ in 0..2 {
-        assert_eq!(next(&mut stream).await.events.len(), 1);
+        assert_eq!(stream.watch_response().await.events.len(), 1);
     }
     let txn = pb::TxnRequest {
         compare: vec![etcd::mod_revision_is("nothing", 0)],
@@ -276,7 +268,7 @@ async fn load(channel: &Channel) -> Stream {
         ..Default::default()
     };
     let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a transaction");
-    assert_eq!(next(&mut stream).await.events.len(), 1);
+    assert_eq!(stream.watch_response().await.events.len(), 1);
     leased(channel, &mut stream).await;
     put(channel, "y", 0).await;
     let _: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("a")).await.expect("a read");
@@ -305,24 +297,24 @@ async fn leased(channel: &Channel, stream: &mut Stream) {
         ..Default::default()
     };
     let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a transaction");
-    assert_eq!(next(stream).await.events.len(), 2);
+    assert_eq!(stream.watch_response().await.events.len(), 2);
     let lease = pb::LeaseRevokeRequest { id: 77 };
     let _: pb::LeaseRevokeResponse = channel.call(etcd::LEASE_REVOKE, &lease).await.expect("a revocation");
-    assert_eq!(next(stream).await.events.len(), 2);
+    assert_eq!(stream.watch_response().await.events.len(), 2);
 }
 
 /// The change in each metric series of `COUNTED`. A call's end may be counted shortly after its client saw it.
 fn counted(server: &Server) -> Vec<(&'static str, f64)> {
     support::block_on(async {
-        let before = page(server);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let before = server.metrics();
+        let channel = server.channel().await;
         let stream = load(&channel).await;
         server.http_get("/health").expect("a response");
         let until = Instant::now() + Duration::from_secs(30);
         let mut scrapes = 0.0;
         let change = loop {
             scrapes += 1.0;
-            let after = page(server);
+            let after = server.metrics();
             let change = COUNTED.iter().map(|(name, _)| {
                 let extra = if name.starts_with("promhttp") {
                     scrapes - 1.0
@@ -346,7 +338,7 @@ fn counted(server: &Server) -> Vec<(&'static str, f64)> {
 fn a_known_load_is_counted() {
     let server = Server::start(Program::Ringd, &[]);
     assert_eq!(counted(&server), COUNTED);
-    let page = page(&server);
+    let page = server.metrics();
     let found = families(&page);
     for family in FAMILIES {
         assert!(found.contains(family), "{family:?} is missing");
@@ -365,10 +357,10 @@ const HANDLING: &str = "grpc_server_handling_seconds";
 fn handling(program: Program, arguments: &[&str]) -> (Vec<String>, f64) {
     let server = Server::start(program, arguments);
     support::block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         put(&channel, "a", 0).await;
     });
-    let page = page(&server);
+    let page = server.metrics();
     let lines = page.lines().filter(|line| line.starts_with(HANDLING));
     let mut names: Vec<_> = lines
         .filter_map(|line| Some(line.rsplit_once(' ')?.0.to_string()))
@@ -391,7 +383,7 @@ fn extensive_metrics_match_etcd() {
 fn etcd_counts_the_same() {
     let server = Server::start(Program::Reference, &[]);
     assert_eq!(counted(&server), COUNTED);
-    let page = page(&server);
+    let page = server.metrics();
     // Skip the gRPC proxy's metrics: the reference etcd is an embedded server, which lacks the proxy.
     let here = FAMILIES.iter().filter(|(name, _)| !name.starts_with("etcd_grpc_proxy"));
     for family in here {
@@ -406,7 +398,7 @@ fn feature_gate_metrics_match_etcd() {
             program,
             &["--feature-gates=LeaseCheckpoint=true,AllBeta=false,AllAlpha=false"],
         );
-        let page = page(&server);
+        let page = server.metrics();
         let lines = page
             .lines()
             .filter(|line| line.starts_with("etcd_server_feature_enabled"));

@@ -30,14 +30,15 @@ async fn fill(channel: &Channel) {
     }
     // At startup these newer values fill the memory for preloading, so older keys must be read from disk.
     for number in 0..KEYS {
-        let put = etcd::put(format!("padding/{number}"), incompressible(number, 24_000));
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        channel
+            .put(format!("padding/{number}"), incompressible(number, 24_000))
+            .await;
     }
 }
 
 /// The sum of a metric family's series for the page caches.
 fn metric(server: &Server, family: &str) -> f64 {
-    let text = server.http_body("/metrics").expect("metrics");
+    let text = server.metrics();
     let lines = text
         .lines()
         .filter(|line| line.starts_with(family) && line.contains("cache"));
@@ -92,14 +93,14 @@ async fn read_old(channel: &Channel) {
 fn old_versions_leave_the_page_cache_and_are_still_read() {
     let mut server = Server::start(Program::Ringd, &["--cores=1", "--memory-budget=256MiB"]);
     let hash = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         fill(&channel).await;
         etcd::hash_at(&channel, 0).await.expect("a hash").hash
     });
     assert!(server.stop().success());
     server.restart();
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         read_live(&channel).await;
         let live = (KEYS * value(0).len()) as f64;
         wait::until_async(

@@ -57,8 +57,7 @@ async fn check_other_requests(flooded: &Channel, other: &Channel) {
     assert_eq!(renewed.expect("a response").ttl, 1000);
     let read: pb::RangeResponse = flooded.call(etcd::RANGE, &etcd::get("key")).await.expect("gets pass");
     assert_eq!(read.count, 1);
-    let put = etcd::put("key", "other");
-    let _: pb::PutResponse = other.call(etcd::PUT, &put).await.expect("other flows pass");
+    other.try_put("key", "other").await.expect("other flows pass");
     let revoke = pb::LeaseRevokeRequest { id: 8 };
     let _: pb::LeaseRevokeResponse = flooded.call(etcd::LEASE_REVOKE, &revoke).await.expect("revokes pass");
 }
@@ -70,9 +69,9 @@ fn slow_wal_sheds_only_excess_writes() {
     };
     let server = Server::start_in(files.path(), Program::Ringd, &[LONG_TIMEOUT]);
     block_on(async {
-        let flooded = Channel::connect(&server.address()).await.expect("a connection");
-        let other = Channel::connect(&server.address()).await.expect("a connection");
-        let _: pb::PutResponse = other.call(etcd::PUT, &etcd::put("key", "value")).await.expect("a put");
+        let flooded = server.channel().await;
+        let other = server.channel().await;
+        other.put("key", "value").await;
         for id in [7, 8] {
             let grant = pb::LeaseGrantRequest { ttl: 1000, id };
             let _: pb::LeaseGrantResponse = other.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");

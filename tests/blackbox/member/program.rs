@@ -2,7 +2,6 @@
 
 use crate::support::block_on;
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use bytes::Bytes;
 use ringd::config::flags::FLAGS;
@@ -121,7 +120,7 @@ fn more_cores_than_cpus_serve_with_a_warning() {
     CpuSet::of(&allowed[..allowed.len().min(2)]).pin_this_thread();
     let server = Server::start(Program::Ringd, &["--cores=5"]);
     assert!(server.log().contains("--cores exceeds the CPUs"), "{}", server.log());
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     assert!(metrics.contains("core=\"serve-3\""), "{metrics}");
 }
 
@@ -172,7 +171,7 @@ fn unsupported_calls_return_unimplemented() {
     let server = Server::start(Program::Ringd, &[]);
     let paths = ["/grpc.channelz.v1.Channelz/GetServers"];
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for path in paths {
             let reply = channel.unary(path, Bytes::new(), &[]).await;
             assert_eq!(reply.status.code, UNIMPLEMENTED, "{path}: {:?}", reply.status);

@@ -4,7 +4,7 @@ use ringd::proto::etcdserverpb as pb;
 
 use crate::support::{
     block_on,
-    etcd::{COMPACT, DELETE_RANGE, PUT, RANGE, get_prefix, prefix_end, put},
+    etcd::{DELETE_RANGE, PUT, RANGE, get_prefix, prefix_end, put},
     grpc::{Channel, Status},
     incompressible,
     server::{Program, Server},
@@ -34,7 +34,7 @@ async fn fill(channel: &Channel, round: usize) -> usize {
 fn writes_resume_without_a_disarm_after_each_full_quota() {
     let server = Server::start(Program::Ringd, &[&format!("--quota-backend-bytes={QUOTA_BYTES}")]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for round in 0..ROUNDS {
             let filled = fill(&channel, round).await;
             assert!(round > 0 || filled > 20, "only {filled} values fit in an empty store");
@@ -49,11 +49,7 @@ fn writes_resume_without_a_disarm_after_each_full_quota() {
                 ..Default::default()
             };
             let deleted: pb::DeleteRangeResponse = channel.call(DELETE_RANGE, &delete).await.expect("a deletion");
-            let compaction = pb::CompactionRequest {
-                revision: deleted.header.expect("a header").revision,
-                physical: false,
-            };
-            let _: pb::CompactionResponse = channel.call(COMPACT, &compaction).await.expect("a compaction");
+            channel.compact(deleted.header.expect("a header").revision, false).await;
             // Writes resume once checkpoints have removed the compacted records from the file.
             let what = format!("space after round {round}");
             wait::until_async(&what, async || put_one(&channel, "between".into()).await).await;
@@ -70,12 +66,9 @@ fn health_fails_as_soon_as_a_put_is_refused_for_space() {
         let server = Server::subject(&["--quota-backend-bytes=1000000"]);
         let mut health = std::net::TcpStream::connect(server.address()).expect("a connection");
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             // Fill most of the quota: with less stored, the member would disarm the NOSPACE alarm again at once.
-            let _: pb::PutResponse = channel
-                .call(PUT, &put("key", incompressible(0, 900_000)))
-                .await
-                .expect("a put");
+            channel.put("key", incompressible(0, 900_000)).await;
             let refused: Result<pb::PutResponse, _> = channel.call(PUT, &put("key", incompressible(1, 200_000))).await;
             let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
             health.write_all(request).expect("a request");

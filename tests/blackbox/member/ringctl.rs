@@ -12,7 +12,6 @@ mod refused;
 mod restored;
 
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server, tool};
 use crate::support::{block_on, cli::ringctl_path, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
@@ -77,7 +76,7 @@ fn large_value_offset(page_file: &[u8]) -> usize {
 /// a compaction. Returns its revision.
 fn fill(server: &Server) -> i64 {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let grant = pb::LeaseGrantRequest {
             ttl: 100_000,
             id: LEASE,
@@ -90,8 +89,7 @@ fn fill(server: &Server) -> i64 {
             };
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         }
-        let large = etcd::put("large", large_value());
-        let _: pb::PutResponse = channel.call(etcd::PUT, &large).await.expect("a put");
+        channel.put("large", large_value()).await;
         let two =
             ["key/1", "key/2"].map(|key| etcd::operation(pb::request_op::Request::RequestPut(etcd::put(key, "2"))));
         let txn = pb::TxnRequest {

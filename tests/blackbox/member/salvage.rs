@@ -16,7 +16,7 @@ use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use store::{INCOMPLETE, PAGE, Store, find, nodes, page_file, read_all, salvage};
+use store::{INCOMPLETE, PAGE, Store, find, nodes, read_all, salvage};
 
 const REMEDY: &str = "`ringctl salvage DATA-DIR NEW-BACKUP`";
 
@@ -33,9 +33,9 @@ fn get(server: &Server, key: &str) -> Option<Vec<u8>> {
 }
 
 fn change_pages(server: &Server, change: impl FnOnce(&mut [u8])) {
-    let mut pages = fs::read(page_file(server)).expect("the page file");
+    let mut pages = fs::read(server.page_file()).expect("the page file");
     change(&mut pages);
-    fs::write(page_file(server), pages).expect("the page file is changed");
+    fs::write(server.page_file(), pages).expect("the page file is changed");
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn flipped_bit_in_a_dictionary_names_the_remedy_and_loses_nothing() {
     });
     let data = store.server.data_directory();
     let target = data.with_file_name("target");
-    let pages = page_file(&store.server);
+    let pages = store.server.page_file();
     let restore = command(&["snapshot", "restore", text(&pages), "--data-dir", text(&target)]);
     for refused in [
         store.server.command(Program::Ringd),
@@ -134,7 +134,7 @@ fn transaction_that_compares_a_corrupt_value_is_decided_or_reported() {
 
     let stuck = member_stuck_on_a_compare(false, |value| value[..512].fill(0));
     let data = stuck.data_directory();
-    ProcessOutput::of(command(&["dump-db", text(&page_file(&stuck))])).expect(1, &[REMEDY]);
+    ProcessOutput::of(command(&["dump-db", text(&stuck.page_file())])).expect(1, &[REMEDY]);
     let backup = data.with_file_name("backup");
     let lines = [
         "lost\t0\tits value of revision 2 is corrupt\n",
@@ -196,7 +196,7 @@ fn directories_of_formats_1_and_2_are_salvaged() {
                 .for_each(|node| pages[node..][..PAGE].fill(0));
         });
         expect_complete("from the checkpoint");
-        fs::remove_file(page_file(&server)).expect("the page file is removed");
+        fs::remove_file(server.page_file()).expect("the page file is removed");
         expect_complete("from an empty store");
     }
 }

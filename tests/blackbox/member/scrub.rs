@@ -1,17 +1,15 @@
 //! The scrubber finds corruption that no request reads, and the member rewrites what it has in memory.
 
 use crate::support::corruption::{alarmed, flip_bit, flip_bit_at};
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
-use crate::support::{block_on, etcd, incompressible, wait};
-use ringd::proto::etcdserverpb as pb;
+use crate::support::{block_on, incompressible, wait};
 use std::fs;
 
 const OFTEN: &str = "--scrub-interval=100ms";
 const LAST_PASS: &str = "ringd_scrub_last_pass_timestamp_seconds";
 
 fn metric(server: &Server, series: &str) -> f64 {
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     let value = metrics
         .lines()
         .find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
@@ -19,16 +17,8 @@ fn metric(server: &Server, series: &str) -> f64 {
 }
 
 async fn put(server: &Server, key: usize, bytes: usize) -> i64 {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
-    let put = etcd::put(key.to_string(), incompressible(key, bytes));
-    let response: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
-    response.header.expect("a header").revision
-}
-
-async fn defragment(server: &Server) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
-    let request = pb::DefragmentRequest {};
-    let _: pb::DefragmentResponse = channel.call(etcd::DEFRAGMENT, &request).await.expect("it works");
+    let channel = server.channel().await;
+    channel.put(key.to_string(), incompressible(key, bytes)).await
 }
 
 /// Waits for a pass that began after this call.
@@ -44,7 +34,7 @@ fn corrupt_resident_page_is_found_without_a_request() {
     let server = Server::start(Program::Ringd, &[OFTEN]);
     block_on(async {
         put(&server, 1, 100_000).await;
-        defragment(&server).await;
+        server.channel().await.defragment().await;
         whole_pass(&server).await;
         flip_bit(&server, 1).await;
         let is_alarmed = async || alarmed(&server).await.is_some_and(|members| !members.is_empty());
@@ -97,14 +87,12 @@ fn writes_compactions_and_defragmentations_cause_no_finding() {
     ];
     let server = Server::start(Program::Ringd, &flags);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for number in 1..=300 {
             let revision = put(&server, number % 7, 300_000).await;
             if number % 20 == 0 {
-                let physical = true;
-                let compaction = pb::CompactionRequest { revision, physical };
-                let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("it works");
-                defragment(&server).await;
+                channel.compact(revision, true).await;
+                server.channel().await.defragment().await;
             }
         }
         whole_pass(&server).await;

@@ -23,7 +23,7 @@ const VALUE_BYTES: usize = 32 << 10;
 const TIMED_OUT: &str = "graceful shutdown timed out";
 
 async fn fill(server: &Server) -> i64 {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let value = vec![b'x'; VALUE_BYTES];
     let mut revision = 0;
     for key in 0..KEYS {
@@ -38,9 +38,7 @@ async fn fill(server: &Server) -> i64 {
 async fn begin_list(server: &Server) -> (Stream, usize) {
     let channel = Channel::connect_with_windows(&server.address(), 64 << 10, 64 << 10).await;
     let channel = channel.expect("a connection");
-    let mut list = channel.stream(etcd::RANGE, &[]).await.expect("a call");
-    list.send(&etcd::get_prefix("key/")).expect("a request");
-    list.finish_sending().expect("the request's end");
+    let mut list = channel.begin(etcd::RANGE, &etcd::get_prefix("key/")).await;
     let first = list.next_piece().await.expect("an open call").expect("a piece");
     (list, first.len())
 }
@@ -55,7 +53,7 @@ async fn await_refusal(server: &Server) {
 fn stored_revision(server: &Server) -> i64 {
     let doorbell = Doorbell::new("test").expect("a doorbell");
     let mut disk = ThreadPoolDisk::new(DiskOptions::default(), &doorbell).expect("a disk");
-    let path = server.data_directory().join("member/snap/db.ringd");
+    let path = server.page_file();
     let options = pages::Options::new(0..ringd_storage::limits::pages::OPERATIONS as u64);
     let store = PageStore::open(&mut disk, &path, options).expect("a valid page file");
     store.root().fields().revision
@@ -67,7 +65,7 @@ fn check_graceful_shutdown(signal: &str) {
     let local = LocalSet::new();
     block_on(local.run_until(async {
         acknowledged = fill(&server).await;
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let mut watch = channel.stream(etcd::WATCH, &[]).await.expect("a call");
         watch
             .send(&etcd::create_watch(pb::WatchCreateRequest::default()))
@@ -99,7 +97,7 @@ fn check_graceful_shutdown(signal: &str) {
     );
     server.restart();
     let count: pb::RangeResponse = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let request = pb::RangeRequest {
             count_only: true,
             ..etcd::get_prefix("key/")
@@ -233,7 +231,7 @@ fn writes_acknowledged_during_shutdown_are_kept() {
     assert!(acknowledged.iter().all(|written| *written > 0), "{acknowledged:?}");
     server.restart();
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for (writer, written) in acknowledged.into_iter().enumerate() {
             let request = pb::RangeRequest {
                 count_only: true,

@@ -1,6 +1,5 @@
 //! A physical compaction responds when its records are removed, however long that takes.
 
-use crate::support::grpc::Channel;
 use crate::support::server::Server;
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
@@ -11,7 +10,7 @@ fn physical_compaction_outlasts_the_request_timeout() {
     // The request timeout is 7 s. Each of the 12 revisions is followed by a pause.
     let server = Server::subject(&["--compaction-batch-limit=1", "--compaction-sleep-interval=1s"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let put = etcd::put("key", "value");
         for _ in 0..12 {
             channel.call::<pb::PutResponse>(etcd::PUT, &put).await.expect("a put");

@@ -53,13 +53,10 @@ async fn read_to_end((mut stream, mut bytes): (Stream, usize)) -> (usize, Status
 fn a_compaction_waits_for_no_client() {
     block_on(async {
         let server = Server::start(Program::Ringd, &[]);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         put_all(&channel, 1).await;
         let all = etcd::get_prefix("key/");
-        let txn = pb::TxnRequest {
-            success: vec![etcd::operation(Request::RequestRange(all.clone()))],
-            ..Default::default()
-        };
+        let txn = etcd::txn([Request::RequestRange(all.clone())]);
         // A transaction that also writes performs its read during apply.
         let mut writing = txn.clone();
         let put = etcd::operation(Request::RequestPut(etcd::put("other", "value")));
@@ -100,7 +97,7 @@ fn applied_write_succeeds_although_response_memory_is_exhausted() {
             prev_kv: true,
             ..etcd::put("key", vec![7; 60_000])
         };
-        let other = Channel::connect(&server.address()).await.expect("a connection");
+        let other = server.channel().await;
         let mut unread = Vec::new();
         for version in 1..=PUTS {
             let channel = Channel::connect_with_windows(&server.address(), 1024, WINDOW).await;

@@ -15,10 +15,6 @@ use std::time::Duration;
 
 const BUDGET: &str = "--memory-budget=256MiB";
 
-async fn connect(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
-
 async fn call(channel: &Channel, method: &str, request: &impl Message) -> Status {
     channel.unary(method, request.encode_to_vec().into(), &[]).await.status
 }
@@ -39,14 +35,14 @@ async fn put_beside_user_gets(server: &Server, user: &AuthTokenClient, expected:
         name: "n".repeat(200_000),
     };
     let flood = join_all((0..24).map(async |_| {
-        let channel = connect(server).await;
+        let channel = server.channel().await;
         while !is_over.get() {
             assert_eq!(call(&channel, etcd::USER_GET, &get).await.message, expected);
             calls.set(calls.get() + 1);
         }
     }));
     let puts = async {
-        let channel = connect(server).await;
+        let channel = server.channel().await;
         wait::until_async("the flood has begun", async || calls.get() > 48).await;
         for _ in 0..20 {
             let put = user
@@ -68,7 +64,7 @@ fn flood_of_user_gets_slows_only_itself_and_stays_out_of_the_log_if_denied() {
     files.delay_syncs(Duration::from_millis(20));
     block_on(async {
         put_beside_user_gets(&server, &AuthTokenClient::default(), "etcdserver: user name not found").await;
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let root = users::enable(&channel).await;
         let before = raft_index(&root, &channel).await;
         put_beside_user_gets(&server, &root, "etcdserver: user name is empty").await;
@@ -84,7 +80,7 @@ fn burst_of_large_puts_completes_on_a_slow_disk() {
     // The request timeout is then 11 s. The last burst needs five syncs, or eleven with the batches of a fast disk.
     let server = Server::start_in(files.path(), Program::Ringd, &["--election-timeout=3000"]);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         for (sync_ms, count) in [(300, 64), (1200, 12), (1200, 48)] {
             // The write window has learned a fast disk.
             files.delay_syncs(Duration::ZERO);
@@ -108,7 +104,7 @@ fn revocations_compactions_and_role_changes_pass_while_large_puts_wait() {
     let flags = [BUDGET, "--max-request-bytes=10485760", "--election-timeout=5000"];
     let server = Server::start_in(files.path(), Program::Ringd, &flags);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
         assert_eq!(call(&channel, etcd::LEASE_GRANT, &grant).await, Status::ok());
         let role = pb::AuthRoleAddRequest { name: "role".into() };
@@ -119,10 +115,10 @@ fn revocations_compactions_and_role_changes_pass_while_large_puts_wait() {
         files.delay_syncs(Duration::from_secs(3));
         let mut puts = Vec::new();
         for (large, pending) in large.into_iter().zip(1..) {
-            let channel = connect(&server).await;
+            let channel = server.channel().await;
             puts.push(tokio::spawn(async move { call(&channel, etcd::PUT, &large).await }));
             let series = format!("\netcd_server_proposals_pending {pending}\n");
-            let is_waiting = async || server.http_body("/metrics").expect("metrics").contains(&series);
+            let is_waiting = async || server.metrics().contains(&series);
             wait::until_async("the put waits", is_waiting).await;
         }
         let compaction = pb::CompactionRequest {
@@ -150,7 +146,7 @@ fn users_rate_limit_covers_proposals_without_a_key_apart_from_the_others() {
         &["--bcrypt-cost=4", "--flow-rate-limits=user:root=1KiB"],
     );
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let root = users::enable(&channel).await;
         let failure =
             async |method, request: Vec<u8>| root.call_raw(&channel, method, request.into()).await.status.message;

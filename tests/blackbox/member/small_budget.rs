@@ -13,16 +13,9 @@ use std::time::{Duration, Instant};
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TXN_OPERATIONS: usize = 128;
 
-async fn connect(server: &Server) -> Channel {
-    Channel::connect(&server.address()).await.expect("a connection")
-}
-
 /// Puts an incompressible value of `length` bytes, and returns the revision.
 async fn put(channel: &Channel, key: &str, length: usize) -> Result<i64, Status> {
-    let response: pb::PutResponse = channel
-        .call(etcd::PUT, &etcd::put(key, incompressible(key, length)))
-        .await?;
-    Ok(response.header.expect("a header").revision)
+    channel.try_put(key, incompressible(key, length)).await
 }
 
 async fn put_all(channel: &Channel, keys: &[String], length: usize) -> Result<(), Status> {
@@ -45,16 +38,7 @@ async fn put_all(channel: &Channel, keys: &[String], length: usize) -> Result<()
 /// Compacts at the current revision, as `etcdctl compaction` does.
 async fn compact(channel: &Channel) {
     let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("any")).await.expect("a read");
-    let compaction = pb::CompactionRequest {
-        revision: range.header.expect("a header").revision,
-        physical: false,
-    };
-    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
-}
-
-async fn checkpoint(channel: &Channel) {
-    let defragmented = channel.call(etcd::DEFRAGMENT, &pb::DefragmentRequest {}).await;
-    let _: pb::DefragmentResponse = defragmented.expect("a checkpoint");
+    channel.compact(range.header.expect("a header").revision, false).await;
 }
 
 async fn count(channel: &Channel, prefix: &str) -> i64 {
@@ -70,11 +54,11 @@ async fn count(channel: &Channel, prefix: &str) -> i64 {
 fn a_checkpoint_repacks_more_extents_than_its_cache_holds() {
     let mut server = Server::subject_of_fixed_size("128MiB", &[]);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         for key in (0..400).chain((0..400).step_by(2)) {
             put(&channel, &format!("key/{key:03}"), 14_000).await.expect("a put");
         }
-        checkpoint(&channel).await;
+        channel.defragment().await;
         compact(&channel).await;
         for key in 0..100 {
             put(&channel, &format!("more/{key}"), 300_000).await.expect("a put");
@@ -83,7 +67,7 @@ fn a_checkpoint_repacks_more_extents_than_its_cache_holds() {
     assert!(server.stop().success());
     server.restart();
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("key/001")).await.expect("a read");
         assert_eq!(range.kvs[0].value, incompressible("key/001", 14_000));
         assert_eq!(count(&channel, "key/").await + count(&channel, "more/").await, 500);
@@ -94,7 +78,7 @@ fn a_checkpoint_repacks_more_extents_than_its_cache_holds() {
 fn startup_takes_no_more_memory_than_serving_did() {
     let mut server = Server::subject_of_fixed_size("64MiB", &[]);
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         for _ in 0..700 {
             put(&channel, "key", 300_000).await.expect("a put");
         }
@@ -121,23 +105,20 @@ fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
     let prefix = |number: usize| if number.is_multiple_of(10) { "kept" } else { "gone" };
     let keys = (0..KEYS).map(|number| format!("{}/{number:06}/{padding}", prefix(number)));
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         put_all(&channel, &keys.collect::<Vec<_>>(), 700).await.expect("puts");
-        checkpoint(&channel).await;
+        channel.defragment().await;
         let ballast = File::create(mount.path().join("ballast")).expect("a file");
         let full = (0..DISK_BYTES >> 16).find_map(|at| ballast.write_all_at(&[1; 1 << 16], at << 16).err());
         assert_eq!(full.and_then(|error| error.raw_os_error()), Some(libc::ENOSPC));
-        let delete = pb::DeleteRangeRequest {
-            range_end: etcd::prefix_end(b"gone/").into(),
-            ..etcd::delete("gone/")
-        };
+        let delete = etcd::delete_prefix("gone/");
         let _: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &delete).await.expect("a deletion");
         compact(&channel).await;
     });
     server.kill();
     server.restart();
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         assert_eq!(count(&channel, "kept/").await, KEYS as i64 / 10);
         assert_eq!(count(&channel, "gone/").await, 0);
         // Exceed the limit on uncheckpointed changes, which forces a checkpoint that needs the freed space.
@@ -156,7 +137,7 @@ fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
     const CAUSE: &str = "but its share of --memory-budget is 14680064";
     let mut server = Server::subject_of_fixed_size("256MiB", &[]);
     let keys: Vec<String> = (0..20_000).map(|number| format!("{number:0>800}")).collect();
-    block_on(async { put_all(&connect(&server).await, &keys, 1).await.expect("puts") });
+    block_on(async { put_all(&server.channel().await, &keys, 1).await.expect("puts") });
     let restart_with = |server: &mut Server, budget: &str| {
         assert!(server.stop().success());
         server.set_arguments(&[budget]);
@@ -173,11 +154,8 @@ fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
         .nth(1)
         .and_then(|rest| rest.split(' ').next());
     block_on(async {
-        let channel = connect(&server).await;
-        let status: pb::StatusResponse = channel
-            .call(etcd::STATUS, &pb::StatusRequest {})
-            .await
-            .expect("a status");
+        let channel = server.channel().await;
+        let status = channel.status().await;
         assert!(status.errors.iter().any(|error| error.contains(CAUSE)), "{status:?}");
         assert_eq!(put(&channel, "key", 1).await.expect_err("a refusal").message, NO_SPACE);
     });
@@ -191,7 +169,7 @@ fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
         .find(|line| line.contains("before this startup is still active"));
     assert!(stored.is_some_and(|line| line.contains("NOSPACE")), "{log}");
     block_on(async {
-        let channel = connect(&server).await;
+        let channel = server.channel().await;
         let raised: pb::AlarmResponse = channel
             .call(etcd::ALARM, &pb::AlarmRequest::default())
             .await
@@ -218,7 +196,7 @@ fn writes_that_wait_for_a_minute_fail_readyz_until_they_complete() {
     assert!(!healthy.contains("apply_progress") && get("/metrics").contains("\nringd_apply_stalled 0\n"));
     files.delay_syncs(Duration::from_secs(70));
     let began = Instant::now();
-    block_on(async { put(&connect(&server).await, "key", 1).await.expect_err("a timeout") });
+    block_on(async { put(&server.channel().await, "key", 1).await.expect_err("a timeout") });
     files.delay_syncs(Duration::ZERO);
     wait::until("/readyz fails", || get("/readyz") != "ok\n");
     assert!(began.elapsed() >= Duration::from_secs(60));

@@ -63,7 +63,7 @@ fn exported_by(program: Program) -> (Vec<(Span, Vec<String>)>, BTreeSet<String>)
     let collector = MockTraceCollector::start();
     let mut server = start(program, &collector, 0);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let (sampled, unsampled) = (format!("00-{TRACE}-{PARENT}-01"), format!("00-{TRACE}-{PARENT}-00"));
         put(&channel, &[]).await;
         put(&channel, &[("traceparent", &unsampled)]).await;
@@ -119,7 +119,7 @@ fn unreachable_collector_only_drops_spans() {
     let server = start(Program::Ringd, &collector, 1_000_000);
     let put_all = || {
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             for _ in 0..CALLS {
                 put(&channel, &[]).await;
             }

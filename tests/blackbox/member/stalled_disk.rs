@@ -31,7 +31,7 @@ async fn probe(server: &Server, channel: &Channel) {
 }
 
 async fn connect_with_lease(server: &Server) -> Channel {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let grant = pb::LeaseGrantRequest {
         id: LEASE,
         ttl: LEASE_TTL_S,

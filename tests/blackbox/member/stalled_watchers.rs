@@ -78,13 +78,8 @@ async fn grpc_watch(server: &Server, window: u32, create: &pb::WatchCreateReques
     let stream = channel.expect("a connection").stream(etcd::WATCH, &[]).await;
     let mut stream = stream.expect("a call");
     stream.send(&etcd::create_watch(create.clone())).expect("a request");
-    assert!(next(&mut stream).await.created);
+    assert!(stream.watch_response().await.created);
     stream
-}
-
-async fn next(stream: &mut Stream) -> pb::WatchResponse {
-    let response = tokio::time::timeout(wait::LIMIT, stream.next()).await.expect("in time");
-    response.expect("no error").expect("a response")
 }
 
 impl Watcher {
@@ -117,7 +112,7 @@ impl Watcher {
     async fn keys(&mut self) -> Vec<Vec<u8>> {
         match self {
             Watcher::Grpc(stream) => {
-                let response = next(stream).await;
+                let response = stream.watch_response().await;
                 assert!(!response.canceled, "{response:?}");
                 let events = response.events.into_iter();
                 events.map(|event| event.kv.expect("a key").key.to_vec()).collect()
@@ -165,7 +160,7 @@ fn key(prefix: &str, number: usize) -> String {
 
 fn call<R: prost::Message + Default>(server: &Server, method: &str, request: &impl prost::Message) -> R {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let called = tokio::time::timeout(wait::LIMIT, channel.call(method, request)).await;
         called.expect("in time").expect(method)
     })
@@ -176,13 +171,10 @@ fn fill(server: &Server, prefix: &str, value_bytes: usize) -> i64 {
     let numbers: Vec<usize> = (0..PENDING_BYTES / value_bytes).collect();
     let put = |number: &usize| Request::RequestPut(etcd::put(key(prefix, *number), vec![b'v'; value_bytes]));
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let mut revision = 0;
         for numbers in numbers.chunks(10_000_usize.div_ceil(value_bytes)) {
-            let txn = pb::TxnRequest {
-                success: numbers.iter().map(put).map(etcd::operation).collect(),
-                ..Default::default()
-            };
+            let txn = etcd::txn(numbers.iter().map(put));
             let written: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a write");
             revision = written.header.expect("a header").revision;
         }
@@ -233,7 +225,7 @@ fn watchers_that_read_nothing_for_longer_than_the_stall_timeout_get_every_event(
 }
 
 fn unread_bytes(server: &Server) -> usize {
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     let is_wanted = |line: &&str| line.starts_with("ringd_memory_used_bytes{") && line.contains("answers");
     let value = metrics.lines().find(is_wanted).and_then(|line| line.rsplit(' ').next());
     value.expect("the series").parse::<f64>().expect("a number") as usize
@@ -274,7 +266,7 @@ fn stalled_watchers_hold_bounded_memory_and_block_neither_readers_nor_compaction
     for mut stream in cheap {
         let mut number = 0;
         let last = loop {
-            let response = clients.block_on(next(&mut stream));
+            let response = clients.block_on(stream.watch_response());
             if response.canceled {
                 break response;
             }

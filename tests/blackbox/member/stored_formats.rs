@@ -138,8 +138,7 @@ async fn write(channel: &Channel, round: usize) -> i64 {
             let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         }
     }
-    let put = etcd::put("encrypted", incompressible(round, 2000));
-    let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+    channel.put("encrypted", incompressible(round, 2000)).await;
     let several = |numbers: std::ops::Range<usize>| {
         let put = |key| Request::RequestPut(etcd::put(format!("together/{key}"), value(key + 1, round)));
         numbers.map(|key| etcd::operation(put(key))).collect()
@@ -157,15 +156,9 @@ async fn write(channel: &Channel, round: usize) -> i64 {
     deleted.header.expect("a header").revision
 }
 
-async fn compact(channel: &Channel, revision: i64) {
-    let physical = true;
-    let compaction = pb::CompactionRequest { revision, physical };
-    let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
-}
-
 /// Writes a partly compacted history to the page file, and more that is only in the WAL.
 async fn fill(server: &mut Server) -> Channel {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     for id in LEASES {
         let grant = pb::LeaseGrantRequest { ttl: TTL_S, id };
         let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
@@ -173,12 +166,12 @@ async fn fill(server: &mut Server) -> Channel {
     let first = write(&channel, 0).await;
     write(&channel, 1).await;
     make_users(&channel).await;
-    compact(&channel, first).await;
+    channel.compact(first, true).await;
     assert!(server.stop().success());
     server.restart();
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let third = write(&channel, 2).await;
-    compact(&channel, third - 50).await;
+    channel.compact(third - 50, true).await;
     write(&channel, 3).await;
     let raise = pb::AlarmRequest {
         action: AlarmAction::Activate as i32,
@@ -234,7 +227,7 @@ fn wait_until_ready(server: &Server) {
 fn assert_recorded_responses(server: &Server, fixture: &Path) {
     let stored = server.data_directory().join(RESPONSES);
     let responses = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         responses(&channel, stored.join(USERS).exists()).await
     });
     assert_eq!(
@@ -272,7 +265,7 @@ fn check_fixture(fixture: &Path) -> u32 {
     );
     // The member accepts new writes, and restarts with them.
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let disarm = pb::AlarmRequest {
             action: AlarmAction::Deactivate as i32,
             member_id: 0,
@@ -284,7 +277,7 @@ fn check_fixture(fixture: &Path) -> u32 {
     assert!(server.stop().success());
     server.restart();
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let listed: pb::RangeResponse = (channel.call(etcd::RANGE, &etcd::get_prefix("key/")).await).expect("a list");
         assert_eq!(listed.count as usize, KEYS - 15);
     });

@@ -52,8 +52,7 @@ fn expected(numbers: std::ops::Range<usize>) -> Vec<(Bytes, Bytes)> {
 
 async fn fill(channel: &Channel) {
     for number in 0..KEYS {
-        let put = etcd::put(key(number), value(number));
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        channel.put(key(number), value(number)).await;
     }
 }
 
@@ -102,7 +101,7 @@ async fn read(channel: &Channel, reader: usize) {
 #[test]
 fn concurrent_reads_from_the_page_file_return_every_value() {
     let mut server = Server::subject_of_fixed_size(BUDGET, &["--warning-apply-duration=1ns"]);
-    block_on(async { fill(&Channel::connect(&server.address()).await.expect("a connection")).await });
+    block_on(async { fill(&server.channel().await).await });
     assert!(server.stop().success());
     server.restart();
     block_on(async {

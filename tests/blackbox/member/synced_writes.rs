@@ -1,6 +1,5 @@
 //! Acknowledged writes are synced, even on a file system that ignores RWF_DSYNC.
 
-use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
@@ -14,10 +13,9 @@ fn acknowledged_writes_are_synced(writer: &str) {
     };
     let mut server = Server::start_in(files.path(), Program::Ringd, &[&format!("--wal-writer={writer}")]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for key in 0..PUTS {
-            let put = etcd::put(format!("key/{key}"), b"value");
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(format!("key/{key}"), b"value").await;
             let unsynced = files.unsynced();
             assert!(
                 !unsynced.iter().any(|name| name.ends_with(".wal")),
@@ -34,7 +32,7 @@ fn acknowledged_writes_are_synced(writer: &str) {
     );
     server.restart();
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let all: pb::RangeResponse = channel
             .call(etcd::RANGE, &etcd::get_prefix("key/"))
             .await

@@ -1,7 +1,6 @@
 //! At a thread limit the kernel cannot create io_uring workers, and cancels operations that need one. Writes are still
 //! synced before they are acknowledged, and the member keeps running.
 
-use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible, skipped, users, wait};
@@ -101,9 +100,8 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
     let value = incompressible(0, 500_000);
     let mut server = Server::start_in(parent, Program::Ringd, &flags);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let put = etcd::put("stored", &value);
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        let channel = server.channel().await;
+        channel.put("stored", &value).await;
     });
     assert!(server.stop().success());
     let log = server.data_directory().with_file_name("limited.log");
@@ -111,10 +109,9 @@ fn puts_succeed(parent: &Path, after_each: impl Fn()) {
         return;
     };
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for key in 0..PUTS {
-            let put = etcd::put(format!("key/{key}"), b"value");
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(format!("key/{key}"), b"value").await;
             after_each();
         }
         // The value is too large to stay in memory, and reading it from disk may need an io_uring worker too.

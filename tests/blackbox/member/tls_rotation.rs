@@ -20,7 +20,7 @@ use crate::support::{
     block_on,
     certificates::{CertificateAndKey, CertificateAuthority},
     etcd::{PUT, RANGE, WATCH, create_watch, get, put},
-    grpc::{Channel, Status, Stream},
+    grpc::{Channel, Status},
     http::status_with_tls,
     number_from_environment,
     server::{Program, Server, ports::ReservedPort},
@@ -183,22 +183,18 @@ async fn use_one_connection(address: String, client: Arc<ClientConfig>, is_over:
         ..Default::default()
     };
     watch.send(&create_watch(request)).expect("a watch");
-    next(&mut watch).await;
+    watch.watch_response().await;
     let mut number = 0;
     while !is_over.get() {
         number += 1;
         write(&channel, "persistent", number).await.expect("a write");
-        let seen = next(&mut watch).await;
+        let seen = watch.watch_response().await;
         assert_eq!(seen.events.len(), 1, "{seen:?}");
         let found: pb::RangeResponse = channel.call(RANGE, &get("persistent")).await.expect("a read");
         assert_eq!(found.kvs[0].version, number as i64);
         sleep(Duration::from_millis(2)).await;
     }
     number
-}
-
-async fn next(watch: &mut Stream) -> pb::WatchResponse {
-    watch.next().await.expect("an open watch").expect("a response")
 }
 
 /// Connects, writes and disconnects in a loop. Most of these sessions are resumed.

@@ -27,7 +27,7 @@ async fn start() -> Server {
         Program::Ringd,
         &["--memory-budget=64MiB", "--cores=3", "--unsafe-no-fsync"],
     );
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     for round in 0..40 {
         let put = |key| etcd::put(format!("{round:0400}/{key}"), incompressible((round, key), 500));
         let txn = pb::TxnRequest {
@@ -38,8 +38,9 @@ async fn start() -> Server {
         };
         let _: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("a transaction");
         if round % 8 == 0 {
-            let put = etcd::put(format!("large/{round}"), incompressible(round, 1_200_000));
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel
+                .put(format!("large/{round}"), incompressible(round, 1_200_000))
+                .await;
         }
     }
     server
@@ -123,9 +124,8 @@ fn paused_backup_gives_way_and_resumes_where_it_stopped() {
                 bytes.extend_from_slice(&part.expect("a message").blob);
             }
             // Later writes and checkpoints must not show in the paused backup.
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
-            let put = etcd::put("later", "value");
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            let channel = server.channel().await;
+            channel.put("later", "value").await;
             assert!(backup(&server).await != expected);
         }
         assert!(read_rest(&mut paused, bytes).await == expected);
@@ -140,7 +140,7 @@ fn concurrent_hashes_and_usage_reports_stay_within_the_budget() {
         let before = server.usage().resident_bytes;
         let methods = [etcd::HASH, etcd::HASH_KV, "/ringdpb.Diagnostics/Usage"];
         let calls = methods.iter().cycle().take(CALLS).map(async |method| {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             assert_eq!(channel.unary(method, Bytes::new(), &[]).await.status, Status::ok());
         });
         timeout(TIMEOUT, join_all(calls)).await.expect("a call is starved");

@@ -23,7 +23,7 @@ const UNKNOWN: &str = "etcdserver: user name is empty";
 /// Starts a member with `root`, and with `ann`, who may read `a` and write `a` to `c`.
 async fn start_with_auth(flags: &[&str]) -> (Server, Channel, AuthTokenClient, AuthTokenClient) {
     let server = Server::start(Program::Ringd, &[&["--bcrypt-cost=4"], flags].concat());
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let root = users::enable(&channel).await;
     let role = pb::AuthRoleAddRequest { name: "role".into() };
     let made = async {
@@ -245,7 +245,7 @@ fn users_survive_a_kill() {
                 .expect("a put");
             server.kill();
             server.restart();
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let read: Result<pb::RangeResponse, Status> = ann.call(&channel, etcd::RANGE, &etcd::get("a")).await;
             match read {
                 Ok(read) => assert_eq!(read.kvs.len(), 1),

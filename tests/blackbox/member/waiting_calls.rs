@@ -1,6 +1,6 @@
 //! Locks, campaigns and observers that are waiting when their lease ends or their member stops.
 
-use crate::support::grpc::{Channel, Status, Stream};
+use crate::support::grpc::{Channel, Status};
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, http, wait};
 use ringd::proto::etcdserverpb as pb;
@@ -22,13 +22,6 @@ fn request(lease: i64) -> LockRequest {
     LockRequest { name, lease }
 }
 
-async fn begin(channel: &Channel, method: &str, request: &impl prost::Message) -> Stream {
-    let mut call = channel.stream(method, &[]).await.expect("a call");
-    call.send(request).expect("a request");
-    call.finish_sending().expect("the request's end");
-    call
-}
-
 async fn await_queue(channel: &Channel, length: i64) {
     wait::until_async(&format!("{length} keys in the queue"), async || {
         let keys: pb::RangeResponse = (channel.call(etcd::RANGE, &etcd::get_prefix("job/")).await).expect("keys");
@@ -39,14 +32,14 @@ async fn await_queue(channel: &Channel, length: i64) {
 
 async fn await_watches(server: &Server, count: usize) {
     let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-    let are_waiting = async || server.http_body("/metrics").expect("metrics").contains(&line);
+    let are_waiting = async || server.metrics().contains(&line);
     wait::until_async("the calls are waiting", are_waiting).await;
 }
 
 /// Starts a server on which lease 1 leads.
 async fn start() -> (Server, Channel, ResignRequest) {
     let server = Server::start(Program::Ringd, &[]);
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     grant(&channel, 1, 600).await;
     let first: CampaignResponse = channel.call(etcd::CAMPAIGN, &request(1)).await.expect("a leader");
     (server, channel, ResignRequest { leader: first.leader })
@@ -66,7 +59,7 @@ fn waiter_whose_lease_has_expired_gets_an_error() {
         let mut calls = Vec::new();
         for (lease, method) in [(2, etcd::CAMPAIGN), (3, etcd::LOCK)] {
             grant(&channel, lease, 4).await;
-            calls.push(begin(&channel, method, &request(lease)).await);
+            calls.push(channel.begin(method, &request(lease)).await);
             await_watches(&server, calls.len()).await;
         }
         await_queue(&channel, 1).await;
@@ -85,14 +78,14 @@ fn waiter_whose_key_was_created_again_gets_an_error() {
             let (server, channel, resign) = start().await;
             grant(&channel, 2, 600).await;
             grant(&channel, 3, 600).await;
-            let mut overtaken = begin(&channel, method, &request(2)).await;
+            let mut overtaken = channel.begin(method, &request(2)).await;
             await_watches(&server, 1).await;
             let revoke = pb::LeaseRevokeRequest { id: 2 };
             (channel.call::<()>(etcd::LEASE_REVOKE, &revoke).await).expect("a revocation");
-            let mut next = begin(&channel, method, &request(3)).await;
+            let mut next = channel.begin(method, &request(3)).await;
             await_queue(&channel, 2).await;
             grant(&channel, 2, 600).await;
-            let _last = begin(&channel, method, &request(2)).await;
+            let _last = channel.begin(method, &request(2)).await;
             await_queue(&channel, 3).await;
             channel.call::<()>(etcd::RESIGN, &resign).await.expect("a resignation");
             assert!(next.next_raw().await.expect("its turn").is_some());
@@ -109,9 +102,11 @@ fn calls_that_wait_at_a_stopping_member_are_unavailable_and_leave_no_key() {
             grant(&channel, lease, 600).await;
         }
         let calls = [
-            begin(&channel, etcd::LOCK, &request(2)).await,
-            begin(&channel, etcd::CAMPAIGN, &request(3)).await,
-            begin(&channel, etcd::OBSERVE, &LeaderRequest { name: "none".into() }).await,
+            channel.begin(etcd::LOCK, &request(2)).await,
+            channel.begin(etcd::CAMPAIGN, &request(3)).await,
+            channel
+                .begin(etcd::OBSERVE, &LeaderRequest { name: "none".into() })
+                .await,
         ];
         let posts = [
             ("lock/lock", r#"{"name":"am9i","lease":4}"#),
@@ -142,6 +137,6 @@ fn calls_that_wait_at_a_stopping_member_are_unavailable_and_leave_no_key() {
         drop(channel);
         assert!(server.wait_for_exit().success());
         server.restart();
-        await_queue(&Channel::connect(&server.address()).await.expect("a connection"), 1).await;
+        await_queue(&server.channel().await, 1).await;
     });
 }

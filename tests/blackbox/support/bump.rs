@@ -2,10 +2,7 @@
 
 use super::cli::{CliProgram, ringctl_path};
 use super::exited::ProcessOutput;
-use super::grpc::Channel;
 use super::server::{Program, Server, tool};
-use super::{block_on, etcd};
-use ringd::proto::etcdserverpb as pb;
 use std::path::Path;
 use std::process::Command;
 
@@ -39,34 +36,4 @@ pub fn save(server: &Server, file: &Path) {
     ]);
     command.arg(file);
     ProcessOutput::of(command).expect(0, &[]);
-}
-
-/// Makes a call that must succeed.
-pub fn call<R: prost::Message + Default>(server: &Server, method: &str, request: &impl prost::Message) -> R {
-    block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        channel.call(method, request).await.expect(method)
-    })
-}
-
-/// Puts a key, and returns the revision.
-pub fn put(server: &Server, key: &str, value: impl AsRef<[u8]>) -> i64 {
-    let response: pb::PutResponse = call(server, etcd::PUT, &etcd::put(key, value));
-    response.header.expect("a header").revision
-}
-
-/// Compacts, and waits until the server has removed the records.
-pub fn compact(server: &Server, revision: i64) {
-    let physical = true;
-    call::<()>(server, etcd::COMPACT, &pb::CompactionRequest { revision, physical });
-}
-
-/// The hash at `revision`, the compact revision that is reported with it, and the server's revision.
-pub fn hash(server: &Server, revision: i64) -> (u32, i64, i64) {
-    let hash: pb::HashKvResponse = call(server, etcd::HASH_KV, &pb::HashKvRequest { revision });
-    (
-        hash.hash,
-        hash.compact_revision,
-        hash.header.expect("a header").revision,
-    )
 }

@@ -42,3 +42,13 @@ impl CliProgram {
         }
     }
 }
+
+/// Replaces the run of characters matching `of_kind` after each occurrence of `name` by `0`.
+pub fn mask_after(text: &str, name: &str, of_kind: impl Fn(char) -> bool + Copy) -> String {
+    let mut pieces = text.split(name);
+    let mut masked = pieces.next().unwrap_or_default().to_string();
+    for piece in pieces {
+        masked = masked + name + "0" + piece.trim_start_matches(of_kind);
+    }
+    masked
+}

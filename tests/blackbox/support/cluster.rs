@@ -129,7 +129,7 @@ impl Cluster {
     pub async fn spawn_added(&mut self, new: usize) {
         let url = self.members[new].peer_url();
         for member in self.members.iter().filter(|member| member.is_started()) {
-            let channel = Channel::connect(&member.address()).await.expect("a connection");
+            let channel = member.channel().await;
             wait::until_async("a member knows the new one", async || {
                 let list: pb::MemberListResponse = channel.call(MEMBER_LIST, &()).await.expect("the members");
                 list.members.iter().any(|listed| listed.peer_ur_ls.contains(&url))
@@ -164,7 +164,7 @@ impl Cluster {
 
     /// The sum of a member's series whose names start with `series`.
     pub fn sum_series(&self, member: usize, series: &str) -> u64 {
-        let metrics = self.members[member].http_body("/metrics").expect("metrics");
+        let metrics = self.members[member].metrics();
         let lines = metrics.lines().filter(|line| line.starts_with(series));
         let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
         counts.sum::<f64>() as u64
@@ -268,9 +268,7 @@ impl Cluster {
                 return Ok(());
             }
             let target_id = self.id(member).await;
-            let channel = Channel::connect(&self.members[leader].address())
-                .await
-                .expect("a connection");
+            let channel = self.members[leader].channel().await;
             let moved: Result<pb::MoveLeaderResponse, Status> =
                 channel.call(MOVE_LEADER, &pb::MoveLeaderRequest { target_id }).await;
             // The next attempt checks that a majority has followed.
@@ -310,7 +308,7 @@ impl Cluster {
 }
 
 /// Removes etcdctl's JSON log lines, which contain addresses and times, from its stderr.
-fn without_log(text: &str) -> String {
+pub fn without_log(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.starts_with('{'));
     lines.map(|line| format!("{line}\n")).collect()
 }

@@ -157,7 +157,7 @@ pub fn expect_same(found: &[String], wanted: &[String]) {
 
 /// Enables authentication, and writes a history with a lease, large values, deletions and a compaction.
 pub async fn populate(server: &Server) -> RootUserConnection {
-    users::enable(&Channel::connect(&server.address()).await.expect("a connection")).await;
+    users::enable(&server.channel().await).await;
     let root = RootUserConnection::open(server).await;
     let role = pb::AuthRoleAddRequest { name: "reader".into() };
     root.call::<()>(etcd::ROLE_ADD, &role).await;

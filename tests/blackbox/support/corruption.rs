@@ -20,10 +20,9 @@ const VALUE_BYTES: usize = 100_000;
 
 /// Writes the keys `0`, `1` and so on.
 pub async fn fill(server: &Server) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     for key in 0..KEYS {
-        let put = etcd::put(key.to_string(), incompressible(key, VALUE_BYTES));
-        let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+        channel.put(key.to_string(), incompressible(key, VALUE_BYTES)).await;
     }
 }
 
@@ -45,13 +44,13 @@ pub fn compare_value(key: usize) -> pb::TxnRequest {
 
 /// Flips one bit in the value of `key`, once a checkpoint has written it.
 pub async fn flip_bit(server: &Server, key: usize) {
-    let path = server.data_directory().join("member/snap/db.ringd");
+    let path = server.page_file();
     flip_bit_at(&path, offset_of_value(server, key).await);
 }
 
 /// An offset within the value of `key` in the page file, once a checkpoint has written it.
 pub async fn offset_of_value(server: &Server, key: usize) -> u64 {
-    let path = server.data_directory().join("member/snap/db.ringd");
+    let path = server.page_file();
     let value = incompressible(key, VALUE_BYTES);
     let mut offset = None;
     wait::until_async("the value is in the page file", async || {

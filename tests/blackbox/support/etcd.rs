@@ -101,6 +101,22 @@ pub fn delete(key: impl AsRef<[u8]>) -> pb::DeleteRangeRequest {
     }
 }
 
+/// A delete of all keys that begin with `prefix`.
+pub fn delete_prefix(prefix: &str) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest {
+        range_end: prefix_end(prefix.as_bytes()).into(),
+        ..delete(prefix)
+    }
+}
+
+/// A txn without compares.
+pub fn txn(success: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
+    pb::TxnRequest {
+        success: success.into_iter().map(operation).collect(),
+        ..Default::default()
+    }
+}
+
 /// An operation of a txn.
 pub fn operation(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
@@ -147,7 +163,7 @@ pub async fn hash_at(channel: &Channel, revision: i64) -> Result<pb::HashKvRespo
 
 /// The hash and all keys at each of these revisions, and all leases, formatted for comparison and without headers.
 pub async fn all_at(server: &Server, revisions: &[i64]) -> Vec<String> {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let mut responses = Vec::new();
     for &revision in revisions {
         let hash = hash_at(&channel, revision)

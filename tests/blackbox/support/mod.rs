@@ -6,6 +6,7 @@
 #![allow(dead_code)]
 
 pub mod bump;
+mod calls;
 pub mod certificates;
 pub mod cli;
 pub mod cluster;

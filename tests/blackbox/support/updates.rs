@@ -1,6 +1,5 @@
 //! Updates of objects as the API server makes them: guarded by the mod revision, and changing a few bytes.
 
-use super::grpc::Channel;
 use super::server::Server;
 use super::{block_on, etcd};
 use rand::{RngCore, SeedableRng};
@@ -38,7 +37,7 @@ impl UpdatedObjects {
     /// Writes `rounds` versions of every object, each also with an outdated revision. Returns the store's revision.
     pub fn update(&mut self, server: &Server, rounds: usize) -> i64 {
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             for _ in 0..rounds {
                 self.version += 1;
                 for (number, revision) in self.revisions.iter_mut().enumerate() {
@@ -57,7 +56,7 @@ impl UpdatedObjects {
 
     /// Asserts that the server has the last version of every object.
     pub fn assert_stored(&self, server: &Server) {
-        let listed: pb::RangeResponse = super::bump::call(server, etcd::RANGE, &etcd::get_prefix("/pods/"));
+        let listed: pb::RangeResponse = server.call(etcd::RANGE, &etcd::get_prefix("/pods/"));
         let revisions: Vec<i64> = listed.kvs.iter().map(|pair| pair.mod_revision).collect();
         assert_eq!(revisions, self.revisions);
         for (number, pair) in listed.kvs.iter().enumerate() {
@@ -68,7 +67,7 @@ impl UpdatedObjects {
 
 /// The number of delta entries that a ringd has applied since its start.
 pub fn delta_entries(server: &Server) -> u64 {
-    let metrics = server.http_body("/metrics").expect("metrics");
+    let metrics = server.metrics();
     let count = (metrics.lines()).find_map(|line| line.strip_prefix("ringd_delta_entries_total "));
     count.and_then(|count| count.parse().ok()).expect("the counter")
 }

@@ -4,15 +4,10 @@ use super::harness::*;
 use crate::support::incompressible;
 use crate::support::server::{Program, Server};
 use ringd_client::proto::{
-    CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, PutRequest, TxnRequest,
+    DeleteRangeRequest, HashKvRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
+    TxnRequest,
 };
 use std::time::Duration;
-
-fn compact(server: &Server, revision: i64) {
-    let physical = true;
-    call(server, CompactionRequest { revision, physical });
-}
 
 #[test]
 fn backups_of_ringd_and_each_etcd_restore_compactions_and_hashes() {
@@ -21,14 +16,14 @@ fn backups_of_ringd_and_each_etcd_restore_compactions_and_hashes() {
         for key in ["a", "a", "b", "gone/1", "gone/2"] {
             put(&server, key, "before the full backup");
         }
-        compact(&server, 3);
+        server.compact(3);
         let backup = BackupFixture::of(&server, &[]);
         put(&server, "a", "");
         call(&server, DeleteRangeRequest::key("b"));
         let tombstones = call(&server, DeleteRangeRequest::prefix("gone/")).revision();
         backup.wait_for_revision(tombstones);
         // Compact at a revision that has only tombstones, which HashKV treats specially.
-        compact(&server, tombstones);
+        server.compact(tombstones);
         let hash_at_compaction = call(&server, HashKvRequest { revision: 0 }).hash;
         let request = TxnRequest::new()
             .then(PutRequest::new("z", "1"))

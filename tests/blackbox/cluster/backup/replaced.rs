@@ -1,7 +1,7 @@
 //! The cluster is replaced by a copy that resembles it, or by an empty one.
 
 use super::harness::*;
-use crate::support::bump::{compact, save};
+use crate::support::bump::save;
 use crate::support::server::{Program, Server};
 use crate::support::wait;
 use std::fs;
@@ -33,7 +33,7 @@ fn copy_with_the_same_last_write_is_not_spliced_onto_the_timeline() {
             put(server, "differs", value);
             let last = put(server, "last", "same");
             if is_compacted {
-                compact(server, last);
+                server.compact(last);
             }
             last
         };
@@ -62,7 +62,7 @@ fn timeline_continues_on_a_cluster_that_is_compacted_at_its_last_revision() {
         let revision = (0..70).map(|key| put(&server, &key.to_string(), "")).max().unwrap();
         backup.wait_for_revision(revision);
         backup.stop();
-        compact(&server, revision);
+        server.compact(revision);
         let last = put(&server, "later", "");
         backup.start(&server.address(), &[]);
         backup.wait_for_revision(last);

@@ -43,11 +43,6 @@ fn delete(server: &Server, prefix: &str) -> i64 {
     call(server, DeleteRangeRequest::prefix(prefix)).revision()
 }
 
-fn compact(server: &Server, revision: i64) {
-    let physical = true;
-    call(server, CompactionRequest { revision, physical });
-}
-
 fn revert(server: &Server, flags: &[&str]) -> CommandOutput {
     output(&mut command(server, flags))
 }

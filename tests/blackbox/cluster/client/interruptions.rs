@@ -1,7 +1,7 @@
 //! Connections and streams that break at a chosen point.
 
 use super::{keys::fill, relay::TruncatingProxy, *};
-use crate::support::{incompressible, wait};
+use crate::support::{frames::frame, incompressible, wait};
 use futures::TryStreamExt;
 use ringd_client::Error;
 use ringd_client::proto::*;
@@ -72,16 +72,6 @@ enum ScriptedServerReaction {
     /// A graceful GOAWAY that includes the request's stream, and then no response.
     GoAwayAfter,
     Close,
-}
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    [
-        &(payload.len() as u32).to_be_bytes()[1..],
-        &[kind, flags],
-        &stream.to_be_bytes(),
-        payload,
-    ]
-    .concat()
 }
 
 /// Serves one HTTP/2 connection. Empty requests are health probes; every other request is handled by the next reaction

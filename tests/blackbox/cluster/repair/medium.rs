@@ -1,6 +1,6 @@
 //! Damage that is not a wrong checksum found by a client's read: errors of the medium, and kubeadm's initial check.
 
-use super::{RINGD, connect, expect_repaired, page_file, start, wal_files};
+use super::{RINGD, expect_repaired, start, wal_files};
 use crate::support::cluster::Cluster;
 use crate::support::corruption::{KEY_ON_DISK, SMALL_BUDGET, compare_value, fill, flip_bit, offset_of_value};
 use crate::support::pass_through::PassThroughFuseMount;
@@ -34,14 +34,14 @@ fn every_error_of_the_medium_begins_a_repair() {
     block_on(async {
         cluster.transfer_leadership(0).await;
         fill(&cluster.members[0]).await;
-        let file = page_file(&cluster.members[1]);
+        let file = cluster.members[1].page_file();
 
         mount.fail_reads(
             &file,
             offset_of_value(&cluster.members[1], KEY_ON_DISK).await,
             libc::ENODATA,
         );
-        let hash = etcd::hash_at(&connect(&cluster.members[1]).await, 0).await;
+        let hash = etcd::hash_at(&cluster.members[1].channel().await, 0).await;
         hash.expect_err("the value is unreadable");
         expect_repaired(&mut cluster, 1, 1).await;
 
@@ -52,7 +52,7 @@ fn every_error_of_the_medium_begins_a_repair() {
             libc::EBADMSG,
         );
         let compare = compare_value(KEY_ON_DISK);
-        (connect(&cluster.members[0]).await.call::<()>(etcd::TXN, &compare).await).expect("a txn");
+        (cluster.members[0].channel().await.call::<()>(etcd::TXN, &compare).await).expect("a txn");
         cluster.members[1].restart();
         expect_repaired(&mut cluster, 1, 2).await;
 

@@ -1,7 +1,7 @@
 //! Random corruptions of one member at a time, under updates of 10 KB. `RINGD_CORRUPTIONS` sets their number, and
 //! `RINGD_CORRUPTION_SEED` repeats a run.
 
-use super::{RINGD, connect, is_ready, overwrite, page_file, wal_files};
+use super::{RINGD, is_ready, overwrite, wal_files};
 use crate::support::cluster::Cluster;
 use crate::support::corruption::alarmed;
 use crate::support::grpc::Channel;
@@ -70,7 +70,7 @@ async fn write(addresses: Vec<String>, writer: usize, targets: &Targets, slowest
 pub fn corrupt(server: &Server, random: &mut SeededRng) -> Option<String> {
     let segments = wal_files(server, ".wal");
     let path = match random.below(4) {
-        0 | 1 => page_file(server),
+        0 | 1 => server.page_file(),
         2 => segments.last()?.clone(),
         _ => segments[random.below(segments.len() as u64) as usize].clone(),
     };
@@ -126,7 +126,7 @@ async fn corrupt_in_turn(cluster: &mut Cluster, targets: &Targets) {
         let (member, restarts) = (random.below(3) as usize, random.coin());
         targets.victim.set(Some(member));
         let put = etcd::put("round", done.to_string());
-        let channel = connect(&cluster.members[(member + 1) % 3]).await;
+        let channel = cluster.members[(member + 1) % 3].channel().await;
         let written: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
         let compaction = pb::CompactionRequest {
             revision: written.header.expect("a header").revision,

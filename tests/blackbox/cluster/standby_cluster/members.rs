@@ -42,7 +42,7 @@ fn rule_36_etcd_is_kept_out_of_a_fenced_cluster_and_never_replays_a_refused_writ
         peer_ur_ls: vec![cluster.members[etcd].peer_url()],
         is_learner: true,
     };
-    bump::call::<()>(&cluster.members[0], crate::support::etcd::MEMBER_ADD, &add);
+    cluster.members[0].call::<()>(crate::support::etcd::MEMBER_ADD, &add);
     assert_eq!(refusal(&cluster.members[1], "key"), Some(Reason::Fenced));
     block_on(cluster.spawn_added(etcd));
     let is_reported = || cluster.members[0].log().contains("or open the cluster");
@@ -60,7 +60,7 @@ fn rule_36_etcd_is_kept_out_of_a_fenced_cluster_and_never_replays_a_refused_writ
 }
 
 fn page_format(server: &Server) -> Option<u8> {
-    let file = std::fs::read(server.data_directory().join("member/snap/db.ringd")).unwrap();
+    let file = std::fs::read(server.page_file()).unwrap();
     let metas = file.windows(9).filter(|bytes| bytes.starts_with(b"ringdpgs"));
     metas.map(|bytes| bytes[8]).min()
 }
@@ -77,7 +77,7 @@ fn backup_of_a_standby_restores_as_an_open_cluster_and_export_needs_one() {
         let mut restored = prepare(program, "restored", &[]);
         bump::restore(&restored, &file, None, &[]);
         restored.restart();
-        assert_eq!(bump::hash(&restored, 0).0, bump::hash(&source, 0).0);
+        assert_eq!(restored.hash(0).0, source.hash(0).0);
         assert_eq!(refusal(&restored, "key"), None);
     }
     assert!(destination.stop().success());

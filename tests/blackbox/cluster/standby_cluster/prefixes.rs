@@ -14,7 +14,7 @@ fn prefixes_move_while_the_source_serves_the_rest_and_no_revision_falls() {
         let puts = ["a", "events/1", "m", "pods/1", "z"].map(|key| PutRequest::new(key, value));
         call(&source, puts.into_iter().fold(TxnRequest::new(), TxnRequest::then)).revision()
     };
-    bump::compact(&source, write("0").max(write("1")));
+    source.compact(write("0").max(write("1")));
     grant(&source, 1, 1000);
     grant(&source, 2, 2000);
     put_leased(&source, "other", "", 1);
@@ -50,7 +50,7 @@ fn prefixes_move_while_the_source_serves_the_rest_and_no_revision_falls() {
     let mut etcd = prepare(Program::Reference, "etcd", &[]);
     bump::restore(&etcd, &directory.path().join("db"), None, &[]);
     etcd.restart();
-    assert_eq!(bump::hash(&etcd, 0), bump::hash(&destination, 0));
+    assert_eq!(etcd.hash(0), destination.hash(0));
     assert!(destination.stop().success());
     destination.restart();
     let later = put(&destination, "pods/1", "4");

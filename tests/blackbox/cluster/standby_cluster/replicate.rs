@@ -1,7 +1,7 @@
 //! `ringctl replicate` and `promote`.
 
 use super::harness::*;
-use crate::support::bump::{self, compact};
+use crate::support::bump;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, incompressible, wait};
 use prost::Message;
@@ -24,7 +24,7 @@ fn write_history(server: &Server, lease: i64) {
     put_leased(server, "leased", "", lease);
     let deletion = call(server, DeleteRangeRequest::range("key/1", "key/3")).revision();
     put(server, "key/1", "again");
-    compact(server, deletion);
+    server.compact(deletion);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn restored_replaced_or_compacted_source_is_never_spliced() {
         &["revision 4 differs", "has not fenced the source"],
     );
     Replicator::start(&original, &destination, "").assert_exits(1, "the source's cluster ID is");
-    compact(&source, write(&source, "missed")[1]);
+    source.compact(write(&source, "missed")[1]);
     Replicator::start(&source, &destination, "").assert_exits(1, "compacted at revision 6, after 4");
     assert_eq!(contents(&destination), ["common=", "differs=original", "last=same"]);
 }
@@ -293,6 +293,6 @@ fn standby_expires_and_compacts_nothing_until_promote_which_bumps_and_compacts()
     let old = RangeRequest::key("key").with_revision(last + 1);
     assert_eq!(try_call(&destination, old).err(), Some(Some(Reason::Compacted)));
     wait::until("the expiry", || contents(&destination).is_empty());
-    compact(&destination, put(&destination, "key", ""));
+    destination.compact(put(&destination, "key", ""));
     assert_eq!(revision(&destination), 1_000_000_000_005);
 }

@@ -6,7 +6,6 @@ use ringd::proto::etcdserverpb::{self as pb, alarm_request::AlarmAction, request
 use super::{expect_same, pair::ComparedServers};
 use crate::support::{
     block_on, etcd,
-    grpc::Channel,
     server::{Program, Server},
 };
 
@@ -23,13 +22,6 @@ async fn alarm(pair: &mut ComparedServers, action: AlarmAction, member_id: u64, 
     expect_same(pair.check(etcd::ALARM, &request).await);
 }
 
-fn txn(success: Vec<Request>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: success.into_iter().map(etcd::operation).collect(),
-        ..Default::default()
-    }
-}
-
 async fn send_each_request_kind(pair: &mut ComparedServers) {
     expect_same(pair.check(etcd::PUT, &etcd::put("k", "v")).await);
     expect_same(pair.check(etcd::PUT, &etcd::put("", "v")).await);
@@ -41,7 +33,7 @@ async fn send_each_request_kind(pair: &mut ComparedServers) {
     expect_same(pair.check(etcd::RANGE, &serializable).await);
     expect_same(pair.check(etcd::RANGE_STREAM, &etcd::get("k")).await);
     let put = || Request::RequestPut(etcd::put("t", "v"));
-    let nested = Request::RequestTxn(txn(vec![put()]));
+    let nested = Request::RequestTxn(etcd::txn(vec![put()]));
     for operations in [
         vec![],
         vec![Request::RequestRange(etcd::get("k"))],
@@ -49,10 +41,10 @@ async fn send_each_request_kind(pair: &mut ComparedServers) {
         vec![put()],
         vec![nested],
     ] {
-        expect_same(pair.check(etcd::TXN, &txn(operations)).await);
+        expect_same(pair.check(etcd::TXN, &etcd::txn(operations)).await);
     }
-    let mut untaken = txn(vec![]);
-    untaken.failure = txn(vec![put()]).success;
+    let mut untaken = etcd::txn(vec![]);
+    untaken.failure = etcd::txn(vec![put()]).success;
     expect_same(pair.check(etcd::TXN, &untaken).await);
     expect_same(pair.check(etcd::DELETE_RANGE, &etcd::delete("k")).await);
     expect_same(
@@ -130,7 +122,7 @@ fn unknown_alarm_action_does_not_crash() {
     let mut server = Server::subject(&[]);
     for _ in 0..2 {
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             for action in [3, -1, i32::MAX] {
                 let request = pb::AlarmRequest {
                     action,
@@ -139,7 +131,7 @@ fn unknown_alarm_action_does_not_crash() {
                 };
                 let response = channel.unary(etcd::ALARM, request.encode_to_vec().into(), &[]).await;
                 println!("{response:?}");
-                let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("k", "v")).await.expect("a put");
+                channel.put("k", "v").await;
             }
         });
         server.kill();
@@ -160,7 +152,7 @@ fn compaction_keeps_a_key_changed_twice_in_its_revision() {
             range_end: "\0".into(),
             ..etcd::delete("a")
         };
-        txn(vec![
+        etcd::txn(vec![
             Request::RequestDeleteRange(delete),
             Request::RequestPut(etcd::put("k", "new")),
         ])
@@ -168,17 +160,13 @@ fn compaction_keeps_a_key_changed_twice_in_its_revision() {
     let mut seen = Vec::new();
     for round in 0..2 {
         block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             if round == 0 {
                 for value in ["old", "older"] {
-                    let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("k", value)).await.expect("a put");
+                    channel.put("k", value).await;
                 }
                 let response: pb::TxnResponse = channel.call(etcd::TXN, &change()).await.expect("the txn");
-                let compaction = pb::CompactionRequest {
-                    revision: response.header.expect("a header").revision,
-                    physical: true,
-                };
-                let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+                channel.compact(response.header.expect("a header").revision, true).await;
             }
             let mut range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("k")).await.expect("a read");
             range.header = None;

@@ -27,7 +27,6 @@ use ringd::{
 use super::{expect_same, pair::ComparedServers};
 use crate::support::{
     block_on, etcd,
-    grpc::Channel,
     server::{Program, Server, tool},
 };
 
@@ -146,10 +145,6 @@ fn database(server: &Server) -> PathBuf {
     server.data_directory().join("member/snap/db")
 }
 
-fn page_file(server: &Server) -> PathBuf {
-    server.data_directory().join("member/snap/db.ringd")
-}
-
 #[test]
 fn exported_and_imported_stores_match_etcd() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -168,7 +163,7 @@ fn exported_and_imported_stores_match_etcd() {
     let [ours, theirs] = pair.stop();
     // This export still contains compacted records that the next checkpoint would delete.
     let exported = at("exported.db");
-    export(&mut disk, &page_file(ours), &exported);
+    export(&mut disk, &ours.page_file(), &exported);
 
     // etcdutl can read the export.
     let status = etcdutl(&["snapshot", "status", "-w", "json", exported.to_str().expect("text")]);
@@ -200,7 +195,7 @@ fn exported_and_imported_stores_match_etcd() {
     // The export equals etcd's own database.
     ours.restart();
     ours.stop();
-    export(&mut disk, &page_file(ours), &at("later.db"));
+    export(&mut disk, &ours.page_file(), &at("later.db"));
     let mut both = [contents(&at("later.db")), contents(&database(theirs))];
     for contents in &mut both {
         // Ignore the consistent index and the term: the extra restart of the server under test raised both.
@@ -218,7 +213,7 @@ fn exported_and_imported_stores_match_etcd() {
 
 async fn expect_revision(pair: &ComparedServers) -> i64 {
     let [subject, _] = pair.servers();
-    let channel = Channel::connect(&subject.address()).await.expect("a connection");
+    let channel = subject.channel().await;
     let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("x")).await.expect("a read");
     range.header.expect("a header").revision
 }
@@ -239,7 +234,7 @@ fn etcdctl(server: &Server, arguments: &[&str]) {
 /// Writes a long history with many keys, deletions, a compaction and a lease. Returns the last revision.
 fn fill(server: &Server) -> i64 {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let grant = pb::LeaseGrantRequest { ttl: 10_000, id: 77 };
         let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
         for number in 0..3_000usize {
@@ -268,7 +263,7 @@ fn fill(server: &Server) -> i64 {
 
 fn raise_alarm(server: &Server) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate as i32,
             alarm: pb::AlarmType::Nospace as i32,

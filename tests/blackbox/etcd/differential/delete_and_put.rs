@@ -26,10 +26,7 @@ fn hashes_match_etcd_when_a_txn_deletes_all_keys_and_recreates_some() {
             };
             let put = put.iter().map(|key| Request::RequestPut(etcd::put(key, "new")));
             let operations = [Request::RequestDeleteRange(delete)].into_iter().chain(put);
-            let txn = pb::TxnRequest {
-                success: operations.map(etcd::operation).collect(),
-                ..Default::default()
-            };
+            let txn = etcd::txn(operations);
             expect_same(pair.check(etcd::TXN, &txn).await);
             expect_same(pair.check(etcd::PUT, &etcd::put("d", "later")).await);
             for revision in [0, compaction.revision + 1, compaction.revision + 2] {

@@ -201,7 +201,7 @@ fn ignore_value_of_a_key_deleted_in_the_same_txn() {
     let mut server = Server::subject(&[]);
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 1000 };
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let _: pb::LeaseGrantResponse = channel.call(etcd::LEASE_GRANT, &grant).await.expect("a lease");
     });
     for flag in ["value", "lease"] {
@@ -220,13 +220,10 @@ fn ignore_value_of_a_key_deleted_in_the_same_txn() {
             ..etcd::delete("a")
         };
         let success = vec![Request::RequestDeleteRange(delete), Request::RequestPut(put)];
-        let txn = pb::TxnRequest {
-            success: success.into_iter().map(etcd::operation).collect(),
-            ..Default::default()
-        };
+        let txn = etcd::txn(success);
         let (value, lease) = if flag == "value" { ("old", 0) } else { ("new", 7) };
         let before = block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             let _: pb::PutResponse = channel.call(etcd::PUT, &old).await.expect("a put");
             let response: pb::TxnResponse = channel.call(etcd::TXN, &txn).await.expect("the txn");
             let seen = read_key_state(&channel).await;
@@ -244,7 +241,7 @@ fn ignore_value_of_a_key_deleted_in_the_same_txn() {
         server.kill();
         server.restart();
         let after = block_on(async {
-            let channel = Channel::connect(&server.address()).await.expect("a connection");
+            let channel = server.channel().await;
             read_key_state(&channel).await
         });
         assert_eq!(before, after, "the state changed across a restart");

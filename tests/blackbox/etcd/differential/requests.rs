@@ -554,9 +554,8 @@ pub fn call(method: &'static str, request: &impl Message) -> GeneratedAction {
 
 /// Nests `innermost` inside `depth - 1` transactions that hold nothing else.
 pub fn nested_txn(depth: usize, innermost: pb::TxnRequest) -> pb::TxnRequest {
-    (1..depth).fold(innermost, |inner, _| pb::TxnRequest {
-        success: vec![etcd::operation(pb::request_op::Request::RequestTxn(inner))],
-        ..Default::default()
+    (1..depth).fold(innermost, |inner, _| {
+        etcd::txn([pb::request_op::Request::RequestTxn(inner)])
     })
 }
 

@@ -4,8 +4,8 @@ use ringd::proto::etcdserverpb as pb;
 
 use super::comparison::{CLIS, CliComparison, prepare, run};
 use super::{CommandOutput, mask_after};
+use crate::support::etcd;
 use crate::support::server::Server;
-use crate::support::{block_on, etcd, grpc::Channel};
 
 /// etcdctl's output format flags. `--hex` affects only the first three formats.
 const FORMATS: [&str; 8] = [
@@ -21,13 +21,6 @@ const FORMATS: [&str; 8] = [
 const LEASE: i64 = 0x77;
 /// The ID of the only member of every test server.
 const MEMBER: &str = "8e9e05c52164694d";
-
-fn call<Response: prost::Message + Default>(server: &Server, method: &str, request: &impl prost::Message) -> Response {
-    block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        channel.call(method, request).await.expect("a response")
-    })
-}
 
 /// Adds a flag before the command, because the arguments after `--` are operands.
 fn compare_in(comparison: &mut CliComparison, format: &str, lines: &[&str]) {
@@ -83,11 +76,8 @@ fn lease_commands_match_in_every_format() {
     for format in FORMATS {
         compare_in(&mut comparison, format, &["lease list"]);
         for server in &comparison.servers {
-            let _: pb::LeaseGrantResponse = call(
-                server,
-                etcd::LEASE_GRANT,
-                &pb::LeaseGrantRequest { ttl: 900, id: LEASE },
-            );
+            let _: pb::LeaseGrantResponse =
+                server.call(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { ttl: 900, id: LEASE });
         }
         let lines = [
             "put k% v --lease 77",
@@ -115,13 +105,13 @@ fn lease_commands_match_in_every_format() {
         compare_in(&mut comparison, format, &lines);
         let mut outputs = comparison.outputs(&format!("{format} lease grant 900"), "");
         for (output, server) in outputs.iter_mut().zip(&comparison.servers) {
-            let list: pb::LeaseLeasesResponse = call(server, etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {});
+            let list: pb::LeaseLeasesResponse = server.call(etcd::LEASE_LEASES, &pb::LeaseLeasesRequest {});
             let id = list.leases[0].id;
             output.out = output
                 .out
                 .replace(&format!("{id:016x}"), "HEX")
                 .replace(&id.to_string(), "DECIMAL");
-            let _: pb::LeaseRevokeResponse = call(server, etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id });
+            let _: pb::LeaseRevokeResponse = server.call(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id });
         }
         comparison.compare("lease grant", outputs);
     }
@@ -156,7 +146,7 @@ fn auth_commands_match_in_every_format() {
 /// The ID of the learner.
 fn learner(server: &Server) -> u64 {
     let request = pb::MemberListRequest { linearizable: true };
-    let list: pb::MemberListResponse = call(server, etcd::MEMBER_LIST, &request);
+    let list: pb::MemberListResponse = server.call(etcd::MEMBER_LIST, &request);
     list.members
         .iter()
         .find(|member| member.is_learner)
@@ -250,7 +240,7 @@ fn maintenance_commands_match_in_every_format() {
         };
         health(&mut comparison);
         for server in &comparison.servers {
-            let _: pb::AlarmResponse = call(server, etcd::ALARM, &alarm);
+            let _: pb::AlarmResponse = server.call(etcd::ALARM, &alarm);
         }
         assert_ne!(health(&mut comparison).code, Some(0));
         compare_on_one_server(&mut comparison, &format!("{format} endpoint status"));

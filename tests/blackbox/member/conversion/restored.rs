@@ -62,7 +62,7 @@ fn restored_by_3_4(absent: &Server) -> Server {
 
 fn members(server: &Server) -> Vec<pb::Member> {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let listed = channel.call(etcd::MEMBER_LIST, &pb::MemberListRequest::default()).await;
         let listed: pb::MemberListResponse = listed.expect("a member list");
         listed.members

@@ -2,7 +2,6 @@
 
 use super::{enable_auth, metric, printed, row, run};
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::users::AuthTokenClient;
 use crate::support::{block_on, etcd, http, wait};
@@ -102,7 +101,7 @@ fn gateway_locks_and_elections_are_recorded() {
     let server = start(&path, &[]);
     enable_auth(&server);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let (name, password) = ("ann".into(), "ann-secret".into());
         let login = channel
             .call(etcd::AUTHENTICATE, &pb::AuthenticateRequest { name, password })
@@ -139,13 +138,6 @@ fn gateway_locks_and_elections_are_recorded() {
     expect_lines(&final_lines(server, &path), expected);
 }
 
-pub(super) fn txn(success: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: success.into_iter().map(etcd::operation).collect(),
-        ..Default::default()
-    }
-}
-
 #[test]
 fn filter_keeps_overlapping_ranges_and_the_executed_operations() {
     let files = tempfile::tempdir().expect("a directory");
@@ -154,14 +146,17 @@ fn filter_keeps_overlapping_ranges_and_the_executed_operations() {
     printed(&server, "put /out/k v");
     printed(&server, "put /in/k v");
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let put = |key: &str| Request::RequestPut(etcd::put(key, "secret"));
         let failing = pb::TxnRequest {
             compare: vec![etcd::mod_revision_is("none", 99)],
-            failure: txn([Request::RequestDeleteRange(etcd::delete("/in/k"))]).success,
-            ..txn([put("/in/not-executed")])
+            failure: etcd::txn([Request::RequestDeleteRange(etcd::delete("/in/k"))]).success,
+            ..etcd::txn([put("/in/not-executed")])
         };
-        for request in [txn([put("/out/a"), Request::RequestTxn(failing)]), txn([put("/out/b")])] {
+        for request in [
+            etcd::txn([put("/out/a"), Request::RequestTxn(failing)]),
+            etcd::txn([put("/out/b")]),
+        ] {
             let _: pb::TxnResponse = channel.call(etcd::TXN, &request).await.expect("a transaction");
         }
     });
@@ -181,7 +176,7 @@ fn write_is_recorded_with_its_revision_although_the_client_hung_up() {
     let path = files.path().join("audit.log");
     let server = start(&path, &[]);
     let stored = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for number in 0..40 {
             let mut call = channel.stream(etcd::PUT, &[]).await.expect("a call");
             call.send(&etcd::put(format!("k/{number}"), "v")).expect("a request");
@@ -196,7 +191,7 @@ fn write_is_recorded_with_its_revision_although_the_client_hung_up() {
             }
             call.cancel();
         }
-        let _: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("last", "v")).await.expect("a put");
+        channel.put("last", "v").await;
         let stored: pb::RangeResponse = channel
             .call(etcd::RANGE, &etcd::get_prefix("k/"))
             .await
@@ -219,8 +214,8 @@ fn write_is_recorded_with_its_revision_although_the_client_hung_up() {
 /// Makes `count` transactions, each with an audit line of about 100 KB.
 fn write_long_lines(server: &Server, count: usize) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        let request = txn((0..100).map(|number| Request::RequestPut(etcd::put(format!("{number:01000}"), ""))));
+        let channel = server.channel().await;
+        let request = etcd::txn((0..100).map(|number| Request::RequestPut(etcd::put(format!("{number:01000}"), ""))));
         for _ in 0..count {
             let _: pb::TxnResponse = channel.call(etcd::TXN, &request).await.expect("a transaction");
         }

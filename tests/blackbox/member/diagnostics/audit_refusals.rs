@@ -1,8 +1,7 @@
 //! Audit lines are bounded, and refused calls cannot push other records out of the audit log.
 
-use super::audit_log::{final_lines, start, txn};
+use super::audit_log::{final_lines, start};
 use super::metric;
-use crate::support::grpc::Channel;
 use crate::support::server::Server;
 use crate::support::users::{self, AuthTokenClient};
 use crate::support::{block_on, etcd, wait};
@@ -17,13 +16,13 @@ fn unprintable_deletes(count: usize) -> pb::TxnRequest {
         range_end: vec![0xff; 1100].into(),
         ..etcd::delete([1; 1100])
     };
-    txn(vec![Request::RequestDeleteRange(delete); count])
+    etcd::txn(vec![Request::RequestDeleteRange(delete); count])
 }
 
 /// Enables authentication, makes `count` transactions that are refused, and then writes a key.
 fn refuse(server: &Server, count: usize) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let root = users::enable(&channel).await;
         let (anonymous, request) = (AuthTokenClient::with("junk"), unprintable_deletes(8));
         for _ in 0..count {
@@ -43,7 +42,7 @@ fn lines_are_bounded_and_count_what_they_omit() {
     let path = files.path().join("audit.log");
     let server = start(&path, &["--max-txn-ops=300"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let request = unprintable_deletes(300);
         channel
             .call::<pb::TxnResponse>(etcd::TXN, &request)

@@ -2,7 +2,6 @@
 
 use super::top::top_during;
 use super::{enable_auth, metric, printed};
-use crate::support::grpc::Channel;
 use crate::support::pass_through::PassThroughFuseMount;
 use crate::support::server::{Program, Server};
 use crate::support::users::AuthTokenClient;
@@ -20,10 +19,12 @@ const LARGE_BYTES: usize = 1 << 20;
 fn rate_limit_refuses_only_its_own_calls_on_every_core() {
     let server = Server::start(Program::Ringd, &["--cores=3", "--flow-rate-limits=/limited/=1KiB"]);
     block_on(async {
-        let connect = async || Channel::connect(&server.address()).await.expect("a connection");
+        let connect = async || server.channel().await;
         let channels = [connect().await, connect().await];
-        let put = etcd::put("/limited/a", vec![0; LARGE_BYTES]);
-        let _: pb::PutResponse = channels[0].call(etcd::PUT, &put).await.expect("the burst");
+        channels[0]
+            .try_put("/limited/a", vec![0; LARGE_BYTES])
+            .await
+            .expect("the burst");
         for channel in &channels {
             let put = channel
                 .call::<pb::PutResponse>(etcd::PUT, &etcd::put("/limited/b", ""))
@@ -69,7 +70,7 @@ fn denied_calls_use_up_no_rate_and_users_have_their_own() {
         "--user root:root role grant-permission apps read /bob/ --prefix",
     );
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let login =
             async |name: &str, password: &str| AuthTokenClient::login(&channel, name, password).await.expect("a login");
         let put = async |user: &AuthTokenClient, key: &str| {
@@ -97,7 +98,7 @@ fn waits_for_the_wal_show_in_metrics_log_and_top() {
     let server = Server::start_in(files.path(), Program::Ringd, &[]);
     files.delay_syncs(Duration::from_millis(120));
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let put = etcd::put("/flood/a/k", vec![0; LARGE_BYTES / 4]);
         let work = async || {
             let results = join_all((0..8).map(|_| channel.call::<pb::PutResponse>(etcd::PUT, &put))).await;

@@ -1,7 +1,6 @@
 //! The log lines that name a call's client: slow requests, and etcd's `request stats`.
 
 use super::{enable_auth, printed, run};
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, wait};
 use ringd::proto::etcdserverpb as pb;
@@ -33,10 +32,9 @@ fn slow_request_names_its_client_and_user() {
 fn request_stats(program: Program) -> Vec<Value> {
     let server = Server::start(program, &["--log-level=debug"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for number in 0..3 {
-            let put = etcd::put(format!("k/{number}"), "secret".repeat(50_000));
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(format!("k/{number}"), "secret".repeat(50_000)).await;
         }
         let get = || etcd::operation(pb::request_op::Request::RequestRange(etcd::get("none")));
         let put = etcd::operation(pb::request_op::Request::RequestPut(etcd::put("t", "secret")));

@@ -47,7 +47,7 @@ fn calls_of_all_cores_are_attributed_to_prefix_method_and_user() {
     let server = Server::start(Program::Ringd, &["--cores=3", "--bcrypt-cost=4"]);
     enable_auth(&server);
     let report = block_on(async {
-        let connect = async || Channel::connect(&server.address()).await.expect("a connection");
+        let connect = async || server.channel().await;
         let (first, second) = (connect().await, connect().await);
         let ann = AuthTokenClient::login(&first, "ann", "ann-secret")
             .await
@@ -97,8 +97,7 @@ fn watch_that_is_not_read_is_listed_as_lagging() {
             streams.push(stream);
         }
         let work = async || {
-            let put = etcd::put("/hot", [b'v'; 30_000]);
-            let _: pb::PutResponse = reading.call(etcd::PUT, &put).await.expect("a put");
+            reading.put("/hot", [b'v'; 30_000]).await;
             let _: Option<pb::WatchResponse> = streams[1].next().await.expect("an event");
         };
         let is_complete = |report: &Value| {
@@ -137,7 +136,7 @@ fn stopped_member_is_listed_as_behind() {
 fn tables_and_labels_stay_bounded_whatever_the_keys() {
     let server = Server::start(Program::Ringd, &["--metrics-prefixes=/fixed/,/*/"]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let measure = async |duration_ms| {
             let request = LoadRequest {
                 duration_ms,
@@ -176,7 +175,7 @@ fn tables_and_labels_stay_bounded_whatever_the_keys() {
         assert!(measure(0).await.is_err_and(|status| status.message.contains("between")));
     });
     printed(&server, "put /fixed/k value");
-    let page = server.http_body("/metrics").expect("the metrics");
+    let page = server.metrics();
     let series = page
         .lines()
         .filter(|line| line.starts_with("ringd_prefix_requests_total{"));
@@ -216,5 +215,5 @@ fn live_view_draws_and_restores_the_terminal_and_metrics_name_no_prefix() {
     }
     assert!(script.wait().expect("an exit").success());
     assert!(shown().contains("\x1b[?1049l"), "the alternate screen was not left");
-    assert!(!server.http_body("/metrics").expect("the metrics").contains("private"));
+    assert!(!server.metrics().contains("private"));
 }

@@ -3,7 +3,6 @@
 use super::{enable_auth, json, printed, row, run};
 use crate::support::cli::ringctl_path;
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible};
 use ringd::proto::etcdserverpb as pb;
@@ -12,7 +11,7 @@ use std::process::Command;
 
 fn put_all(server: &Server, pairs: impl IntoIterator<Item = (String, Vec<u8>)>) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let put = |(key, value)| etcd::operation(pb::request_op::Request::RequestPut(etcd::put(key, value)));
         let operations: Vec<_> = pairs.into_iter().map(put).collect();
         for chunk in operations.chunks(100) {

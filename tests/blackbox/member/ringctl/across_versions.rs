@@ -100,7 +100,7 @@ async fn list(channel: &Channel, revision: i64) -> Vec<String> {
 
 /// Hashes, keys, the lease and alarms, which must be equal on every server that has the data.
 async fn summary(server: &Server, [compacted, newest]: [i64; 2]) -> Vec<String> {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let mut summary = Vec::new();
     for revision in [newest, newest - newest / 50, compacted] {
         // etcd 3.5.1 hashes a compacted history differently.
@@ -133,7 +133,7 @@ async fn wait_until_serving(server: &Server) {
 /// Enables or cancels a downgrade to 3.6, without which etcd 3.6 refuses the data. Retries while the cluster has no
 /// version yet.
 async fn downgrade(server: &Server, is_enabled: bool) {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let action = match is_enabled {
         true => pb::downgrade_request::DowngradeAction::Enable,
         false => pb::downgrade_request::DowngradeAction::Cancel,
@@ -144,10 +144,7 @@ async fn downgrade(server: &Server, is_enabled: bool) {
     };
     wait::until_async("the downgrade changes", async || {
         let response: Result<pb::DowngradeResponse, _> = channel.call(etcd::DOWNGRADE, &request).await;
-        let status: pb::StatusResponse = channel
-            .call(etcd::STATUS, &pb::StatusRequest {})
-            .await
-            .expect("a status");
+        let status = channel.status().await;
         let now = status.downgrade_info.is_some_and(|downgrade| downgrade.enabled);
         let is_done = now == is_enabled && (status.storage_version == "3.6.0" || !is_enabled);
         is_done.then_some(()).ok_or(response)
@@ -156,7 +153,7 @@ async fn downgrade(server: &Server, is_enabled: bool) {
 }
 
 async fn members(server: &Server) -> usize {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let request = pb::MemberListRequest::default();
     let members: pb::MemberListResponse = channel.call(etcd::MEMBER_LIST, &request).await.expect("members");
     members.members.len()
@@ -177,7 +174,7 @@ fn backups_preserve_a_store_across_every_version() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut server = Server::start(Program::Etcd351, &["--unsafe-no-fsync"]);
     let revisions = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         fill(&channel, number_from_environment("RINGD_BACKUP_KEYS", 2_000) as usize).await
     });
     let mut wanted = block_on(summary(&server, revisions));

@@ -1,7 +1,7 @@
 //! `snapshot restore --bump-revision` leaves the same history as etcdutl's, marker included.
 
 use super::{etcdutl, ringctl, text};
-use crate::support::bump::{BUMP, call, compact, hash, put, restore, save};
+use crate::support::bump::{BUMP, restore, save};
 use crate::support::etcd;
 use crate::support::server::{Program, Server};
 use std::fs;
@@ -19,22 +19,22 @@ fn restore_both(files: [&Path; 2], flags: &[&str]) -> [Server; 2] {
 
 #[track_caller]
 fn expect_same_hash([ringd, etcd]: &[Server; 2], revision: i64) {
-    assert_eq!(hash(ringd, revision), hash(etcd, revision), "at revision {revision}");
+    assert_eq!(ringd.hash(revision), etcd.hash(revision), "at revision {revision}");
 }
 
 /// Overwrites, deletes and compacts, until the marker is all that a compaction keeps.
 fn change_and_compare(servers: &[Server; 2]) {
     expect_same_hash(servers, 0);
-    let write = |key| servers.each_ref().map(|server| put(server, key, "value"))[1];
+    let write = |key| servers.each_ref().map(|server| server.put(key, "value"))[1];
     let first = write("b");
     for server in servers {
-        call::<()>(server, etcd::DELETE_RANGE, &etcd::delete("a"));
-        call::<()>(server, etcd::DELETE_RANGE, &etcd::delete("b"));
+        server.call::<()>(etcd::DELETE_RANGE, &etcd::delete("a"));
+        server.call::<()>(etcd::DELETE_RANGE, &etcd::delete("b"));
     }
     let last = write("a");
     (first - 1..=last).for_each(|revision| expect_same_hash(servers, revision));
     for revision in [first, last - 1] {
-        servers.iter().for_each(|server| compact(server, revision));
+        servers.iter().for_each(|server| server.compact(revision));
         (revision..=last).for_each(|revision| expect_same_hash(servers, revision));
     }
 }
@@ -63,14 +63,14 @@ fn hashes_equal_etcds_through_several_bumps_compactions_and_restarts() {
         servers[0].restart();
         expect_same_hash(&servers, 0);
     }
-    assert!(hash(&servers[0], 0).2 > 2_000_000_000);
+    assert!(servers[0].hash(0).2 > 2_000_000_000);
 }
 
 /// Without a start in between, etcd's database has both markers, and ringd's page file has a pending compaction.
 #[test]
 fn directory_that_never_started_can_be_bumped_again() {
     let (file, first) = (tempfile::NamedTempFile::new().expect("a file"), Server::subject(&[]));
-    put(&first, "a", "1");
+    first.put("a", "1");
     save(&first, file.path());
     let databases = |servers: &[Server; 2]| servers.each_ref().map(|it| it.data_directory().join("member/snap/db"));
     let unstarted = || [Program::Ringd, Program::Reference].map(|program| Server::prepare(program, &[]));
@@ -84,7 +84,7 @@ fn directory_that_never_started_can_be_bumped_again() {
     let offline = [&ours, &theirs].map(|database| ringctl(&["hashkv", text(database)]));
     for source in [&ours, &theirs] {
         let servers = restore_both([source, &theirs], &["--skip-hash-check"]);
-        let (hash, compacted, revision) = hash(&servers[1], 0);
+        let (hash, compacted, revision) = servers[1].hash(0);
         assert_eq!(offline, [0; 2].map(|_| format!("{hash}, {revision}, {compacted}\n")));
         assert_eq!(revision, 2_000_000_002);
         change_and_compare(&servers);
@@ -97,15 +97,15 @@ fn bump_raises_the_revision_even_if_the_last_record_is_far_behind() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let old = Server::start(Program::Etcd351, &[]);
     for key in ["a", "b", "b", "b"] {
-        put(&old, key, "1");
+        old.put(key, "1");
     }
-    call::<()>(&old, etcd::DELETE_RANGE, &etcd::delete("b"));
-    compact(&old, 6);
+    old.call::<()>(etcd::DELETE_RANGE, &etcd::delete("b"));
+    old.compact(6);
     save(&old, file.path());
     let servers = restore_both([file.path(); 2], &["--bump-revision=100", "--mark-compacted"]);
     expect_same_hash(&servers, 0);
     let mut small = Server::prepare(Program::Ringd, &[]);
     restore(&small, file.path(), None, &["--bump-revision=2", "--mark-compacted"]);
     small.restart();
-    assert_eq!(hash(&small, 0).2, 8);
+    assert_eq!(small.hash(0).2, 8);
 }

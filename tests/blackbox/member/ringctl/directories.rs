@@ -2,7 +2,6 @@
 
 use super::{expect_same, fill, large_value_offset, refuses, ringctl, text};
 use crate::data_directory::contents;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, incompressible};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -44,7 +43,7 @@ fn inspection_commands_leave_a_directory_unchanged() {
     assert_eq!(contents(&data), before, "something has changed");
     server.restart();
     let hash = block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         etcd::hash_at(&channel, 0).await.expect("a hash")
     });
     assert!(server.stop().success());
@@ -107,27 +106,22 @@ fn defrag_shrinks_the_page_file_and_keeps_its_data() {
     const VALUES: usize = 20;
     let mut server = Server::start(Program::Ringd, &[]);
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         for key in 0..VALUES {
-            let put = etcd::put(format!("large/{key}"), incompressible(key, 1 << 20));
-            let _: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            channel.put(format!("large/{key}"), incompressible(key, 1 << 20)).await;
         }
     });
     assert!(server.stop().success());
     server.restart();
     // Delete too little for the server to shrink the page file by itself.
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let delete = pb::DeleteRangeRequest {
             range_end: "large/12".into(),
             ..etcd::delete("large/10")
         };
         let deleted: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &delete).await.expect("a deletion");
-        let compaction = pb::CompactionRequest {
-            revision: deleted.header.expect("a header").revision,
-            physical: true,
-        };
-        let _: pb::CompactionResponse = channel.call(etcd::COMPACT, &compaction).await.expect("a compaction");
+        channel.compact(deleted.header.expect("a header").revision, true).await;
     });
     let wanted = block_on(etcd::all_at(&server, &[0]));
     assert!(server.stop().success());

@@ -2,7 +2,7 @@
 
 use super::{LEASE, command, etcdutl, expect_same, fill, refuses, ringctl, save, text};
 use crate::data_directory::contents;
-use crate::support::bump::{self, call, compact, hash, put};
+use crate::support::bump;
 use crate::support::exited::ProcessOutput;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::{Program, Server, tool};
@@ -26,7 +26,7 @@ fn status(file: &Path) -> [String; 3] {
 
 /// Asserts that the commands that read a stopped member's `member/snap/db` find what it served before `stop`.
 fn expect_commands_read_all_data(server: &mut Server, stop: fn(&mut Server)) {
-    let ((hash, compacted, revision), wanted) = (hash(server, 0), block_on(etcd::all_at(server, &[0, 250])));
+    let ((hash, compacted, revision), wanted) = (server.hash(0), block_on(etcd::all_at(server, &[0, 250])));
     let (path, data) = (database(server), server.data_directory());
     refuses(
         &["snapshot", "status", text(&path), "--timeout=1ms"],
@@ -89,15 +89,11 @@ fn write_after_the_checkpoint(server: &Server) {
         success: vec![etcd::operation(pb::request_op::Request::RequestPut(keep_value))],
         failure: vec![],
     };
-    assert!(call::<pb::TxnResponse>(server, etcd::TXN, &txn).succeeded);
-    call::<()>(server, etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE });
-    call::<()>(
-        server,
-        etcd::LEASE_GRANT,
-        &pb::LeaseGrantRequest { ttl: 100_000, id: 5 },
-    );
-    compact(server, 240);
-    put(server, "last", "1");
+    assert!(server.call::<pb::TxnResponse>(etcd::TXN, &txn).succeeded);
+    server.call::<()>(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE });
+    server.call::<()>(etcd::LEASE_GRANT, &pb::LeaseGrantRequest { ttl: 100_000, id: 5 });
+    server.compact(240);
+    server.put("last", "1");
 }
 
 #[test]
@@ -121,7 +117,7 @@ fn commands_include_the_wal_of_a_killed_member() {
 #[test]
 fn guard_file_without_its_data_is_explained() {
     let mut server = Server::start(Program::Ringd, &[]);
-    put(&server, "a", "1");
+    server.put("a", "1");
     server.stop();
     let (path, data) = (database(&server), server.data_directory());
     let copy = data.with_file_name("copy.db");
@@ -138,7 +134,7 @@ fn guard_file_without_its_data_is_explained() {
     let mut restored = Server::prepare(Program::Ringd, &[]);
     bump::restore(&restored, &path, None, &["--skip-hash-check"]);
     restored.restart();
-    assert_eq!(put(&restored, "a", "2"), 3);
+    assert_eq!(restored.put("a", "2"), 3);
     // As in an import that was killed after its commit.
     let staging = path.with_file_name("converting");
     fs::create_dir(&staging).expect("a directory");
@@ -151,7 +147,7 @@ fn defrag_works_on_the_directory_of_either_server() {
     for program in [Program::Ringd, Program::Reference, Program::Etcd351] {
         let mut server = Server::start(program, &["--unsafe-no-fsync"]);
         fill(&server);
-        compact(&server, put(&server, "large", "small now"));
+        server.compact(server.put("large", "small now"));
         let wanted = block_on(etcd::all_at(&server, &[0]));
         let (path, data) = (database(&server), server.data_directory());
         let defrag = ["defrag", "--data-dir", text(&data), "--timeout=1ms"];
@@ -183,7 +179,7 @@ fn defrag_works_on_the_directory_of_either_server() {
 fn restore_accepts_volumes_that_hold_only_lost_and_found() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let source = Server::start(Program::Ringd, &[]);
-    put(&source, "a", "1");
+    source.put("a", "1");
     let backup = save(&source, directory.path());
     let volume = MountedFileSystem::tmpfs(256 << 20);
     let mounted = volume.as_ref().map(MountedFileSystem::path);
@@ -209,7 +205,7 @@ fn restore_accepts_volumes_that_hold_only_lost_and_found() {
         refuses(&[&again, &flags[..]].concat(), 1, &["not empty"]);
         server.set_arguments(&flags);
         server.restart();
-        assert_eq!(put(&server, "a", "2"), 3);
+        assert_eq!(server.put("a", "2"), 3);
     }
 }
 

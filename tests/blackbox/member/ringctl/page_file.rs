@@ -3,21 +3,15 @@
 use super::{command, expect_same, fill, large_value_offset, refuses, ringctl, text};
 use crate::data_directory::contents;
 use crate::support::exited::ProcessOutput;
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd, users};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
-use std::path::PathBuf;
-
-fn page_file(server: &Server) -> PathBuf {
-    server.data_directory().join("member/snap/db.ringd")
-}
 
 /// Restores the page file of `lost`, expects `revision` to be reported, and starts the result.
 fn restore(lost: &Server, revision: i64, flags: &[&str]) -> Server {
     let mut restored = Server::prepare(Program::Ringd, &[]);
-    let (pages, data) = (page_file(lost), restored.data_directory());
+    let (pages, data) = (lost.page_file(), restored.data_directory());
     let before = contents(&lost.data_directory());
     let arguments = ["snapshot", "restore", text(&pages), "--data-dir", text(&data)];
     let exited = ProcessOutput::of(command(&[&arguments, flags].concat()));
@@ -25,18 +19,6 @@ fn restore(lost: &Server, revision: i64, flags: &[&str]) -> Server {
     assert_eq!(contents(&lost.data_directory()), before);
     restored.restart();
     restored
-}
-
-fn call<R: prost::Message + Default>(server: &Server, method: &str, request: &impl prost::Message) -> R {
-    block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
-        channel.call(method, request).await.expect("a response")
-    })
-}
-
-fn put(server: &Server) -> i64 {
-    let response: pb::PutResponse = call(server, etcd::PUT, &etcd::put("later", "1"));
-    response.header.expect("a header").revision
 }
 
 fn lose_wal(server: &mut Server) {
@@ -48,13 +30,13 @@ fn lose_wal(server: &mut Server) {
 fn page_file_is_restored_at_its_last_checkpoint() {
     let mut server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
     let newest = fill(&server);
-    let _: pb::AuthUserAddResponse = call(&server, etcd::USER_ADD, &users::user("ann", "ann"));
+    let _: pb::AuthUserAddResponse = server.call(etcd::USER_ADD, &users::user("ann", "ann"));
     let revisions = [0, newest - 1, 250, 201, 199];
     let wanted = block_on(etcd::all_at(&server, &revisions));
     assert!(server.stop().success());
     server.restart();
-    put(&server);
-    let (pages, target) = (page_file(&server), server.data_directory().with_file_name("target"));
+    server.put("later", "1");
+    let (pages, target) = (server.page_file(), server.data_directory().with_file_name("target"));
     let arguments = |file| {
         [
             "snapshot",
@@ -72,11 +54,11 @@ fn page_file_is_restored_at_its_last_checkpoint() {
 
     let restored = restore(&server, newest, &[]);
     expect_same(&block_on(etcd::all_at(&restored, &revisions)), &wanted);
-    let listed: pb::AuthUserListResponse = call(&restored, etcd::USER_LIST, &pb::AuthUserListRequest {});
+    let listed: pb::AuthUserListResponse = restored.call(etcd::USER_LIST, &pb::AuthUserListRequest {});
     assert_eq!(listed.users, ["ann"]);
-    assert_eq!(put(&restored), newest + 1);
+    assert_eq!(restored.put("later", "1"), newest + 1);
     let bumped = restore(&server, newest, &["--bump-revision=1000", "--mark-compacted"]);
-    assert_eq!(put(&bumped), newest + 1001);
+    assert_eq!(bumped.put("later", "1"), newest + 1001);
 
     // Corrupt the large value, which startup would not read.
     let mut bytes = fs::read(&pages).expect("the page file");
@@ -90,12 +72,12 @@ fn page_file_is_restored_at_its_last_checkpoint() {
 #[test]
 fn page_file_without_a_checkpoint_is_restored_at_revision_1() {
     let mut server = Server::start(Program::Ringd, &[]);
-    put(&server);
+    server.put("later", "1");
     lose_wal(&mut server);
     let data = server.data_directory();
     refuses(&["verify", "--data-dir", text(&data)], 1, &["the WAL is missing"]);
     let mut restored = restore(&server, 1, &[]);
-    assert_eq!(put(&restored), 2);
+    assert_eq!(restored.put("later", "1"), 2);
     restored.kill();
     ringctl(&["verify", "--data-dir", text(&restored.data_directory())]);
 }

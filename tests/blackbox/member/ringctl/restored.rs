@@ -3,7 +3,6 @@
 use super::{backup, etcdutl, expect_same, fill, ringctl, save, text};
 use crate::compression::page_format;
 use crate::support::cluster::{Cluster, STEADY};
-use crate::support::grpc::Channel;
 use crate::support::server::{Program, Server};
 use crate::support::{block_on, etcd};
 use ringd::proto::etcdserverpb as pb;
@@ -82,7 +81,7 @@ fn a_restore_without_compression_has_page_format_1() {
 }
 
 async fn newest(server: &Server) -> i64 {
-    let channel = Channel::connect(&server.address()).await.expect("a connection");
+    let channel = server.channel().await;
     let range: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("x")).await.expect("a read");
     range.header.expect("a header").revision
 }
@@ -149,9 +148,7 @@ fn backup_bootstraps_a_mixed_cluster() {
     cluster.wait();
     block_on(async {
         cluster.transfer_leadership(0).await;
-        let channel = Channel::connect(&cluster.members[2].address())
-            .await
-            .expect("a connection");
+        let channel = cluster.members[2].channel().await;
         let put: pb::PutResponse = channel.call(etcd::PUT, &etcd::put("new", "1")).await.expect("a put");
         assert_eq!(put.header.expect("a header").revision, revision + 1);
         cluster.settle().await;

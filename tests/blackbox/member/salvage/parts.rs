@@ -1,8 +1,8 @@
 //! What each corrupt part of a member's files costs.
 
 use super::store::{
-    INCOMPLETE, LEASE, NEW_PASSWORD, PAGE, Store, find, nodes, number, page_file, pod, read_all, salvage, secret,
-    secret_value, segment,
+    INCOMPLETE, LEASE, NEW_PASSWORD, PAGE, Store, find, nodes, number, pod, read_all, salvage, secret, secret_value,
+    segment,
 };
 use crate::compression::object;
 use crate::data_directory::contents;
@@ -208,10 +208,10 @@ fn lost_wal_entries_are_reported_and_bring_back_no_user_unasked() {
 
     store.corrupt(|_, _| {});
     let (aside, wal) = (
-        page_file(&store.server).with_extension("ringd.corrupt"),
+        store.server.page_file().with_extension("ringd.corrupt"),
         segment(&store.server),
     );
-    fs::rename(page_file(&store.server), &aside).expect("the page file is set aside");
+    fs::rename(store.server.page_file(), &aside).expect("the page file is set aside");
     store.salvage(&[]).expect(0, "");
     salvage(&aside, &["--wal-dir", text(wal.parent().expect("a directory"))]).expect(0, "");
     let expect_lost_end = |salvaged: super::store::Salvaged| {

@@ -78,7 +78,7 @@ struct Writer<'m> {
 
 impl<'m> Writer<'m> {
     async fn login(server: &Server, model: &'m mut Model) -> Writer<'m> {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let root = AuthTokenClient::login(&channel, "root", "root").await.expect("a login");
         Writer { channel, root, model }
     }
@@ -179,12 +179,12 @@ impl Store {
     pub fn new() -> Store {
         let (mut first, mut model) = (Server::start(Program::Ringd, &FLAGS), Model::default());
         block_on(async {
-            users::enable(&Channel::connect(&first.address()).await.expect("a connection")).await;
+            users::enable(&first.channel().await).await;
             Writer::login(&first, &mut model).await.begin().await;
         });
         assert!(first.stop().success());
         let mut server = Server::prepare(Program::Ringd, &FLAGS);
-        let (source, data) = (page_file(&first), server.data_directory());
+        let (source, data) = (first.page_file(), server.data_directory());
         ringctl(&["snapshot", "restore", text(&source), "--data-dir", text(&data)]);
         server.restart();
         let (address, endpoint) = (server.address(), "--endpoints");
@@ -213,7 +213,7 @@ impl Store {
         let end = wal.iter().rposition(|byte| *byte != 0).expect("records") + 1;
         wal.truncate(end.next_multiple_of(4096));
         Store {
-            pages: fs::read(page_file(&server)).expect("the page file"),
+            pages: fs::read(server.page_file()).expect("the page file"),
             server,
             model,
             checkpoint_revision,
@@ -225,7 +225,7 @@ impl Store {
     pub fn corrupt(&self, change: impl FnOnce(&mut [u8], &mut [u8])) {
         let (mut pages, mut wal) = (self.pages.clone(), self.wal.clone());
         change(&mut pages, &mut wal);
-        fs::write(page_file(&self.server), pages).expect("the page file is changed");
+        fs::write(self.server.page_file(), pages).expect("the page file is changed");
         let file = fs::File::options().write(true).open(segment(&self.server));
         file.expect("the segment").write_all_at(&wal, 0).expect("a write");
     }
@@ -259,10 +259,6 @@ impl Store {
         }
         wrong
     }
-}
-
-pub fn page_file(server: &Server) -> PathBuf {
-    server.data_directory().join("member/snap/db.ringd")
 }
 
 pub fn segment(server: &Server) -> PathBuf {
@@ -380,7 +376,7 @@ impl Salvaged {
 /// All keys of a member that has authentication on, and its revision.
 pub fn read_all(server: &Server, password: &str) -> (Keys, i64) {
     block_on(async {
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         let all = pb::RangeRequest {
             range_end: vec![0].into(),
             ..etcd::get([0])

@@ -38,11 +38,11 @@ fn cluster_history_lists_each_revision_since_the_compaction() {
         );
         assert_fails(run(&server, "history /a --to-revision 99"), &["future revision"]);
 
-        compact(&server, 4);
+        server.compact(4);
         let result = assert_succeeds(run(&server, "history /a --prefix"));
         assert_eq!(rows(&result.out), [&["3 create /ab"], &HISTORY[1..]].concat());
         assert_contains(&result.error, &["before revision 4 is compacted"]);
-        compact(&server, 7);
+        server.compact(7);
         assert_eq!(rows(&printed(&server, "history /a")), HISTORY[3..]);
     }
 }
@@ -53,7 +53,7 @@ fn backup_history_has_times_that_restore_each_revision() {
     let backup = BackupFixture::of(&server, &["--full-interval=1s"]);
     let last = write_history(&server);
     backup.wait_for_revision(last);
-    compact(&server, last);
+    server.compact(last);
     backup.wait_for_metric("full_backups_total", backup.metric("full_backups_total") + 2.0);
     let line = format!("history /a --from {}", backup.url);
     assert_eq!(rows(&printed(&server, &line)), HISTORY);
@@ -77,7 +77,7 @@ fn backup_history_continues_after_a_damaged_segment_and_fails() {
     let damaged = backup.objects("segment").pop().unwrap();
     let last = put(&server, "/a", "3");
     backup.wait_for_revision(last);
-    compact(&server, last);
+    server.compact(last);
     backup.stop();
     backup.start(&server.address(), &["--full-interval=1s"]);
     backup.wait_for_metric("full_backups_total", 1.0);

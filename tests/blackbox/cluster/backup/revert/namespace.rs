@@ -248,7 +248,7 @@ fn compacted_deletion_is_found_in_a_backup_before_its_last_full_backup() {
     );
     let last = put(&server, "/z", "");
     backup.wait_for_revision(last);
-    compact(&server, last);
+    server.compact(last);
     delete(&server, "/z");
     backup.wait_for_metric("full_backups_total", backup.metric("full_backups_total") + 2.0);
 
@@ -297,7 +297,7 @@ fn backup_that_ends_before_the_last_deletion_does_not_undo_an_earlier_one() {
         mark_terminating(&server, NAMESPACE);
         remove(&server, NAMESPACE);
         if has_second_namespace {
-            compact(&server, put(&server, "/z", ""));
+            server.compact(put(&server, "/z", ""));
         }
         let result = run(&server, &format!("{REVERT} --from {}", backup.url));
         assert_fails(result, &["ends before its last deletion"]);

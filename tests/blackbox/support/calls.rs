@@ -1,0 +1,103 @@
+//! Common calls, as methods of [`Server`], [`Channel`] and [`Stream`]. Those that return no `Result` must succeed.
+//!
+//! They are not in `server.rs`, which other packages include without the gRPC client.
+
+use std::path::PathBuf;
+
+use prost::Message;
+use ringd::proto::etcdserverpb as pb;
+
+use super::grpc::{Channel, Status, Stream};
+use super::server::Server;
+use super::{block_on, etcd, wait};
+
+impl Server {
+    /// Opens a new connection.
+    pub async fn channel(&self) -> Channel {
+        Channel::connect(&self.address()).await.expect("a connection")
+    }
+
+    /// Makes a call on a new connection and a new runtime, so it is not for async code.
+    pub fn try_call<R: Message + Default>(&self, method: &str, request: &impl Message) -> Result<R, Status> {
+        block_on(async { self.channel().await.call(method, request).await })
+    }
+
+    /// As `try_call`, for a call that must succeed.
+    pub fn call<R: Message + Default>(&self, method: &str, request: &impl Message) -> R {
+        self.try_call(method, request).expect(method)
+    }
+
+    /// Puts a key, and returns the revision.
+    pub fn put(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
+        block_on(async { self.channel().await.put(key, value).await })
+    }
+
+    /// Compacts, and waits until the server has removed the records.
+    pub fn compact(&self, revision: i64) {
+        block_on(async { self.channel().await.compact(revision, true).await });
+    }
+
+    /// The hash at `revision`, the compact revision that is reported with it, and the server's revision.
+    pub fn hash(&self, revision: i64) -> (u32, i64, i64) {
+        let hash: pb::HashKvResponse = self.call(etcd::HASH_KV, &pb::HashKvRequest { revision });
+        let header = hash.header.expect("a header");
+        (hash.hash, hash.compact_revision, header.revision)
+    }
+
+    /// The body of `/metrics`.
+    pub fn metrics(&self) -> String {
+        self.http_body("/metrics").expect("metrics")
+    }
+
+    /// The path of ringd's page file.
+    pub fn page_file(&self) -> PathBuf {
+        self.data_directory().join("member/snap/db.ringd")
+    }
+}
+
+impl Channel {
+    /// Puts a key, and returns the revision.
+    pub async fn try_put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Status> {
+        let response: pb::PutResponse = self.call(etcd::PUT, &etcd::put(key, value)).await?;
+        Ok(response.header.expect("a header").revision)
+    }
+
+    /// As `try_put`, for a put that must succeed.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> i64 {
+        self.try_put(key, value).await.expect("a put")
+    }
+
+    /// Compacts. If `physical`, also waits until the server has removed the records.
+    pub async fn compact(&self, revision: i64, physical: bool) {
+        let request = pb::CompactionRequest { revision, physical };
+        let _: pb::CompactionResponse = self.call(etcd::COMPACT, &request).await.expect("a compaction");
+    }
+
+    /// Defragments. In ringd this also writes a checkpoint.
+    pub async fn defragment(&self) {
+        let request = pb::DefragmentRequest {};
+        let _: pb::DefragmentResponse = self.call(etcd::DEFRAGMENT, &request).await.expect("a defragmentation");
+    }
+
+    /// The member's status.
+    pub async fn status(&self) -> pb::StatusResponse {
+        self.call(etcd::STATUS, &pb::StatusRequest {}).await.expect("a status")
+    }
+
+    /// Sends the only request of a call, and leaves the response unread.
+    pub async fn begin(&self, method: &str, request: &impl Message) -> Stream {
+        let mut stream = self.stream(method, &[]).await.expect("a call");
+        stream.send(request).expect("a request");
+        stream.finish_sending().expect("the request's end");
+        stream
+    }
+}
+
+impl Stream {
+    /// The next response of a watch stream.
+    pub async fn watch_response(&mut self) -> pb::WatchResponse {
+        let next = tokio::time::timeout(wait::LIMIT, self.next::<pb::WatchResponse>()).await;
+        let response = next.expect("a response in time").expect("no error");
+        response.expect("an open stream")
+    }
+}
