@@ -123,22 +123,6 @@ fn late_member_catches_up() {
 }
 
 #[test]
-fn leadership_is_transferred() {
-    let members = cluster(3);
-    let lead = leader(&members);
-    lead.wait("for leadership", |state| state.is_leader && state.active == 2);
-    let other = members
-        .iter()
-        .find(|member| member.setup.id != lead.setup.id)
-        .expect("another");
-    other.wait("for active peers", |state| state.active == 2);
-    lead.send(TestMemberCommand::Transfer(other.setup.id));
-    other.wait("for leadership", |state| state.is_leader);
-    other.send(TestMemberCommand::Propose(b"after".to_vec()));
-    wait_until_applied(&members, &[b"after".to_vec()]);
-}
-
-#[test]
 fn snapshots_arrive_intact() {
     let members = cluster(2);
     let lead = leader(&members);

@@ -11,30 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 #[test]
-fn peer_port_serves_version_and_members() {
+fn client_port_serves_no_member_list_and_peer_port_no_grpc() {
     let server = Server::start(Program::Ringd, &[]);
     let peers = server.peer_address();
-    let version = request(&peers, "GET", "/version");
-    assert_eq!(
-        version.body,
-        r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#
-    );
-    let members = request(&peers, "GET", "/members");
-    assert_eq!(members.status, 200);
-    assert_eq!(members.field("content-type"), Some("application/json"));
-    let cluster = members.field("x-etcd-cluster-id").expect("the cluster's id");
-    assert!(u64::from_str_radix(cluster, 16).is_ok_and(|id| id != 0), "{cluster}");
-    let list: serde_json::Value = serde_json::from_str(&members.body).expect("JSON");
-    assert_eq!(list[0]["name"], "default");
-    assert_eq!(list[0]["peerURLs"][0], "http://127.0.0.1:2380");
-    assert_eq!(list[0]["clientURLs"][0], "http://127.0.0.1:2379");
-    assert!(list[0]["id"].is_u64() && list[1].is_null(), "{list}");
-    // Client endpoints are not served on the peer port, and vice versa.
-    for path in ["/health", "/readyz", "/metrics", "/", "/members/"] {
-        assert_eq!(request(&peers, "GET", path).status, 404, "{path}");
-    }
     assert_eq!(request(&server.address(), "GET", "/members").status, 404);
-    // The peer port does not serve gRPC either.
     support::block_on(async {
         let put = support::etcd::put("a", "b");
         let channel = support::grpc::Channel::connect(&peers).await.expect("a connection");

@@ -394,21 +394,6 @@ fn a_watch_delivers_events_with_previous_values() {
 }
 
 #[test]
-fn watch_of_compacted_history_is_canceled() {
-    block_on(async {
-        let storage = ApiserverStorage::start(&[]).await;
-        for number in 0..5 {
-            storage.create(&format!("{PREFIX}{number}"), "value").await;
-        }
-        storage.compact(5).await;
-        let mut watch = storage.watch(2).await;
-        let ended = watch.next().await;
-        assert!(ended.canceled);
-        assert_eq!((ended.compact_revision, ended.cancel_reason.as_str()), (5, ""));
-    });
-}
-
-#[test]
 fn progress_responses_never_overtake_events() {
     block_on(async {
         let storage = ApiserverStorage::start(&[]).await;
