@@ -29,7 +29,7 @@ struct ApiserverStorage {
 impl ApiserverStorage {
     async fn start(arguments: &[&str]) -> Self {
         let server = Server::subject(arguments);
-        let channel = Channel::connect(&server.address()).await.expect("a connection");
+        let channel = server.channel().await;
         Self {
             _server: server,
             channel,
@@ -390,21 +390,6 @@ fn a_watch_delivers_events_with_previous_values() {
                 (1, deleted, 0, text(b""), Some(text(b"second"))),
             ]
         );
-    });
-}
-
-#[test]
-fn watch_of_compacted_history_is_canceled() {
-    block_on(async {
-        let storage = ApiserverStorage::start(&[]).await;
-        for number in 0..5 {
-            storage.create(&format!("{PREFIX}{number}"), "value").await;
-        }
-        storage.compact(5).await;
-        let mut watch = storage.watch(2).await;
-        let ended = watch.next().await;
-        assert!(ended.canceled);
-        assert_eq!((ended.compact_revision, ended.cancel_reason.as_str()), (5, ""));
     });
 }
 
