@@ -107,7 +107,7 @@ pub enum Step {
     /// Replaces the cluster with an empty one.
     Empty,
     FailSnapshots,
-    StepClock {
+    MoveClock {
         seconds: i64,
     },
     Wait {
@@ -137,7 +137,7 @@ pub async fn run_script(seed: u64, steps: &[Step]) -> Vec<Violation> {
             }
             Step::Empty => world.borrow_mut().restore(0),
             Step::FailSnapshots => world.borrow_mut().fails_snapshots = true,
-            Step::StepClock { seconds } => world.borrow_mut().step_clock(seconds * 1_000_000),
+            Step::MoveClock { seconds } => world.borrow_mut().step_clock(seconds * 1_000_000),
             Step::Wait { seconds } => sleep(Duration::from_secs(seconds)).await,
         }
     }

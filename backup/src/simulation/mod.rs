@@ -128,7 +128,7 @@ fn canary_without_the_backlog_never_starts_under_compactions() {
 #[test]
 fn canary_without_clock_periods_restores_the_wrong_time() {
     let steps = [
-        StepClock { seconds: -3600 },
+        MoveClock { seconds: -3600 },
         Apply(put(1, 1)),
         Sample,
         Apply(put(1, 2)),
@@ -143,7 +143,7 @@ fn canary_with_retention_by_the_wall_clock_loses_recent_moments() {
     let steps = [
         Apply(put(1, 1)),
         Wait { seconds: 35 },
-        StepClock { seconds: 86_400 },
+        MoveClock { seconds: 86_400 },
         Wait { seconds: 45 },
     ];
     assert_detected(Safeguard::RuntimeRetention, Check::Time, &steps);
