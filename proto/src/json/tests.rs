@@ -276,7 +276,7 @@ fn random_value(random: &mut StdRng, field: &FieldDescriptor, levels: usize) -> 
 
 #[test]
 fn random_messages_round_trip() {
-    let descriptors = protox::compile(["rpc.proto"], ["proto"]).unwrap();
+    let descriptors = protox::compile(["rpc.proto"], ["."]).unwrap();
     let pool = DescriptorPool::from_file_descriptor_set(descriptors).unwrap();
     let random = &mut StdRng::seed_from_u64(22);
     for service in pool.services() {
