@@ -26,12 +26,12 @@ import sys
 import time
 
 from . import apiserver, everyday, grpc, leader_faults, neighbours, network, objects, publish, replica, report
-from . import scenarios, standby_cluster, tables
+from . import footprint, scenarios, standby_cluster, tables
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
 from .runs import Comparison, Settings, TemporaryDirectory, probe
-from .server import ONE_CORE
+from .server import ONE_CORE, NotAvailable
 
 # The scenarios that print a table of their own.
 ALONE = {replica.NAME: replica, standby_cluster.NAME: standby_cluster}
@@ -60,6 +60,7 @@ def parse():
     epilog += f"\n{scenarios.FAILOVER_NAME}: kills of the leader of three members, a part of {scenarios.CLUSTER.name}"
     epilog += f"\n{replica.NAME}: the leader's CPU with watchers on it and on a read-only replica; runs only alone"
     epilog += f"\n{standby_cluster.NAME}: the lag of a standby cluster, and a switchover's pause; runs only alone"
+    epilog += f"\n{footprint.NAME}: memory and disk after fixed work, and the CPU cost of many cores; runs only alone"
     epilog += "\nsweeps: " + ", ".join(f"{each.name}-sweep" for each in scenarios.SWEEPS)
     parser = argparse.ArgumentParser(
         prog="scripts/bench compare",
@@ -109,11 +110,11 @@ def parse():
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
-    names |= {*ALONE, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
+    names |= {*ALONE, footprint.NAME, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
     names |= everyday.NAMES | neighbours.NAMES
     if arguments.no_etcd and (arguments.etcd or not set(arguments.only or [""]) <= everyday.NAMES | neighbours.NAMES):
         parser.error("--no-etcd needs --only with workloads of everyday or neighbours, and excludes --etcd")
-    for name in ALONE.keys() & arguments.only:
+    for name in {*ALONE, footprint.NAME}.intersection(arguments.only):
         if len(arguments.only) > 1 or arguments.tls:
             parser.error(f"--only {name} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
@@ -283,6 +284,20 @@ def compare_kubernetes(comparison, apiserver_bench):
     comparison.progress.began = time.monotonic()
 
 
+def compare_footprint(
+    arguments: argparse.Namespace, ringd: pathlib.Path, etcd: pathlib.Path, loader: pathlib.Path, work: pathlib.Path
+) -> int:
+    settings = settings_of(arguments)
+    with TemporaryDirectory(work) as directory:
+        results = about(settings, arguments, directory, None)
+    programs = {OURS: ringd, f"etcd {probe('etcd', etcd, work, loader)}": etcd}
+    results["found"] = footprint.Footprint(settings, programs, loader, work).run()
+    path = results_folder(footprint.NAME, arguments.output) / "results.json"
+    path.write_text(json.dumps(results))
+    print(f"{footprint.markdown(results['found'])}\n\nresults: {path}")
+    return 0
+
+
 def compare(arguments):
     settings = settings_of(arguments)
     work = TARGET / "tmp"
@@ -293,6 +308,8 @@ def compare(arguments):
         with TemporaryDirectory(work) as directory:
             return ALONE[name].run(arguments, ringd, loader, directory)
     others = references(arguments)
+    if footprint.NAME in arguments.only:
+        return compare_footprint(arguments, ringd, others[-1], loader, work)
     apiserver_bench = build_apiserver_bench(arguments, settings)
     output = results_folder("compare", arguments.output)
     (output / "hdr").mkdir(exist_ok=True)
@@ -348,7 +365,7 @@ def main():
             print(*publish.update(), sep="\n")
             return 0
         return compare(arguments)
-    except Failure as failure:
+    except (Failure, NotAvailable, grpc.CallFailed) as failure:
         say(failure)
         return 1
     except KeyboardInterrupt:

@@ -10,6 +10,7 @@ from . import (
     apiserver,
     everyday,
     figures,
+    footprint,
     headlines,
     leader_faults,
     neighbours,
@@ -158,6 +159,11 @@ def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str
         f"--{option.replace('_', '-')}": select(with_options(comparisons, option)) for option in ("tls", "one_core")
     }
     refusals = [f"refused: {line}" for each in (main, *variants.values()) for line in each.refusals]
+    perf, readme, measurements = root / "PERF.md", root / "README.md", root / "docs/measurements.md"
+    own_region = footprint_region(target, refusals)
+    if own_region and not main.parts:
+        perf.write_text(replaced(perf.read_text(), **own_region))
+        return [*refusals, f"published: {footprint.NAME}"]
     if not main.parts:
         problem = f"{target / 'compare'} has no results that can be published: run scripts/compare.sh first"
         raise Failure("\n".join([problem, *refusals]))
@@ -165,10 +171,9 @@ def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str
         script: [each for each in stored_results(target / script) if not run_refusal(each)][-1:]
         for script in OTHER_SCRIPTS
     }
-    perf, readme, measurements = root / "PERF.md", root / "README.md", root / "docs/measurements.md"
     # Nothing is written unless every region exists.
     texts = {
-        perf: replaced(perf.read_text(), machine=machine_part(main), figures=figures_part(main)),
+        perf: replaced(perf.read_text(), machine=machine_part(main), figures=figures_part(main), **own_region),
         readme: replaced(
             readme.read_text(),
             reads=headline_table("through the apiserver's watch cache", headlines.READS, main),
@@ -179,7 +184,21 @@ def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str
     }
     for path, text in texts.items():
         path.write_text(text)
-    return [*refusals, f"published: {', '.join(main.parts)}"]
+    return [*refusals, f"published: {', '.join([*main.parts, *own_region])}"]
+
+
+def footprint_region(target: pathlib.Path, refusals: list[str]) -> dict[str, str]:
+    """The region of the newest run at full size, if there is one. It names its own machine and number of rounds."""
+    for results in reversed(stored_results(target / footprint.NAME)):
+        found = results["found"]
+        is_reduced = found["scale"] < 1 or results["settings"]["seconds"] < figures.SECONDS_MIN
+        if refusal := run_refusal(results) or is_reduced and "reduced by --keys or --seconds":
+            refusals.append(f"refused: {time_of(results)} `{results['settings']['command']}`: {refusal}")
+            continue
+        machine = "\n".join(f"* {line}" for line in tables.hardware_lines(results))
+        command = tables.markdown_table(COMMAND_HEADINGS, [run_row(results, footprint.extent(found))])
+        return {footprint.NAME: "\n\n".join([machine, command, footprint.markdown(found)])}
+    return {}
 
 
 def replaced(text: str, **regions: str) -> str:
