@@ -38,21 +38,7 @@ impl EventFd {
     /// Waits for a signal, for at most `timeout` if given, and consumes all pending signals. Returns whether there were
     /// any.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> bool {
-        let mut poll = libc::pollfd {
-            fd: self.0.as_raw_fd(),
-            events: libc::POLLIN,
-            revents: 0,
-        };
-        let timespec = timeout.map(|timeout| libc::timespec {
-            tv_sec: libc::time_t::try_from(timeout.as_secs()).unwrap_or(libc::time_t::MAX),
-            tv_nsec: timeout.subsec_nanos().into(),
-        });
-        let timespec = timespec
-            .as_ref()
-            .map_or(std::ptr::null(), |timespec| timespec as *const _);
-        // SAFETY: `poll` is one pollfd, `timespec` is null or points to a timespec, both outlive the call.
-        let ready = unsafe { libc::ppoll(&mut poll, 1, timespec, std::ptr::null()) };
-        if ready <= 0 {
+        if !wait_until_readable(self, timeout) {
             return false;
         }
         let mut count = [0u8; 8];
@@ -67,6 +53,25 @@ impl AsRawFd for EventFd {
     fn as_raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
+}
+
+/// Sleeps until `descriptor` is readable, for at most `timeout` if given. Returns `false` after a timeout or a signal.
+pub(super) fn wait_until_readable(descriptor: &impl AsRawFd, timeout: Option<Duration>) -> bool {
+    let mut poll = libc::pollfd {
+        fd: descriptor.as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    let timespec = timeout.map(|timeout| libc::timespec {
+        tv_sec: libc::time_t::try_from(timeout.as_secs()).unwrap_or(libc::time_t::MAX),
+        tv_nsec: timeout.subsec_nanos().into(),
+    });
+    let timespec = timespec
+        .as_ref()
+        .map_or(std::ptr::null(), |timespec| timespec as *const _);
+    // SAFETY: `poll` is one pollfd, `timespec` is null or points to a timespec, both outlive the call.
+    let ready = unsafe { libc::ppoll(&mut poll, 1, timespec, std::ptr::null()) };
+    ready > 0
 }
 
 #[cfg(test)]

@@ -1,9 +1,15 @@
-//! Creates io_uring rings with the best setup flags that the running kernel supports.
+//! Creates io_uring rings with the best setup flags that the running kernel supports, and sleeps on them.
+//!
+//! The kernel counts a sleep in `io_uring_enter` as iowait and I/O pressure, even if the ring only polls sockets. Since
+//! Linux 6.15, NO_IOWAIT turns that off. On older kernels a thread sleeps in a `ppoll` of the ring instead, unless it
+//! really waits for the disk. A thread that has work does not sleep, and makes the same system calls on all kernels.
 
+use super::eventfd::wait_until_readable;
 use super::roles::CpuSet;
 use crate::limits::{RING_ENOMEM_RETRIES, RING_ENOMEM_RETRY_DELAY};
-use io_uring::{Builder, IoUring, types};
+use io_uring::{Builder, EnterFlags, IoUring, types};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -20,25 +26,34 @@ pub(super) fn build(entries: u32) -> io::Result<IoUring> {
     build_now(entries)
 }
 
-/// With SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1), completion work runs only when this thread asks for it. With
-/// COOP_TASKRUN (5.19) it does not interrupt the thread. Older kernels get neither.
+type SetupFlags = fn(&mut Builder) -> &mut Builder;
+
+/// Completion work runs only when this thread asks for it (Linux 6.1). Such work does not end a `ppoll` of the ring, so
+/// these flags are used only together with NO_IOWAIT.
+const DEFERRED: SetupFlags = |builder| builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag();
+/// Completion work does not interrupt the thread (Linux 5.19).
+const COOPERATIVE: SetupFlags = |builder| builder.setup_coop_taskrun().setup_taskrun_flag();
+const PLAIN: SetupFlags = |builder| builder;
+
 fn build_now(entries: u32) -> io::Result<IoUring> {
-    type Flags = fn(&mut Builder) -> &mut Builder;
-    let variants: [Flags; 3] = [
-        |builder| builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag(),
-        |builder| builder.setup_coop_taskrun().setup_taskrun_flag(),
-        |builder| builder,
-    ];
-    let mut last = io::Error::from_raw_os_error(libc::EINVAL);
-    for variant in variants {
-        let mut builder = IoUring::builder();
-        builder.setup_clamp().dontfork();
-        match variant(&mut builder).build(entries) {
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => last = error,
-            other => return other,
+    // Remembered, because a discarded ring counts as locked memory for a while.
+    static MAY_DEFER: AtomicBool = AtomicBool::new(true);
+    let is_unsupported = |error: &io::Error| error.raw_os_error() == Some(libc::EINVAL);
+    if MAY_DEFER.load(Ordering::Relaxed) {
+        match build_with(DEFERRED, entries) {
+            Ok(ring) if ring.params().is_feature_no_iowait() => return Ok(ring),
+            Err(error) if !is_unsupported(&error) => return Err(error),
+            _ => MAY_DEFER.store(false, Ordering::Relaxed),
         }
     }
-    Err(last)
+    match build_with(COOPERATIVE, entries) {
+        Err(error) if is_unsupported(&error) => build_with(PLAIN, entries),
+        other => other,
+    }
+}
+
+fn build_with(flags: SetupFlags, entries: u32) -> io::Result<IoUring> {
+    flags(IoUring::builder().setup_clamp().dontfork()).build(entries)
 }
 
 /// Whether a system call is needed to submit entries or run pending completion work.
@@ -48,8 +63,31 @@ pub(super) fn needs_enter(ring: &mut IoUring) -> bool {
 }
 
 /// Submits queued entries and runs deferred completions. If `sleep` is `Some`, also waits for a completion, with the
-/// inner value as an optional timeout.
-pub(super) fn enter(ring: &IoUring, sleep: Option<Option<Duration>>) {
+/// inner value as an optional timeout. The wait counts as idle time.
+pub(super) fn enter(ring: &mut IoUring, sleep: Option<Option<Duration>>) {
+    match sleep {
+        None => enter_with(ring, None, EnterFlags::empty()),
+        // Only a `DEFERRED` ring has a single issuer.
+        Some(_) if ring.params().is_setup_single_issuer() => enter_with(ring, sleep, EnterFlags::NO_IOWAIT),
+        Some(timeout) => {
+            if needs_enter(ring) {
+                enter_with(ring, None, EnterFlags::empty());
+            }
+            // An entry that the kernel has not consumed may be the one whose completion would end the sleep.
+            let is_submitted = ring.submission().is_empty();
+            if is_submitted && ring.completion().is_empty() {
+                wait_until_readable(ring, timeout);
+            }
+        }
+    }
+}
+
+/// Like [`enter`], for a thread that waits for the disk: always one system call, and the wait counts as iowait.
+pub(super) fn enter_for_disk(ring: &IoUring, sleep: Option<Option<Duration>>) {
+    enter_with(ring, sleep, EnterFlags::empty());
+}
+
+fn enter_with(ring: &IoUring, sleep: Option<Option<Duration>>, flags: EnterFlags) {
     let timespec = sleep.flatten().map(types::Timespec::from);
     let mut arguments = types::SubmitArgs::new();
     if let Some(timespec) = &timespec {
@@ -57,7 +95,7 @@ pub(super) fn enter(ring: &IoUring, sleep: Option<Option<Duration>>) {
     }
     match ring
         .submitter()
-        .submit_with_args(usize::from(sleep.is_some()), &arguments)
+        .submit_with_args_and_flags(usize::from(sleep.is_some()), &arguments, flags)
     {
         Ok(_) => {}
         Err(error) => match error.raw_os_error() {
@@ -88,4 +126,35 @@ pub(super) fn bytes(entries: u32) -> u64 {
     // A submission takes 64 bytes plus a 4-byte index. There are twice as many completions, at 16 bytes each.
     let entries = u64::from(entries);
     (entries * 64).next_multiple_of(PAGE) + (entries * (4 + 2 * 16) + 1).next_multiple_of(PAGE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reactor::eventfd::EventFd;
+    use io_uring::opcode;
+    use std::os::fd::AsRawFd;
+
+    /// The rings of older kernels, which sleep in `ppoll`, can be created on newer ones too.
+    #[test]
+    fn sleep_ends_on_a_timeout_or_a_completion_with_all_setup_flags() {
+        let older = [COOPERATIVE, PLAIN].into_iter().flat_map(|flags| build_with(flags, 8));
+        for mut ring in older.chain([build(8).unwrap()]) {
+            let event = EventFd::new().unwrap();
+            let poll = opcode::PollAdd::new(types::Fd(event.as_raw_fd()), libc::POLLIN as u32).multi(true);
+            // SAFETY: the entry holds no pointers.
+            unsafe { ring.submission().push(&poll.build()) }.unwrap();
+            enter(&mut ring, Some(Some(Duration::from_millis(1))));
+            assert!(ring.submission().is_empty());
+            assert!(ring.completion().is_empty());
+            for _ in 0..100 {
+                thread::scope(|scope| {
+                    scope.spawn(|| event.signal());
+                    while ring.completion().count() == 0 {
+                        enter(&mut ring, Some(None));
+                    }
+                });
+            }
+        }
+    }
 }

@@ -153,7 +153,10 @@ impl IoUringDisk {
     }
 
     fn enter(&mut self, sleep: Option<Option<Duration>>) {
-        ring::enter(&self.ring, sleep);
+        if self.in_flight.is_empty() {
+            return ring::enter(&mut self.ring, sleep);
+        }
+        ring::enter_for_disk(&self.ring, sleep);
         if !self.ring.submission().is_empty() {
             for (_, entry) in &mut self.in_flight {
                 entry.attempt.note_partial_submission();

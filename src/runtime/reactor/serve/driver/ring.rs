@@ -1,5 +1,5 @@
 //! The io_uring driver. All operations of a loop iteration are submitted in one system call, in which the thread also
-//! sleeps.
+//! sleeps if the kernel can count that as idle time (`reactor::ring`).
 
 use super::{IoCancelResult, IoCompletion, IoRequest};
 use crate::limits::SERVE_RING_ENTRIES;
@@ -101,7 +101,7 @@ impl Ring {
     pub fn enter(&mut self, sleep: Option<Option<Duration>>, mut done: impl FnMut(IoCompletion)) {
         let sleep = sleep.filter(|_| !std::mem::take(&mut self.was_rung));
         if sleep.is_some() || ring::needs_enter(&mut self.ring) {
-            ring::enter(&self.ring, sleep);
+            ring::enter(&mut self.ring, sleep);
         }
         for completion in self.ring.completion() {
             let data = completion.user_data();
