@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 
-/// Alignment of address, offset and length that every device ringd supports accepts for O_DIRECT.
+/// Alignment of address, offset and length for O_DIRECT. A device that needs more gets buffered I/O.
 pub const ALIGNMENT: usize = 4096;
 
 /// Whether all bytes are zero. Uses slice comparison, which stays fast in debug builds, where tests scan whole

@@ -38,18 +38,36 @@ impl MountedFileSystem {
     /// An ext4 file system of this size on a loop device. Reports a skip and returns `None` if this process may not
     /// mount.
     pub fn ext4(bytes: u64) -> Option<Self> {
+        let (mount, image) = Self::unmounted_ext4(bytes, &[])?;
+        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount.path()))?;
+        Some(mount)
+    }
+
+    /// Like [`Self::ext4`], on a device with sectors of this size. Only recent kernels allow more than a memory page.
+    pub fn ext4_with_sectors(bytes: u64, sector_bytes: u32) -> Option<Self> {
+        let sector = sector_bytes.to_string();
+        let (mount, image) = Self::unmounted_ext4(bytes, &["-b", &sector, "-O", "^has_journal"])?;
+        let device = run(Command::new("losetup")
+            .args(["--find", "--show", "--sector-size", &sector])
+            .arg(image))?;
+        let mounted = run(Command::new("mount").arg(device.trim()).arg(mount.path()));
+        // The kernel defers this until the unmount.
+        run(Command::new("losetup").args(["--detach", device.trim()]))?;
+        mounted.and(Some(mount))
+    }
+
+    fn unmounted_ext4(bytes: u64, options: &[&str]) -> Option<(Self, PathBuf)> {
         let directory = temporary_directory();
         let image = directory.path().join("image");
         let file = std::fs::File::create(&image).expect("an image file");
         file.set_len(bytes).expect("its length");
-        run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image))?;
+        run(Command::new("mkfs.ext4").args(["-q", "-F"]).args(options).arg(&image))?;
         let mount = Self {
             directory,
             image: Some(image.clone()),
         };
         std::fs::create_dir(mount.path()).expect("a directory to mount on");
-        run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(mount.path()))?;
-        Some(mount)
+        Some((mount, image))
     }
 
     /// The mount point.
@@ -82,10 +100,10 @@ fn temporary_directory() -> TempDir {
     prefix.expect("a temporary directory")
 }
 
-/// `None` when the command fails, as it does where mounting is not permitted.
-fn run(command: &mut Command) -> Option<()> {
+/// The output of the command, or `None` when it fails, as it does where mounting is not permitted.
+fn run(command: &mut Command) -> Option<String> {
     let problem = match command.output() {
-        Ok(output) if output.status.success() => return Some(()),
+        Ok(output) if output.status.success() => return Some(String::from_utf8_lossy(&output.stdout).into_owned()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
         Err(error) => error.to_string(),
     };

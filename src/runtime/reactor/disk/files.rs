@@ -1,6 +1,8 @@
 //! Opens files, with O_DIRECT where possible, and maps `FileId`s to open files.
 
+use super::alignment;
 use super::guarantees::{self, FileSystemGuarantees};
+use ringd_base::io::buffer::ALIGNMENT;
 use ringd_base::io::disk::{FileId, OpenMode, Operation};
 use slab::Slab;
 use std::fs::{File, OpenOptions};
@@ -82,10 +84,17 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     } else {
         options.open(path)?
     };
-    stop_access_time_updates(&file);
+    // A read that updates the access time waits for the file system's journal, in the thread that submits it. Only the
+    // file's owner may turn that off, so a failure is ignored.
+    let _ = change_flags(&file, |flags| flags | libc::O_NOATIME);
+    let mut guarantees = guarantees::of(&file, path)?;
+    if buffer_large_sectors(&file, path)? && mode != OpenMode::ReadOnly {
+        // XFS accepts a buffered write without blocking, but then syncs it in the submitting thread.
+        guarantees.submits_without_blocking = false;
+    }
     let length = file.metadata()?.len();
     let open = OpenFile {
-        guarantees: guarantees::of(&file, path)?,
+        guarantees,
         path: path.to_path_buf(),
         file: ManuallyDrop::new(file),
         closes_in_background: false,
@@ -93,15 +102,35 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     Ok((open, length))
 }
 
-/// A read that updates the access time waits for the file system's journal, in the thread that submits it. Only the
-/// file's owner may turn that off, so a failure is ignored.
-fn stop_access_time_updates(file: &File) {
+/// Turns off O_DIRECT if a sector is larger than the blocks of ringd's formats, and returns whether it is.
+///
+/// A write then changes part of a sector, possibly while another write changes the rest. The kernel's page cache merges
+/// them, and writes the sector's other bytes back unchanged. As in rule 3, that is safe if sector writes are atomic.
+fn buffer_large_sectors(file: &File, path: &Path) -> io::Result<bool> {
+    let alignment = alignment::of(file)?;
+    if alignment <= ALIGNMENT as u64 {
+        return Ok(false);
+    }
+    static WARNED: AtomicBool = AtomicBool::new(false);
+    if !WARNED.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            path = %path.display(),
+            alignment,
+            "O_DIRECT needs an alignment of more than 4096 bytes; falling back to buffered I/O"
+        );
+    }
+    change_flags(file, |flags| flags & !libc::O_DIRECT)?;
+    Ok(true)
+}
+
+fn change_flags(file: &File, change: impl FnOnce(i32) -> i32) -> io::Result<()> {
     // SAFETY: the command takes no argument, and the descriptor is open.
     let flags = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) };
-    if flags >= 0 {
-        // SAFETY: the command takes an integer, and the descriptor is open.
-        unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags | libc::O_NOATIME) };
+    // SAFETY: the command takes an integer, and the descriptor is open.
+    if flags < 0 || unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, change(flags)) } < 0 {
+        return Err(io::Error::last_os_error());
     }
+    Ok(())
 }
 
 fn warn_of_buffering(path: &Path) {

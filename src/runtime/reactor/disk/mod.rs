@@ -1,10 +1,13 @@
 //! The real disks behind `io::disk::Disk`: [`IoUringDisk`] on an io_uring ring, [`ThreadPoolDisk`] on blocking threads.
 //!
-//! Both open files with O_DIRECT, and fall back to buffered I/O with one warning where it is unsupported. A durable
-//! write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag (`guarantees`). A
-//! failed operation is reported once and never retried. Only interrupted and short transfers are continued, and
-//! operations that the kernel cancelled without running them go to a helper thread (`attempt`).
+//! Both open files with O_DIRECT, and fall back to buffered I/O with one warning where it is unsupported or needs
+//! more than 4 KiB of alignment.
+//!
+//! A durable write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag
+//! (`guarantees`). A failed operation is reported once and never retried. Only interrupted and short transfers are
+//! continued, and operations that the kernel cancelled without running them go to a helper thread (`attempt`).
 
+mod alignment;
 mod attempt;
 mod blocking;
 mod file_system;

@@ -1,0 +1,73 @@
+//! ringd and ringctl on devices whose sectors are larger than a WAL block and a page. `tests/machines` adds power cuts.
+
+use crate::support::cli::ringctl_path;
+use crate::support::mount::MountedFileSystem;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, etcd, incompressible};
+use ringd::proto::etcdserverpb as pb;
+use std::ops::Range;
+use std::process::Command;
+
+const OFFLINE_COMMANDS: [&str; 9] = [
+    "verify --data-dir DIR",
+    "dump-logs --data-dir DIR",
+    "hashkv DIR",
+    "defrag --data-dir DIR",
+    "salvage DIR salvaged.db",
+    "snapshot restore salvaged.db --data-dir restored",
+    "verify --data-dir restored",
+    "export --data-dir DIR --etcd-version 3.7",
+    "import --data-dir DIR",
+];
+
+fn value(key: usize) -> Vec<u8> {
+    incompressible(key, 700 * key)
+}
+
+/// Puts `keys`, and then reads them and all lower ones.
+fn put_and_verify(server: &Server, keys: Range<usize>) {
+    block_on(async {
+        let channel = server.channel().await;
+        for key in keys.clone() {
+            channel.put(key.to_string(), value(key)).await;
+        }
+        for key in 0..keys.end {
+            let name = key.to_string();
+            let response: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get(&name)).await.expect("a read");
+            assert!(response.kvs[0].value == value(key), "key {key} has another value");
+        }
+    });
+}
+
+#[test]
+fn data_on_large_sectors_survives_a_kill_and_the_offline_commands() {
+    for sector_bytes in [4 << 10, 16 << 10, 64 << 10] {
+        let Some(mount) = MountedFileSystem::ext4_with_sectors(1 << 30, sector_bytes) else {
+            return;
+        };
+        let mut server = Server::start_in(&mount.path(), Program::Ringd, &[]);
+        put_and_verify(&server, 0..20);
+        let warnings = server.log().matches("falling back to buffered I/O").count();
+        assert_eq!(warnings, usize::from(sector_bytes > 4096), "{}", server.log());
+        server.kill();
+        server.restart();
+        put_and_verify(&server, 20..40);
+        assert!(server.stop().success());
+
+        let directory = server.data_directory();
+        for line in OFFLINE_COMMANDS {
+            let arguments = line
+                .split(' ')
+                .map(|word| word.replace("DIR", &directory.to_string_lossy()));
+            let output = Command::new(ringctl_path())
+                .args(arguments)
+                .current_dir(mount.path())
+                .output();
+            let output = output.expect("a process");
+            assert!(output.status.success(), "{sector_bytes}: {line}: {output:?}");
+        }
+        server.restart();
+        put_and_verify(&server, 40..41);
+        server.kill();
+    }
+}
