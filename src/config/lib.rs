@@ -9,7 +9,7 @@
 pub mod auth;
 mod checks;
 pub mod cluster;
-mod cpu_list;
+pub mod cpu_list;
 pub mod diagnostics;
 pub mod distributed_tracing;
 pub mod feature_gates;
@@ -25,6 +25,7 @@ pub mod log;
 pub mod membership;
 mod names;
 pub mod parse;
+mod placement;
 pub mod raw;
 pub mod security;
 pub mod urls;
@@ -35,6 +36,7 @@ mod yaml;
 
 pub use help::help;
 pub use io_driver::IoDriver;
+pub use placement::PlacementPolicy;
 pub use wal_writer::WalWriteMode;
 pub use yaml::decode as decode_text;
 
@@ -104,6 +106,8 @@ pub struct Config {
     pub wal_directory: PathBuf,
     /// `--snapshot-catchup-entries`.
     pub catchup_entries: u64,
+    /// Whether that flag was given. Its default is only an upper bound.
+    pub is_catchup_entries_set: bool,
     /// `--heartbeat-interval`.
     pub heartbeat_interval: Duration,
     /// `--election-timeout`.
@@ -136,6 +140,8 @@ pub struct Config {
     pub cluster_token: String,
     /// `--max-wals`; 0 keeps all.
     pub max_wals: usize,
+    /// Whether that flag was given. Otherwise only the segments that are needed stay.
+    pub is_max_wals_set: bool,
     /// `--quota-backend-bytes`; `None` when there is no quota.
     pub quota_bytes: Option<u64>,
     /// The backend quota as the `Status` RPC reports it.
@@ -198,6 +204,8 @@ pub struct Config {
     pub cpus: Vec<usize>,
     /// `--memory-budget` in bytes; 0 for the default, half of the available memory.
     pub memory_budget: u64,
+    /// `--connection-placement`.
+    pub placement: PlacementPolicy,
     /// `--io-driver`.
     pub io_driver: IoDriver,
     /// `--wal-writer`.
@@ -248,14 +256,11 @@ impl Config {
 
     fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
         let (data_directory, wal_directory) = directories(&raw, raw.get("name"));
-        let advertised = advertised(&raw, "initial-advertise-peer-urls")?;
-        let (initial_cluster, discovery) = initial_cluster(&raw, &advertised, &wal_directory)?;
-        let warnings = [initial_cluster.warnings(), security::warnings(&raw)].concat();
-        raw.warnings.extend(warnings);
+        let (initial_cluster, discovery) = initial_cluster(&mut raw, &wal_directory)?;
         Ok(Config {
             initial_cluster,
             discovery,
-            advertise_peer_urls: advertised,
+            advertise_peer_urls: advertised(&raw, "initial-advertise-peer-urls")?,
             advance_election: boolean(&raw, "initial-election-tick-advance")?,
             strict_reconfiguration: boolean(&raw, "strict-reconfig-check")?,
             learners_max: unsigned(&raw, "max-learners")? as usize,
@@ -264,15 +269,17 @@ impl Config {
             data_directory,
             wal_directory,
             catchup_entries: unsigned(&raw, "snapshot-catchup-entries")?,
+            is_catchup_entries_set: raw.is_set("snapshot-catchup-entries"),
             heartbeat_interval: Duration::from_millis(unsigned(&raw, "heartbeat-interval")?),
             election_timeout: Duration::from_millis(unsigned(&raw, "election-timeout")?),
             listen_client_urls: listen_urls(&raw, "listen-client-urls")?,
             listen_client_http_urls: listen_urls(&raw, "listen-client-http-urls")?,
             listen_metrics_urls: listen_urls(&raw, "listen-metrics-urls")?,
             listen_peer_urls: listen_urls(&raw, "listen-peer-urls")?,
-            advertise_client_urls: self::advertised(&raw, "advertise-client-urls")?,
+            advertise_client_urls: advertised(&raw, "advertise-client-urls")?,
             cluster_token: raw.get("initial-cluster-token").to_string(),
             max_wals: unsigned(&raw, "max-wals")? as usize,
+            is_max_wals_set: raw.is_set("max-wals"),
             quota_bytes: u64::try_from(quota(&raw)?).ok(),
             quota_reported: quota(&raw)?,
             max_txn_operations: unsigned(&raw, "max-txn-ops")? as usize,
@@ -298,6 +305,7 @@ impl Config {
             distributed_tracing: DistributedTracing::from_raw(&raw)?,
             cores: unsigned(&raw, "cores")? as usize,
             cpus: cpu_list::parse(raw.get("cpus"))?,
+            placement: PlacementPolicy::from_text(raw.get("connection-placement"))?,
             memory_budget: memory_budget(raw.get("memory-budget"))?,
             io_driver: IoDriver::from_text(raw.get("io-driver"))?,
             wal_writer: WalWriteMode::from_text(raw.get("wal-writer"))?,
@@ -320,12 +328,12 @@ impl Config {
     }
 }
 
-/// The initial members, or the way to discover them.
+/// The initial members, or the way to discover them. Adds the warnings about them and about security to `raw`.
 fn initial_cluster(
-    raw: &RawConfig,
-    peer_urls: &[String],
+    raw: &mut RawConfig,
     wal_directory: &std::path::Path,
 ) -> Result<(InitialCluster, Option<Discovery>), ConfigError> {
+    let peer_urls = &advertised(raw, "initial-advertise-peer-urls")?;
     let has_log = cluster::has_log(wal_directory);
     let discovery = Discovery::from_raw(raw, has_log)?;
     let local = LocalMember {
@@ -333,7 +341,10 @@ fn initial_cluster(
         peer_urls,
         has_log,
     };
-    Ok((InitialCluster::from_raw(raw, &local, discovery.as_ref())?, discovery))
+    let cluster = InitialCluster::from_raw(raw, &local, discovery.as_ref())?;
+    let warnings = [cluster.warnings(), security::warnings(raw)].concat();
+    raw.warnings.extend(warnings);
+    Ok((cluster, discovery))
 }
 
 /// Whether `--metrics` is `extensive`. As in etcd, an unknown value means `basic`; ringd also warns about it.

@@ -31,6 +31,7 @@ use cores::ServeCores;
 use log_thread::{LogThread, Shutdown};
 use repairs::RepairHistory;
 use resources::{listen, lock};
+use ringd_base::memory::{Class, Pool};
 use ringd_config::cluster::has_log;
 use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
 use ringd_engine::budget::MemoryBudget;
@@ -40,6 +41,7 @@ use ringd_engine::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
 use ringd_engine::log_core::boot::directory::snap_directory;
 use ringd_engine::log_core::boot::{BootError, BootOptions};
 use ringd_engine::log_core::core::{FatalError, Options};
+use ringd_engine::log_core::disk_limits::DiskLimits;
 use ringd_runtime::reactor::Doorbell;
 use ringd_runtime::reactor::accept::AcceptorThread;
 use ringd_runtime::reactor::disk::OsFileSystem;
@@ -198,7 +200,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     }
     ringd_runtime::reactor::allocator::start(budget.total)
         .map_err(system("start the thread that releases free memory"))?;
-    let roles = assign((config.cores > 0).then_some(config.cores), &available)?;
+    let roles = assign((config.cores > 0).then_some(config.cores), &available, budget.total)?;
     let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
     if let Some(warning) = MemoryBudget::warning(config) {
         tracing::warn!("{warning}");
@@ -227,6 +229,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         driver,
         roles,
         budget,
+        pool: Pool::new(budget.log_core.pool),
         security,
         events,
         event_receiver,
@@ -262,6 +265,7 @@ struct Server<'a> {
     driver: IoBackendKind,
     roles: ThreadPlacements,
     budget: MemoryBudget,
+    pool: Pool,
     security: TlsContexts,
     events: mpsc::Sender<MainThreadEvent>,
     event_receiver: mpsc::Receiver<MainThreadEvent>,
@@ -296,6 +300,7 @@ impl Server<'_> {
             },
             boot_cpus: self.roles.cpus(),
             boot,
+            pool: self.pool.clone(),
             doorbell: doorbell.clone(),
             shutdown: shutdown.clone(),
             ready: Some(self.events.clone()),
@@ -329,7 +334,8 @@ impl Server<'_> {
         };
         let cores = ServeCores::start(&self, &log_doorbell, &readers, &member, check_result)?;
         // Members that start together compare with each other, so peers are served during the check.
-        let acceptor = AcceptorThread::start_for_peers(startup_peers.stop(), cores.targets, &cores.acceptor_doorbell);
+        let doorbell = &cores.acceptor_doorbell;
+        let acceptor = AcceptorThread::start_for_peers(startup_peers.stop(), cores.targets, cores.balancer, doorbell);
         let acceptor = acceptor.map_err(system("start the acceptor thread"))?;
         if runs_initial_check {
             let event = self.event_receiver.recv();
@@ -443,13 +449,9 @@ fn boot(
         .election_timeout
         .as_millis()
         .div_ceil(config.heartbeat_interval.as_millis());
-    let wal = wal::Options {
-        max_wals: config.max_wals,
-        unsafe_no_fsync: config.unsafe_no_fsync,
-        entry_bytes_max: config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES),
-        pad_batches: config.wal_pad_batches,
-        ..wal::Options::new(rand::random(), 0..wal::TOKENS)
-    };
+    let data_volume = OsFileSystem.volume_bytes(&snap_directory(&config.data_directory));
+    let wal_volume = OsFileSystem.volume_bytes(&config.wal_directory);
+    let disk = DiskLimits::new(config, &budget.log_core, data_volume, wal_volume);
     let member = Member {
         name: config.name.clone(),
         peer_urls: config.advertise_peer_urls.clone(),
@@ -468,7 +470,7 @@ fn boot(
             pre_vote: config.pre_vote,
             catchup_entries: config.catchup_entries,
             force_new_cluster: config.force_new_cluster,
-            wal,
+            wal: wal_options(config, &disk),
             read_token: wal::TOKENS,
         },
         pages: page_options(config, budget, decoders),
@@ -486,6 +488,7 @@ fn boot(
             catchup_entries: config.catchup_entries,
             quota_bytes: config.quota_bytes,
             memory: budget.log_core,
+            disk: Some(disk),
             simple_token_ttl: config.auth.simple_token_ttl,
             auto_compaction: config.auto_compaction,
             compaction_pace: config.compaction_pace,
@@ -510,14 +513,23 @@ fn boot(
     }
 }
 
+fn wal_options(config: &Config, disk: &DiskLimits) -> wal::Options {
+    wal::Options {
+        capacity: disk.segments,
+        max_wals: if config.is_max_wals_set { config.max_wals } else { 1 },
+        unsafe_no_fsync: config.unsafe_no_fsync,
+        entry_bytes_max: config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES),
+        pad_batches: config.wal_pad_batches,
+        ..wal::Options::new(rand::random(), 0..wal::TOKENS)
+    }
+}
+
 fn page_options(config: &Config, budget: &MemoryBudget, decoders: usize) -> pages::Options {
     pages::Options {
         cache_bytes: budget.log_core.cache,
-        reserve_pages: budget.log_core.reserve_pages(),
         boot_leaves: budget.log_core.boot_leaves(decoders),
         compression: budget.compression(config),
-        resident_bytes: budget.resident_pages,
-        resident_borrowed_bytes: budget.lendable(),
+        resident_bytes: budget.ceiling(Class::Caches),
         limit_bytes: config.quota_bytes.map_or(u64::MAX, page_file_limit),
         ..pages::Options::new(1000..1000 + ringd_storage::limits::pages::OPERATIONS as u64)
     }

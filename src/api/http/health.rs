@@ -157,6 +157,11 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
         false if status.repair.is_some() => status.repair.clone(),
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
         false if !status.is_ready => Some(NOT_READY.to_string()),
+        // Liveness probes are serializable or exclude NOSPACE, and a restart frees no space.
+        false if !excluded.iter().any(|name| name == AlarmType::Nospace.as_str_name()) => status
+            .shortage
+            .as_ref()
+            .map(|cause| format!("NOSPACE: writes are refused: {cause}")),
         _ => None,
     }
 }

@@ -52,6 +52,12 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
         Some(lacks) => errors.push(format!("this learner is out of space: {}", lacks.cause())),
         None => errors.extend(status.memory.limits.index_overflow(status.memory.index_charged)),
     }
+    errors.extend(
+        status
+            .shortage
+            .iter()
+            .map(|cause| format!("writes are refused: {cause}")),
+    );
     let (version, db_size_quota) = cx.settings(|settings| (settings.version.to_string(), settings.quota_reported));
     Ok(StatusResponse {
         header: Some(cx.header()),

@@ -10,6 +10,27 @@ pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
 pub const MIGRATION_QUOTA_PART: u64 = 8;
 /// Maximum part of the disk space reserve that covers writes not yet checkpointed.
 pub const RESERVE_WRITES_BYTES_MAX: u64 = 80 << 20;
+/// That part of the reserve is this part (1/N) of the stored data, if that is more than the minimum.
+pub const RESERVE_STORED_PART: u64 = 8;
+/// Padding can make a write this many times as large in the page file.
+pub const PADDING_FACTOR: u64 = 2;
+/// The space that is preallocated for uncheckpointed writes changes in steps of this size.
+pub const HEADROOM_STEP_BYTES: u64 = 8 << 20;
+/// The largest parts (1/N) of a volume for a WAL segment, and for the entries of one checkpoint.
+pub const VOLUME_SEGMENT_PART: u64 = 32;
+pub const VOLUME_CHECKPOINT_PART: u64 = 16;
+/// The largest part (1/N) of a volume for each of the retained entries and the headroom. It also bounds the headroom
+/// by the quota, which counts free pages that end up between used ones.
+pub const VOLUME_SPARE_PART: u64 = 8;
+/// The WAL bytes that may be retained for followers however small the store is.
+pub const RETAINED_BYTES_MIN: u64 = 16 << 20;
+/// The most WAL bytes that are retained because they are smaller than a snapshot, or for a slow follower. etcd's
+/// default `--max-wals` keeps as much.
+pub const RETAINED_SPARE_BYTES_MAX: u64 = 256_000_000;
+/// A burst of at least `BURST_BYTES_MIN` ends with a `BURST_PERIOD` that has at most `BURST_END_BYTES` of entries.
+pub const BURST_BYTES_MIN: u64 = 8 << 20;
+pub const BURST_END_BYTES: u64 = 256 << 10;
+pub const BURST_PERIOD: Duration = Duration::from_secs(1);
 /// Maximum extra reserve for the tombstones of live keys, since deletions are accepted on a full disk.
 pub const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
 /// The bytes reserved for a tombstone in a leaf page, in addition to its key.

@@ -5,22 +5,22 @@ use crate::limits::{
     CHECKPOINT_DIRTY_BYTES, CHECKPOINT_QUOTA_MARGIN, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
     RAFT_CATCHUP_BYTES_MAX, RAFT_UNAPPLIED_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
+use ringd_base::memory::{Class, PoolBounds};
 use ringd_storage::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES};
 use ringd_storage::pages::CacheUsage;
 
-/// The memory budget is divided into this many parts.
-pub const BUDGET_PARTS: u64 = 32;
-/// How many of the `BUDGET_PARTS` go to the index and leases.
-pub const INDEX_PARTS: u64 = 7;
+/// The part of the memory budget that the index and the leases may take.
+pub const INDEX_SIXTEENTHS: usize = 11;
 
-/// The log core's shares of `--memory-budget`, in bytes. The default has every limit at its maximum.
+/// The log core's limits within `--memory-budget`, in bytes. The default has every limit at its maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
-    /// The size of the event window after a checkpoint. Until the next checkpoint it may grow by the changes not yet
-    /// checkpointed.
+    /// The largest size of the event window after a checkpoint. It grows by the changes not yet checkpointed.
     pub window: usize,
     /// Bytes not yet checkpointed that trigger a checkpoint.
     pub checkpoint_at: u64,
+    /// The fewest such bytes that trigger one, if the store is small and commits are cheap.
+    pub early_checkpoint_at: u64,
     /// Uncheckpointed bytes at which apply waits for a checkpoint. They are held twice: as raft entries, and as records
     /// in the in-memory event window.
     pub unstored_max: u64,
@@ -30,9 +30,24 @@ pub struct MemoryLimits {
     pub cache: usize,
     /// The limit for index and leases. Above it, writes that add to them are refused with NOSPACE.
     pub index_max: usize,
+    /// The pool that the index shares with the caches and the serve cores.
+    pub pool: PoolBounds,
 }
 
 impl MemoryLimits {
+    /// `checkpoint_at` and `unstored_max` while the index holds `index_bytes` of the pool. One that has emptied the
+    /// pool takes up to two thirds of the memory for uncheckpointed changes: slower writes are better than none.
+    pub fn write_limits(&self, index_bytes: usize) -> (u64, u64) {
+        let floors = Class::ALL.map(|class| self.pool.of(class).floor);
+        let available = floors.into_iter().fold(self.pool.total, usize::saturating_sub);
+        let excess = index_bytes.saturating_sub(available) as u64;
+        if excess == 0 {
+            return (self.checkpoint_at, self.unstored_max);
+        }
+        let unstored_max = self.unstored_max - excess.div_ceil(2).min(self.unstored_max / 3 * 2);
+        (self.checkpoint_at.min(unstored_max / 3), unstored_max)
+    }
+
     /// Bytes of entries kept in memory after a checkpoint for lagging followers.
     pub fn catchup_max(&self) -> usize {
         (self.unstored_max as usize / 3).min(RAFT_CATCHUP_BYTES_MAX)
@@ -49,7 +64,7 @@ impl MemoryLimits {
         self.unstored_max as usize + self.catchup_max() + 2 * self.pending_max
     }
 
-    /// The number of pages reserved for writes that are not checkpointed yet when the disk fills up. Padding can make
+    /// The most pages reserved for writes that are not checkpointed yet when the disk fills up. Padding can make
     /// those writes up to twice as large in the page file.
     pub fn reserve_pages(&self) -> u32 {
         let bytes = (2 * (self.unstored_max + self.pending_max as u64)).min(RESERVE_WRITES_BYTES_MAX);
@@ -68,7 +83,7 @@ impl MemoryLimits {
             return None;
         }
         let with_margin = index as u64 * CHECKPOINT_QUOTA_MARGIN / (CHECKPOINT_QUOTA_MARGIN - 1);
-        let needed = (with_margin * BUDGET_PARTS / INDEX_PARTS).div_ceil(1 << 20);
+        let needed = (with_margin * 16 / INDEX_SIXTEENTHS as u64).div_ceil(1 << 20);
         Some(format!(
             "the key index takes {index} bytes, but its share of --memory-budget is {}: puts and lease grants are \
              refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact",
@@ -82,10 +97,12 @@ impl Default for MemoryLimits {
         MemoryLimits {
             window: WINDOW_BYTES_MAX,
             checkpoint_at: CHECKPOINT_DIRTY_BYTES,
+            early_checkpoint_at: u64::MAX,
             unstored_max: UNSTORED_BYTES_MAX,
             pending_max: PROPOSALS_PENDING_BYTES_MAX,
             cache: LOG_CORE_CACHE_BYTES,
             index_max: usize::MAX,
+            pool: PoolBounds::new(usize::MAX, |_| (0, usize::MAX)),
         }
     }
 }

@@ -10,6 +10,7 @@ mod apply;
 pub mod boot;
 pub mod core;
 pub mod counters;
+pub mod disk_limits;
 mod fatal;
 mod leases;
 pub mod mailbox;

@@ -1,5 +1,6 @@
 //! The log core's configuration.
 
+use super::disk_limits::DiskLimits;
 use super::memory::MemoryLimits;
 use crate::limits::PROPOSAL_TIMEOUT;
 use ringd_config::membership::MembershipConfig;
@@ -33,6 +34,8 @@ pub struct Options {
     pub quota_bytes: Option<u64>,
     /// The log core's shares of the memory budget.
     pub memory: MemoryLimits,
+    /// How disk use follows the data and the load; `None` keeps the reserve and the retained entries fixed.
+    pub disk: Option<DiskLimits>,
     /// The TTL of auth tokens, counted from their last use.
     pub simple_token_ttl: Duration,
     /// The auto compaction mode and retention.

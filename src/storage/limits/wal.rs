@@ -4,8 +4,16 @@ use ringd_base::limits::WAL_SLOW_BATCH_BYTES_MAX;
 use ringd_base::limits::WAL_SPARE_BUFFER_BYTES_MAX;
 use std::time::Duration;
 
-/// Segment size. Same as etcd. A batch that does not fit starts the next segment.
+/// The length of the newest segment's file, and the largest capacity of a segment. Same as etcd.
 pub const WAL_SEGMENT_BYTES: u64 = 64_000_000;
+/// A smaller capacity is a multiple of this. Recovery relies on that, so it must never be raised.
+pub const WAL_CAPACITY_STEP_BYTES: u64 = 4 << 20;
+/// The count of recently written bytes loses this part (1/N) every second.
+pub const WAL_RECENT_SECONDS: u64 = 16;
+/// A new segment holds this part (1/N) of the recently written bytes: two seconds of a steady load, less of a burst.
+pub const WAL_RECENT_SEGMENTS: u64 = 8;
+/// After a batch that took this long, a full segment is extended, because a rotation takes three syncs.
+pub const WAL_COSTLY_SYNC_TIME: Duration = Duration::from_millis(20);
 /// A batch collects pending entries up to this size. A larger entry is a batch of its own.
 pub const WAL_BATCH_BYTES_MAX: usize = 1 << 20;
 /// How far a torn batch can extend past the tear, given etcd's default request size limit. Startup zeroes this many
@@ -23,8 +31,8 @@ pub const WAL_ZERO_BYTES_PER_BYTE: u64 = 4;
 pub const WAL_LARGE_BATCH_BYTES: u64 = 192 << 10;
 /// A batch whose entries average this size also counts as large: zeroing in advance would double the bytes written.
 pub const WAL_LARGE_ENTRY_BYTES: u64 = 2 << 10;
-/// The next WAL segment is not zeroed in advance if large batches filled half of the previous one within this time. A
-/// WAL that grows more slowly leaves the disk idle time for zeroing, which lowers sync latency.
+/// The next WAL segment is not zeroed in advance if large batches filled half of the previous one within this time, or
+/// its share for a smaller capacity. A slower WAL leaves the disk idle time for zeroing, which lowers sync latency.
 pub const WAL_FAST_SEGMENT_TIME: Duration = Duration::from_secs(30);
 /// Retry delay for preallocating the next segment after the disk was full.
 pub const WAL_SPACE_RETRY: Duration = Duration::from_secs(1);
@@ -42,5 +50,6 @@ pub const WAL_SEGMENT_READ_BYTES_MAX: u64 = 1 << 30;
 const _: () = assert!(WAL_SEGMENT_BYTES.is_multiple_of(4096));
 const _: () = assert!(WAL_PIECE_BYTES.is_multiple_of(4096) && WAL_READ_BYTES.is_multiple_of(4096));
 const _: () = assert!(WAL_SLOW_BATCH_BYTES_MAX as u64 * 4 < WAL_SEGMENT_BYTES);
+const _: () = assert!((WAL_SLOW_BATCH_BYTES_MAX as u64) < WAL_CAPACITY_STEP_BYTES);
 const _: () = assert!(WAL_BATCH_BYTES_MAX <= WAL_SPARE_BUFFER_BYTES_MAX);
 const _: () = assert!(WAL_BATCH_BYTES_MAX < WAL_SLOW_BATCH_BYTES_MAX && WAL_SLOW_BATCH_BYTES_MAX < WAL_TORN_BYTES_MAX);

@@ -20,11 +20,11 @@ use super::free::FreeSpace;
 use super::merged_read::MergedPageRead;
 use super::meta::{self, FORMAT_PLAIN, MetaPageContents, SelectedMetaPage};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, TREE_COUNT, checksum};
-use super::resident::SharedResidentPages;
+use super::resident::{ResidentSetSize, SharedResidentPages};
 use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
 use crate::limits::pages::{
-    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, RESIDENT_CAPACITY_STEP_BYTES,
-    WRITER_CACHE_BYTES, WRITER_CACHE_BYTES_MIN,
+    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
+    WRITER_CACHE_BYTES_MIN,
 };
 use checkpoint::Checkpoint;
 use defragment::Defragmentation;
@@ -54,10 +54,8 @@ pub struct Options {
     pub boot_leaves: usize,
     /// Whether large values are compressed, and the memory limit for their dictionaries.
     pub compression: CompressionOptions,
-    /// Capacity in bytes of the pages kept in memory for all threads (the resident set).
+    /// The most bytes of pages kept in memory for all threads (the resident set).
     pub resident_bytes: usize,
-    /// Memory that the resident set may use too, as long as the key index and the dictionaries do not need it.
-    pub resident_borrowed_bytes: usize,
 }
 
 impl Options {
@@ -72,7 +70,6 @@ impl Options {
             boot_leaves: BOOT_LEAVES,
             compression: CompressionOptions::enabled(true),
             resident_bytes: 0,
-            resident_borrowed_bytes: 0,
         }
     }
 }
@@ -149,6 +146,11 @@ pub struct PageStore {
     pub(super) dead: bool,
     pub(super) sizes: (u64, u64),
     pub(super) space_return_off: bool,
+    /// Free pages to preallocate for the changes that await a checkpoint, and how many the last plan was made for.
+    pub(super) extra_headroom: u32,
+    pub(super) planned_headroom: u32,
+    /// Whether a preallocation has failed for lack of space since the last checkpoint.
+    pub(super) is_headroom_refused: bool,
     /// Whether the changes of an aborted checkpoint are still not stored.
     pub(super) has_aborted: bool,
     /// Whether the last checkpoint was allowed to use the pages reserved for a full disk.
@@ -247,8 +249,7 @@ impl PageStore {
         let (stored, compression) = (dictionaries.dictionaries.clone(), options.compression);
         let encoder =
             (compression.is_enabled).then(|| Box::new(ValueCompressor::new(&stored, compression.dictionary_bytes)));
-        let resident = SharedResidentPages::new(options.resident_bytes + options.resident_borrowed_bytes);
-        resident.set_capacity(options.resident_bytes);
+        let resident = SharedResidentPages::new(options.resident_bytes);
         let root = Root::new(
             meta.generation,
             meta.trees,
@@ -283,6 +284,9 @@ impl PageStore {
             dead: false,
             sizes: (0, 0),
             space_return_off: false,
+            extra_headroom: 0,
+            planned_headroom: 0,
+            is_headroom_refused: false,
             has_aborted: false,
             was_urgent: false,
             unplaced_pages: 0,
@@ -326,13 +330,10 @@ impl PageStore {
         self.root.inner.resident.usage()
     }
 
-    /// Lets the resident set borrow the memory that an index of `index_bytes` and the dictionaries leave unused.
-    pub fn resize_resident_set(&self, index_bytes: usize) {
-        // Memory that is freed page by page is not all reusable for small allocations, so leave them space to grow.
-        let needed = (index_bytes + self.dictionaries.dictionaries.bytes()).saturating_mul(3) / 2;
-        let needed = needed.next_multiple_of(RESIDENT_CAPACITY_STEP_BYTES);
-        let borrowed = self.options.resident_borrowed_bytes.saturating_sub(needed);
-        (self.root.inner.resident).set_capacity(self.options.resident_bytes + borrowed);
+    /// Changes the bounds of the resident set, within [`Options::resident_bytes`]. A large excess takes several calls.
+    pub fn resize_resident_set(&self, size: ResidentSetSize) {
+        let limit = size.limit.min(self.options.resident_bytes);
+        self.root.inner.resident.resize(ResidentSetSize { limit, ..size });
     }
 
     /// The memory of the compression dictionaries, and its limit.

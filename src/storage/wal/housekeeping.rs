@@ -16,8 +16,8 @@ pub struct SegmentCleanupQueue {
     directory: PathBuf,
     sync: bool,
     token: u64,
-    /// Full segments to close.
-    full: VecDeque<FileId>,
+    /// Full segments to close, and the length to truncate each to first.
+    full: VecDeque<(FileId, Option<u64>)>,
     /// Released segments, oldest first. `step` applies to the first.
     released: VecDeque<PathBuf>,
     step: PurgeStep,
@@ -43,6 +43,7 @@ enum PurgeStep {
 }
 
 enum CleanupOperation {
+    TruncateFull,
     CloseFull,
     Purge,
 }
@@ -80,10 +81,10 @@ impl SegmentCleanupQueue {
         SegmentName::parse(self.released.front()?.file_name()?.to_str()?)
     }
 
-    /// Queues the closing of a full segment.
-    pub fn close(&mut self, file: FileId) {
+    /// Queues the closing of a full segment, which has only zeros from `length` on.
+    pub fn close(&mut self, file: FileId, length: Option<u64>) {
         self.lag += u32::from(!self.released.is_empty());
-        self.full.push_back(file);
+        self.full.push_back((file, length));
     }
 
     /// Queues a removal.
@@ -111,7 +112,12 @@ impl SegmentCleanupQueue {
         if self.in_flight() {
             return;
         }
-        if let Some(file) = self.full.pop_front() {
+        if let Some((file, length)) = self.full.front_mut()
+            && let Some(length) = length.take()
+        {
+            self.in_flight = Some(CleanupOperation::TruncateFull);
+            disk.submit(self.token, Operation::Truncate { file: *file, length });
+        } else if let Some((file, _)) = self.full.pop_front() {
             self.in_flight = Some(CleanupOperation::CloseFull);
             disk.submit(self.token, Operation::Close { file });
         } else if let Some(operation) = self.next_purge_operation(now) {
@@ -153,6 +159,8 @@ impl SegmentCleanupQueue {
     /// Handles the completion of the in-flight operation.
     pub fn completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<(), Error> {
         match self.in_flight.take() {
+            // The segment is valid with either length.
+            Some(CleanupOperation::TruncateFull) => return Ok(()),
             Some(CleanupOperation::CloseFull) => return Ok(result.map(drop)?),
             Some(CleanupOperation::Purge) => {}
             None => unreachable!("a completion although nothing was in flight"),

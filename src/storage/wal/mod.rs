@@ -8,6 +8,7 @@
 //! assumptions about the disk. This module knows nothing about raft's rules or the page store, and about entry
 //! payloads only which of them are delta entries.
 
+mod capacity;
 mod error;
 mod frame;
 mod housekeeping;
@@ -28,6 +29,7 @@ mod tests;
 mod tracker;
 mod writer;
 
+pub use capacity::CapacityBounds;
 pub use error::Error;
 pub use readback::AsyncWalEntryReader;
 pub use record::{ConfState, Entry, HardState, Metadata, ProtobufError, Snapshot};
@@ -46,8 +48,10 @@ use std::ops::Range;
 /// Options of the WAL writer. All of them may change between startups.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Bytes of a segment, a multiple of 4096.
+    /// The length of the newest segment's file, a multiple of 4096.
     pub segment_bytes: u64,
+    /// How much of a segment is preallocated and used.
+    pub capacity: CapacityBounds,
     /// A random key for the batch markers of new segments. It must be secret from anyone who can write entries.
     pub mark_key: u64,
     /// How many segments to keep even if they are not needed; 0 keeps all.
@@ -75,6 +79,7 @@ impl Options {
     pub fn new(mark_key: u64, tokens: Range<u64>) -> Options {
         Options {
             segment_bytes: WAL_SEGMENT_BYTES,
+            capacity: CapacityBounds::FULL,
             mark_key,
             max_wals: 5,
             unsafe_no_fsync: false,

@@ -4,7 +4,8 @@
 //! has space), zeroed by real writes in chunks, and synced. Overwriting written blocks costs the device half as much as
 //! writing to blocks that are only allocated. Zeroing shares the device with the WAL, so it is paced by time and by the
 //! WAL's progress; it runs at full speed only when the WAL waits for the segment or space had run out. On a full disk
-//! the file is removed, the shortage is reported, and preallocation is retried shortly after.
+//! the file is removed, and the smallest capacity is tried. If that fails too, the shortage is reported, and
+//! preallocation is retried shortly after.
 //!
 //! A restart keeps the temporary file and zeroes it again. On a full disk, its space might not come back.
 //!
@@ -30,8 +31,12 @@ enum PreallocationStep {
     /// No temporary file exists; preallocation starts at this time.
     Wait(Duration),
     Open,
+    /// Freeing the blocks after the capacity, which was larger before.
+    Trim(FileId),
     Allocate(FileId),
     Zero(FileId),
+    /// Giving the file its full length.
+    Lengthen(FileId),
     Sync(FileId),
     Ready(FileId),
     /// Closing the temporary segment file after the disk ran out of space.
@@ -45,6 +50,12 @@ pub struct Preallocator {
     /// Which of the two temporary file names (`0.tmp`, `1.tmp`) is in use.
     name_index: usize,
     segment_bytes: u64,
+    /// The capacity of the temporary file, the one that suits the load, and the smallest.
+    capacity: u64,
+    wanted_capacity: u64,
+    capacity_min: u64,
+    /// Whether the disk had no space for this segment with the wanted capacity.
+    is_reduced: bool,
     sync: bool,
     token: u64,
     step: PreallocationStep,
@@ -102,6 +113,10 @@ impl Preallocator {
             directory: directory.to_path_buf(),
             name_index: 0,
             segment_bytes: options.segment_bytes,
+            capacity: 0,
+            wanted_capacity: options.capacity_near(0),
+            capacity_min: options.capacity_min(),
+            is_reduced: false,
             sync: !options.unsafe_no_fsync,
             token,
             step: PreallocationStep::Wait(Duration::ZERO),
@@ -150,17 +165,40 @@ impl Preallocator {
         self.in_flight
     }
 
-    /// Takes the preallocated file and its temporary name if it is ready, and starts on the next one.
-    pub fn take(&mut self) -> Option<(FileId, PathBuf)> {
+    /// Whether [`Preallocator::take`] would return a file.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.step, PreallocationStep::Ready(_))
+    }
+
+    /// The capacity that suits the load.
+    pub fn wanted_capacity(&self) -> u64 {
+        self.wanted_capacity
+    }
+
+    /// Sets the capacity of later segments. A file that is ready shrinks if it has more than twice as much.
+    pub fn set_wanted_capacity(&mut self, capacity: u64) {
+        self.wanted_capacity = capacity;
+        if let PreallocationStep::Ready(file) = self.step
+            && self.capacity > 2 * capacity
+            && !self.urgent
+        {
+            self.capacity = capacity;
+            self.step = PreallocationStep::Trim(file);
+        }
+    }
+
+    /// Takes the preallocated file, its temporary name and its capacity if it is ready, and starts on the next one.
+    pub fn take(&mut self) -> Option<(FileId, PathBuf, u64)> {
         let PreallocationStep::Ready(file) = self.step else {
             self.urgent = true;
             return None;
         };
         self.step = PreallocationStep::Wait(Duration::ZERO);
         self.urgent = false;
+        self.is_reduced = false;
         let path = self.path();
         self.name_index = 1 - self.name_index;
-        Some((file, path))
+        Some((file, path, self.capacity))
     }
 
     /// The time at which `pump` must be called even if no disk operation completes.
@@ -203,6 +241,12 @@ impl Preallocator {
         }
         if matches!(self.step, PreallocationStep::Wait(until) if until <= now) {
             self.step = PreallocationStep::Open;
+            // A reused file may have no more than the smallest capacity, and a failed allocation would remove it.
+            self.capacity = if self.is_reduced || self.is_reused {
+                self.capacity_min
+            } else {
+                self.wanted_capacity
+            };
         }
         let operation = match self.step {
             PreallocationStep::Wait(_) | PreallocationStep::Ready(_) => return,
@@ -218,9 +262,17 @@ impl Preallocator {
             PreallocationStep::Allocate(file) => Operation::Allocate {
                 file,
                 offset: 0,
-                length: self.segment_bytes,
+                length: self.capacity,
+            },
+            PreallocationStep::Trim(file) => Operation::Truncate {
+                file,
+                length: self.capacity,
             },
             PreallocationStep::Zero(file) => self.next_chunk(file),
+            PreallocationStep::Lengthen(file) => Operation::Truncate {
+                file,
+                length: self.segment_bytes,
+            },
             PreallocationStep::Sync(file) => Operation::Sync { file },
             PreallocationStep::Close(file) => Operation::Close { file },
             PreallocationStep::Remove => Operation::Remove { path: self.path() },
@@ -232,11 +284,11 @@ impl Preallocator {
     /// Whether to stop zeroing the next WAL segment after one more write. Never after the disk was full: only writes
     /// prove that there is space again.
     fn ends_early(&self) -> bool {
-        (self.skips_zeroing || self.large_bytes >= self.segment_bytes / 4) && !self.no_space && !self.is_reused
+        (self.skips_zeroing || self.large_bytes >= self.capacity / 4) && !self.no_space && !self.is_reused
     }
 
     fn next_chunk(&mut self, file: FileId) -> Operation {
-        let length = (self.segment_bytes - self.zeroed).min(WAL_PIECE_BYTES as u64) as usize;
+        let length = (self.capacity - self.zeroed).min(WAL_PIECE_BYTES as u64) as usize;
         assert!(length > 0);
         let buffer = match self.chunk.take() {
             Some(buffer) if buffer.len() == length => buffer,
@@ -271,10 +323,16 @@ impl Preallocator {
 
     fn advance(&mut self, outcome: DiskOpOutcome) {
         self.step = match (self.step, outcome) {
-            (PreallocationStep::Open, DiskOpOutcome::Opened { file, .. }) => PreallocationStep::Allocate(file),
+            (PreallocationStep::Open, DiskOpOutcome::Opened { file, length }) if length > self.capacity => {
+                PreallocationStep::Trim(file)
+            }
+            (PreallocationStep::Open, DiskOpOutcome::Opened { file, .. }) | (PreallocationStep::Trim(file), _) => {
+                PreallocationStep::Allocate(file)
+            }
             (PreallocationStep::Allocate(file), _) => {
-                let is_fast = self.now <= self.began + WAL_FAST_SEGMENT_TIME;
-                self.skips_zeroing = self.is_reserved && is_fast && self.large_bytes >= self.segment_bytes / 2;
+                let share = self.capacity as f64 / self.segment_bytes as f64;
+                let is_fast = self.now <= self.began + WAL_FAST_SEGMENT_TIME.mul_f64(share);
+                self.skips_zeroing = self.is_reserved && is_fast && self.large_bytes >= self.capacity / 2;
                 (self.zeroed, self.small_bytes, self.large_bytes) = (0, 0, 0);
                 self.began = self.now;
                 PreallocationStep::Zero(file)
@@ -282,32 +340,38 @@ impl Preallocator {
             (PreallocationStep::Zero(file), DiskOpOutcome::Written { buffer }) => {
                 self.zeroed += buffer.len() as u64;
                 self.chunk = Some(buffer);
-                match self.zeroed >= self.segment_bytes || self.ends_early() {
+                match self.zeroed >= self.capacity || self.ends_early() {
+                    true if self.capacity < self.segment_bytes => PreallocationStep::Lengthen(file),
                     true if self.sync => PreallocationStep::Sync(file),
                     true => PreallocationStep::Ready(file),
                     false => PreallocationStep::Zero(file),
                 }
             }
-            (PreallocationStep::Sync(file), _) => PreallocationStep::Ready(file),
+            (PreallocationStep::Lengthen(file), _) if self.sync => PreallocationStep::Sync(file),
+            (PreallocationStep::Lengthen(file) | PreallocationStep::Sync(file), _) => PreallocationStep::Ready(file),
             (PreallocationStep::Close(_), _) => PreallocationStep::Remove,
+            (PreallocationStep::Remove, _) if !self.no_space => PreallocationStep::Wait(self.now),
             (PreallocationStep::Remove, _) => PreallocationStep::Wait(self.now + WAL_SPACE_RETRY),
             (step, outcome) => unreachable!("segment preallocation: {step:?} completed with {outcome:?}"),
         };
         self.is_reused &= !matches!(self.step, PreallocationStep::Ready(_) | PreallocationStep::Wait(_));
         if matches!(self.step, PreallocationStep::Ready(_)) {
-            assert!(self.is_reserved || self.zeroed == self.segment_bytes);
+            assert!(self.is_reserved || self.zeroed == self.capacity);
             self.no_space = false;
             self.chunk = None;
         }
     }
 
     fn abort_for_no_space(&mut self) {
-        self.no_space = true;
+        self.no_space = self.capacity == self.capacity_min || self.step == PreallocationStep::Open;
+        self.is_reduced = true;
         self.chunk = None;
         self.step = match self.step {
-            PreallocationStep::Allocate(file) | PreallocationStep::Zero(file) | PreallocationStep::Sync(file) => {
-                PreallocationStep::Close(file)
-            }
+            PreallocationStep::Trim(file)
+            | PreallocationStep::Allocate(file)
+            | PreallocationStep::Zero(file)
+            | PreallocationStep::Lengthen(file)
+            | PreallocationStep::Sync(file) => PreallocationStep::Close(file),
             _ => PreallocationStep::Wait(self.now + WAL_SPACE_RETRY),
         };
     }

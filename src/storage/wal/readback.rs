@@ -116,7 +116,7 @@ pub struct AsyncWalEntryReader {
     path: PathBuf,
     start: FramePosition,
     /// The segment offset at which the read ends; `None` for the end of the segment.
-    end: Option<u64>,
+    pub(super) end: Option<u64>,
     low: u64,
     high: u64,
     step: WalEntryReadStep,

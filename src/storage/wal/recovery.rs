@@ -168,6 +168,18 @@ pub(super) fn allocate<D: Disk + ?Sized>(disk: &mut D, file: FileId, length: u64
     Ok(super::preallocate::tolerate_unsupported(allocated.map(|_| ()))?)
 }
 
+/// Gives a new file the capacity of an idle WAL's segment, and the full length.
+fn prepare_segment<D: Disk + ?Sized>(disk: &mut D, file: FileId, options: &Options) -> Result<(), Error> {
+    let capacity = options.capacity_near(0);
+    allocate(disk, file, capacity)?;
+    write_zeros(disk, file, 0, capacity)?;
+    let length = options.segment_bytes;
+    if capacity < length {
+        disk.call(Operation::Truncate { file, length })?;
+    }
+    Ok(())
+}
+
 fn make_first_segment<D: Disk + ?Sized>(
     disk: &mut D,
     file: FileId,
@@ -175,8 +187,7 @@ fn make_first_segment<D: Disk + ?Sized>(
     metadata: &Metadata,
     options: &Options,
 ) -> Result<ActiveSegment, Error> {
-    allocate(disk, file, options.segment_bytes)?;
-    write_zeros(disk, file, 0, options.segment_bytes)?;
+    prepare_segment(disk, file, options)?;
     let key = BatchMarkerSecret(options.mark_key);
     let mut buffer = AlignedBuffer::zeroed(ALIGNMENT);
     let (length, crc) = write_head(&mut buffer, name, 0, metadata, &HardState::default(), key);
@@ -234,6 +245,7 @@ pub fn recover<D: Disk + ?Sized>(
 
     let mut log = ReplayState::new(start, after);
     let mut previous: Option<(SegmentName, u32)> = None;
+    let mut lengths = Vec::new();
     for name in &names[first..names.len() - 1] {
         let mut segment = Segment::open(disk, directory, *name, &options)?;
         let scanned = read_segment(disk, &mut segment, previous, &mut log)?;
@@ -241,6 +253,7 @@ pub fn recover<D: Disk + ?Sized>(
             return Err(corrupt(&segment, &corruption));
         }
         previous = Some((*name, scanned.crc));
+        lengths.push(scanned.end);
         disk.call(Operation::Close { file: segment.file })?;
     }
     let scanned = read_segment(disk, &mut last, previous, &mut log)?;
@@ -265,6 +278,7 @@ pub fn recover<D: Disk + ?Sized>(
     let last_index = log.last_index;
     let mut writer = Writer::new(options, directory, metadata, log.hard_state, names, active, last_index);
     writer.set_positions(log.positions);
+    writer.set_closed_lengths(&lengths);
     writer.has_deltas = log.has_deltas;
     writer.reuse_preallocated(reused);
     Ok(RecoveredWal {

@@ -12,9 +12,11 @@
 //! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the
 //! member must stop.
 
+mod extension;
 mod full_disk;
 mod retire;
 
+use super::capacity::RecentWrites;
 use super::frame::{BatchMarkerSecret, DELTAS_VERSION, FRAME_OVERHEAD_MAX, FrameWriter};
 use super::housekeeping::SegmentCleanupQueue;
 use super::payload::WalRecordPayload;
@@ -94,6 +96,10 @@ enum WalWriterIoState {
         job: Box<SegmentRecycling>,
         submitted: bool,
     },
+    /// An allocation that raises the capacity of the active segment.
+    Extending {
+        capacity: u64,
+    },
     /// An update of the file that records the newest WAL segment.
     Tracking,
     Failed,
@@ -113,11 +119,19 @@ pub struct Writer {
     metadata: Metadata,
     /// All segments, oldest first; the last is the active one.
     segments: VecDeque<SegmentName>,
+    /// The capacity of each segment, and of the one that a rotation in progress will add.
+    capacities: VecDeque<u64>,
+    next_capacity: u64,
+    /// False once an extension of the active segment has failed.
+    may_extend: bool,
+    recent: RecentWrites,
     active: ActiveSegment,
     current: WalWriterIoState,
     /// When the last batch was submitted, and whether it was seen in flight for long.
     batch_began_at: Duration,
     is_slow: bool,
+    /// How long the last batch took; `None` from its completion until the next `submit`.
+    batch_took: Option<Duration>,
     queue: VecDeque<QueuedRecord>,
     queued_bytes: usize,
     /// The ticket of the newest append, and that of the newest durable append.
@@ -164,6 +178,13 @@ impl Writer {
         assert_eq!(options.segment_bytes % ALIGNMENT as u64, 0);
         assert_eq!(segments.last(), Some(&active.name));
         let token = options.tokens.start;
+        let mut capacities = VecDeque::from(vec![options.segment_bytes; segments.len() - 1]);
+        // No record has the capacity of a recovered segment, but its batches are within it.
+        capacities.push_back(if active.used {
+            options.capacity_for(active.offset)
+        } else {
+            options.capacity_near(0)
+        });
         Writer {
             preallocator: Preallocator::new(directory, &options, token + 1),
             housekeeping: SegmentCleanupQueue::new(directory, !options.unsafe_no_fsync, token + 2),
@@ -171,10 +192,15 @@ impl Writer {
             directory: directory.to_path_buf(),
             metadata,
             segments: segments.into(),
+            capacities,
+            next_capacity: 0,
+            may_extend: true,
+            recent: RecentWrites::default(),
             active,
             current: WalWriterIoState::Idle,
             batch_began_at: Duration::ZERO,
             is_slow: false,
+            batch_took: Some(Duration::ZERO),
             queue: VecDeque::new(),
             queued_bytes: 0,
             last_ticket: AppendDurabilityTicket(0),
@@ -296,8 +322,13 @@ impl Writer {
         }
         match self.current {
             WalWriterIoState::Batch { .. } => self.is_slow = now >= self.batch_began_at + WAL_SLOW_WRITE_TIME,
-            _ => self.batch_began_at = now,
+            _ => {
+                self.batch_took.get_or_insert(now.saturating_sub(self.batch_began_at));
+                self.batch_began_at = now;
+            }
         }
+        self.preallocator
+            .set_wanted_capacity(self.recent.capacity(&self.options, now));
         if let Some(tracker) = &mut self.tracker
             && let Some(operation) = tracker.term_file.next_operation(self.metadata, self.term)
         {
@@ -444,8 +475,14 @@ impl Writer {
     /// Plans a read of the entries `low..high` from the WAL; `None` if `low` is not known to be in its durable part.
     /// One read returns at least one entry and at most about 1 MiB; call again for the rest.
     pub fn read_back(&self, low: u64, high: u64) -> Option<AsyncWalEntryReader> {
-        self.positions
-            .read_back(&self.directory, low, high, self.active.name, self.active.offset)
+        let mut reader =
+            (self.positions).read_back(&self.directory, low, high, self.active.name, self.active.offset)?;
+        // A segment that was just closed still has its hole, which the read buffer must not cover.
+        let capacity = self.capacities[self.segments.binary_search(&reader.segment()).ok()?];
+        if capacity < self.options.segment_bytes {
+            reader.end.get_or_insert(capacity);
+        }
+        Some(reader)
     }
 
     pub(super) fn reuse_preallocated(&mut self, name: Option<&str>) {
@@ -456,11 +493,34 @@ impl Writer {
         self.positions = positions;
     }
 
+    /// Sets the used lengths of the segments just before the active one. Older ones count as full.
+    pub(super) fn set_closed_lengths(&mut self, lengths: &[u64]) {
+        for (capacity, &length) in self.capacities.iter_mut().rev().skip(1).zip(lengths.iter().rev()) {
+            *capacity = self.options.capacity_for(length);
+        }
+    }
+
+    /// The position of the first of the newest segments that total at most `bytes`.
+    fn first_within(&self, bytes: u64) -> usize {
+        let mut total = 0;
+        let excess = self.capacities.iter().rposition(|capacity| {
+            total += capacity;
+            total > bytes
+        });
+        excess.map_or(0, |position| position + 1)
+    }
+
+    /// The lowest `wanted` for [`Writer::release_to`] that leaves segments of at most `bytes`, or only the active one.
+    pub fn wanted_within(&self, bytes: u64) -> u64 {
+        match self.first_within(bytes).min(self.segments.len() - 1) {
+            0 => 0,
+            first => self.segments[first].first_index.saturating_add(1),
+        }
+    }
+
     /// The raft index just before the newest segments that total at most `bytes`; the last index if none fits.
     pub fn last_before(&self, bytes: u64) -> u64 {
-        let newest = usize::try_from(bytes / self.options.segment_bytes).unwrap_or(usize::MAX);
-        let first = self.segments.len().saturating_sub(newest);
-        let first = self.segments.get(first);
+        let first = self.segments.get(self.first_within(bytes));
         first.map_or(self.last_index, |name| name.first_index.saturating_sub(1))
     }
 
@@ -468,7 +528,7 @@ impl Writer {
     pub fn bytes_kept(&self) -> u64 {
         match self.options.max_wals {
             0 => u64::MAX,
-            kept => (kept as u64 - 1).saturating_mul(self.options.segment_bytes),
+            kept => (kept as u64 - 1).saturating_mul(self.options.capacity_max()),
         }
     }
 
@@ -495,6 +555,7 @@ impl Writer {
 
     fn remove_oldest(&mut self) {
         if let Some(oldest) = self.segments.pop_front() {
+            self.capacities.pop_front();
             self.positions.forget(oldest);
             self.housekeeping.remove(self.directory.join(oldest.file_name()));
         }
@@ -520,8 +581,11 @@ impl Writer {
             WalWriterIoState::Idle if self.queue.is_empty() => {}
             WalWriterIoState::Idle => {
                 let (count, bytes) = self.next_batch();
-                match self.active.key {
-                    Some(key) if self.fits(bytes) => self.submit_batch(disk, key, count, bytes),
+                match (self.active.key, self.extension_for(bytes)) {
+                    (Some(_), Some(capacity)) => self.extend(disk, capacity),
+                    (Some(key), None) if self.fits(bytes) && !self.is_oversized() => {
+                        self.submit_batch(disk, key, count, bytes)
+                    }
                     _ => self.rotate(disk),
                 }
             }
@@ -530,6 +594,7 @@ impl Writer {
             } => self.submit_rotation_step(disk, step),
             WalWriterIoState::Rotation { .. }
             | WalWriterIoState::Batch { .. }
+            | WalWriterIoState::Extending { .. }
             | WalWriterIoState::Tracking
             | WalWriterIoState::Failed => {}
         }
@@ -541,7 +606,7 @@ impl Writer {
     /// older release could take an unknown record in the last batch for a torn write, and discard the entries after it.
     fn next_batch(&self) -> (usize, usize) {
         let (mut count, mut bytes) = (0, MARK_BYTES_MAX);
-        let bytes_max = match self.is_slow && self.fits(WAL_SLOW_BATCH_BYTES_MAX + 2 * ALIGNMENT) {
+        let bytes_max = match self.is_slow && self.may_fit(WAL_SLOW_BATCH_BYTES_MAX + 2 * ALIGNMENT) {
             true => WAL_SLOW_BATCH_BYTES_MAX,
             false => WAL_BATCH_BYTES_MAX,
         };
@@ -560,11 +625,6 @@ impl Writer {
             true => (0, bytes),
             false => (count, bytes),
         }
-    }
-
-    /// Whether a batch of at most `bytes` fits in the active segment. An unused segment takes any batch and grows.
-    fn fits(&self, bytes: usize) -> bool {
-        !self.active.used || self.active.offset + bytes as u64 <= self.options.segment_bytes
     }
 
     fn submit_batch<D: Disk + ?Sized>(&mut self, disk: &mut D, key: BatchMarkerSecret, count: usize, bytes: usize) {
@@ -638,9 +698,10 @@ impl Writer {
 
     /// Rotates to the preallocated segment if it is ready; otherwise the WAL waits for it.
     fn rotate<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        let Some((file, temporary)) = self.preallocator.take() else {
+        let Some((file, temporary, capacity)) = self.preallocator.take() else {
             return;
         };
+        self.next_capacity = capacity;
         let name = SegmentName {
             sequence: self.active.name.sequence + 1,
             first_index: self.written_index + 1,
@@ -718,6 +779,8 @@ impl Writer {
                 self.active.allows_deltas |= raises_version;
                 self.has_deltas |= raises_version;
                 self.durable = persisted.through;
+                self.recent.count(persisted.bytes as u64);
+                self.batch_took = None;
                 self.current = WalWriterIoState::Idle;
                 Ok(Some(persisted))
             }
@@ -743,6 +806,7 @@ impl Writer {
                 };
                 Ok(None)
             }
+            WalWriterIoState::Extending { capacity } => self.extended(capacity, result).map(|()| None),
             WalWriterIoState::Tracking => {
                 if let Some(tracker) = &mut self.tracker {
                     tracker.completed(result)?;
@@ -767,7 +831,13 @@ impl Writer {
             SegmentRotationStep::Rename | SegmentRotationStep::SyncDirectory => {
                 assert_eq!(next.name.sequence, self.active.name.sequence + 1);
                 self.segments.push_back(next.name);
-                self.housekeeping.close(self.active.file);
+                // Readers and copies need not go through the hole. etcd's segments have none.
+                let length = self.options.capacity_for(self.active.offset);
+                let has_hole = length < self.options.segment_bytes && self.active.key.is_some();
+                self.housekeeping.close(self.active.file, has_hole.then_some(length));
+                self.capacities.pop_back();
+                self.capacities.extend([length, self.next_capacity]);
+                self.may_extend = true;
                 self.active = *next;
                 return WalWriterIoState::Idle;
             }

@@ -15,7 +15,6 @@ use ringd::proto::etcdserverpb as pb;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
-/// A disk size that holds three WAL segments and part of the page file.
 const SMALL_BYTES: u64 = 400 << 20;
 const VALUE_BYTES: usize = 256 << 10;
 /// If writes are rejected for this long, they will be until space is freed.
@@ -245,9 +244,9 @@ fn corrupt_page_raises_the_corrupt_alarm_and_is_logged() {
 #[test]
 fn failed_wal_write_is_fatal_and_logs_the_file() {
     /// The server's RLIMIT_FSIZE. The page file and the log output stay below it.
-    const FILE_BYTES: u64 = 4 << 20;
+    const FILE_BYTES: u64 = 2 << 20;
     for writer in ["ring", "ring-linked", "ring-helper", "threads"] {
-        let mut server = Server::start(Program::Ringd, &[&format!("--wal-writer={writer}")]);
+        let mut server = Server::start(Program::Ringd, &[&format!("--wal-writer={writer}"), "--max-wals=5"]);
         let accepted = block_on(async {
             let channel = server.channel().await;
             limit_file_size(server.process_id(), FILE_BYTES);

@@ -1,5 +1,5 @@
-//! How ringd reports a full disk: one log line when it fills and one when space returns, a metric, and a line in the
-//! readiness checks, which still succeed.
+//! How ringd reports a full disk: one log line when it fills and one when space returns, a metric, its status,
+//! `/health`, and a line in the readiness checks, which still succeed.
 
 use crate::support::grpc::Channel;
 use crate::support::mount::MountedFileSystem;
@@ -10,7 +10,6 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-/// A disk size that holds three WAL segments and part of a fourth.
 const DISK_BYTES: u64 = 224 << 20;
 const VALUE_BYTES: usize = 1 << 20;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -40,7 +39,7 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
     let wal = mount.path().join("wal");
     // Leave space for one WAL segment only: with several, the member would remove the oldest and resume by itself.
     let ballast = File::create(mount.path().join("ballast")).expect("a file");
-    ballast.write_all_at(&vec![1; 128 << 20], 0).expect("ballast");
+    ballast.write_all_at(&vec![1; 218 << 20], 0).expect("ballast");
     let mut server = Server::start(Program::Ringd, &[&format!("--wal-dir={}", wal.display())]);
     let page = |path| server.http_body(path).expect("a page");
     block_on(async {
@@ -54,6 +53,17 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
         );
         assert!(ready.ends_with("\nok\n") && page("/readyz") == "ok\n", "{ready}");
         assert!(page("/metrics").contains("\nringd_disk_full 1\n"));
+        let health = page("/health");
+        assert!(
+            health.contains(r#""health":"false""#) && health.contains(&full),
+            "{health}"
+        );
+        for liveness in ["/health?serializable=true", "/health?exclude=NOSPACE"] {
+            assert!(page(liveness).contains(r#""health":"true""#), "{liveness}");
+        }
+        assert_eq!(page("/livez"), "ok\n");
+        let errors = channel.status().await.errors;
+        assert!(errors.iter().any(|error| error.contains(&full)), "{errors:?}");
         // The log message about the full disk is not repeated.
         for _ in 0..20 {
             put_until(&channel, true).await;
@@ -62,6 +72,7 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
         assert_eq!(server.log().matches(&full).count(), 1, "{}", server.log());
         ballast.set_len(0).expect("space is freed");
         put_until(&channel, false).await;
+        assert!(page("/health").contains(r#""health":"true""#) && channel.status().await.errors.is_empty());
         assert!(page("/metrics").contains("\nringd_disk_full 0\n"));
         let ready = page("/readyz?verbose");
         assert!(!ready.contains("disk_space") && ready.ends_with("\nok\n"), "{ready}");

@@ -92,7 +92,7 @@ fn startup_takes_no_more_memory_than_serving_did() {
 }
 
 /// The deleted keys alternate with surviving keys in the history, and their tombstones exceed the memory budgeted for
-/// uncheckpointed changes. All writes fit into one WAL segment, so no segment can be removed to make space.
+/// uncheckpointed changes.
 #[test]
 fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
     const DISK_BYTES: u64 = 512 << 20;
@@ -132,11 +132,63 @@ fn mass_deletion_and_compaction_recover_a_restarted_member_from_a_full_disk() {
     });
 }
 
+/// The bytes that the log core's `share` holds.
+fn used(server: &Server, share: &str) -> u64 {
+    let series = format!("ringd_memory_used_bytes{{core=\"log\",share=\"{share}\"}} ");
+    let metrics = server.metrics();
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&series));
+    value.expect("the series").parse::<f64>().expect("a number") as u64
+}
+
+/// The default budget of a 512 MiB container, in which etcd holds these keys.
+#[test]
+fn the_index_takes_the_memory_of_the_caches() {
+    const KEYS: i64 = 600_000;
+    let mut server = Server::subject_of_fixed_size("256MiB", &["--unsafe-no-fsync"]);
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("key/{number:028}")).collect();
+    block_on(async { put_all(&server.channel().await, &keys, 1).await.expect("puts") });
+    assert!(server.usage().peak_resident_bytes < 256 << 20, "{}", server.metrics());
+    assert!(server.stop().success());
+    server.restart();
+    block_on(async {
+        let channel = server.channel().await;
+        put(&channel, "key/more", 1).await.expect("a put");
+        assert_eq!(count(&channel, "key/").await, KEYS + 1);
+    });
+}
+
+#[test]
+fn history_takes_memory_only_once_it_is_read() {
+    const VERSIONS: i64 = 300;
+    const VALUE_BYTES: usize = 200_000;
+    let server = Server::start(Program::Ringd, &["--memory-budget=2GiB", "--unsafe-no-fsync"]);
+    block_on(async {
+        let channel = server.channel().await;
+        for version in 0..VERSIONS {
+            channel.put("key", incompressible(version, VALUE_BYTES)).await;
+        }
+        wait::until_async("the caches have shrunk", async || {
+            let bytes = used(&server, "window") + used(&server, "resident-pages");
+            (bytes < 16 << 20).then_some(()).ok_or(bytes)
+        })
+        .await;
+        for version in 0..VERSIONS {
+            let get = pb::RangeRequest {
+                revision: version + 2,
+                ..etcd::get("key")
+            };
+            let range: pb::RangeResponse = channel.call(etcd::RANGE, &get).await.expect("a read");
+            assert!(range.kvs[0].value == incompressible(version, VALUE_BYTES));
+        }
+    });
+    assert!(used(&server, "resident-pages") > 40 << 20, "{}", server.metrics());
+}
+
 #[test]
 fn an_index_beyond_its_share_is_named_at_startup_and_in_the_status() {
-    const CAUSE: &str = "but its share of --memory-budget is 14680064";
+    const CAUSE: &str = "but its share of --memory-budget is 46137344";
     let mut server = Server::subject_of_fixed_size("256MiB", &[]);
-    let keys: Vec<String> = (0..20_000).map(|number| format!("{number:0>800}")).collect();
+    let keys: Vec<String> = (0..60_000).map(|number| format!("{number:0>800}")).collect();
     block_on(async { put_all(&server.channel().await, &keys, 1).await.expect("puts") });
     let restart_with = |server: &mut Server, budget: &str| {
         assert!(server.stop().success());

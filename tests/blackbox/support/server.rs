@@ -143,7 +143,8 @@ impl Server {
         Self::prepare_in(&std::env::temp_dir(), program, arguments)
     }
 
-    fn prepare_in(parent: &Path, program: Program, arguments: &[&str]) -> Self {
+    /// As `prepare`, with its directory in `parent`.
+    pub fn prepare_in(parent: &Path, program: Program, arguments: &[&str]) -> Self {
         Self {
             program,
             arguments: arguments.iter().map(|argument| argument.to_string()).collect(),
@@ -270,13 +271,17 @@ impl Server {
 
     /// Starts the process, and does not wait for it.
     pub fn spawn(&mut self) -> Result<(), String> {
+        self.spawn_command(self.command(self.program))
+    }
+
+    /// As `spawn`, with a [`Self::command`] that the caller has adapted.
+    pub fn spawn_command(&mut self, mut command: Command) -> Result<(), String> {
         assert!(self.child.is_none(), "the server is running already");
         let log = fs::File::options()
             .create(true)
             .append(true)
             .open(self.log_path())
             .expect("the server's log file");
-        let mut command = self.command(self.program);
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle of the log file"))
@@ -321,14 +326,15 @@ impl Server {
         command
     }
 
-    /// Waits until `/health` succeeds.
+    /// Waits until `/health` succeeds, or fails only for a full disk.
     pub fn wait_until_healthy(&mut self) -> Result<(), String> {
         let exited = wait::try_within(START_TIMEOUT, || {
             if let Some(status) = self.exit_status() {
                 return Ok(Some(status));
             }
             let response = self.http_get("/health").map_err(|error| error.to_string())?;
-            response.contains("\"health\":\"true\"").then_some(None).ok_or(response)
+            let is_serving = response.contains("\"health\":\"true\"") || response.contains("writes are refused");
+            is_serving.then_some(None).ok_or(response)
         });
         match exited {
             Ok(None) => Ok(()),

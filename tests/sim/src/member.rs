@@ -100,6 +100,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
             simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
             compaction_pace: Default::default(),
+            disk: None,
         },
         lessor: LessorConfig::default(),
         member: own_record(),

@@ -52,6 +52,11 @@ impl Node {
         }
     }
 
+    /// Whether this member works ahead of its WAL.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.is_disk_stalled
+    }
+
     /// The number and the payload bytes of the entries that are not durable on this member.
     pub fn unpersisted_entries(&self) -> (u64, usize) {
         let persisted = self.persisted_index();

@@ -18,6 +18,7 @@ use super::fatal::{FatalError, PageFileLoadError};
 use super::membership::attributes::MemberAttributes;
 use super::storage::checkpoint::tombstone_bytes;
 use super::storage::conf_state;
+use super::storage::headroom::reserve_growth;
 use super::storage::repair::DISK_FAILING;
 use super::storage::space;
 use crate::consensus::position::EntryIndexAndTerm;
@@ -158,7 +159,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     replica.record_membership();
     // The check needs an idle disk, and `--force-new-cluster` has begun a WAL write.
     if store.root().fields().applied_index > 0 && replica.wal().in_flight() == 0 {
-        store.set_extra_reserve(tombstone_bytes(&state));
+        store.set_extra_reserve(tombstone_bytes(&state) + reserve_growth(boot.options.disk, &store) as usize);
         store.verify_reserve(disk)?;
     }
     // On a full disk the WAL makes space for its next segment by removing those it no longer needs.

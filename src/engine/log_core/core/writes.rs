@@ -60,7 +60,16 @@ impl LogCore {
     fn has_proposal_capacity(&self) -> bool {
         let quarter = self.checkpoints.memory().pending_max / 4;
         let limit = (self.writes.silence_bytes() as usize).clamp(quarter, 3 * quarter);
-        self.proposals.bytes() <= limit && self.proposals.count() < PROPOSALS_PENDING_MAX / 4 * 3
+        self.proposals.bytes() <= limit
+            && self.proposals.count() < PROPOSALS_PENDING_MAX / 4 * 3
+            && !self.awaits_headroom()
+    }
+
+    /// A member that passes its stalled disk cannot preallocate, and must not stop its clients for that.
+    fn awaits_headroom(&self) -> bool {
+        self.checkpoints.lacks_headroom(self.proposals.bytes())
+            && self.may(Operation::Checkpoint)
+            && !self.replica.node_ref().is_disk_stalled()
     }
 
     fn follow(&mut self, verdict: Verdict<ClientProposal>, now: Duration) {
@@ -100,6 +109,9 @@ impl LogCore {
         };
         if !self.startup.is_replaying {
             self.writes.update(signals, now);
+            if self.may(Operation::Checkpoint) {
+                self.checkpoints.update_headroom(self.proposals.bytes(), now);
+            }
         }
         self.complete_writes();
         while self.has_proposal_capacity()

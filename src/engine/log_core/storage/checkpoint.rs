@@ -15,18 +15,20 @@ mod backpressure;
 mod defragment;
 mod schedule;
 
+use super::caches::CacheSizes;
 use super::compression::{CheckpointCompression, migration_step_bytes};
 use super::conf_state;
 use super::cut::PendingCompactionDeletes;
+use super::headroom::Headroom;
 use super::retention::LogRetention;
 use super::shrink::BackgroundShrink;
 use super::views::ViewPublisher;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
-use crate::limits::KEEP_FREE_PAGES_LOAD_PERCENT;
 use crate::limits::pages::{RESERVE_TOMBSTONES_BYTES_MAX, TOMBSTONE_OVERHEAD_BYTES};
 use crate::limits::{CHECKPOINT_RETRY, CHECKPOINT_RETRY_DOUBLINGS, PIN_AGE_MAX, PIN_BYTES_MAX, PIN_OLD_BYTES_MAX};
+use crate::limits::{KEEP_FREE_PAGES_LOAD_PERCENT, WINDOW_BYTES_MIN};
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::memory::MemoryLimits;
@@ -125,7 +127,12 @@ pub struct CheckpointScheduler {
     store: PageStore,
     /// Decides how much of the raft log is kept after a checkpoint.
     retention: LogRetention,
+    headroom: Headroom,
     memory: MemoryLimits,
+    /// The current values of the limits in `memory` that give way to the index.
+    checkpoint_at: u64,
+    unstored_max: u64,
+    window_bytes: usize,
     quota_bytes: u64,
     /// Bytes applied since the last checkpoint started, and bytes in the checkpoint that is not durable yet.
     dirty_bytes: u64,
@@ -154,6 +161,8 @@ pub struct CheckpointScheduler {
     last_at: Duration,
     /// Until when no checkpoint begins only to delete, migrate or move pages.
     paced_until: Duration,
+    /// Until when no checkpoint begins early.
+    early_at: Duration,
     /// When the last write of the running checkpoint was handed to the disk.
     committing_since: Option<Duration>,
     retry_at: Duration,
@@ -177,9 +186,13 @@ impl CheckpointScheduler {
     /// Creates a scheduler that writes to `store`, which still holds the compacted records `removed`.
     pub fn new(store: PageStore, removed: RemovedRecords, options: &Options) -> CheckpointScheduler {
         CheckpointScheduler {
+            headroom: Headroom::new(options.disk, &store),
             store,
-            retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max()),
+            retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max(), options.disk),
             memory: options.memory,
+            checkpoint_at: options.memory.checkpoint_at,
+            unstored_max: options.memory.unstored_max,
+            window_bytes: options.memory.window,
             quota_bytes: options.quota_bytes.unwrap_or(u64::MAX),
             dirty_bytes: 0,
             cut_bytes: 0,
@@ -200,6 +213,7 @@ impl CheckpointScheduler {
             began_at: Duration::ZERO,
             last_at: Duration::ZERO,
             paced_until: Duration::ZERO,
+            early_at: Duration::ZERO,
             committing_since: None,
             retry_at: Duration::ZERO,
             failures: 0,
@@ -237,9 +251,16 @@ impl CheckpointScheduler {
         self.memory
     }
 
-    /// Lends the resident set the memory that the index and the queued deletions do not need.
-    pub fn resize_resident_set(&self, index_bytes: usize) {
-        (self.store).resize_resident_set(index_bytes + self.deletions.queued() * size_of::<RemovedRecord>());
+    /// The memory that counts with the index: the dictionaries and the queued deletions.
+    pub fn index_bytes(&self) -> usize {
+        self.store.dictionary_usage().bytes + self.deletions.queued() * size_of::<RemovedRecord>()
+    }
+
+    /// Resizes the caches, and the memory for uncheckpointed changes beside an index of `index_bytes`.
+    pub fn resize(&mut self, sizes: CacheSizes, index_bytes: usize) {
+        (self.checkpoint_at, self.unstored_max) = self.memory.write_limits(index_bytes);
+        self.window_bytes = sizes.window;
+        self.store.resize_resident_set(sizes.resident);
     }
 
     /// The size of the page file plus the bytes waiting to be stored in it.
@@ -380,7 +401,7 @@ impl CheckpointScheduler {
             }
         }
         // The next checkpoint is due before this one has finished.
-        if self.dirty_bytes >= self.memory.checkpoint_at {
+        if self.dirty_bytes >= self.checkpoint_at {
             self.store.speed_up_checkpoint();
         }
         let progress = self.store.step(disk)?;
@@ -391,6 +412,8 @@ impl CheckpointScheduler {
             CheckpointProgress::Idle if self.is_defragmenting() || self.defragmentations.needs_checkpoint() => {
                 CheckpointEvent::Busy
             }
+            // Writes may be waiting for the space that was preallocated.
+            CheckpointProgress::Idle if self.headroom.is_limiting() => CheckpointEvent::Busy,
             CheckpointProgress::Idle | CheckpointProgress::Waiting => CheckpointEvent::None,
             CheckpointProgress::Busy => CheckpointEvent::Busy,
             CheckpointProgress::Committed(commit) if self.defragmentations.is_step_running() => {
@@ -438,13 +461,14 @@ impl CheckpointScheduler {
         };
         self.compression.begin(&mut cut, migration_bytes);
         cut.now_ms = now.as_millis() as u64;
-        cut.keeps_free_pages = background.load_percent() >= KEEP_FREE_PAGES_LOAD_PERCENT;
+        cut.keeps_free_pages =
+            background.load_percent() >= KEEP_FREE_PAGES_LOAD_PERCENT && !self.headroom.is_releasing();
         self.running = Some(EntryIndexAndTerm {
             index: changes.applied_index,
             term: changes.applied_term,
         });
         self.uncommitted = Some(changes);
-        self.store.set_extra_reserve(pending.tombstone_bytes);
+        self.headroom.begin_checkpoint(&mut self.store, pending.tombstone_bytes);
         if let Err(error) = self.store.begin(cut) {
             unreachable!("the page store rejected the changes for a checkpoint: {error}");
         }
@@ -538,9 +562,11 @@ impl CheckpointScheduler {
         self.is_wanted &= state.applied_index() > position.index;
         let stored_bytes = self.store.size_in_use();
         let is_full = pressure == StorageSpaceShortage::Disk;
-        let retained = self
+        let mut retained = self
             .retention
             .retained_after(position.index, stored_bytes, is_full, replica, now);
+        // A follower is expected to lag no further than a watcher. Older entries are read back from the WAL.
+        retained.bytes_max = retained.bytes_max.min(self.window_bytes.max(WINDOW_BYTES_MIN));
         replica.checkpointed(*position, conf_state, retained);
         // Recovery may have to fall back to the older of the two meta pages (safety rule 6).
         replica

@@ -1,8 +1,9 @@
 //! Decides how much of the raft log is retained after a checkpoint, for lagging followers.
 //!
 //! * As in etcd, `--snapshot-catchup-entries` entries are retained: in memory up to a byte limit, and beyond that in
-//!   the WAL.
-//! * The segments that `--max-wals` keeps anyway are offered too, as long as they are smaller than a snapshot.
+//!   the WAL. Unless the flag is given, the WAL keeps no more of them than a snapshot would take or a slow follower
+//!   needs, and none for a single member.
+//! * Older segments are offered too, as long as they are smaller than a snapshot.
 //! * While a snapshot is in flight, and for a while after it arrived, the leader retains every entry after it.
 //!   Otherwise a member that is slow to receive it would need the next snapshot, forever. (etcd retains its log during
 //!   the transfer plus 30 seconds.) The entries stay for as long as that member makes progress.
@@ -13,7 +14,10 @@
 use crate::consensus::node::Node;
 use crate::consensus::replica::Replica;
 use crate::consensus::storage::RetainedEntries;
+use crate::limits::pages::{RETAINED_BYTES_MIN, RETAINED_SPARE_BYTES_MAX};
 use crate::limits::{SNAPSHOT_CATCHUP_BYTES_MAX, SNAPSHOT_CATCHUP_TIME};
+use crate::log_core::disk_limits::DiskLimits;
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,15 +37,20 @@ pub struct LogRetention {
     entries: u64,
     /// The most bytes of retained entries that stay in memory.
     bytes_max: usize,
+    disk: Option<DiskLimits>,
+    /// The WAL may have dropped the entries up to this index, even if they are still in memory.
+    dropped: u64,
 }
 
 impl LogRetention {
     /// Retains `entries` entries, at most `bytes_max` bytes of them in memory.
-    pub fn new(entries: u64, bytes_max: usize) -> LogRetention {
+    pub fn new(entries: u64, bytes_max: usize, disk: Option<DiskLimits>) -> LogRetention {
         LogRetention {
             catching_up: BTreeMap::new(),
             entries,
             bytes_max,
+            disk,
+            dropped: 0,
         }
     }
 
@@ -83,15 +92,55 @@ impl LogRetention {
         let wal = replica.wal_ref();
         let slowest = self.catching_up.values().map(|member| member.index).min();
         let followed = slowest.map(|index| index.max(wal.last_before(SNAPSHOT_CATCHUP_BYTES_MAX)));
-        let cheaper = wal.last_before(stored_bytes.min(wal.bytes_kept()));
+        let cheaper = wal.last_before(self.cheaper_bytes(stored_bytes, replica));
+        let catchup = self.catchup_after(index, stored_bytes, replica);
+        let on_disk_after = catchup.min(cheaper).min(followed.unwrap_or(u64::MAX)).max(self.dropped);
+        if self.disk.is_some() {
+            self.dropped = on_disk_after;
+        }
         let is_only_member = replica.node_ref().is_only_member();
         RetainedEntries {
             entries: if is_only_member { 0 } else { self.entries },
             bytes_max: self.bytes_max,
-            on_disk_after: index
-                .saturating_sub(self.entries)
-                .min(cheaper)
-                .min(followed.unwrap_or(u64::MAX)),
+            on_disk_after,
         }
+    }
+
+    /// How much of the WAL is offered because a snapshot of `stored_bytes` would be larger.
+    fn cheaper_bytes(&self, stored_bytes: u64, replica: &Replica) -> u64 {
+        let kept = replica.wal_ref().bytes_kept();
+        let Some(disk) = self.disk else {
+            return stored_bytes.min(kept);
+        };
+        let spare = if replica.node_ref().is_only_member() {
+            0
+        } else {
+            disk.spare_max
+        };
+        // A snapshot that is smaller than a full segment is cheap enough.
+        (stored_bytes - stored_bytes % WAL_SEGMENT_BYTES).min(kept.max(spare))
+    }
+
+    /// The index after which the WAL keeps the catch-up entries of a checkpoint at `index`.
+    fn catchup_after(&self, index: u64, stored_bytes: u64, replica: &Replica) -> u64 {
+        let by_count = index.saturating_sub(self.entries);
+        let Some(bytes_max) = self.disk.and_then(|disk| disk.catchup_max) else {
+            return by_count;
+        };
+        let wal = replica.wal_ref();
+        let within = |bytes: u64| {
+            wal.wanted_within(bytes.min(bytes_max).max(wal.bytes_kept()))
+                .clamp(by_count, index)
+        };
+        let node = replica.node_ref();
+        if node.is_only_member() {
+            return within(0);
+        }
+        let reachable = within(RETAINED_SPARE_BYTES_MAX).max(self.dropped);
+        let members = node.conf_state().voters.iter().chain(&node.conf_state().learners);
+        members
+            .filter_map(|&id| Some(node.progress(id)?.0))
+            .filter(|&matched| matched >= reachable)
+            .fold(within(stored_bytes.max(RETAINED_BYTES_MIN)), u64::min)
     }
 }

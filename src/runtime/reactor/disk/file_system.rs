@@ -18,6 +18,15 @@ use std::path::Path;
 #[derive(Debug)]
 pub struct OsFileSystem;
 
+impl OsFileSystem {
+    /// The size of the file system that has `path` or will have it; `u64::MAX` if it reports none.
+    pub fn volume_bytes(&self, path: &Path) -> u64 {
+        let status = path.ancestors().find_map(|directory| volume_status(directory).ok());
+        let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));
+        bytes.filter(|&bytes| bytes > 0).unwrap_or(u64::MAX)
+    }
+}
+
 impl FileSystem for OsFileSystem {
     fn disk(&self) -> Box<dyn Disk> {
         Box::new(InlineDisk::default())
@@ -43,14 +52,7 @@ impl FileSystem for OsFileSystem {
     }
 
     fn available_bytes(&self, directory: &Path) -> io::Result<u64> {
-        let file = File::open(directory)?;
-        let mut status = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the descriptor is open, and `status` is large enough for the result.
-        if unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the call succeeded, so it initialized `status`.
-        let status = unsafe { status.assume_init() };
+        let status = volume_status(directory)?;
         Ok(status.f_bavail.saturating_mul(status.f_frsize))
     }
 
@@ -96,6 +98,17 @@ impl FileSystem for OsFileSystem {
             unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, length, libc::POSIX_FADV_WILLNEED) };
         }
     }
+}
+
+fn volume_status(directory: &Path) -> io::Result<libc::statvfs> {
+    let file = File::open(directory)?;
+    let mut status = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: the descriptor is open, and `status` is large enough for the result.
+    if unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the call succeeded, so it initialized `status`.
+    Ok(unsafe { status.assume_init() })
 }
 
 /// Whether another open file description holds an `fcntl` write lock on any part of `file`. A file system without such

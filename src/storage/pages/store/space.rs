@@ -65,6 +65,41 @@ impl PageStore {
         self.keeps_free_pages && self.space.backed_pages() >= self.space.reserve + HEADROOM_PAGES + PUNCH_MIN_PAGES
     }
 
+    /// Keeps `bytes` more preallocated beyond the reserve, for any checkpoint to use. If that is more than before, an
+    /// idle store begins to allocate them, driven by [`PageStore::step`].
+    pub fn set_extra_headroom(&mut self, bytes: u64) {
+        self.extra_headroom = u32::try_from(bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX);
+        let is_raised = self.extra_headroom > self.planned_headroom && !self.is_headroom_refused;
+        if is_raised && self.is_idle() && !self.space_return_off && !self.is_space_short() {
+            self.planned_headroom = self.extra_headroom;
+            if self.missing_pages() > HEADROOM_PAGES / 2 {
+                let mut steps = VecDeque::new();
+                self.plan_allocation(&mut steps);
+                self.continue_space_return(steps);
+            }
+        }
+    }
+
+    /// The free bytes beyond the reserve that are known to have disk blocks; `None` if nothing can be preallocated.
+    pub fn headroom_bytes(&self) -> Option<u64> {
+        let pages = self.space().backed_pages().saturating_sub(self.space().reserve);
+        (!self.space_return_off).then_some(u64::from(pages) * PAGE_BYTES as u64)
+    }
+
+    fn is_space_short(&self) -> bool {
+        self.space.full || self.was_urgent || self.has_aborted
+    }
+
+    /// How many free pages should have disk blocks.
+    fn wanted_pages(&self) -> u32 {
+        let extra = if self.is_space_short() {
+            0
+        } else {
+            self.planned_headroom
+        };
+        (self.space.reserve + HEADROOM_PAGES).saturating_add(extra)
+    }
+
     /// Starts the work that follows a checkpoint. `grown` is true if the checkpoint aborted after growing the file.
     pub(in crate::pages) fn begin_space_return(&mut self, grown: bool) {
         let mut steps = VecDeque::new();
@@ -119,10 +154,12 @@ impl PageStore {
 
     /// How many more free pages need disk blocks, to fill the reserve for a full disk and the headroom beyond it.
     fn missing_pages(&self) -> u32 {
-        (self.space.reserve + HEADROOM_PAGES).saturating_sub(self.space.backed_pages())
+        self.wanted_pages().saturating_sub(self.space.backed_pages())
     }
 
     fn plan(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
+        self.planned_headroom = self.extra_headroom;
+        self.is_headroom_refused = false;
         if self.space.full || self.was_urgent {
             return self.plan_on_full_disk(self.space.file_pages, steps);
         }
@@ -245,8 +282,8 @@ impl PageStore {
     }
 
     fn plan_release(&mut self, steps: &mut VecDeque<DiskSpaceOperation>) {
+        let wanted = self.wanted_pages();
         let space = &mut self.space;
-        let wanted = space.reserve + HEADROOM_PAGES;
         let spare = space.usable_pages().saturating_sub(wanted);
         if let Some((start, length)) = space.available.last()
             && start + length == space.file_pages
@@ -342,6 +379,23 @@ impl PageStore {
         CheckpointProgress::Waiting
     }
 
+    /// Drops the remaining steps. If they included extra headroom, the reserve alone may still fit.
+    fn on_no_space(&mut self) {
+        let had_extra = self.planned_headroom > 0 && !self.is_space_short();
+        self.space.full = true;
+        let mut steps = VecDeque::new();
+        if had_extra {
+            self.planned_headroom = 0;
+            // A failed allocation may have taken all free blocks, which the WAL needs.
+            steps.push_back(DiskSpaceOperation::Truncate {
+                pages: self.space.file_pages,
+            });
+            self.plan_allocation(&mut steps);
+        }
+        self.is_headroom_refused = true;
+        self.continue_space_return(steps);
+    }
+
     pub(in crate::pages) fn space_returned(&mut self, result: Result<DiskOpOutcome, DiskError>) {
         let StoreActivity::SpaceManagement(work) = &mut self.activity else {
             unreachable!("the operation belongs to this activity");
@@ -387,8 +441,7 @@ impl PageStore {
                     self.space.unbacked.unite(start..start + length);
                     self.space.punched.subtract(start..start + length);
                 }
-                work.steps.clear();
-                self.space.full = true;
+                self.on_no_space();
             }
             (_, Err(error)) => {
                 work.steps.clear();

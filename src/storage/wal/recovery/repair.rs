@@ -9,6 +9,7 @@
 //! reach.
 
 use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
+use crate::wal::capacity::ENTRY_OVERHEAD;
 use crate::wal::frame::{claimed_length, is_torn};
 use crate::wal::recovery::{Segment, allocate, corrupt, rename, sync};
 use crate::wal::segment::{SegmentByteChunk, SegmentScanResult};
@@ -17,9 +18,6 @@ use ringd_base::io::buffer::ALIGNMENT;
 use ringd_base::io::disk::{Disk, FileId, OpenMode, Operation};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-
-/// An upper bound on what the WAL adds to an entry's data: batch marker, frame, the entry's own fields and padding.
-const ENTRY_OVERHEAD: usize = 2 * ALIGNMENT;
 
 /// Describes a torn tail that was truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +96,18 @@ pub fn rewrite_tail<D: Disk + ?Sized>(
     };
     let from = from / ALIGNMENT * ALIGNMENT;
     let to = to.min(length).next_multiple_of(ALIGNMENT);
-    write(disk, segment.file, segment, scanned.end, from..to)?;
+    let capacity = options.capacity_for(scanned.end + repair.map_or(0, |repair| repair.bytes));
+    let allocated = if capacity < options.segment_bytes {
+        to.min(capacity as usize)
+    } else {
+        to
+    };
+    write(disk, segment.file, segment, scanned.end, from..allocated)?;
+    match write(disk, segment.file, segment, scanned.end, allocated..to) {
+        // This is the hole after the segment's capacity, where no batch was written.
+        Err(Error::Disk(error)) if error.is_no_space() => {}
+        written => written?,
+    }
     sync(disk, segment.file, options)
 }
 

@@ -3,8 +3,8 @@
 use super::reader::Segment;
 use super::repair::torn_tail;
 use super::{
-    WalRecordPayload, allocate, decode_payload, first_contiguous, is_temporary, remove_leftovers, rename, sync,
-    sync_directory, synced_names, write_zeros,
+    WalRecordPayload, decode_payload, first_contiguous, is_temporary, prepare_segment, remove_leftovers, rename, sync,
+    sync_directory, synced_names,
 };
 use crate::wal::frame::{BatchMarkerSecret, FrameWriter};
 use crate::wal::record::{HardState, Metadata, RecordKind, Snapshot};
@@ -85,8 +85,7 @@ pub fn replace<D: Disk + ?Sized>(
     };
     let temporary = directory.join("0.tmp");
     let (file, _) = disk.open(&temporary, OpenMode::CreateNew)?;
-    allocate(disk, file, options.segment_bytes)?;
-    write_zeros(disk, file, 0, options.segment_bytes)?;
+    prepare_segment(disk, file, options)?;
     disk.call(Operation::Write {
         file,
         offset: 0,

@@ -282,6 +282,26 @@ fn nothing_acknowledged_is_lost_and_nothing_is_invented() {
 }
 
 #[test]
+fn segments_of_varying_capacity_lose_and_invent_nothing() {
+    for seed in 2000..2020 {
+        let options = Options {
+            segment_bytes: 2 * SEGMENT,
+            capacity: crate::wal::CapacityBounds {
+                step: 4096,
+                idle: 0,
+                max: u64::MAX,
+            },
+            entry_bytes_max: 0,
+            max_wals: 1,
+            reuses_preallocated: true,
+            pad_batches: seed % 5 == 0,
+            ..options()
+        };
+        run(seed, options, false).unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
+#[test]
 fn padded_batches_lose_and_invent_nothing() {
     for seed in 1000..1010 {
         let options = Options {

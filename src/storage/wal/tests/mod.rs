@@ -1,5 +1,6 @@
 //! Tests of the whole WAL on the fault-injecting disk.
 
+mod capacity;
 mod crash;
 mod failed_syncs;
 mod format;

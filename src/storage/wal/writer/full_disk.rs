@@ -12,7 +12,7 @@ impl Writer {
         self.no_space()
             && matches!(self.current, WalWriterIoState::Idle)
             && !self.queue.is_empty()
-            && !(self.active.key.is_some() && self.fits(self.next_batch().1))
+            && !(self.active.key.is_some() && self.may_fit(self.next_batch().1))
     }
 
     /// Begins to recycle the only segment of a blocked WAL, if it holds no acknowledged entry after `checkpoint`, which

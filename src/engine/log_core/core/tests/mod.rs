@@ -6,6 +6,7 @@ mod defragment;
 mod entries;
 mod full_disk;
 mod full_disk_recovery;
+mod headroom;
 mod leases;
 mod logged;
 mod memory;
@@ -90,6 +91,7 @@ fn boot() -> BootOptions {
             simple_token_ttl: Duration::from_secs(300),
             auto_compaction: Default::default(),
             compaction_pace: Default::default(),
+            disk: None,
         },
         lessor: LessorConfig::default(),
         initial_members: vec![member(7)],

@@ -15,6 +15,22 @@ impl CheckpointScheduler {
     /// Counts bytes of entries that were applied.
     pub fn count_applied(&mut self, bytes: u64) {
         self.dirty_bytes += bytes;
+        self.headroom.count_applied(bytes);
+    }
+
+    /// Preallocates disk space for the uncheckpointed changes and `proposed_bytes` more.
+    pub fn update_headroom(&mut self, proposed_bytes: usize, now: Duration) {
+        let bytes = self.dirty_growth + self.cut_growth + proposed_bytes as u64;
+        self.headroom.update(&mut self.store, bytes, now);
+    }
+
+    /// Whether new writes must wait until disk space is preallocated or a checkpoint commits. While checkpoints fail,
+    /// they do not: deletions must pass, and puts get an error.
+    pub fn lacks_headroom(&self, proposed_bytes: usize) -> bool {
+        self.failures == 0
+            && !self
+                .headroom
+                .covers(self.dirty_growth + self.cut_growth + proposed_bytes as u64)
     }
 
     /// Whether apply must wait for a checkpoint (backpressure, safety rule 19).
@@ -25,23 +41,23 @@ impl CheckpointScheduler {
     /// How strongly writes should be throttled because checkpoints succeed, but more slowly than writes arrive.
     /// It reaches 100 halfway between the threshold for that and the limit at which apply stalls.
     pub fn lag_percent(&self) -> u32 {
-        let threshold = (CHECKPOINT_LAG_FACTOR * self.memory.checkpoint_at).min(self.memory.unstored_max / 8 * 7);
+        let threshold = (CHECKPOINT_LAG_FACTOR * self.checkpoint_at).min(self.unstored_max / 8 * 7);
         if self.failures > 0 || self.unstored_bytes() <= threshold {
             return 0;
         }
-        let range = ((self.memory.unstored_max - threshold) / 2).max(1);
+        let range = ((self.unstored_max - threshold) / 2).max(1);
         ((self.unstored_bytes() - threshold) * 100).div_ceil(range).min(100) as u32
     }
 
     /// Whether the running checkpoint should finish as soon as possible: the next one is almost due, or requests wait.
     pub fn is_urgent(&self) -> bool {
         let has_waiters = !self.running_waiters.is_empty() || !self.next_waiters.is_empty();
-        self.dirty_bytes >= self.memory.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters
+        self.dirty_bytes >= self.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters
     }
 
     /// Whether uncheckpointed changes exceed their share of the memory budget.
     pub fn is_over_limit(&self) -> bool {
-        self.unstored_bytes() > self.memory.unstored_max
+        self.unstored_bytes() > self.unstored_max
     }
 
     /// Decides whether apply may pass the limit for uncheckpointed changes while checkpoints fail. On a full disk it
@@ -61,9 +77,9 @@ impl CheckpointScheduler {
     pub fn trim_window(&self, state: &mut State) {
         let window = state.window_mut();
         // While checkpoints lag, the window grows again by about the uncheckpointed bytes before the next one commits.
-        let headroom = self.memory.unstored_max.saturating_sub(window.bytes() as u64);
+        let headroom = self.unstored_max.saturating_sub(window.bytes() as u64);
         let regrowth = self.unstored_bytes().min(headroom) as usize;
-        window.trim(self.store.root().fields().revision, self.memory.window, regrowth);
+        window.trim(self.store.root().fields().revision, self.window_bytes, regrowth);
     }
 
     /// Records that apply is blocked until a checkpoint completes.

@@ -2,8 +2,8 @@
 
 use super::{CheckpointFacts, CheckpointScheduler, PendingCheckpoint, Reclaim, StorageSpaceShortage};
 use crate::limits::{
-    CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE,
-    CHECKPOINT_SPACE_RETRY,
+    CHECKPOINT_EARLY_PAUSE_FACTOR, CHECKPOINT_EARLY_STORE_PART, CHECKPOINT_GARBAGE_PERCENT, CHECKPOINT_INTERVAL,
+    CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_SPACE_RETRY,
 };
 use ringd_flow::BackgroundBudget;
 use ringd_state_machine::state::State;
@@ -23,6 +23,9 @@ impl CheckpointScheduler {
             _ if self.defragmentations.is_step_due() && self.failures == 0 => return false,
             _ if !self.next_waiters.is_empty() || self.defragmentations.needs_checkpoint() => return true,
             _ if facts.is_commit_needed => return true,
+            _ if !facts.is_replaying && self.headroom.needs_checkpoint(self.dirty_bytes, self.dirty_growth) => {
+                return true;
+            }
             _ if self.store.is_release_deferred() && now >= self.last_at + CHECKPOINT_INTERVAL => return true,
             _ if self.migrates(facts) && now >= self.paced_until => return true,
             // Readers need time to release the pages that the last checkpoint has moved.
@@ -42,16 +45,30 @@ impl CheckpointScheduler {
             }
             _ => {}
         }
-        let due_bytes = if self.is_wanted { 0 } else { self.memory.checkpoint_at };
+        let due_bytes = if self.is_wanted {
+            0
+        } else if now >= self.early_at {
+            self.early_bytes()
+        } else {
+            self.checkpoint_at
+        };
         (!self.covers(state) || self.has_removed(state))
             && (self.dirty_bytes >= due_bytes
                 || self.deletions.needs_checkpoint() && (now >= self.paced_until || self.deletions.is_behind())
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
     }
 
+    /// The uncheckpointed bytes that trigger an early checkpoint, which keeps their memory in proportion to the store.
+    fn early_bytes(&self) -> u64 {
+        let part = self.store.size_in_use() / CHECKPOINT_EARLY_STORE_PART;
+        part.max(self.memory.early_checkpoint_at).min(self.checkpoint_at)
+    }
+
     /// Charges a checkpoint that has committed `now` to the budget for background work, unless writes made it due.
     pub(super) fn pace(&mut self, background: &BackgroundBudget, now: Duration) {
-        if self.cut_bytes < self.memory.checkpoint_at {
+        let commit_time = now.saturating_sub(self.committing_since.unwrap_or(now));
+        self.early_at = now + CHECKPOINT_EARLY_PAUSE_FACTOR * commit_time;
+        if self.cut_bytes < self.checkpoint_at.min(self.memory.early_checkpoint_at) {
             self.paced_until = now + background.charge(now.saturating_sub(self.began_at));
         }
     }

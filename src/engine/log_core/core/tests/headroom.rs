@@ -1,0 +1,72 @@
+//! Disk use follows the load, and every accepted write can be stored whenever the disk fills up.
+
+use super::*;
+use crate::log_core::disk_limits::DiskLimits;
+use ringd_base::io::faulty::FaultyDisk;
+
+const MIB: u64 = 1 << 20;
+const VALUE_BYTES: usize = 200 << 10;
+
+fn start_member(headroom_max: u64) -> LogCoreHarness<FaultyDisk> {
+    let mut boot = boot();
+    let segments = wal::CapacityBounds {
+        step: MIB,
+        idle: 0,
+        max: u64::MAX,
+    };
+    boot.replica.wal.capacity = segments;
+    boot.replica.wal.max_wals = 1;
+    boot.pages.reserve_pages = 256;
+    boot.options.catchup_entries = 5000;
+    boot.options.disk = Some(DiskLimits {
+        segments,
+        reserve_min: 2 * MIB,
+        reserve_max: 80 * MIB,
+        headroom_max,
+        checkpoint_at: u64::MAX,
+        catchup_max: Some(u64::MAX),
+        spare_max: u64::MAX,
+    });
+    let mut harness = LogCoreHarness::start(FaultyDisk::new(1), boot);
+    harness.pass(Duration::from_secs(40));
+    harness
+}
+
+/// Puts until `count` values are accepted or one is refused. Returns how many were accepted.
+fn put_values(harness: &mut LogCoreHarness<FaultyDisk>, count: usize) -> usize {
+    let put = || put_entry(put_request("key", vec![b'v'; VALUE_BYTES]));
+    (0..count)
+        .take_while(|_| harness.request(put(), VALUE_BYTES).is_ok())
+        .count()
+}
+
+#[test]
+fn single_member_gives_back_headroom_and_wal_after_a_burst() {
+    let mut harness = start_member(u64::MAX);
+    assert_eq!(put_values(&mut harness, 75), 75);
+    assert!(harness.core.pages().headroom_bytes() > Some(30 * MIB));
+    (0..40).for_each(|_| harness.pass(TICK));
+    assert!(harness.core.pages().headroom_bytes() < Some(4 * MIB));
+    assert_eq!(harness.core.replica.wal().segments().len(), 1);
+}
+
+#[test]
+fn disk_that_fills_during_a_burst_stores_every_accepted_write_and_recovers() {
+    for (headroom_max, before) in [(u64::MAX, 30), (u64::MAX, 70), (2 * MIB, 70), (0, 40)] {
+        let mut harness = start_member(headroom_max);
+        assert_eq!(put_values(&mut harness, before), before);
+        for _ in 0..3 {
+            let allocated = harness.disk.volume().allocated();
+            harness.disk.set_capacity(Some(allocated));
+            assert!(put_values(&mut harness, 1000) < 1000);
+            (0..50).for_each(|_| harness.pass(TICK));
+            assert!(
+                harness.core.checkpoints.covers(harness.core.state()),
+                "{headroom_max}, {before}"
+            );
+        }
+        harness.compact().unwrap().result.unwrap();
+        (0..60).for_each(|_| harness.pass(Duration::from_secs(1)));
+        assert_eq!(put_values(&mut harness, 1), 1, "{headroom_max}, {before}");
+    }
+}
