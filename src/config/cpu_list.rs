@@ -4,7 +4,7 @@
 use super::ConfigError;
 
 /// Parses `--cpus` into CPU numbers, in the order given.
-pub(super) fn parse(text: &str) -> Result<Vec<usize>, ConfigError> {
+pub fn parse(text: &str) -> Result<Vec<usize>, ConfigError> {
     let mut cpus = Vec::new();
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let (first, last) = item.split_once('-').unwrap_or((item, item));

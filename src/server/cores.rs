@@ -19,17 +19,17 @@ use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
 use crate::api::read::memory::ReadMemoryBudget;
 use crate::api::{self, ApiCore, ApiServerSettings, PageReader};
-use crate::limits::flow::{WRITES_IN_FLIGHT_MAX, WRITES_PER_CORE_MIN};
+use crate::limits::flow::WRITES_IN_FLIGHT_MAX;
 use crate::limits::{
-    CONNECTIONS_PER_CORE, NET_UNFINISHED_BYTES_MAX, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX,
-    REPLY_MAILBOX, REQUEST_MAILBOX, SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE, SHUTDOWN_TRANSFER_POLL_INTERVAL,
+    CONNECTIONS_PER_CORE, PEER_MAILBOX, PROGRESS_HINT_MAILBOX, PUBLISHED_MAILBOX, REPLY_MAILBOX, REQUEST_MAILBOX,
+    SHUTDOWN_CONNECTIONS, SHUTDOWN_CORE, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use crate::peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
 use crate::peers::transport::Transport;
 use crate::peers::transport::identity::LocalMemberIdentity;
+use ringd_base::memory::Pool;
 use ringd_base::metrics::KeyPrefixMetrics;
-use ringd_config::{Config, ETCD_VERSION};
-use ringd_engine::budget::MemoryBudget;
+use ringd_config::{Config, ETCD_VERSION, PlacementPolicy};
 use ringd_engine::consensus::replica::Identity;
 use ringd_engine::limits::LOAD_MEASUREMENTS_MAX;
 use ringd_engine::log_core::boot::directory::PAGE_FILE;
@@ -39,7 +39,9 @@ use ringd_rpc::{grpc, http};
 use ringd_runtime::net;
 use ringd_runtime::reactor::Doorbell;
 use ringd_runtime::reactor::accept::ConnectionTargetCore;
+use ringd_runtime::reactor::balancer::Balancer;
 use ringd_runtime::reactor::mailbox::{Receiver, Sender, mailbox};
+use ringd_runtime::reactor::placement::PEER_CORE;
 use ringd_runtime::reactor::serve::{self, DoorbellWaiter, Notify, PageFileReader, ReactorThreadOptions, ServeCore};
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::members;
@@ -71,6 +73,8 @@ pub struct ServeCores {
     pub serving: Vec<ServeCore>,
     /// The queues through which the acceptor hands new connections to the serve cores.
     pub targets: Vec<ConnectionTargetCore>,
+    /// Chooses among them.
+    pub balancer: Balancer,
     /// The log core's ends of its message queues.
     pub ports: LogCoreMailboxes,
     /// One stop handle per serve core.
@@ -83,8 +87,6 @@ pub struct ServeCores {
     pub audit_log: Option<AuditLog>,
 }
 
-/// The index of the serve core that also runs the peer transport.
-const PEER_CORE: usize = 0;
 /// The capacities of the queues from the log core to a serve core.
 const REPLY_LANES: [usize; 3] = [REPLY_MAILBOX, PUBLISHED_MAILBOX, PROGRESS_HINT_MAILBOX];
 
@@ -106,6 +108,7 @@ struct ServeCoreStartupInputs {
     corruption_checks: CorruptionChecks,
     tracer: Option<Tracer>,
     observers: Option<ObserverPorts>,
+    moves: Option<net::MovePort<ApiCore>>,
     /// The JWT signing keys.
     token_keys: Option<KeyFiles>,
     doorbell: Doorbell,
@@ -138,6 +141,17 @@ fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTranspor
     (port, mailboxes)
 }
 
+/// Creates the balancer and, if connections can move, each serve core's port for that.
+fn balancer(server: &Server<'_>) -> Result<(Balancer, std::vec::IntoIter<net::MovePort<ApiCore>>), ServerError> {
+    let policy = server.config.placement;
+    let cores = &server.roles.serve;
+    let has_moves = cores.len() > 1 && policy != PlacementPolicy::Spread;
+    let names = cores.iter().filter(|_| has_moves).map(|role| role.name.as_str());
+    let (ports, links) = net::MovePort::connect(names).map_err(system("create a doorbell"))?;
+    let balancer = Balancer::new(policy, cores.len(), server.roles.busy_serve_cores_max, links);
+    Ok((balancer, ports.into_iter()))
+}
+
 /// The identity that this member presents to its peers.
 fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMemberIdentity {
     LocalMemberIdentity {
@@ -161,13 +175,12 @@ impl ServeCores {
     ) -> Result<ServeCores, ServerError> {
         let Server {
             config,
-            driver,
             roles,
             budget,
             security,
             ..
         } = server;
-        let acceptor_doorbell = new_doorbell("accept")?;
+        let (balancer, mut moves) = balancer(server)?;
         let doorbells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let doorbells: Vec<Doorbell> = doorbells.collect::<Result<_, _>>()?;
         let (peer_port, mailboxes) = peer_mailboxes(log_doorbell, &doorbells[PEER_CORE]);
@@ -176,10 +189,10 @@ impl ServeCores {
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
-        let mut cores = ServeCores::empty(peer_port, acceptor_doorbell, exporter);
+        let mut cores = ServeCores::empty(peer_port, balancer, new_doorbell("accept")?, exporter);
         let mut settings = settings(server, member, local);
         let mut observers = cores.start_observers(config, &doorbells, &mut settings)?.into_iter();
-        let net = net_options(config, security, budget, roles.serve.len());
+        let net = net_options(config, security, &server.pool);
         let serving = Arc::new(AtomicUsize::new(roles.serve.len()));
         for (number, role) in roles.serve.iter().enumerate() {
             let doorbell = doorbells[number].clone();
@@ -195,7 +208,7 @@ impl ServeCores {
                 net: net.clone(),
                 page_file: config.data_directory.join("member").join("snap").join(PAGE_FILE),
                 compression: budget.compression(config),
-                cache_bytes: budget.page_caches / roles.serve.len(),
+                cache_bytes: budget.page_cache(roles.serve.len()),
                 store: member.store.clone(),
                 readers: readers.clone(),
                 requests,
@@ -205,6 +218,7 @@ impl ServeCores {
                 corruption_checks: corruption_checks(config),
                 tracer: tracers.next(),
                 observers: observers.next(),
+                moves: moves.next(),
                 doorbell: doorbell.clone(),
                 stop: stop.clone(),
                 serving: serving.clone(),
@@ -213,7 +227,7 @@ impl ServeCores {
             let options = ReactorThreadOptions {
                 name: role.name.clone(),
                 cpus: Some(role.cpus.clone()),
-                driver: *driver,
+                driver: server.driver,
             };
             let core = ServeCore::start(options, move || init.serve())?;
             let (target, receiver) =
@@ -251,10 +265,16 @@ impl ServeCores {
         Ok(receivers.into_iter().map(|queue| (queue, auditors.next())).collect())
     }
 
-    fn empty(peers: PeerTransportMailboxes, acceptor_doorbell: Doorbell, exporter: TraceSpanExporter) -> ServeCores {
+    fn empty(
+        peers: PeerTransportMailboxes,
+        balancer: Balancer,
+        acceptor_doorbell: Doorbell,
+        exporter: TraceSpanExporter,
+    ) -> ServeCores {
         ServeCores {
             serving: Vec::new(),
             targets: Vec::new(),
+            balancer,
             ports: LogCoreMailboxes {
                 cores: Vec::new(),
                 peers,
@@ -321,6 +341,9 @@ impl ServeCoreStartupInputs {
         let accepting = connections.clone();
         let waiter = DoorbellWaiter::new(&accept_doorbell);
         serve::spawn(async move { accepting.accept_all(accepted, waiter).await });
+        if let Some(moves) = self.moves {
+            serve::spawn(moves.serve(connections.clone()));
+        }
         let done = Rc::new(Notify::new());
         serve::spawn(run_timers(connections.clone(), done.clone()));
         serve::spawn(api::core::forward_corruption(connections.clone()));
@@ -481,20 +504,23 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         election_timeout: config.election_timeout,
         auth: config.auth.clone(),
         write_limits: WriteLimits {
-            count: (WRITES_IN_FLIGHT_MAX / cores).max(WRITES_PER_CORE_MIN),
-            bytes: budget.log_core.pending_max / 2 / cores,
+            count: WRITES_IN_FLIGHT_MAX,
+            bytes: budget.log_core.pending_max / 2,
             timeout: request_timeout,
         },
-        // Reads may temporarily hold twice their limit, so the limit is half of their memory budget share.
-        read_memory: ReadMemoryBudget::new(budget.reads / 2),
-        watch_key_bytes: (budget.watch_keys / cores).max(config.max_request_bytes),
+        read_memory: ReadMemoryBudget::new(
+            server.pool.clone(),
+            config.max_request_bytes + ringd_engine::limits::GRPC_OVERHEAD_BYTES,
+        ),
+        member_backlog: Arc::default(),
+        pool: server.pool.clone(),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
         listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
         http_access: config.http_access.clone(),
     }
 }
 
-fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, cores: usize) -> net::ConnectionOptions {
+fn net_options(config: &Config, security: &TlsContexts, pool: &Pool) -> net::ConnectionOptions {
     let keepalive = http::Keepalive {
         minimum_time: config.keepalive_min_time,
         ..http::Keepalive::pinging(config.keepalive_interval, config.keepalive_timeout)
@@ -517,9 +543,7 @@ fn net_options(config: &Config, security: &TlsContexts, budget: &MemoryBudget, c
         grpc: Arc::new(grpc),
         max_body: max_body as u64,
         connections: CONNECTIONS_PER_CORE,
-        // Each thread's limit must fit the largest message, however many threads share the budget.
-        response_bytes_max: (budget.answers / cores).max(max_message),
-        request_bytes_max: (budget.requests / cores).min(NET_UNFINISHED_BYTES_MAX).max(max_body),
+        pool: pool.clone(),
         listeners: security.listeners(config),
     }
 }

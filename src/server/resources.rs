@@ -100,7 +100,7 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, ConnectionPlacement)
     {
         let placement = match kind.offer {
             ListenerRole::Peer => ConnectionPlacement::FirstCore,
-            ListenerRole::Client | ListenerRole::Metrics => ConnectionPlacement::LeastLoaded,
+            ListenerRole::Client | ListenerRole::Metrics => ConnectionPlacement::AnyCore,
         };
         let address = match address {
             NetAddress::Unix(path) => ListenAddress::Unix(path.clone()),

@@ -77,7 +77,7 @@ mod tests {
     fn member_without_data_closes_peer_connections_at_startup() {
         let ((clients, client_address), (peers, peer_address)) = (listener(), listener());
         let listeners = vec![
-            (clients, ConnectionPlacement::LeastLoaded),
+            (clients, ConnectionPlacement::AnyCore),
             (peers, ConnectionPlacement::FirstCore),
         ];
         let early = EarlyConnectionCloser::refuse_if(true, listeners).unwrap();

@@ -5,6 +5,7 @@
 //! Every second with traffic, it prints the request count, CPU time per request and requests per send.
 
 use bytes::Bytes;
+use ringd_base::memory::{Pool, PoolBounds};
 use ringd_rpc::grpc::{Config, Request, Status};
 use ringd_runtime::net::{Call, ClientInfo, ConnectionOptions, Connections, Net, RequestHandler};
 use ringd_runtime::reactor::Doorbell;
@@ -73,8 +74,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }),
         max_body: 1 << 20,
         connections: 10_000,
-        response_bytes_max: usize::MAX,
-        request_bytes_max: usize::MAX,
+        pool: Pool::new(PoolBounds::fixed(|_| usize::MAX)),
         listeners: std::sync::Arc::new([]),
     };
     let name = "serve-0".to_string();
@@ -94,7 +94,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &accept_doorbell);
     pass.send(receiver)?;
     let _acceptor = AcceptorThread::start(
-        vec![(listener, ConnectionPlacement::LeastLoaded)],
+        vec![(listener, ConnectionPlacement::AnyCore)],
         vec![target],
         &accept_doorbell,
     )?;

@@ -114,6 +114,8 @@ pub struct CoreMetrics {
     pub read_txns: Cell,
     /// Lease renewals that this thread handled itself, without a request to the log core.
     pub leases_renewed: Cell,
+    /// Connections that have moved here from other serve cores.
+    pub moved_connections: Cell,
     /// Durations of failed and of successful Range requests.
     pub range_times: [SharedHistogram; 2],
     /// Proposals that failed, excluding rejected ones.
@@ -192,6 +194,7 @@ impl CoreMetrics {
             ranges: Cell::default(),
             read_txns: Cell::default(),
             leases_renewed: Cell::default(),
+            moved_connections: Cell::default(),
             range_times: [SharedHistogram::new(&RANGE_BOUNDS), SharedHistogram::new(&RANGE_BOUNDS)],
             proposals_failed: Cell::default(),
             slow: Cell::default(),

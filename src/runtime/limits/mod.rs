@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod flow;
+pub mod placement;
 pub mod tls;
 
 use std::time::Duration;
@@ -18,9 +19,13 @@ pub const PREFETCH_BYTES: u64 = 128 << 10;
 pub const STALL_REPORT: Duration = Duration::from_millis(100);
 /// Rate limit for stall warnings. Further stalls are only counted.
 pub const STALL_REPORTS_PER_SECOND: u64 = 10;
-/// The most CPU cores used without `--cores` or `--cpus`. The single log core limits the writes, and each further
-/// serve core gets a smaller share of the memory for caches and connections.
+/// The most CPU cores used without `--cores` or `--cpus`. The single log core limits the writes.
 pub const CORES_DEFAULT_MAX: usize = 16;
+/// Without those flags, each core needs this much of the memory budget, because its buffers and heap come on top.
+pub const CORE_BUDGET_BYTES: u64 = 128 << 20;
+/// A mailbox allocates this many slots at a time, a power of two, and keeps this many unused chunks.
+pub const MAILBOX_CHUNK_SLOTS: usize = 128;
+pub const MAILBOX_SPARE_CHUNKS: usize = 8;
 /// The largest `--cores` that may exceed the number of CPUs. Each core has its own thread, io_uring and buffers.
 pub const CORES_UNPINNED_MAX: usize = 64;
 /// Submission queue entries of the io_uring that writes the WAL and checkpoints; further operations queue in memory.
@@ -70,8 +75,6 @@ pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 pub const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Unanswered probes after which the connection is dropped.
 pub const TCP_KEEPALIVE_PROBES: u32 = 9;
-/// How often the thread that accepts connections samples the load of the threads that serve them.
-pub const LOAD_SAMPLE: Duration = Duration::from_millis(500);
 
 const _: () = assert!(RECEIVE_BYTES_MIN < RECEIVE_BYTES);
 const _: () = assert!(ACCEPTED_QUEUE.is_power_of_two());

@@ -27,6 +27,31 @@ pub(super) struct PartialSocketWrite {
     pub(super) progressed: Duration,
 }
 
+/// A connection's place among the [uploads](super::uploads).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum UploadState {
+    /// It neither waits nor has the turn.
+    Free,
+    /// It waits, and is not read.
+    Parked,
+    /// It waits, but is read, because HTTP/2 flow control holds its large messages back.
+    HeldBack,
+    /// It has the turn, at whose start it held this many bytes of partial requests.
+    Turn { held_before: usize },
+}
+
+/// What decides whether and when a connection moves to another serve core.
+#[derive(Default)]
+pub(super) struct MoveState {
+    /// An estimate of its recent cost, in bytes.
+    pub(super) work: usize,
+    pub(super) stays_until: Duration,
+    /// Its socket is not read, so that its calls complete.
+    pub(super) is_leaving: bool,
+    /// Ends the read task's wait for the socket.
+    pub(super) interrupt: Rc<Notify>,
+}
+
 /// One accepted connection.
 pub(super) struct Connection {
     pub(super) generation: u32,
@@ -54,13 +79,13 @@ pub(super) struct Connection {
     pub(super) is_input_backlog: bool,
     /// Backpressure: events are deferred until the handler calls `Net::resume_reading`.
     pub(super) paused: bool,
-    /// Backpressure: the rest of a large request is left in the socket until `Net::resume_upload`. The handler accounts
-    /// for the part that was read.
-    pub(super) is_upload_deferred: bool,
+    /// Backpressure on its large requests.
+    pub(super) upload: UploadState,
     /// Wakes the connection's read task when it may read from the socket again.
     pub(super) resume: Rc<Notify>,
     /// If a shutdown has ended one of its streams: since when it has had no other call.
     pub(super) expendable_since: Option<Duration>,
+    pub(super) moves: MoveState,
 }
 
 impl Connection {
@@ -88,16 +113,17 @@ impl Connection {
             ConnectionProtocol::Unknown(bytes) => (0, bytes.len()),
             ConnectionProtocol::Grpc(grpc) => {
                 let unfinished = grpc.unfinished_bytes() + self.plain.unfinished_bytes();
-                (
-                    grpc.unsent_bytes(),
-                    if self.is_upload_deferred { 0 } else { unfinished },
-                )
+                (grpc.unsent_bytes(), unfinished)
             }
             ConnectionProtocol::Http1(http1) => http1.held_bytes(),
         };
         ClientBufferUsage {
             responses: responses + self.writing.map_or(0, |writing| writing.length),
             requests,
+            overdraft: match self.upload {
+                UploadState::Turn { held_before } => requests.saturating_sub(held_before),
+                _ => 0,
+            },
         }
     }
 }

@@ -7,10 +7,11 @@ use super::local_events;
 use super::options::ConnectionOptions;
 use super::shutdown;
 use super::table::Net;
+use super::uploads::UploadQueue;
 use crate::limits::tls::HANDSHAKE_TIMEOUT;
 use crate::limits::{NET_TASK_EXIT_TIMEOUT, NET_TICK};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
-use crate::reactor::serve::{self, DoorbellWaiter, Notify, SocketStream};
+use crate::reactor::serve::{self, DoorbellWaiter, Either, Notify, SocketStream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, TlsContext, common_name};
 use std::cell::RefCell;
 use std::io;
@@ -43,7 +44,11 @@ impl<H: RequestHandler> Connections<H> {
         let net = Net::new(options);
         let core = Connections {
             shared: Rc::new(SharedConnectionState {
-                driver: RefCell::new(ConnectionDriver { handler, net }),
+                driver: RefCell::new(ConnectionDriver {
+                    handler,
+                    net,
+                    uploads: UploadQueue::default(),
+                }),
                 iteration: Notify::new(),
             }),
         };
@@ -119,12 +124,12 @@ impl<H: RequestHandler> Connections<H> {
                     acceptor,
                 ));
             }
-            None => self.begin(net, stream, connection.listener),
+            None => _ = self.begin(net, stream, connection.listener),
         }
     }
 
     /// Registers a connection that is ready for HTTP, and spawns its read task.
-    fn begin(&self, net: &mut Net, stream: SocketStream, listener: usize) {
+    pub(super) fn begin(&self, net: &mut Net, stream: SocketStream, listener: usize) -> ConnectionKey {
         let address = stream.peer_address();
         let chain = stream.certificates();
         let info = ClientInfo {
@@ -133,7 +138,9 @@ impl<H: RequestHandler> Connections<H> {
             common_name: chain.first().and_then(common_name).map(Rc::from),
         };
         let (key, resume) = net.insert(stream.clone(), info);
-        serve::spawn_input(self.clone().read(key, stream, resume));
+        let interrupt = net.connections[key.slot()].moves.interrupt.clone();
+        serve::spawn_input(self.clone().read(key, stream, resume, interrupt));
+        key
     }
 
     /// The distinct TLS configurations of the listeners that have a certificate revocation list (CRL).
@@ -191,7 +198,7 @@ impl<H: RequestHandler> Connections<H> {
     }
 
     /// The read task of a connection.
-    async fn read(self, key: ConnectionKey, stream: SocketStream, resume: Rc<Notify>) {
+    async fn read(self, key: ConnectionKey, stream: SocketStream, resume: Rc<Notify>, interrupt: Rc<Notify>) {
         loop {
             while self.shared.driver.borrow().has_input(key) {
                 serve::yield_now().await;
@@ -210,7 +217,9 @@ impl<H: RequestHandler> Connections<H> {
                 None if self.shared.driver.borrow_mut().was_handed_off(key) => return,
                 None => return self.drain(&stream).await,
             }
-            let received = stream.receive().await;
+            let Either::Right(received) = serve::either(interrupt.notified(), stream.receive()).await else {
+                continue;
+            };
             self.drive(|driver| {
                 let Some(slot) = driver.net.find(key) else { return };
                 match received {
@@ -271,6 +280,7 @@ impl<H: RequestHandler> Connections<H> {
             driver.net.tick();
             local_events::forget_dropped(driver);
             driver.handler.iteration_end(&mut driver.net);
+            driver.uploads.advance(&mut driver.net, &mut driver.handler);
             std::mem::swap(&mut marked, &mut driver.net.dirty);
             let mut any_events = false;
             for slot in marked.drain(..) {
@@ -319,7 +329,7 @@ async fn tls_handshake<H: RequestHandler>(
     let net = &mut core.shared.driver.borrow_mut().net;
     net.handshakes -= 1;
     match result.unwrap_or_else(|| Err(io::Error::other("TLS handshake timed out"))) {
-        Ok((stream, listener)) if !net.closing => core.begin(net, stream, listener),
+        Ok((stream, listener)) if !net.closing => _ = core.begin(net, stream, listener),
         Ok(_) => {}
         Err(error) => acceptor.log_rejection(address, &error),
     }
@@ -333,6 +343,7 @@ async fn run_timer<H: RequestHandler>(shared: Weak<SharedConnectionState<H>>) {
         Connections { shared }.drive(|driver| {
             driver.on_timer();
             local_events::expire(driver);
+            driver.net.age_work();
         });
     }
 }

@@ -1,6 +1,6 @@
 //! Drives one connection through a loop iteration: parses input, dispatches events to the handler and flushes output.
 
-use super::connection::{Connection, GrpcCallState, PartialSocketWrite};
+use super::connection::{Connection, GrpcCallState, PartialSocketWrite, UploadState};
 use super::handler::RequestHandler;
 use super::ids::{Call, ConnectionKey, GrpcCallLocator, HttpExchangeId, RequestId};
 use super::memory::ClientBufferUsage;
@@ -9,7 +9,8 @@ use super::plain::NonGrpcRequestEvent;
 use super::protocol::{ConnectionProtocol, Http1ResponseState, Http1State};
 use super::stalled;
 use super::table::Net;
-use crate::limits::flow::UPLOAD_BYTES_MIN;
+use super::uploads::{self, UploadQueue};
+use crate::limits::placement::{EVENT_WORK, SEND_WORK};
 use crate::limits::{
     NET_COMPRESSED_BYTES_PER_EVENT, NET_EVENTS_PER_ITERATION, NET_FLUSH_BYTES, NET_LINGER, NET_SPARE_BYTES, NET_WAKE,
 };
@@ -39,6 +40,7 @@ pub(super) enum SocketFlushOutcome {
 pub(super) struct ConnectionDriver<H> {
     pub(super) handler: H,
     pub(super) net: Net,
+    pub(super) uploads: UploadQueue,
 }
 
 impl<H: RequestHandler> ConnectionDriver<H> {
@@ -47,6 +49,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         let now = self.net.tick();
         self.net.statistics.received_bytes += bytes.len() as u64;
         self.net.connections[slot].received = now;
+        self.net.connections[slot].moves.work += bytes.len();
         match &mut self.net.connections[slot].protocol {
             ConnectionProtocol::Grpc(grpc) => grpc.receive(bytes, now),
             ConnectionProtocol::Http1(http1) => http1.connection.receive(&bytes, now),
@@ -86,26 +89,12 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             ConnectionProtocol::Http1(_) => connection.counted.requests > 0,
             _ => connection.plain.unfinished_bytes() > 0,
         };
-        if has_body && self.net.memory.requests_over_limit() {
+        if has_body && connection.counted.requests > uploads::hard_limit(&self.net, slot) {
             tracing::warn!("closed HTTP connection: request bodies exceed their share of --memory-budget");
             return self.disconnect(slot);
         }
-        self.defer_upload(slot);
+        self.uploads.check(&mut self.net, &mut self.handler, slot);
         self.hand_off(slot);
-    }
-
-    /// Stops reading a large gRPC request for which the handler has no space yet.
-    fn defer_upload(&mut self, slot: usize) {
-        let connection = &self.net.connections[slot];
-        let bytes = connection.counted.requests;
-        if bytes >= UPLOAD_BYTES_MIN
-            && !connection.has_backlog
-            && matches!(connection.protocol, ConnectionProtocol::Grpc(_))
-            && (self.handler).defers_upload(self.net.key_of(slot), bytes, self.net.now())
-        {
-            self.net.connections[slot].is_upload_deferred = true;
-            self.net.recount(slot);
-        }
     }
 
     fn begin_http1(&mut self, slot: usize, now: Duration) {
@@ -145,7 +134,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     /// are not starved; the rest follows in the next loop iteration. Returns whether there were any events.
     fn pump(&mut self, slot: usize) -> bool {
         let usage = self.net.connections[slot].counted;
-        let (assembly_max, queue_max) = (self.net.memory.assembly_max(usage), self.net.memory.queue_max(usage));
+        let (assembly_max, queue_max) = (uploads::hard_limit(&self.net, slot), self.net.memory.queue_max(usage));
         if let ConnectionProtocol::Grpc(grpc) = &mut self.net.connections[slot].protocol {
             grpc.set_assembly_max(assembly_max);
             grpc.http().set_queue_max(queue_max);
@@ -158,6 +147,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 return count > 0;
             }
             count += 1;
+            self.net.connections[slot].moves.work += EVENT_WORK;
         }
         self.net.connections[slot].has_backlog = true;
         if !self.net.connections[slot].paused {
@@ -305,6 +295,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             };
             self.net.statistics.sent_bytes += written as u64;
             let connection = &mut self.net.connections[slot];
+            connection.moves.work += SEND_WORK + length;
             if written < length {
                 connection.writing = Some(PartialSocketWrite {
                     left: length - written,
@@ -347,7 +338,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     pub(super) fn wants_read(&mut self, slot: usize) -> bool {
         let is_full = self.net.memory.is_full();
         let connection = &mut self.net.connections[slot];
-        let is_deferred = connection.has_backlog || connection.is_upload_deferred;
+        let is_deferred =
+            connection.moves.is_leaving || connection.has_backlog || connection.upload == UploadState::Parked;
         !is_deferred && connection.protocol.wants_read() && !(is_full && connection.writing.is_some())
     }
 
@@ -383,6 +375,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         let slots: Vec<usize> = self.net.connections.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
             self.expire_calls(slot, now);
+            self.uploads.check_throttled(&mut self.net, &mut self.handler, slot);
             let stall = self.net.options.http.stall;
             let connection = &mut self.net.connections[slot];
             let stalled = connection
@@ -392,8 +385,10 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             let silent = matches!(connection.protocol, ConnectionProtocol::Unknown(_))
                 && now >= connection.opened + Duration::from_secs(HTTP_PREFACE_SECONDS);
             // Under memory pressure, drop stalled partial requests to free memory for other clients.
-            let request_stalled =
-                request_pressure && connection.counted.requests > 0 && now >= connection.received + stall;
+            let request_stalled = request_pressure
+                && connection.upload == UploadState::Free
+                && connection.counted.requests > 0
+                && now >= connection.received + stall;
             if stalled || silent || request_stalled {
                 self.disconnect(slot);
                 continue;
@@ -404,6 +399,13 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             if !is_writing && connection.protocol.on_timer(now) {
                 self.net.mark(slot);
             }
+        }
+        if let Some(slot) = self.uploads.blocker(&self.net) {
+            tracing::warn!(
+                peer = ?self.net.connections[slot].info.address,
+                "closed connection to a client that does not finish its requests: others wait for their memory"
+            );
+            self.disconnect(slot);
         }
         for (slot, bytes) in stalled::to_close(&mut self.net, now) {
             tracing::warn!(

@@ -22,6 +22,7 @@ mod local;
 mod local_calls;
 mod local_events;
 mod memory;
+mod moves;
 mod options;
 mod plain;
 mod protocol;
@@ -29,6 +30,7 @@ mod shutdown;
 mod sink;
 mod stalled;
 mod table;
+mod uploads;
 
 pub use client::{InProcessGrpcClient, InProcessGrpcStream};
 pub use connections::Connections;
@@ -37,6 +39,7 @@ pub use ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId, OriginatingClient
 pub use local::InProcessGrpcCall;
 pub use local_calls::InProcessResponsePart;
 pub use memory::{ClientBufferUsage, ResponseMemoryPermit};
+pub use moves::{CallMover, MovePort, MoveReadiness};
 pub use options::{AcceptedProtocols, ConnectionOptions, ListenerSettings};
 pub use table::{Net, TrafficStatistics};
 

@@ -42,6 +42,10 @@ pub(super) enum NonGrpcRequestEvent {
 }
 
 impl NonGrpcHttp2Requests {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// Handles an HTTP/2 event of a request that is not a gRPC call.
     pub(super) fn on_event(
         &mut self,
@@ -77,6 +81,11 @@ impl NonGrpcHttp2Requests {
                     reader.readable.notify();
                     return None;
                 }
+                if let Some(open) = &open {
+                    // A body of unknown length may need one byte beyond the limit to be rejected.
+                    let allowed = (max_body as usize).saturating_add(1);
+                    http.set_missing(stream, allowed.saturating_sub(open.body.len() + data.len()));
+                }
                 http.release(stream, data.len());
                 let open = open?;
                 if (open.body.len() + data.len()) as u64 > max_body {
@@ -94,6 +103,7 @@ impl NonGrpcHttp2Requests {
                 end.then(|| self.complete(stream)).flatten()
             }
             Event::Trailers { stream } => {
+                http.set_missing(stream, 0);
                 if let Some(reader) = &mut self.find(stream)?.reader {
                     reader.has_ended = true;
                     reader.readable.notify();

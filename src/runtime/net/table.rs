@@ -2,7 +2,7 @@
 
 mod exchanges;
 
-use super::connection::Connection;
+use super::connection::{Connection, MoveState, UploadState};
 use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator, OriginatingClientRequest, RequestId};
 use super::local_calls::{self, InProcessCallState, InProcessGrpcCalls};
 use super::memory::{ClientBufferUsage, ConnectionMemoryBudget, ResponseMemoryPermit};
@@ -10,7 +10,9 @@ use super::options::ConnectionOptions;
 use super::plain::NonGrpcHttp2Requests;
 use super::protocol::ConnectionProtocol;
 use super::sink::ResponseSink;
+use crate::limits::placement::{ACTIVE_WORK, MOVE_INTERVAL};
 use crate::limits::{NET_KEYS_PER_EVENT, NET_SHORT_MESSAGES_PART};
+use crate::reactor::balancer::ConnectionCounts;
 use crate::reactor::serve::{Notify, SocketStream};
 use bytes::Bytes;
 use ringd_rpc::grpc::{self, Status};
@@ -18,7 +20,11 @@ use ringd_rpc::http::{ErrorCode, SendError};
 use slab::Slab;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
+
+/// The zero of [`Net::now`]. All serve cores share it, so that a connection's timers stay valid when it moves.
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// The connection and traffic counters of one serve core since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,8 +55,9 @@ pub struct Net {
     pub(super) ended: bool,
     /// Fully flushed sockets, each kept until the peer closes its side or the deadline passes.
     pub(super) lingering: Vec<(Duration, SocketStream)>,
-    /// Connections that the request handler took ownership of, listed until their read tasks exit.
+    /// Connections that the request handler or another core took, listed until their read tasks exit.
     pub(super) handed_off: Vec<ConnectionKey>,
+    pub(super) counts: Arc<ConnectionCounts>,
     pub(super) began: Instant,
     /// Extra work charged to the connection whose events are being dispatched, counted as a number of events.
     pub(super) spent: usize,
@@ -65,21 +72,22 @@ impl Net {
             dirty: Vec::new(),
             locals: InProcessGrpcCalls::default(),
             statistics: TrafficStatistics::default(),
-            memory: ConnectionMemoryBudget::new(options.response_bytes_max, options.request_bytes_max),
+            memory: ConnectionMemoryBudget::new(&options),
             options,
             handshakes: 0,
             closing: false,
             ended: false,
             lingering: Vec::new(),
             handed_off: Vec::new(),
-            began: Instant::now(),
+            counts: Arc::default(),
+            began: *EPOCH,
             spent: 0,
-            now: Duration::ZERO,
+            now: EPOCH.elapsed(),
             generation: 0,
         }
     }
 
-    /// The time since this thread started serving, as of the last event.
+    /// The time since the first serve core started, as of the last event.
     pub fn now(&self) -> Duration {
         self.now
     }
@@ -116,11 +124,6 @@ impl Net {
     /// A lower bound on how long a connection's input has waited to be read. It costs a system call.
     pub fn input_age(&self, connection: ConnectionKey) -> Duration {
         (self.find(connection)).map_or(Duration::ZERO, |slot| self.connections[slot].stream.input_age())
-    }
-
-    /// The bytes of a connection's partly received requests.
-    pub fn upload_bytes(&self, connection: ConnectionKey) -> usize {
-        (self.find(connection)).map_or(0, |slot| self.connections[slot].counted.requests)
     }
 
     /// Returns the memory usage of all connections, and its limits.
@@ -264,16 +267,6 @@ impl Net {
         }
     }
 
-    /// Reads on where [`defers_upload`](super::RequestHandler::defers_upload) has stopped.
-    pub fn resume_upload(&mut self, connection: ConnectionKey) {
-        let Some(slot) = self.find(connection) else { return };
-        self.connections[slot].is_upload_deferred = false;
-        // The client has not stalled.
-        self.connections[slot].received = self.now;
-        self.connections[slot].resume.notify();
-        self.recount(slot);
-    }
-
     /// Resumes a paused connection.
     pub fn resume_reading(&mut self, connection: ConnectionKey) {
         let Some(slot) = self.find(connection) else { return };
@@ -339,7 +332,7 @@ impl Net {
 
     /// Whether responses take so much memory that producers should keep their messages short.
     pub fn prefers_short_messages(&self) -> bool {
-        self.memory.committed() > self.memory.limits().responses / NET_SHORT_MESSAGES_PART
+        self.memory.has_committed_part(NET_SHORT_MESSAGES_PART)
     }
 
     /// The bytes buffered for all clients: received but not dispatched, queued, or waiting to be sent.
@@ -388,6 +381,17 @@ impl Net {
         Some(self.memory.reserve(bytes))
     }
 
+    /// Halves each connection's recent work, and publishes the counts for the balancer.
+    pub(super) fn age_work(&mut self) {
+        let mut active = 0;
+        for (_, connection) in &mut self.connections {
+            connection.moves.work /= 2;
+            active += u64::from(connection.moves.work >= ACTIVE_WORK);
+        }
+        self.counts.open.set(self.connections.len() as u64);
+        self.counts.active.set(active);
+    }
+
     /// Adds a connection.
     pub(super) fn insert(&mut self, stream: SocketStream, info: ClientInfo) -> (ConnectionKey, Rc<Notify>) {
         self.generation = self.generation.wrapping_add(1);
@@ -411,9 +415,13 @@ impl Net {
             has_backlog: false,
             is_input_backlog: false,
             paused: false,
-            is_upload_deferred: false,
+            upload: UploadState::Free,
             resume: resume.clone(),
             expendable_since: None,
+            moves: MoveState {
+                stays_until: opened + MOVE_INTERVAL,
+                ..MoveState::default()
+            },
         });
         let slot = u32::try_from(slot).expect("descriptors are fewer than 2^32");
         (ConnectionKey { slot, generation }, resume)

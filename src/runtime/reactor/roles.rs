@@ -1,12 +1,12 @@
 //! Assigns the available CPUs to the log core and the serve cores.
 //!
 //! The available CPUs are those in `--cpus`, or else those in the affinity mask (so `taskset` and cpusets are
-//! respected), limited in number by the cgroup's CPU quota. Each core is pinned to one CPU if the operator named the
-//! CPUs, or if there are as many cores as CPUs. Otherwise no thread is pinned, because all members on a machine would
-//! choose the same first CPUs.
+//! respected), limited in number by the cgroup's CPU quota. Cores are pinned only to CPUs that are set aside for this
+//! process. A mask does not show that: all members on a machine, or all pods in a node's shared pool, have the same.
 
-use crate::limits::{CORES_DEFAULT_MAX, CORES_UNPINNED_MAX};
+use crate::limits::{CORE_BUDGET_BYTES, CORES_DEFAULT_MAX, CORES_UNPINNED_MAX};
 use ringd_base::cgroup;
+use ringd_config::cpu_list;
 use std::fmt;
 
 /// A set of CPUs.
@@ -95,6 +95,8 @@ pub struct ThreadPlacements {
     pub log: ThreadPlacement,
     /// The serve cores: the threads that handle connections, requests, reads and watches.
     pub serve: Vec<ThreadPlacement>,
+    /// The number of serve cores that can be busy without taking CPU time from each other or from the log core.
+    pub busy_serve_cores_max: usize,
     cores: usize,
 }
 
@@ -148,6 +150,8 @@ pub struct AvailableCpus {
     pub quota: Option<f64>,
     /// Whether the operator listed the CPUs with `--cpus`.
     pub are_named: bool,
+    /// Whether all are isolated (`isolcpus`). The kernel then does not distribute threads among them.
+    pub are_isolated: bool,
 }
 
 impl AvailableCpus {
@@ -155,7 +159,10 @@ impl AvailableCpus {
     pub fn of_this_process() -> std::io::Result<AvailableCpus> {
         let cpus = CpuSet::of_this_thread()?.cpus();
         let quota = cgroup::cpu_quota();
+        let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
+        let isolated = cpu_list::parse(isolated.trim()).unwrap_or_default();
         Ok(AvailableCpus {
+            are_isolated: cpus.iter().all(|cpu| isolated.contains(cpu)),
             cpus,
             quota,
             are_named: false,
@@ -174,19 +181,29 @@ impl AvailableCpus {
         }
     }
 
-    /// The number of cores to use without `--cores`.
-    fn default_cores(&self) -> usize {
+    /// The number of threads that can run all the time.
+    fn parallelism(&self) -> usize {
+        let quota_cores = self.quota.map_or(usize::MAX, |quota| (quota.ceil() as usize).max(1));
+        quota_cores.min(self.cpus.len())
+    }
+
+    /// The number of cores to use without `--cores`. Two cores have the same threads as one, so any budget allows them.
+    fn default_cores(&self, budget_bytes: u64) -> usize {
         if self.are_named {
             return self.cpus.len();
         }
-        let quota_cores = self.quota.map_or(usize::MAX, |quota| (quota.ceil() as usize).max(1));
-        quota_cores.min(self.cpus.len()).min(CORES_DEFAULT_MAX)
+        let affordable = (budget_bytes / CORE_BUDGET_BYTES).clamp(2, CORES_DEFAULT_MAX as u64);
+        self.parallelism().min(affordable as usize)
     }
 }
 
 /// Assigns CPUs: the first to the log core and the rest to serve cores. With one CPU, both share it. They remain
 /// two threads even then, since under load there is only one context switch per several hundred calls.
-pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadPlacements, InvalidCpuFlagsError> {
+pub fn assign(
+    cores: Option<usize>,
+    available: &AvailableCpus,
+    budget_bytes: u64,
+) -> Result<ThreadPlacements, InvalidCpuFlagsError> {
     let usable = available.cpus.len();
     let count = match cores {
         Some(0) => return Err(InvalidCpuFlagsError::None),
@@ -194,7 +211,7 @@ pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadP
             return Err(InvalidCpuFlagsError::TooMany { requested, usable });
         }
         Some(requested) => requested,
-        None => available.default_cores(),
+        None => available.default_cores(budget_bytes),
     };
     if count > usable {
         tracing::warn!(
@@ -203,7 +220,7 @@ pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadP
             "--cores exceeds the CPUs this process may use; threads share the CPUs unpinned, which adds latency"
         );
     }
-    let pinned = count == usable || (available.are_named && count < usable);
+    let pinned = (available.are_named || available.are_isolated) && count <= usable;
     let affinity = |index: usize| {
         if pinned {
             CpuSet::of(&available.cpus[index..=index])
@@ -222,6 +239,7 @@ pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadP
             cpus: affinity(0),
         },
         serve: serve.collect(),
+        busy_serve_cores_max: (count.min(available.parallelism()) - 1).max(1),
         cores: count.min(usable),
     })
 }
@@ -230,11 +248,16 @@ pub fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadP
 mod tests {
     use super::*;
 
+    fn assign(cores: Option<usize>, available: &AvailableCpus) -> Result<ThreadPlacements, InvalidCpuFlagsError> {
+        super::assign(cores, available, u64::MAX)
+    }
+
     fn mask(cpus: &[usize], quota: Option<f64>) -> AvailableCpus {
         AvailableCpus {
             cpus: cpus.to_vec(),
             quota,
             are_named: false,
+            are_isolated: false,
         }
     }
 
@@ -250,10 +273,43 @@ mod tests {
     }
 
     #[test]
-    fn cpus_are_assigned_to_roles() {
-        assert_eq!(affinities(None, &[3], None), (vec![3], vec![vec![3]]));
-        assert_eq!(affinities(None, &[0, 1], None), (vec![0], vec![vec![1]]));
-        assert_eq!(affinities(None, &[2, 4, 6], None), (vec![2], vec![vec![4], vec![6]]));
+    fn isolated_cpus_are_assigned_to_roles() {
+        let isolated = |cpus: &[usize]| {
+            let mut available = mask(cpus, None);
+            available.are_isolated = true;
+            cpus_of(&assign(None, &available).unwrap())
+        };
+        assert_eq!(isolated(&[3]), (vec![3], vec![vec![3]]));
+        assert_eq!(isolated(&[0, 1]), (vec![0], vec![vec![1]]));
+        assert_eq!(isolated(&[2, 4, 6]), (vec![2], vec![vec![4], vec![6]]));
+    }
+
+    #[test]
+    fn cpus_that_others_may_use_are_unpinned() {
+        let all = vec![0, 1, 2];
+        assert_eq!(affinities(None, &all, None), (all.clone(), vec![all.clone(); 2]));
+    }
+
+    #[test]
+    fn the_default_number_of_cores_follows_the_budget() {
+        let node = mask(&Vec::from_iter(0..64), None);
+        let serve_cores = |cores, mib: u64| super::assign(cores, &node, mib << 20).unwrap().serve.len();
+        assert_eq!(
+            [64, 192, 512, 2048, 65_536].map(|mib| serve_cores(None, mib)),
+            [1, 1, 3, 15, 15]
+        );
+        assert_eq!(serve_cores(Some(8), 64), 7);
+    }
+
+    #[test]
+    fn busy_serve_cores_leave_a_cpu_to_the_log_core() {
+        let busy = |cores, quota| {
+            assign(Some(cores), &mask(&[0, 1, 2, 3], quota))
+                .unwrap()
+                .busy_serve_cores_max
+        };
+        assert_eq!([1, 2, 3, 32].map(|cores| busy(cores, None)), [1, 1, 2, 3]);
+        assert_eq!(busy(32, Some(2.5)), 2);
     }
 
     #[test]
@@ -296,10 +352,7 @@ mod tests {
         let all = vec![0, 1, 2, 3];
         assert_eq!(affinities(None, &all, Some(1.5)), (all.clone(), vec![all.clone()]));
         assert_eq!(affinities(None, &all, Some(0.2)), (all.clone(), vec![all.clone()]));
-        assert_eq!(
-            affinities(None, &all, Some(9.0)),
-            (vec![0], vec![vec![1], vec![2], vec![3]])
-        );
+        assert_eq!(affinities(None, &all, Some(9.0)), (all.clone(), vec![all.clone(); 3]));
     }
 
     #[test]

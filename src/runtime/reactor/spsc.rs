@@ -3,7 +3,11 @@
 //! `head` and `tail` count pops and pushes, and may wrap. The producer owns `tail` and the slots from `tail` to `head +
 //! capacity`; the consumer owns `head` and the slots from `head` to `tail`. Each side caches the other's counter, and
 //! reloads it only when the queue appears full or empty.
+//!
+//! The slots are allocated in chunks, and the producer reuses those that the consumer has passed. So memory follows the
+//! queue's length, whereas all of one large array would become resident as the counters go round.
 
+use crate::limits::{MAILBOX_CHUNK_SLOTS, MAILBOX_SPARE_CHUNKS};
 use std::cell::UnsafeCell;
 use std::mem::MaybeUninit;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,15 +17,22 @@ use std::sync::{Arc, Weak};
 #[repr(align(128))]
 struct PaddedCounter(AtomicUsize);
 
+/// Consecutive slots; empty if they are not allocated.
+type Chunk<T> = Box<[UnsafeCell<MaybeUninit<T>>]>;
+
 struct RingBuffer<T> {
     head: PaddedCounter,
     tail: PaddedCounter,
-    slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
+    capacity: usize,
+    /// The slots in a chunk, a power of two.
+    chunk_slots: usize,
+    /// Covers twice the capacity, so that the producer never begins the chunk that the consumer is still in.
+    chunks: Box<[UnsafeCell<Chunk<T>>]>,
 }
 
 // SAFETY: a slot is accessed by one side at a time: by the producer before its `tail` was stored with release order, by
 // the consumer after it loaded that `tail` with acquire order and until it stored `head`. Values move between the
-// threads.
+// threads. Only the producer replaces a chunk, and only while it owns all of its slots.
 unsafe impl<T: Send> Sync for RingBuffer<T> {}
 // SAFETY: a slot is accessed by one side at a time, and nothing in the ring buffer is tied to a thread.
 unsafe impl<T: Send> Send for RingBuffer<T> {}
@@ -37,7 +48,7 @@ impl<T: Send> QueueLength for RingBuffer<T> {
         // Values pushed between the two loads are counted even if others were popped, so cap at the capacity.
         let head = self.head.0.load(Ordering::Acquire);
         let tail = self.tail.0.load(Ordering::Acquire);
-        tail.wrapping_sub(head).min(self.slots.len())
+        tail.wrapping_sub(head).min(self.capacity)
     }
 }
 
@@ -46,6 +57,9 @@ pub(super) struct Producer<T> {
     shared: Arc<RingBuffer<T>>,
     tail: usize,
     head_seen: usize,
+    /// The counter at which the oldest allocated chunk begins.
+    allocated_from: usize,
+    spare: Vec<Chunk<T>>,
 }
 
 /// The consumer's end of the queue.
@@ -58,16 +72,20 @@ pub(super) struct Consumer<T> {
 /// Creates a queue. `capacity` must be a power of two.
 pub(super) fn queue<T: Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
     assert!(capacity.is_power_of_two(), "capacity {capacity} is not a power of two");
-    let slots = (0..capacity).map(|_| UnsafeCell::new(MaybeUninit::uninit())).collect();
+    let chunk_slots = capacity.min(MAILBOX_CHUNK_SLOTS);
     let shared = Arc::new(RingBuffer {
         head: PaddedCounter(AtomicUsize::new(0)),
         tail: PaddedCounter(AtomicUsize::new(0)),
-        slots,
+        capacity,
+        chunk_slots,
+        chunks: (0..2 * capacity / chunk_slots).map(|_| UnsafeCell::default()).collect(),
     });
     let producer = Producer {
         shared: shared.clone(),
         tail: 0,
         head_seen: 0,
+        allocated_from: 0,
+        spare: Vec::new(),
     };
     let consumer = Consumer {
         shared,
@@ -78,8 +96,16 @@ pub(super) fn queue<T: Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
 }
 
 impl<T> RingBuffer<T> {
-    fn slot(&self, counter: usize) -> *mut MaybeUninit<T> {
-        self.slots[counter & (self.slots.len() - 1)].get()
+    fn chunk(&self, counter: usize) -> *mut Chunk<T> {
+        self.chunks[(counter >> self.chunk_slots.trailing_zeros()) & (self.chunks.len() - 1)].get()
+    }
+
+    /// # Safety
+    /// The caller must own the slot.
+    unsafe fn slot(&self, counter: usize) -> *mut MaybeUninit<T> {
+        // SAFETY: the other side does not replace a chunk of which the caller owns a slot.
+        let chunk = unsafe { &*self.chunk(counter) };
+        chunk[counter & (self.chunk_slots - 1)].get()
     }
 }
 
@@ -94,7 +120,7 @@ impl<T: Send + 'static> Producer<T> {
 impl<T> Producer<T> {
     /// A lower bound on the number of free slots. Reloads the consumer's position only if the bound is below `wanted`.
     pub(super) fn free(&mut self, wanted: usize) -> usize {
-        let capacity = self.shared.slots.len();
+        let capacity = self.shared.capacity;
         let free = capacity - self.tail.wrapping_sub(self.head_seen);
         if free >= wanted {
             return free;
@@ -103,10 +129,32 @@ impl<T> Producer<T> {
         capacity - self.tail.wrapping_sub(self.head_seen)
     }
 
+    /// Takes back the chunks that the consumer has passed, and provides the one that begins at `tail`.
+    fn begin_chunk(&mut self) {
+        let slots = self.shared.chunk_slots;
+        self.head_seen = self.shared.head.0.load(Ordering::Acquire);
+        while self.head_seen.wrapping_sub(self.allocated_from) >= slots {
+            // SAFETY: `head`, loaded with acquire order, is past this chunk, so the consumer has finished with it.
+            let passed = std::mem::take(unsafe { &mut *self.shared.chunk(self.allocated_from) });
+            self.allocated_from = self.allocated_from.wrapping_add(slots);
+            if self.spare.len() < MAILBOX_SPARE_CHUNKS {
+                self.spare.push(passed);
+            }
+        }
+        let allocate = || (0..slots).map(|_| UnsafeCell::new(MaybeUninit::uninit())).collect();
+        let chunk = self.spare.pop().unwrap_or_else(allocate);
+        // SAFETY: the consumer is at most `capacity` behind, so it has left this entry's former chunk, and it does not
+        // read the entry again before `tail` is stored.
+        unsafe { *self.shared.chunk(self.tail) = chunk };
+    }
+
     /// Appends `value`, or returns it if the queue is full.
     pub(super) fn push(&mut self, value: T) -> Result<(), T> {
         if self.free(1) == 0 {
             return Err(value);
+        }
+        if self.tail & (self.shared.chunk_slots - 1) == 0 {
+            self.begin_chunk();
         }
         // SAFETY: a slot is free, so the consumer has popped its former value (seen with acquire order in `free`) and
         // will not touch it before `tail` is stored.
@@ -169,6 +217,22 @@ mod tests {
             }
             assert_eq!(consumer.pop(), None);
         }
+    }
+
+    #[test]
+    fn memory_follows_the_length_and_not_the_traffic() {
+        const CAPACITY: usize = 32_768;
+        let (mut producer, mut consumer) = queue(CAPACITY);
+        let mut chunks_after = |bursts: usize, length: usize| {
+            for _ in 0..bursts {
+                (0..length).for_each(|value| producer.push(value).unwrap());
+                assert!(std::iter::from_fn(|| consumer.pop()).eq(0..length));
+            }
+            (producer.tail - producer.allocated_from).div_ceil(MAILBOX_CHUNK_SLOTS) + producer.spare.len()
+        };
+        assert_eq!(chunks_after(10_001, 7), 2);
+        assert_eq!(chunks_after(3, CAPACITY), CAPACITY / MAILBOX_CHUNK_SLOTS + 1);
+        assert!(chunks_after(100, 7) <= MAILBOX_SPARE_CHUNKS + 2);
     }
 
     #[test]

@@ -118,7 +118,7 @@ fn metric(server: &Server, name: &str) -> f64 {
 
 #[test]
 fn only_the_watch_on_the_callers_connection_is_notified() {
-    let server = Server::start(Program::Ringd, &["--cores=3"]);
+    let server = Server::start(Program::Ringd, &["--cores=3", "--connection-placement=spread"]);
     block_on(async {
         let mut own = WatchCache::open(&server, "/registry/pods/", true).await;
         let mut others = [

@@ -47,7 +47,7 @@ async fn watch(server: &Server, prefix: &str) -> (Channel, Stream) {
 #[test]
 fn a_put_wakes_only_the_cores_that_watch_its_key() {
     const PUTS: u64 = 1000;
-    let server = Server::start(Program::Ringd, &["--cores=9"]);
+    let server = Server::start(Program::Ringd, &["--cores=9", "--connection-placement=spread"]);
     block_on(async {
         let mut watches = Vec::new();
         for number in 0..2 * SERVE_CORES {
@@ -76,11 +76,33 @@ fn a_put_wakes_only_the_cores_that_watch_its_key() {
     });
 }
 
+#[test]
+fn connections_use_no_more_serve_cores_than_have_a_cpu() {
+    let allowed = CpuSet::of_this_thread().expect("a mask").cpus();
+    CpuSet::of(&allowed[..allowed.len().min(2)]).pin_this_thread();
+    let server = Server::start(Program::Ringd, &["--cores=9", "--unsafe-no-fsync"]);
+    let (before, began) = (sleeps(&server), Instant::now());
+    block_on(async {
+        for _ in 0..SERVE_CORES {
+            let writer = server.channel().await;
+            for _ in 0..500 {
+                writer.put("key", b"value").await;
+            }
+        }
+    });
+    let woken = Vec::from_iter(sleeps(&server).iter().zip(before).map(|(after, before)| after - before));
+    let bound = 50 + (began.elapsed().as_secs_f64() * TIMER_WAKEUPS_PER_SECOND) as u64;
+    assert!(woken[1..].iter().all(|count| *count < bound), "{bound}: {woken:?}");
+}
+
 /// With this budget the in-memory event window holds 7 MiB, so a watch whose position never advanced would fall out of
 /// the window and be compacted.
 #[test]
 fn a_watch_on_a_sleeping_core_survives_compactions_of_other_keys() {
-    let server = Server::start(Program::Ringd, &["--cores=5", "--memory-budget=64MiB"]);
+    let server = Server::start(
+        Program::Ringd,
+        &["--cores=5", "--connection-placement=spread", "--memory-budget=64MiB"],
+    );
     block_on(async {
         let mut watches = Vec::new();
         for _ in 0..8 {
@@ -101,7 +123,7 @@ fn a_watch_on_a_sleeping_core_survives_compactions_of_other_keys() {
 }
 
 #[test]
-fn cores_are_pinned_only_to_named_or_dedicated_cpus() {
+fn cores_are_pinned_only_to_named_cpus() {
     let allowed = CpuSet::of_this_thread().expect("a mask").cpus();
     let [first, second, ..] = allowed[..] else {
         return skipped("two CPUs");
@@ -113,6 +135,8 @@ fn cores_are_pinned_only_to_named_or_dedicated_cpus() {
     let both = &shared["accept"];
     assert!(both.parse::<usize>().is_err(), "{shared:?}");
     assert_eq!([&shared["log"], &shared["serve-0"]], [both, both]);
+    let one_each = masks(&Server::start(Program::Ringd, &["--cores=2"]));
+    assert_eq!([&one_each["log"], &one_each["serve-0"]], [both, both]);
 
     let server = Server::start(Program::Ringd, &["--cores=2", &format!("--cpus={second},{first}")]);
     let user = pb::AuthUserAddRequest {

@@ -74,7 +74,7 @@ impl ProposalOutbox {
         }
     }
 
-    pub fn paused(&mut self, connection: ConnectionKey, now: Duration) {
+    fn paused(&mut self, connection: ConnectionKey, now: Duration) {
         self.paused_at.entry(connection).or_insert(now);
     }
 
@@ -86,6 +86,21 @@ impl ProposalOutbox {
 }
 
 impl ApiCore {
+    /// Records that backpressure has stopped reading from a connection, or reads on.
+    pub(in crate::api::core) fn record_pause(&mut self, connection: ConnectionKey, is_paused: bool, now: Duration) {
+        if is_paused {
+            self.metrics.pauses.add(1);
+            self.log.outbox.paused(connection, now);
+        } else {
+            self.log.outbox.resumed(connection, now);
+        }
+    }
+
+    /// Whether the unread input of `connection` may have waited for long, which another core would not know.
+    pub(in crate::api::core) fn has_stale_input(&mut self, connection: ConnectionKey, now: Duration) -> bool {
+        self.log.outbox.is_stale(connection, now)
+    }
+
     /// The deadline of a call that starts now. In stale input, part of its `timeout` has passed in the socket.
     pub(in crate::api::core) fn deadline_after(
         &mut self,

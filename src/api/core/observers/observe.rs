@@ -124,7 +124,7 @@ impl ApiCore {
 
     /// Adds the bytes sent by a watch stream that is about to close to load accounting.
     #[cold]
-    fn record_closing_watch(&mut self, caller: Caller) {
+    pub(in crate::api::core) fn record_closing_watch(&mut self, caller: Caller) {
         if let Some(state) = self.calls.get(caller).filter(|state| state.method == Method::Watch) {
             let bytes = self.watches.take_sent_bytes(caller.tag);
             self.observers.load.record_watch_bytes(state, bytes);

@@ -34,7 +34,13 @@ impl ApiCore {
 
     /// Handles a progress request, which shows that this core serves clients that wait for their watches.
     pub(in crate::api) fn expect_waits(&mut self, caller: Caller, now: Duration) {
-        if self.settings.eager_progress && self.watches.expect_waits(caller, now) && now >= self.hints.resubscribe_at {
+        if self.settings.eager_progress && self.watches.expect_waits(caller, now) {
+            self.subscribe_to_hints(now);
+        }
+    }
+
+    pub(in crate::api::core) fn subscribe_to_hints(&mut self, now: Duration) {
+        if now >= self.hints.resubscribe_at {
             self.hints.subscribes = true;
             self.hints.resubscribe_at = now + PROGRESS_HINT_RESUBSCRIBE;
         }

@@ -5,6 +5,7 @@ use crate::api::core::ApiServerSettings;
 use crate::api::core::call::caller::Caller;
 use crate::api::core::reads::pins::ReadPins;
 use crate::api::read::records::PageReader;
+use ringd_base::memory::{Account, Class};
 use ringd_base::metrics::CoreMetrics;
 use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
 use ringd_engine::log_core::mailbox::messages::StoreUpdateSubscription;
@@ -14,8 +15,8 @@ use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::mvcc::watch::{
-    CreateRequest, EventDeliveryResult, EventHistorySources, ProgressHint, StreamId, WatchDeliveryStats, WatchHub,
-    WatchHubConfig, WatchLag,
+    CreateRequest, EventDeliveryResult, EventHistorySources, MovedWatchStream, ProgressHint, StreamId,
+    WatchDeliveryStats, WatchHub, WatchHubConfig, WatchLag,
 };
 use ringd_storage::pages::{Corrupt, PageAddress, PageCache};
 use std::cell::RefMut;
@@ -24,6 +25,8 @@ use std::time::{Duration, Instant};
 /// One serve core's watch hub, with its streams and scheduling state.
 pub(in crate::api) struct Watches {
     hub: WatchHub,
+    /// The memory of the hub's long keys.
+    keys: Account,
     /// The gRPC call of each watch stream, indexed by the call's key in the call table.
     callers: Vec<Option<Caller>>,
     /// The bytes that each watch stream has sent since load accounting last collected them, indexed like `callers`.
@@ -51,6 +54,13 @@ pub(in crate::api) struct Watches {
     /// Whether the log core has yet to respond with `Published` to a subscription to new views. No other
     /// subscription is sent meanwhile, so that they cannot pile up in that thread's mailbox while it is stalled.
     is_subscribing: bool,
+}
+
+/// A stream's watches between two serve cores.
+pub(in crate::api::core) struct MovedWatches {
+    pub stream: MovedWatchStream,
+    /// The auth revision at which they were last authorized.
+    permitted_at: Option<u64>,
 }
 
 /// A client's request on a watch stream.
@@ -100,16 +110,18 @@ impl EventHistorySources for WatchHistoryReader<'_> {
 impl Watches {
     /// The watches of serve core `number`, with the store at `revision`.
     pub(in crate::api::core) fn new(settings: &ApiServerSettings, number: usize, revision: i64) -> Watches {
+        let keys = settings.pool.account(Class::WatchKeys, settings.max_request_bytes);
         let config = WatchHubConfig {
             cluster_id: settings.identity.cluster_id,
             member_id: settings.identity.member_id,
             fragment_bytes: settings.max_request_bytes + GRPC_OVERHEAD_BYTES,
             progress_interval: settings.progress_interval,
             seed: settings.identity.member_id ^ number as u64,
-            key_bytes_max: settings.watch_key_bytes,
+            key_bytes_max: keys.limit(),
         };
         Watches {
             hub: WatchHub::new(config, revision),
+            keys,
             callers: Vec::new(),
             sent_bytes: Vec::new(),
             streams: 0,
@@ -128,17 +140,54 @@ impl Watches {
 
     /// Registers a new watch stream.
     pub(in crate::api::core) fn open(&mut self, caller: Caller, now: Duration, metrics: &CoreMetrics) {
+        self.hub.open(caller.tag, now);
+        self.hub
+            .set_connection(caller.tag, caller.call.connection.slot() as u64);
+        self.add_caller(caller, metrics);
+    }
+
+    fn add_caller(&mut self, caller: Caller, metrics: &CoreMetrics) {
         let slot = caller.tag as usize;
         if slot >= self.callers.len() {
             self.callers.resize(slot + 1, None);
             self.sent_bytes.resize(slot + 1, 0);
         }
         self.callers[slot] = Some(caller);
-        self.hub.open(caller.tag, now);
-        self.hub
-            .set_connection(caller.tag, caller.call.connection.slot() as u64);
         self.streams += 1;
         self.count(metrics);
+    }
+
+    /// The number of watches on a stream.
+    pub(in crate::api::core) fn watch_count(&self, caller: Caller) -> usize {
+        self.hub.watch_count(caller.tag)
+    }
+
+    /// Removes a stream that is not busy, so that another serve core can adopt it.
+    pub(in crate::api::core) fn release(&mut self, caller: Caller, metrics: &CoreMetrics) -> MovedWatches {
+        let stream = self.hub.release(caller.tag);
+        self.close(caller, metrics);
+        MovedWatches {
+            stream,
+            permitted_at: self.permitted_at,
+        }
+    }
+
+    /// Continues a stream that another serve core has released.
+    pub(in crate::api::core) fn adopt(
+        &mut self,
+        caller: Caller,
+        moved: MovedWatches,
+        view: &View,
+        metrics: &CoreMetrics,
+    ) {
+        let connection = caller.call.connection.slot() as u64;
+        self.hub.adopt(caller.tag, connection, moved.stream, view);
+        self.add_caller(caller, metrics);
+        if moved.permitted_at != self.permitted_at {
+            // The stream may have missed a change of permissions, so the next delivery checks them first.
+            self.permitted_at = None;
+        }
+        self.is_due = true;
     }
 
     /// Removes a stream and its watches.
@@ -273,11 +322,13 @@ impl Watches {
         let now = net.now();
         let (started_at, before) = (Instant::now(), self.hub.counters());
         let mut sink = GrpcWatchSink::new(net, &self.callers, &mut self.sent_bytes, metrics);
+        self.hub.set_key_bytes_max(self.keys.limit());
         match request {
             Request::Create(create) => self.hub.create(caller.tag, create, view, now, &mut sink),
             Request::Cancel(id) => self.hub.cancel(caller.tag, id, view, &mut sink),
             Request::Progress => self.hub.request_progress(caller.tag),
         }
+        self.keys.set(self.hub.key_bytes());
         self.count_sends(metrics, before, started_at.elapsed());
         self.is_due = true;
     }
@@ -325,7 +376,8 @@ impl Watches {
     }
 
     /// Updates the watch gauges.
-    fn count(&self, metrics: &CoreMetrics) {
+    fn count(&mut self, metrics: &CoreMetrics) {
+        self.keys.set(self.hub.key_bytes());
         let (streams, watches, unsynced) = self.hub.sizes();
         metrics.watch_streams.set(streams as u64);
         metrics.watches.set(watches as u64);
@@ -337,7 +389,7 @@ impl Watches {
 
     /// Records the send latencies of the watch responses sent since the counters were `before`. Reading the clock per
     /// response would cost more than most responses do, so each is attributed an equal part of `time`.
-    fn count_sends(&self, metrics: &CoreMetrics, before: WatchDeliveryStats, time: Duration) {
+    fn count_sends(&mut self, metrics: &CoreMetrics, before: WatchDeliveryStats, time: Duration) {
         self.count(metrics);
         let after = self.hub.counters();
         let messages = after.messages - before.messages;

@@ -9,6 +9,7 @@ use crate::reactor::serve::{
 };
 use crate::reactor::socket::{ListenAddress, ListenOptions, ListenSocket};
 use bytes::{Bytes, BytesMut};
+use ringd_base::memory::{Class, Pool, PoolBounds};
 use ringd_rpc::grpc::{self, Code, Request, Status};
 use ringd_rpc::http;
 use ringd_rpc::limits::HTTP_PREFACE_SECONDS;
@@ -211,8 +212,7 @@ fn options() -> ConnectionOptions {
         }),
         max_body: 1000,
         connections: 64,
-        response_bytes_max: 64 << 20,
-        request_bytes_max: 64 << 20,
+        pool: Pool::new(PoolBounds::fixed(|_| 64 << 20)),
         listeners: Arc::new([]),
     }
 }
@@ -255,7 +255,7 @@ impl EchoServer {
         let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
         let acceptor = AcceptorThread::start(
-            vec![(listener, ConnectionPlacement::LeastLoaded)],
+            vec![(listener, ConnectionPlacement::AnyCore)],
             vec![target],
             &acceptor_doorbell,
         )

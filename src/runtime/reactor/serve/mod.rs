@@ -31,7 +31,7 @@ pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader, report_corruption};
 pub use self::handshake::{accept_tls, connect_tls, watch_revocations};
 pub use self::notify::Notify;
-pub use self::stream::SocketStream;
+pub use self::stream::{DetachedSocket, SocketStream};
 pub use self::waits::{run_blocking, run_heavy, run_long};
 
 use self::tasks::TaskRunQueueKind;

@@ -4,7 +4,7 @@ use super::race::first_ok;
 use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to, time_since_input};
 use super::waits::ready;
-use super::{timeout, yield_now};
+use super::{next_iteration, timeout, yield_now};
 use crate::limits::client::LOOKUP_TIMEOUT;
 use crate::limits::tls::RECORD_BYTES_MAX;
 use crate::limits::{RECEIVE_BYTES, RECEIVE_BYTES_MIN};
@@ -37,7 +37,37 @@ pub struct SocketStream {
     has_more: Cell<bool>,
 }
 
+/// A [`SocketStream`] that belongs to no thread.
+pub struct DetachedSocket {
+    socket: OwnedFd,
+    session: Option<TlsSession>,
+}
+
+impl DetachedSocket {
+    /// Makes it a stream of the calling thread.
+    pub fn attach(self) -> SocketStream {
+        SocketStream {
+            socket: Rc::new(self.socket),
+            session: self.session.map(|session| Rc::new(RefCell::new(session))),
+            has_more: Cell::default(),
+        }
+    }
+}
+
 impl SocketStream {
+    /// Takes the stream from this thread, once its clones are dropped and the kernel has confirmed the cancellation of
+    /// their waits. The caller must have arranged for that.
+    pub async fn detach(self) -> DetachedSocket {
+        while Rc::strong_count(&self.socket) > 1 {
+            next_iteration().await;
+        }
+        let unshare = |session| RefCell::into_inner(Rc::into_inner(session).expect("no clone is left"));
+        DetachedSocket {
+            socket: Rc::into_inner(self.socket).expect("no clone is left"),
+            session: self.session.map(unshare),
+        }
+    }
+
     /// Takes over a connected socket. TCP_NODELAY is set if it is a TCP socket.
     pub fn from_socket(socket: OwnedFd) -> SocketStream {
         // Setting TCP_NODELAY fails on a Unix socket, which does not need it.

@@ -406,7 +406,7 @@ fn echo_cores(
         counts.push(counted);
     }
     let acceptor = AcceptorThread::start(
-        vec![(listener, ConnectionPlacement::LeastLoaded)],
+        vec![(listener, ConnectionPlacement::AnyCore)],
         targets,
         &acceptor_doorbell,
     )

@@ -5,6 +5,7 @@ pub(super) mod advance;
 mod backlog;
 mod eager;
 pub(super) mod lagging;
+pub(super) mod moves;
 mod outbox;
 mod progress;
 mod waiting;
@@ -220,6 +221,16 @@ impl WatchHub {
     /// When the next periodic progress notification is due: `advance` must be called then, even without a write.
     pub fn next_tick(&self) -> Option<Duration> {
         self.ticks.first().map(|(tick, _)| *tick)
+    }
+
+    /// The memory of long watch keys, in bytes.
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    /// Changes the limit on that memory. Existing watches stay, and short keys are always accepted.
+    pub fn set_key_bytes_max(&mut self, bytes: usize) {
+        self.config.key_bytes_max = bytes.max(self.key_bytes);
     }
 
     /// Opens a stream. Times are relative to any fixed point.
@@ -452,8 +463,11 @@ impl WatchHub {
 
     /// Adds a watch that is in no group to the unsynced group at its cursor, creating one if needed.
     fn join_unsynced(&mut self, number: u32) {
-        let Watch { next, flow, .. } = self.watches[number as usize];
-        let flow = self.flow_at(next, flow);
+        self.join_unsynced_at(number, self.watches[number as usize].next);
+    }
+
+    fn join_unsynced_at(&mut self, number: u32, next: i64) {
+        let flow = self.flow_at(next, self.watches[number as usize].flow);
         let group = self.waiting.at(flow, next).unwrap_or_else(|| {
             let group = self.groups.insert(SameRevisionWatches::new(next, WatchSet::new()));
             self.groups[group].flow = flow;

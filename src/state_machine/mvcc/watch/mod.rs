@@ -50,6 +50,7 @@ use super::revision::Revision;
 use bytes::Bytes;
 pub use hint::{ProgressHint, ProgressHintMessage};
 pub use hub::lagging::WatchLag;
+pub use hub::moves::MovedWatchStream;
 pub use hub::{WatchDeliveryStats, WatchHub, WatchHubConfig};
 pub use key_filter::WatchedPrefixFilter;
 pub use message::{DISCARDED_WATCH_ID, Message};

@@ -54,6 +54,7 @@ pub struct CreateRequest<'a> {
 /// The slab index of the group of synced watches.
 pub(super) const SYNCED: usize = 0;
 
+#[derive(Clone)]
 pub(super) struct Watch {
     pub stream: StreamId,
     pub id: i64,
@@ -89,7 +90,7 @@ impl Watch {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct WatchStreamState {
     /// All watches by id, including those that the server canceled.
     pub watches: BTreeMap<i64, u32>,

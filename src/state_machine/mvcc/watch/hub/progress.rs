@@ -38,8 +38,8 @@ impl WatchHub {
         let sent = self.synced_revision();
         while let Some(number) = self.streams[&id].notifications_due.first().copied() {
             let watch = &self.watches[number as usize];
-            // Skip a watch that started or got an event after revision `sent`: its progress would go backwards.
-            let is_reached = watch.start <= sent && watch.next <= sent + 1;
+            // Skip a watch that started or got a message after revision `sent`: its progress would go backwards.
+            let is_reached = watch.start <= sent && self.streams[&id].reported_to(watch) <= sent;
             if watch.quiet && is_reached && watch.state == WatchDeliveryState::Group(SYNCED) {
                 if !self.can_send_progress(id, context.sink) {
                     return;

@@ -1,0 +1,46 @@
+//! The thresholds for placing connections on serve cores. A load is a part of one CPU's time.
+
+use std::time::Duration;
+
+/// How often the acceptor samples the load of the serve cores, and plans moves.
+pub const LOAD_SAMPLE: Duration = Duration::from_millis(250);
+/// The same with `--connection-placement=rotate`.
+pub const ROTATION_INTERVAL: Duration = Duration::from_millis(20);
+/// The part of a core's peak load that is remembered after each sample.
+pub const PEAK_LOAD_DECAY: f64 = 0.85;
+/// Above this load a core gets no new connections, and gives some away.
+pub const FULL_LOAD: f64 = 0.7;
+/// The same for the core of the peer transport, whose delays every write pays.
+pub const PEER_CORE_FULL_LOAD: f64 = 0.5;
+/// The peers' core counts as this much busier while another core has less load than this.
+pub const PEER_CORE_BIAS: f64 = 0.25;
+/// Cores are merged only if the result stays this far below full, so that it is not split again at once.
+pub const MERGE_HEADROOM: f64 = 0.2;
+/// Smaller differences of load are noise.
+pub const LOAD_STEP: f64 = 0.1;
+/// With this many connections a core is full, whatever its load.
+pub const FULL_CONNECTIONS: usize = 10_000;
+/// New connections that a core gets between two samples before the next core gets any. Each may need a TLS handshake
+/// and a password hash, for each of which a core has one helper thread.
+pub const NEW_CONNECTIONS_PER_SAMPLE: usize = 2;
+
+/// A connection's work is its bytes, plus this much for each protocol event and for each send. It halves every tick.
+pub const EVENT_WORK: usize = 1024;
+pub const SEND_WORK: usize = 4096;
+/// A connection with less work is idle, and not worth merging.
+pub const ACTIVE_WORK: usize = 2 * SEND_WORK;
+/// Connections that leave a core at a time.
+pub const MOVED_CONNECTIONS_MAX: usize = 256;
+/// A connection with more calls and watches stays, because it would move within one loop iteration.
+pub const MOVED_CALLS_MAX: usize = 10_000;
+/// The longest time for which a leaving connection is not read, so that its calls complete, and how often that is
+/// checked.
+pub const MOVE_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+pub const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a connection tries to leave, which includes waiting for the end of a long response.
+pub const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a connection stays after its arrival or an attempt to leave, and after one that has delayed it in vain.
+pub const MOVE_INTERVAL: Duration = Duration::from_millis(500);
+pub const MOVE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for the connections that are between two cores.
+pub const MOVE_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

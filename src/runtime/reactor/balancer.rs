@@ -1,0 +1,109 @@
+//! Runs the [`Planner`] on the acceptor's thread: samples the serve cores, and sends them its orders.
+
+use super::Doorbell;
+use super::activity::ThreadCpuClock;
+use super::placement::{CoreSample, PlannedMove, Planner};
+use crate::limits::placement::{LOAD_SAMPLE, MOVE_POLL_INTERVAL, MOVE_SHUTDOWN_TIMEOUT, ROTATION_INTERVAL};
+use ringd_base::metrics::Cell;
+use ringd_config::PlacementPolicy;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+/// A planned move. No further move is planned while a clone exists, which bounds the queues that carry moves.
+#[derive(Clone)]
+pub struct MoveOrder {
+    pub planned: PlannedMove,
+    _in_flight: Arc<()>,
+}
+
+/// The connection counts that a serve core publishes.
+#[derive(Default)]
+pub struct ConnectionCounts {
+    pub open: Cell,
+    /// Those that are not idle.
+    pub active: Cell,
+}
+
+/// The balancer's link to one serve core.
+pub struct BalancedCore {
+    pub orders: mpsc::Sender<MoveOrder>,
+    pub doorbell: Doorbell,
+    pub counts: Arc<ConnectionCounts>,
+}
+
+/// Places new connections, and orders the moves of open ones.
+pub struct Balancer {
+    pub(super) planner: Planner,
+    /// The cores whose connections can move, each with its CPU time at the last sample.
+    cores: Vec<(BalancedCore, Duration)>,
+    interval: Duration,
+    sampled: Instant,
+    in_flight: Arc<()>,
+}
+
+impl Balancer {
+    /// A balancer for `count` serve cores, of which `busy_max` have a CPU. Without `links` to them, nothing moves.
+    pub fn new(policy: PlacementPolicy, count: usize, busy_max: usize, links: Vec<BalancedCore>) -> Balancer {
+        Balancer {
+            planner: Planner::new(policy, count, busy_max),
+            cores: links.into_iter().map(|link| (link, Duration::ZERO)).collect(),
+            interval: if policy == PlacementPolicy::Rotate {
+                ROTATION_INTERVAL
+            } else {
+                LOAD_SAMPLE
+            },
+            sampled: Instant::now(),
+            in_flight: Arc::default(),
+        }
+    }
+
+    /// The time until [`Self::tick`] has work, if it ever has.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        (!self.cores.is_empty()).then(|| self.interval.saturating_sub(self.sampled.elapsed()))
+    }
+
+    /// Samples the cores and orders moves, if that is due.
+    pub(super) fn tick(&mut self, clocks: impl Iterator<Item = ThreadCpuClock>) {
+        if self.timeout() != Some(Duration::ZERO) {
+            return;
+        }
+        let elapsed = std::mem::replace(&mut self.sampled, Instant::now()).elapsed();
+        for (number, ((core, cpu_time), clock)) in self.cores.iter_mut().zip(clocks).enumerate() {
+            let before = std::mem::replace(cpu_time, clock.cpu_time());
+            let sample = CoreSample {
+                load: cpu_time.saturating_sub(before).div_duration_f64(elapsed).min(1.0),
+                connections: core.counts.open.get() as usize,
+                is_active: core.counts.active.get() > 0,
+            };
+            self.planner.record(number, sample);
+        }
+        if self.is_moving() {
+            return;
+        }
+        for planned in self.planner.plan() {
+            let (core, _) = &self.cores[planned.from];
+            // The send fails only if the core has exited.
+            let _ = core.orders.send(MoveOrder {
+                planned,
+                _in_flight: self.in_flight.clone(),
+            });
+            core.doorbell.ring();
+        }
+    }
+
+    fn is_moving(&self) -> bool {
+        Arc::strong_count(&self.in_flight) > 1
+    }
+
+    /// Waits until every connection is on a core, where a shutdown can close it gracefully.
+    pub(super) fn finish(self) {
+        let began = Instant::now();
+        while self.is_moving() && began.elapsed() < MOVE_SHUTDOWN_TIMEOUT {
+            std::thread::sleep(MOVE_POLL_INTERVAL);
+        }
+        for (core, _) in self.cores {
+            drop(core.orders);
+            core.doorbell.ring();
+        }
+    }
+}
