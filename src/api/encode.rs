@@ -168,7 +168,7 @@ pub fn range_response(header: &ResponseHeader, rows: &RangeQueryResult, records:
 }
 
 /// The revisions of the stored records that a range's response needs; none if the key index alone has all its fields.
-pub fn returned_revisions(rows: &RangeQueryResult) -> impl Iterator<Item = Revision> {
+fn returned_revisions(rows: &RangeQueryResult) -> impl Iterator<Item = Revision> {
     let resolved = if rows.projection == ResponseFieldSelection::FromIndex {
         0
     } else {

@@ -23,9 +23,6 @@ pub const JSON_BUFFER_WAIT: Duration = Duration::from_secs(5);
 /// Such messages may keep this part (1/N) of the memory for reads while their clients are stalled. One may take more.
 pub const JSON_STALLED_BUFFERS_PART: usize = 2;
 
-/// Bytes of partially received requests per serve core, regardless of the memory budget.
-pub const NET_UNFINISHED_BYTES_MAX: usize = 128 << 20;
-
 /// How often the leader fetches all members' versions (same as etcd), and how often the monitor polls for leadership.
 pub const VERSION_MONITOR_INTERVAL: Duration = Duration::from_secs(4);
 pub const VERSION_MONITOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -126,8 +123,14 @@ pub const COMPACTION_READER_GRACE: Duration = Duration::from_secs(1);
 /// How long a read waits for memory held by other reads, and how often it polls.
 pub const API_MEMORY_WAIT: Duration = Duration::from_secs(30);
 pub const API_MEMORY_POLL: Duration = Duration::from_millis(5);
-/// Memory overhead per record that is held for a response.
-pub const FETCHED_RECORD_BYTES: usize = 96;
+/// How long a read that delays a compaction waits for the memory to buffer its rest, which caches may have to give up.
+pub const API_EVICTION_WAIT: Duration = Duration::from_millis(250);
+/// Memory per key-value while it is sorted, apart from its key.
+pub const API_SORTED_ROW_BYTES: usize = 96;
+/// Copies of a value that a sort or a compare holds at once, while it reads the next one.
+pub const API_VALUE_COPIES: usize = 3;
+/// Memory per range of a streamed transaction, apart from its keys.
+pub const API_STREAMED_RANGE_BYTES: usize = 1 << 10;
 /// Responses up to this size are built inline even when response memory is over budget: a waiting call would use about
 /// as much.
 pub const API_DIRECT_BYTES: usize = 4 << 10;

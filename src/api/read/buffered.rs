@@ -1,30 +1,26 @@
-//! Responses that are encoded whole before they are sent: read-only transactions, and writes that return records.
+//! Small responses to read-only transactions, and to writes that return records.
 //!
-//! Small ones are encoded in the same loop iteration, or after a few pages have been loaded. For a larger transaction,
-//! a long task first reserves memory for the records that it fetches and for twice the response, which briefly
-//! exists both as a message and encoded. Larger responses to writes are streamed instead, see `write_response`.
+//! They are encoded whole, in the same loop iteration or after a few pages have been loaded. A response that is larger,
+//! or has no memory to be buffered in, is `streamed` by a long task.
 
-use crate::api::core::{
-    ApiCore, Caller, Context, KeyReadingRequest, RaftWaitProgress, TaskExit, TaskPriority, WriteRequest,
-};
+use crate::api::core::{ApiCore, Caller, KeyReadingRequest, RaftWaitProgress, TaskExit, TaskPriority, WriteRequest};
 use crate::api::encode::{self, TxnRangeResolver, encode};
 use crate::api::error;
-use crate::api::read::long_range;
-use crate::api::read::memory::ReadMemoryReservation;
+use crate::api::read::long_txn;
 use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::api::read::short_range::{finish_cached, is_small_page};
-use crate::api::read::write_response::{WriteResponse, failure_after_apply};
+use crate::api::read::sorted::SortMemory;
+use crate::api::read::streamed::{StreamedResponse, failure_after_apply};
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
 use bytes::Bytes;
 use ringd_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Net;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::index::{KeyIndexReader, PinnedIndex};
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
-use ringd_state_machine::state::compare::TxnRangeCompareEvaluator;
+use ringd_state_machine::state::compare::{TxnRangeCompareEvaluator, needs_values};
 use ringd_state_machine::state::outcome::{ApplyResponse, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use ringd_state_machine::state::plan;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, ReadableRevisions};
@@ -74,7 +70,7 @@ fn serve_read_txn(
         core.settings.identity,
         net,
     )? {
-        Ok(bytes) if !waits_for_memory(net, caller, &bytes, loads) => {
+        Ok(bytes) if bytes.len() <= API_PART_BYTES && caller.has_memory(net, bytes.len()) => {
             return core.respond_bytes(net, caller, &bytes);
         }
         Err(PageCacheLookupResult::Miss(address, id))
@@ -99,18 +95,14 @@ fn serve_read_txn(
     let view = view.clone();
     drop(pinned);
     let at_main = lowest_revision(&request, &view);
-    let identity = core.settings.identity;
+    let header = core.settings.identity.header_of(&view);
     core.spawn_read(
         net,
         caller,
         view,
         at_main,
         TaskPriority::Long,
-        move |task, view| async move {
-            let mut grant = task.grant();
-            let bytes = encode_read_txn(&task, view, readable, &request, identity, &mut grant).await?;
-            task.send_whole(bytes).await
-        },
+        move |task, _| async move { long_txn::send(&task, &header, readable, request).await },
     );
     Ok(())
 }
@@ -135,12 +127,6 @@ fn after_load(
         cx.connections.with(|core, net| resume(core, net, &view));
         Err(TaskExit::HandedOver)
     });
-}
-
-/// Whether a response that needed disk reads, and has no memory to be buffered in, should move to a long task.
-/// That task waits for memory instead of failing.
-fn waits_for_memory(net: &Net, caller: Caller, answer: &[u8], loads: usize) -> bool {
-    loads < API_SMALL_LOADS && !caller.has_memory(net, answer.len())
 }
 
 /// An applied write whose response may contain records.
@@ -201,9 +187,12 @@ fn respond_to_write_within(
     drop(hold);
     // Start the time limit for reads, because an earlier compaction may already be waiting for this pinned revision.
     core.start_read_deadline();
-    let response = WriteResponse::new(&write.payload, write.answer, core.settings.identity, view.term);
+    let response = StreamedResponse::of_write(&write.payload, write.answer, core.settings.identity, view.term);
     core.spawn_task(caller, TaskPriority::Long, reads_at, move |cx| async move {
-        response.send(&cx).await.map_err(failure_after_apply)
+        response
+            .send(&cx, SortMemory::new(&cx))
+            .await
+            .map_err(failure_after_apply)
     });
 }
 
@@ -254,43 +243,6 @@ fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyIndexRead
     branch.iter().zip(&txn.operations).map(rows).sum()
 }
 
-async fn encode_read_txn(
-    cx: &Context,
-    view: View,
-    readable: ReadableRevisions,
-    request: &TxnRequest,
-    identity: encode::Identity,
-    grant: &mut ReadMemoryReservation,
-) -> Result<Bytes, TaskExit> {
-    let mut records = Records::resident(&view);
-    let missing = {
-        let pinned = cx.index.pin();
-        records.missing(plan::needed_by_txn(request, &pinned, view.revision))
-    };
-    cx.fetch(&view, &mut records, missing, grant).await?;
-    let mut comparing = TxnRangeCompareEvaluator::new(request);
-    while !comparing.is_done() {
-        comparing.step(&cx.index.pin(), view.revision, &records);
-        serve::yield_now().await;
-        cx.check_open()?;
-    }
-    let decided = plan::decide_compared(request, &comparing, &cx.index.pin(), readable, &records)
-        .map_err(|error| TaskExit::Failed(error::status(&error)))?;
-    let mut found = Vec::with_capacity(decided.ranges.len());
-    for run in decided.ranges {
-        let rows = long_range::find(cx, &view, run, &mut records, grant).await?;
-        let returned = encode::returned_revisions(&rows);
-        let missing = records.missing(returned);
-        cx.fetch(&view, &mut records, missing, grant).await?;
-        found.push(rows);
-    }
-    let bytes: usize = found.iter().map(|rows| encode::rows_length(rows, &records)).sum();
-    cx.grow(grant, 2 * bytes).await?;
-    let header = identity.header(decided.revision, view.term);
-    let response = encode::read_txn_response(header, decided.succeeded, &found, &records);
-    Ok(encode(&response.expect("all records were fetched")))
-}
-
 /// Encodes the response to a small transaction, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it
 /// is large.
 fn read_small_txn(
@@ -301,6 +253,10 @@ fn read_small_txn(
     identity: encode::Identity,
     net: &mut Net,
 ) -> Result<Result<Bytes, PageCacheLookupResult>, Status> {
+    // Even listing the revisions of a range's values takes unbounded time and memory.
+    if (request.compare.iter()).any(|compare| needs_values(compare) && !compare.range_end.is_empty()) {
+        return Ok(Err(PageCacheLookupResult::SlowPath));
+    }
     let view = keys.view();
     let mut records = Records::resident(view);
     let needed = plan::needed_by_txn(request, keys, view.revision);

@@ -1,9 +1,8 @@
-//! The memory budget of long reads, shared by all serve cores.
+//! The memory of long reads, which all serve cores take from the pool's `Class::Reads`.
 //!
-//! A read reserves bytes before it allocates them. When the budget is exhausted, one read at a time may overdraw it
-//! while the others wait, so that reads cannot deadlock on each other's memory. A read that alone needs more than the
-//! budget is rejected. Together, reads therefore hold at most twice the budget, so `server` sets the budget to half of
-//! the memory allotted to reads.
+//! A read reserves bytes before it allocates them. The budget is half of what the class can reach. When it is
+//! exhausted, one read at a time may overdraw it while the others wait, so that reads cannot deadlock on each other's
+//! memory. No read alone gets more than the budget, so together they stay within the class.
 //!
 //! Scans of the whole store reserve a fixed amount each. Backups may take half of the budget, and so may the other
 //! scans; further ones wait in their `scan_queue`.
@@ -11,6 +10,7 @@
 use super::scan_queue::ScanTickets;
 use crate::limits::backup::{BACKUP_CACHE_PART, SCAN_VALUES_BYTES, SCANS_RUNNING_MAX};
 use crate::limits::{JSON_STALLED_BUFFERS_PART, SNAPSHOT_CACHE_BYTES};
+use ringd_base::memory::{Class, Pool};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -22,7 +22,11 @@ pub struct ReadMemoryBudget {
 
 #[derive(Debug)]
 struct ReadMemoryBudgetState {
-    max: usize,
+    pool: Pool,
+    /// The largest message. The budget holds one even if the pool has less to give.
+    message_bytes: usize,
+    /// The scans of one kind that may run at once.
+    scans_max: usize,
     used: AtomicUsize,
     /// The part of `used` that is kept for clients that have stopped reading.
     stalled: AtomicUsize,
@@ -30,6 +34,19 @@ struct ReadMemoryBudgetState {
     exceeded: AtomicBool,
     /// By [`ScanKind`].
     scans: [Arc<ScanTickets>; 2],
+}
+
+impl ReadMemoryBudgetState {
+    fn max(&self) -> usize {
+        (self.pool.reachable(Class::Reads) / 2).max(self.message_bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        if bytes > 0 {
+            self.pool.release(Class::Reads, bytes);
+            self.used.fetch_sub(bytes, Ordering::Relaxed);
+        }
+    }
 }
 
 /// The kinds of scans that wait in separate queues.
@@ -54,7 +71,7 @@ fn scan_bytes(max: usize) -> usize {
 pub enum MemoryReserveResult {
     /// The bytes are reserved.
     Granted,
-    /// Other reads must release memory before this reservation can grow.
+    /// Other reads, or other classes of the pool, must release memory before this reservation can grow.
     Busy,
     /// The read would exceed the whole read memory budget by itself.
     TooLarge,
@@ -82,16 +99,19 @@ impl Drop for StalledReservation {
 }
 
 impl ReadMemoryBudget {
-    /// Creates a read memory budget of `max` bytes.
-    pub fn new(max: usize) -> ReadMemoryBudget {
-        let running_max = (max / 2 / scan_bytes(max).max(1)).clamp(1, SCANS_RUNNING_MAX);
+    /// Creates the budget of a member whose largest message has `message_bytes`.
+    pub fn new(pool: Pool, message_bytes: usize) -> ReadMemoryBudget {
+        let max = (pool.bounds(Class::Reads).ceiling / 2).max(message_bytes);
+        let scans_max = (max / 2 / scan_bytes(max).max(1)).clamp(1, SCANS_RUNNING_MAX);
         ReadMemoryBudget {
             shared: Arc::new(ReadMemoryBudgetState {
-                max,
+                pool,
+                message_bytes,
+                scans_max,
                 used: AtomicUsize::new(0),
                 stalled: AtomicUsize::new(0),
                 exceeded: AtomicBool::new(false),
-                scans: [ScanTickets::new(running_max), ScanTickets::new(running_max)],
+                scans: [ScanTickets::new(scans_max), ScanTickets::new(scans_max)],
             }),
         }
     }
@@ -105,9 +125,9 @@ impl ReadMemoryBudget {
         }
     }
 
-    /// The largest memory reservation that one read may have, in bytes.
+    /// The largest memory reservation that one read may have, in bytes. It falls when the index fills the pool.
     pub fn max(&self) -> usize {
-        self.shared.max
+        self.shared.max()
     }
 
     /// The tickets of the queue for scans of one kind.
@@ -117,12 +137,12 @@ impl ReadMemoryBudget {
 
     /// The bytes that a scan reserves.
     pub fn scan_bytes(&self) -> usize {
-        scan_bytes(self.shared.max)
+        scan_bytes(self.max() / self.shared.scans_max)
     }
 
     /// The part of a backup's reservation that is for its page cache.
     pub fn backup_cache_bytes(&self) -> usize {
-        backup_cache_bytes(self.shared.max)
+        backup_cache_bytes(self.max() / self.shared.scans_max)
     }
 
     /// Total bytes reserved by all reads.
@@ -134,19 +154,42 @@ impl ReadMemoryBudget {
 impl ReadMemoryReservation {
     /// Tries to reserve `bytes` more, without waiting.
     pub fn grow(&mut self, bytes: usize) -> MemoryReserveResult {
+        self.reserve(bytes, self.shared.max(), false)
+    }
+
+    /// Tries to grow to `bytes` in all, or to the most that one read may have. Returns whether it has.
+    pub fn grow_to(&mut self, bytes: usize) -> bool {
+        let max = self.shared.max();
+        let lacking = bytes.min(max).saturating_sub(self.bytes);
+        lacking == 0 || self.reserve(lacking, max, false) == MemoryReserveResult::Granted
+    }
+
+    /// Like [`Self::grow`], for bytes that are allocated already. The caches give way afterwards.
+    pub fn charge(&mut self, bytes: usize) -> MemoryReserveResult {
+        self.reserve(bytes, self.shared.max(), true)
+    }
+
+    fn reserve(&mut self, bytes: usize, max: usize, is_allocated: bool) -> MemoryReserveResult {
         let ReadMemoryBudgetState {
-            max, used, exceeded, ..
+            pool, used, exceeded, ..
         } = &*self.shared;
-        if self.bytes.saturating_add(bytes) > *max {
+        if self.bytes.saturating_add(bytes) > max {
             return MemoryReserveResult::TooLarge;
         }
-        let within = |used: usize| used.checked_add(bytes).filter(|used| used <= max);
+        let within = |used: usize| used.checked_add(bytes).filter(|used| *used <= max);
         if used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             if !self.exceeds && exceeded.swap(true, Ordering::Relaxed) {
                 return MemoryReserveResult::Busy;
             }
             self.exceeds = true;
             used.fetch_add(bytes, Ordering::Relaxed);
+        }
+        if is_allocated || used.load(Ordering::Relaxed) / 2 <= self.shared.message_bytes {
+            pool.take(Class::Reads, bytes);
+        } else if !pool.try_take(Class::Reads, bytes) {
+            used.fetch_sub(bytes, Ordering::Relaxed);
+            self.end_overdraft();
+            return MemoryReserveResult::Busy;
         }
         self.bytes += bytes;
         MemoryReserveResult::Granted
@@ -155,7 +198,7 @@ impl ReadMemoryReservation {
     /// Asks to keep this reservation for a client that has stopped reading. `None` if such clients keep too much.
     pub fn keep_stalled(&self) -> Option<StalledReservation> {
         let (shared, bytes) = (self.shared.clone(), self.bytes);
-        let fits = |kept: usize| kept == 0 || kept + bytes <= shared.max / JSON_STALLED_BUFFERS_PART;
+        let fits = |kept: usize| kept == 0 || kept + bytes <= shared.max() / JSON_STALLED_BUFFERS_PART;
         let add = |kept: usize| fits(kept).then_some(kept + bytes);
         let added = shared.stalled.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.ok()?;
@@ -166,13 +209,13 @@ impl ReadMemoryReservation {
     pub fn shrink(&mut self, bytes: usize) {
         let released = self.bytes.saturating_sub(bytes);
         self.bytes -= released;
-        self.shared.used.fetch_sub(released, Ordering::Relaxed);
+        self.shared.release(released);
         self.end_overdraft();
     }
 
     /// Lets another read overdraw the budget, if this one did and the total is within the budget again.
     pub fn end_overdraft(&mut self) {
-        if self.exceeds && self.shared.used.load(Ordering::Relaxed) <= self.shared.max {
+        if self.exceeds && self.shared.used.load(Ordering::Relaxed) <= self.shared.max() {
             self.exceeds = false;
             self.shared.exceeded.store(false, Ordering::Relaxed);
         }
@@ -181,7 +224,7 @@ impl ReadMemoryReservation {
 
 impl Drop for ReadMemoryReservation {
     fn drop(&mut self) {
-        self.shared.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.shared.release(self.bytes);
         if self.exceeds {
             self.shared.exceeded.store(false, Ordering::Relaxed);
         }
@@ -191,10 +234,33 @@ impl Drop for ReadMemoryReservation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringd_base::memory::PoolBounds;
+
+    fn fixed(max: usize) -> ReadMemoryBudget {
+        ReadMemoryBudget::new(Pool::new(PoolBounds::fixed(|_| 2 * max)), 0)
+    }
+
+    #[test]
+    fn read_waits_for_the_caches_and_gets_one_message_beside_a_full_index() {
+        let pool = Pool::new(PoolBounds::new(1000, |_| (0, 1000)));
+        let memory = ReadMemoryBudget::new(pool.clone(), 10);
+        let mut grant = memory.grant();
+        pool.take(Class::Caches, 900);
+        assert_eq!((grant.grow(300), memory.used()), (MemoryReserveResult::Busy, 0));
+        pool.release(Class::Caches, 900 - pool.limit(Class::Caches));
+        assert_eq!(grant.grow(300), MemoryReserveResult::Granted);
+        assert_eq!(pool.used(Class::Reads), 300);
+        grant.shrink(0);
+        pool.take(Class::Index, 1000);
+        assert!(grant.grow_to(300));
+        assert_eq!(pool.used(Class::Reads), 10);
+        drop(grant);
+        assert_eq!(pool.used(Class::Reads), 0);
+    }
 
     #[test]
     fn one_read_may_overdraw_while_the_others_wait() {
-        let memory = ReadMemoryBudget::new(100);
+        let memory = fixed(100);
         let (mut first, mut second, mut third) = (memory.grant(), memory.grant(), memory.grant());
         assert_eq!(
             (first.grow(60), second.grow(40)),
@@ -223,7 +289,7 @@ mod tests {
 
     #[test]
     fn shrinking_a_grant_unblocks_other_reads() {
-        let memory = ReadMemoryBudget::new(100);
+        let memory = fixed(100);
         let (mut first, mut second, mut third) = (memory.grant(), memory.grant(), memory.grant());
         assert_eq!(
             (first.grow(80), second.grow(80)),
@@ -243,7 +309,7 @@ mod tests {
 
     #[test]
     fn concurrent_grants_stay_bounded_and_are_all_released() {
-        let memory = ReadMemoryBudget::new(1000);
+        let memory = fixed(1000);
         std::thread::scope(|scope| {
             for thread in 1..4usize {
                 let memory = memory.clone();

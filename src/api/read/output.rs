@@ -8,15 +8,16 @@ use crate::api::encode;
 use crate::api::error;
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryReservation};
 use crate::api::read::walk::{RangeIterator, fill, row_length, with_row};
-use crate::limits::API_PART_BYTES;
+use crate::limits::{API_EVICTION_WAIT, API_MEMORY_POLL, API_PART_BYTES};
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::ResponseMemoryPermit;
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::StateError;
 use ringd_state_machine::state::range::ResponseFieldSelection;
+use std::time::Instant;
 
 /// A gRPC response message that is being sent in parts.
-pub(super) struct ResponsePartWriter<'a> {
+pub(in crate::api) struct ResponsePartWriter<'a> {
     cx: &'a Context,
     part: Vec<u8>,
     /// Bytes of the response message that have not been sent, including those buffered in `part`.
@@ -47,6 +48,13 @@ impl ResponsePartWriter<'_> {
         })
     }
 
+    /// Begins the only message of a response.
+    pub fn begin_unary(cx: &Context, length: usize) -> Result<ResponsePartWriter<'_>, TaskExit> {
+        let output = ResponsePartWriter::begin(cx, length)?;
+        (cx.connections).with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
+        Ok(output)
+    }
+
     /// Bytes that may be appended to the response without waiting for capacity or memory.
     fn available(&self) -> usize {
         match &self.memory {
@@ -74,8 +82,13 @@ impl ResponsePartWriter<'_> {
             return Ok(());
         }
         let mut grant = self.cx.grant();
-        if grant.grow(self.unsent) != MemoryReserveResult::Granted {
-            return Err(error::status(&StateError::Compacted).into());
+        let deadline = Instant::now() + API_EVICTION_WAIT;
+        loop {
+            match grant.grow(self.unsent) {
+                MemoryReserveResult::Granted => break,
+                MemoryReserveResult::Busy if Instant::now() < deadline => serve::sleep(API_MEMORY_POLL).await,
+                _ => return Err(error::status(&StateError::Compacted).into()),
+            }
         }
         self.part.reserve_exact(self.unsent);
         self.memory = ResponsePartMemory::Rest { _grant: grant };
@@ -92,7 +105,7 @@ impl ResponsePartWriter<'_> {
     }
 
     /// Appends the next `rows` key-values of `walk` to the response message.
-    pub async fn put_rows(&mut self, walk: &mut RangeIterator, rows: usize) -> Result<(), TaskExit> {
+    pub(super) async fn put_rows(&mut self, walk: &mut RangeIterator, rows: usize) -> Result<(), TaskExit> {
         let (cx, mut left) = (self.cx, rows);
         let (mut buffer, mut view) = (Vec::new(), None);
         while left > 0 {

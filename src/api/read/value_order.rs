@@ -1,14 +1,12 @@
 //! Orders key-values by value while holding only two values at a time.
 //!
-//! A merge sort that reads a value for each comparison. Plain reads fail instead if their values do not fit in memory;
-//! this is for transactions that have already taken effect and must get a response.
+//! A merge sort that reads a value for each comparison.
 
 use crate::api::core::{Context, TaskExit};
-use crate::api::read::walk::with_row;
+use crate::api::read::walk::with_value;
 use crate::limits::API_WALK_ROWS;
 use ringd_runtime::reactor::serve;
-use ringd_state_machine::mvcc::record::KeyValueView;
-use ringd_state_machine::state::range::{RangeResultKey, ResponseFieldSelection};
+use ringd_state_machine::state::range::RangeResultKey;
 
 /// For each key-value, its rank when sorted by value, as big-endian bytes. Equal values get equal ranks.
 pub(super) async fn ranks(cx: &Context, rows: &[RangeResultKey]) -> Result<Vec<[u8; 8]>, TaskExit> {
@@ -45,17 +43,7 @@ impl SortValueReader<'_> {
             serve::yield_now().await;
             self.cx.check_open()?;
         }
-        let value = |record: &[u8]| KeyValueView::decode(record).map_or(Vec::new(), |fields| fields.value.to_vec());
-        let (view, row) = (self.cx.view(), &self.rows[at]);
-        with_row(
-            self.cx,
-            &view,
-            row,
-            ResponseFieldSelection::Record,
-            &mut Vec::new(),
-            value,
-        )
-        .await
+        with_value(self.cx, &self.rows[at], <[u8]>::to_vec).await
     }
 
     async fn merge(&mut self, mut runs: [&[usize]; 2], merged: &mut Vec<usize>) -> Result<(), TaskExit> {

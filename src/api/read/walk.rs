@@ -2,11 +2,11 @@
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode::{self, row_bytes};
-use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::records::Records;
 use crate::api::read::rows::KeyValueBatch;
-use crate::limits::{API_STREAM_ROWS_MIN, API_WALK_ROWS};
+use crate::limits::{API_PART_BYTES, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_WALK_ROWS};
 use ringd_runtime::reactor::serve;
+use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeQueryResult, RangeResultKey, ResponseFieldSelection};
@@ -35,27 +35,21 @@ struct SortedKeyValues {
     revisions: Vec<Revision>,
     more: bool,
     count: i64,
-    _memory: Option<ReadMemoryReservation>,
 }
 
 impl SortedKeyValues {
-    fn new(found: RangeQueryResult, mut memory: Option<ReadMemoryReservation>) -> SortedKeyValues {
+    fn new(found: RangeQueryResult) -> SortedKeyValues {
         let RangeQueryResult { rows, more, count, .. } = found;
         let by_record = found.projection != ResponseFieldSelection::FromIndex;
         let (rows, revisions): (Vec<RangeResultKey>, Vec<Revision>) = match by_record {
             true => (Vec::new(), rows.iter().map(|row| row.revision).collect()),
             false => (rows, Vec::new()),
         };
-        let bytes = rows.iter().map(row_size).sum::<usize>() + size_of_val(&revisions[..]);
-        if let Some(memory) = &mut memory {
-            memory.shrink(bytes);
-        }
         SortedKeyValues {
             rows,
             revisions,
             more,
             count,
-            _memory: memory,
         }
     }
 
@@ -100,10 +94,9 @@ impl RangeIterator {
         }
     }
 
-    /// Creates an iterator over key-values that are already sorted. The reservation `memory` shrinks to their remaining
-    /// size.
-    pub fn of_rows(found: RangeQueryResult, memory: Option<ReadMemoryReservation>) -> RangeIterator {
-        RangeIterator::of_held(found.projection, encode::KVS, SortedKeyValues::new(found, memory))
+    /// Creates an iterator over key-values that are already sorted.
+    pub fn of_rows(found: RangeQueryResult) -> RangeIterator {
+        RangeIterator::of_held(found.projection, encode::KVS, SortedKeyValues::new(found))
     }
 
     /// Creates an iterator over whole records, for the repeated response field with this protobuf tag.
@@ -113,7 +106,6 @@ impl RangeIterator {
             revisions,
             more: false,
             count: 0,
-            _memory: None,
         };
         RangeIterator::of_held(ResponseFieldSelection::Record, tag, held)
     }
@@ -124,6 +116,16 @@ impl RangeIterator {
             source: KeyValueSource::SortedRows { held, next: 0 },
             projection,
             batch: KeyValueBatch::new(tag),
+        }
+    }
+
+    /// The memory of the key-values that the iterator holds until it is dropped.
+    pub fn held_bytes(&self) -> usize {
+        match &self.source {
+            KeyValueSource::Index { .. } => 0,
+            KeyValueSource::SortedRows { held, .. } => {
+                held.rows.iter().map(row_size).sum::<usize>() + size_of_val(&held.revisions[..])
+            }
         }
     }
 
@@ -181,6 +183,37 @@ pub(super) async fn with_row<R>(
     }
     let bytes = row_bytes(row, projection, &records, buffer);
     Ok(take(bytes.expect("fetched")))
+}
+
+/// Passes the value of a key-value to `take`. Yields after a large one.
+pub(super) async fn with_value<R>(
+    cx: &Context,
+    row: &RangeResultKey,
+    take: impl FnOnce(&[u8]) -> R,
+) -> Result<R, TaskExit> {
+    let take = |record: &[u8]| {
+        let value = KeyValueView::decode(record).map_or(&[][..], |fields| fields.value);
+        (take(value), value.len())
+    };
+    let (taken, length) = with_row(
+        cx,
+        &cx.view(),
+        row,
+        ResponseFieldSelection::Record,
+        &mut Vec::new(),
+        take,
+    )
+    .await?;
+    if length > API_PART_BYTES {
+        serve::yield_now().await;
+    }
+    Ok(taken)
+}
+
+/// The memory to reserve before a key-value's value is compared or sorted.
+pub(super) async fn value_memory(cx: &Context, row: &RangeResultKey) -> Result<usize, TaskExit> {
+    let length = row_length(cx, &cx.view(), row, ResponseFieldSelection::Record, &mut Vec::new()).await?;
+    Ok(API_VALUE_COPIES * length)
 }
 
 /// The encoded length of a key-value, without reading its value.

@@ -5,7 +5,7 @@ use crate::api::encode::SinglePutTxnResponse;
 use crate::api::error;
 use crate::api::read::buffered::{self, AppliedWrite};
 use crate::api::read::short_range::serve_range;
-use crate::api::read::{point, write_response};
+use crate::api::read::{point, streamed};
 use crate::limits::SPARE_TXN_OPERATIONS_MAX;
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
@@ -81,7 +81,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
     let index = core.reads.index.clone();
     let pinned = index.pin();
     let most = core.settings.read_memory.max();
-    if write_response::held_bytes(&request, &pinned, pinned.view().revision, most) > most {
+    if streamed::held_bytes(&request, &pinned, pinned.view().revision, most) > most {
         return Err(error::exceeds_read_memory(most));
     }
     drop(pinned);

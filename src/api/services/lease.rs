@@ -5,6 +5,7 @@ use crate::api::encode::encode;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::api::peers::forward::ForwardedRequest;
+use crate::api::read::output::ResponsePartWriter;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
 use bytes::Bytes;
 use prost::Message;
@@ -110,25 +111,29 @@ pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: B
         let header = cx.header();
         if ids.len() <= API_SLICE_ROWS {
             cx.connections
-                .with(|core, net| core.respond(net, caller, &list(header, &ids)));
+                .with(|core, net| core.respond(net, caller, &list(Some(header), &ids)));
             return Err(TaskExit::HandedOver);
         }
         cx.wait_writable().await?;
         let mut grant = cx.grant();
-        cx.grow(&mut grant, ids.len() * LISTED_BYTES).await?;
-        let bytes = encode(&list(header, &ids));
-        drop(ids);
-        cx.send_whole(bytes).await
+        cx.grow_to(&mut grant, size_of_val(&ids[..])).await?;
+        // Protobuf messages that follow each other are merged.
+        let pieces = ids.chunks(API_SLICE_ROWS).map(|ids| list(None, ids));
+        let pieces = std::iter::once(list(Some(header), &[])).chain(pieces);
+        let length = pieces.clone().map(|piece| piece.encoded_len()).sum();
+        let mut output = ResponsePartWriter::begin_unary(&cx, length)?;
+        for piece in pieces {
+            output.put(&encode(&piece)).await?;
+        }
+        output.end(&[]).await?;
+        cx.finish()
     });
     Ok(())
 }
 
-/// Bytes of memory per lease while a `LeaseLeases` response is built: the message and its encoding.
-const LISTED_BYTES: usize = 24;
-
-fn list(header: ResponseHeader, ids: &[i64]) -> LeaseLeasesResponse {
+fn list(header: Option<ResponseHeader>, ids: &[i64]) -> LeaseLeasesResponse {
     LeaseLeasesResponse {
-        header: Some(header),
+        header,
         leases: ids.iter().map(|id| LeaseStatus { id: *id }).collect(),
     }
 }

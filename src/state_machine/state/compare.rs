@@ -92,12 +92,18 @@ impl TxnRangeCompareEvaluator {
         self.is_done()
     }
 
+    /// Records the result of a compare that the caller has evaluated, so that its values need not be held.
+    pub fn decide(&mut self, compare: &Compare, holds: bool) {
+        self.pending.retain(|pending| pending.address != address(compare));
+        self.decided.insert(address(compare), holds);
+    }
+
     /// The cost of the last `step` call, in units of the apply budget.
     pub(crate) fn cost(&self) -> usize {
         self.cost
     }
 
-    /// The result of `compare`, if it is a range compare that has been evaluated.
+    /// The result of `compare`, if it has been evaluated.
     pub(crate) fn decided(&self, compare: &Compare) -> Option<bool> {
         self.decided.get(&address(compare)).copied()
     }
@@ -154,7 +160,7 @@ fn address(compare: &Compare) -> usize {
 }
 
 /// Whether the compare targets values, which the key index does not hold.
-pub(crate) fn needs_values(compare: &Compare) -> bool {
+pub fn needs_values(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
 }
 
@@ -191,10 +197,12 @@ fn holds_for_key(compare: &Compare, meta: &KeyVersionMetadata, records: &impl Re
     if !needs_values(compare) {
         return Ok(satisfies(compare, compare_number(compare, Some(meta))));
     }
-    Ok(satisfies(
-        compare,
-        value_of(records, meta.revision)?.cmp(wanted_value(compare)),
-    ))
+    Ok(holds_for_value(compare, value_of(records, meta.revision)?))
+}
+
+/// Whether a compare that targets values holds for a key with this value.
+pub fn holds_for_value(compare: &Compare, value: &[u8]) -> bool {
+    satisfies(compare, value.cmp(wanted_value(compare)))
 }
 
 /// The value that the compare expects.

@@ -296,13 +296,36 @@ impl RangeEvaluator {
         rows
     }
 
+    /// Takes the key-values found so far, regardless of the limit, for a caller that sorts them by
+    /// [`RangeEvaluator::sort_key`].
+    pub fn take_unsorted_rows(&mut self) -> Vec<RangeResultKey> {
+        std::mem::take(&mut self.result.rows)
+    }
+
+    /// A number that ascends in response order, for the key-value at `position` in key order. Of `value` it has only
+    /// the first bytes, so a sort by value must compare the values whose numbers are equal.
+    pub fn sort_key(&self, position: usize, row: &RangeResultKey, value: &[u8]) -> u64 {
+        let ascending = match SortTarget::try_from(self.request.sort_target) {
+            Ok(SortTarget::Value) => u64::from_be_bytes(std::array::from_fn(|at| value.get(at).copied().unwrap_or(0))),
+            Ok(SortTarget::Version) => row.version as u64,
+            Ok(SortTarget::Create) => row.create_revision as u64,
+            Ok(SortTarget::Mod) => row.revision.main as u64,
+            Ok(SortTarget::Key) | Err(_) => position as u64,
+        };
+        if self.is_descending() { !ascending } else { ascending }
+    }
+
+    pub fn is_descending(&self) -> bool {
+        self.request.sort_order == SortOrder::Descend as i32
+    }
+
     /// Whether the response lists key-values in the order in which they are found.
     pub fn is_in_key_order(&self) -> bool {
         let by_key = !matches!(
             SortTarget::try_from(self.request.sort_target),
             Ok(SortTarget::Value | SortTarget::Version | SortTarget::Create | SortTarget::Mod)
         );
-        self.request.count_only || (by_key && self.request.sort_order != SortOrder::Descend as i32)
+        self.request.count_only || (by_key && !self.is_descending())
     }
 
     pub fn projection(&self) -> ResponseFieldSelection {
@@ -310,7 +333,7 @@ impl RangeEvaluator {
     }
 
     /// The request's limit, if it has one.
-    fn limit(&self) -> Option<usize> {
+    pub fn limit(&self) -> Option<usize> {
         usize::try_from(self.request.limit).ok().filter(|limit| *limit > 0)
     }
 
@@ -343,7 +366,7 @@ impl RangeEvaluator {
     /// Key-values that tie stay in key order, in both sort directions. etcd's sort does the same for up to twelve
     /// key-values or if all key-values tie, and otherwise guarantees no order.
     fn sort<'v>(&mut self, value: impl Fn(usize) -> &'v [u8]) {
-        let descend = self.request.sort_order == SortOrder::Descend as i32;
+        let descend = self.is_descending();
         let directed = |ascending: Ordering| if descend { ascending.reverse() } else { ascending };
         let rows = &mut self.result.rows;
         match SortTarget::try_from(self.request.sort_target) {

@@ -2,6 +2,7 @@
 //! descriptors are released afterwards.
 
 pub mod bytes;
+mod container;
 
 use crate::support;
 use std::{
@@ -262,19 +263,21 @@ fn resets() {
 
 #[test]
 fn streams_without_messages() {
-    survives("streams without messages", 0, |server| {
-        let mut all = Vec::new();
-        for path in [etcd::WATCH, etcd::LEASE_KEEP_ALIVE, etcd::RANGE, etcd::RANGE_STREAM] {
-            let mut raw = connect(server);
-            for number in 0..10_000_u32 {
-                if !push(&mut raw, &frames::header_frames(number * 2 + 1, &call(path), false)) {
-                    break;
-                }
+    survives("streams without messages", 0, open_streams_without_messages);
+}
+
+fn open_streams_without_messages(server: &Server) {
+    let mut all = Vec::new();
+    for path in [etcd::WATCH, etcd::LEASE_KEEP_ALIVE, etcd::RANGE, etcd::RANGE_STREAM] {
+        let mut raw = connect(server);
+        for number in 0..10_000_u32 {
+            if !push(&mut raw, &frames::header_frames(number * 2 + 1, &call(path), false)) {
+                break;
             }
-            all.push(raw);
         }
-        thread::sleep(Duration::from_secs(2));
-    });
+        all.push(raw);
+    }
+    thread::sleep(Duration::from_secs(2));
 }
 
 /// gzip messages of 64 KB that decompress to 64 MiB.
@@ -374,25 +377,27 @@ fn watch_churn_without_reading() {
 
 #[test]
 fn watches_that_are_never_read() {
-    survives("watches never read", 40 << 20, |server| {
-        let mut all = Vec::new();
-        for _ in 0..50 {
-            let mut raw = connect(server);
-            for stream in [1, 3] {
-                raw.headers(stream, &call(etcd::WATCH), false).expect("a stream");
-                let create = etcd::create_watch(pb::WatchCreateRequest {
-                    key: "\0".into(),
-                    range_end: "\0".into(),
-                    prev_kv: true,
-                    ..Default::default()
-                });
-                raw.data(stream, &grpc::frame(&create.encode_to_vec()), false)
-                    .expect("a socket write");
-            }
-            all.push(raw);
+    survives("watches never read", 40 << 20, leave_watches_unread);
+}
+
+fn leave_watches_unread(server: &Server) {
+    let mut all = Vec::new();
+    for _ in 0..50 {
+        let mut raw = connect(server);
+        for stream in [1, 3] {
+            raw.headers(stream, &call(etcd::WATCH), false).expect("a stream");
+            let create = etcd::create_watch(pb::WatchCreateRequest {
+                key: "\0".into(),
+                range_end: "\0".into(),
+                prev_kv: true,
+                ..Default::default()
+            });
+            raw.data(stream, &grpc::frame(&create.encode_to_vec()), false)
+                .expect("a socket write");
         }
-        put_many(server, 400, |number| format!("watched{}", number % 10), 100_000);
-    });
+        all.push(raw);
+    }
+    put_many(server, 400, |number| format!("watched{}", number % 10), 100_000);
 }
 
 /// The stream's flow-control window is zero from the start, so no response can be sent.
@@ -419,28 +424,30 @@ fn keep_alives_that_are_never_read() {
 
 #[test]
 fn lists_that_are_never_read() {
-    survives("lists never read", 20 << 20, |server| {
-        put_many(server, 200, |number| format!("large{number:03}"), 100_000);
-        let mut all = Vec::new();
-        let read = etcd::get_prefix("large").encode_to_vec();
-        for _ in 0..40 {
-            let mut raw = connect(server);
-            for number in 0..50_u32 {
-                let path = if number % 2 == 0 {
-                    etcd::RANGE
-                } else {
-                    etcd::RANGE_STREAM
-                };
-                let stream = number * 2 + 1;
-                let mut bytes = unary(stream, path, &read);
-                bytes.extend(frames::frame(frames::WINDOW_UPDATE, 0, stream, &[0x40, 0, 0, 0]));
-                push(&mut raw, &bytes);
-            }
-            push(&mut raw, &frames::frame(frames::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]));
-            all.push(raw);
+    survives("lists never read", 20 << 20, leave_lists_unread);
+}
+
+fn leave_lists_unread(server: &Server) {
+    put_many(server, 200, |number| format!("large{number:03}"), 100_000);
+    let mut all = Vec::new();
+    let read = etcd::get_prefix("large").encode_to_vec();
+    for _ in 0..40 {
+        let mut raw = connect(server);
+        for number in 0..50_u32 {
+            let path = if number % 2 == 0 {
+                etcd::RANGE
+            } else {
+                etcd::RANGE_STREAM
+            };
+            let stream = number * 2 + 1;
+            let mut bytes = unary(stream, path, &read);
+            bytes.extend(frames::frame(frames::WINDOW_UPDATE, 0, stream, &[0x40, 0, 0, 0]));
+            push(&mut raw, &bytes);
         }
-        thread::sleep(Duration::from_secs(3));
-    });
+        push(&mut raw, &frames::frame(frames::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]));
+        all.push(raw);
+    }
+    thread::sleep(Duration::from_secs(3));
 }
 
 /// One large value is requested thousands of times at once, before the server can notice that no response is read. The
@@ -449,21 +456,25 @@ fn lists_that_are_never_read() {
 fn large_gets_that_are_never_read() {
     for (name, path) in [("unary", etcd::RANGE), ("stream", etcd::RANGE_STREAM)] {
         survives_within("128MiB", 128 << 20, name, 4 << 20, |server| {
-            put_many(server, 1, |_| "large".to_string(), 1_400_000);
-            let read = etcd::get("large").encode_to_vec();
-            let mut bytes = frames::frame(frames::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]);
-            for number in 0..500_u32 {
-                let stream = number * 2 + 1;
-                bytes.extend(unary(stream, path, &read));
-                bytes.extend(frames::frame(frames::WINDOW_UPDATE, 0, stream, &[0x40, 0, 0, 0]));
-            }
-            let mut all: Vec<_> = (0..10).map(|_| connect(server)).collect();
-            for raw in &mut all {
-                push(raw, &bytes);
-            }
-            thread::sleep(Duration::from_secs(3));
+            leave_gets_unread(server, path)
         });
     }
+}
+
+fn leave_gets_unread(server: &Server, path: &str) {
+    put_many(server, 1, |_| "large".to_string(), 1_400_000);
+    let read = etcd::get("large").encode_to_vec();
+    let mut bytes = frames::frame(frames::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]);
+    for number in 0..500_u32 {
+        let stream = number * 2 + 1;
+        bytes.extend(unary(stream, path, &read));
+        bytes.extend(frames::frame(frames::WINDOW_UPDATE, 0, stream, &[0x40, 0, 0, 0]));
+    }
+    let mut all: Vec<_> = (0..10).map(|_| connect(server)).collect();
+    for raw in &mut all {
+        push(raw, &bytes);
+    }
+    thread::sleep(Duration::from_secs(3));
 }
 
 /// More connections than descriptors: existing connections are served, and new ones are accepted once these close.
@@ -535,31 +546,33 @@ fn many_leases_that_expire_together() {
 #[test]
 fn incomplete_messages() {
     // The allocator may retain some of a serve core's request buffers for a while.
-    survives("incomplete messages", 32 << 20, |server| {
-        let message = vec![0; 2 << 20];
-        let mut body = vec![0];
-        body.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        body.extend_from_slice(&message[1..]);
-        let mut all = Vec::new();
-        for _ in 0..24 {
-            let mut raw = connect(server);
-            for number in 0..16_u32 {
-                let stream = number * 2 + 1;
-                let mut bytes = frames::header_frames(stream, &call(etcd::PUT), false);
-                for piece in body.chunks(16_384) {
-                    bytes.extend(frames::frame(frames::DATA, 0, stream, piece));
-                }
-                if !push(&mut raw, &bytes) {
-                    break;
-                }
-            }
-            all.push(raw);
-        }
-        thread::sleep(Duration::from_millis(500));
-    });
+    survives("incomplete messages", 32 << 20, leave_messages_incomplete);
 }
 
-/// Large responses that cannot be streamed, requested repeatedly and never read.
+fn leave_messages_incomplete(server: &Server) {
+    let message = vec![0; 2 << 20];
+    let mut body = vec![0];
+    body.extend_from_slice(&(message.len() as u32).to_be_bytes());
+    body.extend_from_slice(&message[1..]);
+    let mut all = Vec::new();
+    for _ in 0..24 {
+        let mut raw = connect(server);
+        for number in 0..16_u32 {
+            let stream = number * 2 + 1;
+            let mut bytes = frames::header_frames(stream, &call(etcd::PUT), false);
+            for piece in body.chunks(16_384) {
+                bytes.extend(frames::frame(frames::DATA, 0, stream, piece));
+            }
+            if !push(&mut raw, &bytes) {
+                break;
+            }
+        }
+        all.push(raw);
+    }
+    thread::sleep(Duration::from_millis(500));
+}
+
+/// Large responses that hold memory while they are sent, requested repeatedly and never read.
 #[test]
 fn lease_lists_that_are_never_read() {
     survives("lease lists never read", 8 << 20, |server| {

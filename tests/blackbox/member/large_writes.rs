@@ -187,7 +187,7 @@ fn range_after_a_write_is_sorted_by_values_that_exceed_the_read_memory() {
 }
 
 #[test]
-fn transaction_whose_sorted_keys_exceed_the_read_memory_is_refused_without_effect() {
+fn transaction_whose_keys_between_writes_exceed_the_read_memory_is_refused_without_effect() {
     let server = Server::start(Program::Ringd, &["--memory-budget=64MiB", "--unsafe-no-fsync"]);
     block_on(async {
         let channel = server.channel().await;
@@ -199,12 +199,16 @@ fn transaction_whose_sorted_keys_exceed_the_read_memory_is_refused_without_effec
             sort_order: SortOrder::Descend as i32,
             ..etcd::get_prefix("key/")
         });
-        let request = etcd::txn([vec![Request::RequestPut(etcd::put("other", ""))], vec![sorted; 20]].concat());
+        let [first, last] = ["other", "last"].map(|key| vec![Request::RequestPut(etcd::put(key, ""))]);
+        let mut request = etcd::txn([first, vec![sorted; 20], last].concat());
         let refused = channel.call::<pb::TxnResponse>(etcd::TXN, &request).await;
         let refused = refused.map(drop).expect_err("9 MB of keys");
         assert!(refused.message.contains("--memory-budget"), "{refused:?}");
         let other: pb::RangeResponse = channel.call(etcd::RANGE, &etcd::get("other")).await.expect("a get");
         assert_eq!(other.count, 0);
+        request.success.pop();
+        let response: pb::TxnResponse = channel.call(etcd::TXN, &request).await.expect("no write follows");
+        assert!(prost::Message::encoded_len(&response) > 9_000_000);
     });
 }
 

@@ -266,11 +266,9 @@ fn unread_lists_stay_within_a_small_budget() {
             success: vec![etcd::operation(Request::RequestRange(all.clone())); 4],
             ..Default::default()
         };
-        let refused = retry_until_memory_is_free(async || channel.call::<pb::TxnResponse>(etcd::TXN, &large).await)
-            .await
-            .expect_err("80 MB at once");
-        assert_eq!(refused.code, 8, "{refused:?}");
-        assert!(refused.message.contains("--memory-budget"), "{refused:?}");
+        let listed = retry_until_memory_is_free(async || channel.call::<pb::TxnResponse>(etcd::TXN, &large).await);
+        let listed = listed.await.expect("80 MB at once");
+        assert!(listed.encoded_len() > 4 * QUICK.keys * VALUE_LENGTH);
         for request in [&all, &sorted] {
             let listed =
                 retry_until_memory_is_free(async || channel.call::<pb::RangeResponse>(etcd::RANGE, request).await);

@@ -21,9 +21,9 @@ use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::error;
 use crate::api::method::{Method, Permission};
 use crate::api::read::memory::{MemoryReserveResult, ReadMemoryBudget, ReadMemoryReservation, ScanKind};
-use crate::api::read::records::{KeyValueReadError, PageReader, Records};
+use crate::api::read::records::{KeyValueReadError, PageReader};
 use crate::api::read::scan_queue::ScanPermit;
-use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE, FETCHED_RECORD_BYTES};
+use crate::limits::{API_MEMORY_POLL, API_MEMORY_WAIT, API_PART_BYTES, COMPACTION_READER_GRACE};
 use bytes::Bytes;
 use prost::Message;
 use ringd_engine::limits::PIN_AGE_MAX;
@@ -38,7 +38,6 @@ use ringd_runtime::net::{Connections, InProcessGrpcClient, Net, OriginatingClien
 use ringd_runtime::reactor::serve::{self, Notify};
 use ringd_state_machine::auth::{self, Permissions};
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
-use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::StateError;
 use ringd_state_machine::state::outcome::ApplyResponse;
@@ -241,7 +240,7 @@ impl ApiCore {
             return Ok(());
         }
         let mut grant = self.settings.read_memory.grant();
-        if grant.grow(bytes.len()) != MemoryReserveResult::Granted {
+        if grant.charge(bytes.len()) != MemoryReserveResult::Granted {
             return Err(error::dropped(RequestDropReason::TooManyRequests));
         }
         let bytes = Bytes::copy_from_slice(bytes);
@@ -501,22 +500,21 @@ impl Context {
         self.reads_at.get().is_some_and(|at_main| at_main < self.overdue.get())
     }
 
-    /// Reserves more read memory, waiting a bounded time for other reads to release it.
-    pub(in crate::api) async fn grow(&self, grant: &mut ReadMemoryReservation, bytes: usize) -> Result<(), TaskExit> {
+    /// Grows `grant` to `bytes`, or to the most that a read may have. Waits a bounded time for that memory.
+    pub(in crate::api) async fn grow_to(
+        &self,
+        grant: &mut ReadMemoryReservation,
+        bytes: usize,
+    ) -> Result<(), TaskExit> {
         let deadline = Instant::now() + API_MEMORY_WAIT;
-        loop {
-            match grant.grow(bytes) {
-                MemoryReserveResult::Granted => return Ok(()),
-                MemoryReserveResult::TooLarge => {
-                    return Err(TaskExit::Failed(error::exceeds_read_memory(self.memory.max())));
-                }
-                MemoryReserveResult::Busy if Instant::now() >= deadline || self.is_overdue() => {
-                    return Err(TaskExit::Failed(error::dropped(RequestDropReason::TooManyRequests)));
-                }
-                MemoryReserveResult::Busy => serve::sleep(API_MEMORY_POLL).await,
+        while !grant.grow_to(bytes) {
+            if Instant::now() >= deadline || self.is_overdue() {
+                return Err(TaskExit::Failed(error::dropped(RequestDropReason::TooManyRequests)));
             }
+            serve::sleep(API_MEMORY_POLL).await;
             self.check_open()?;
         }
+        Ok(())
     }
 
     /// Waits for the turn to scan the whole store. The wait does not count towards the task's time limit.
@@ -528,29 +526,12 @@ impl Context {
         };
         let permit = queue.acquire(&self.writable, check_open).await?;
         let mut memory = self.grant();
-        // Unlike `grow`, this outlasts reads whose clients do not read: a backup may be half sent.
-        while memory.grow(self.memory.scan_bytes()) != MemoryReserveResult::Granted {
+        // Unlike `grow_to`, this outlasts reads whose clients do not read: a backup may be half sent.
+        while !memory.grow_to(self.memory.scan_bytes()) {
             serve::sleep(API_MEMORY_POLL).await;
             self.check_open()?;
         }
         Ok(ScanTurn { memory, permit })
-    }
-
-    /// Fetches records from the page store, reserving memory for each first.
-    pub(in crate::api) async fn fetch(
-        &self,
-        view: &View,
-        records: &mut Records<'_>,
-        missing: Vec<Revision>,
-        grant: &mut ReadMemoryReservation,
-    ) -> Result<(), TaskExit> {
-        for revision in missing {
-            let length = self.pages.record_length(view, revision, true).await?;
-            self.grow(grant, length + FETCHED_RECORD_BYTES).await?;
-            records.fetch(&self.pages, vec![revision]).await?;
-            self.check_open()?;
-        }
-        Ok(())
     }
 
     /// Fails if the call is closed, the task has run too long, or the store it reads was replaced too long ago.

@@ -1,26 +1,26 @@
-//! Streams the response to a write that returns records: previous values, and the ranges of a transaction.
+//! Streams the response to a long range, a read-only transaction, or a write that returns records.
 //!
-//! The write has taken effect, so its response must not be rejected for its size. As with a long range, the records are
-//! measured first and then read under flow control, with the revision pinned against compaction. Only key-values that
-//! are sorted, or were read between two writes, have to be held; [`held_bytes`] bounds them before the proposal.
+//! The records are measured first and then read under flow control, with the revision pinned against compaction. Only
+//! key-values that were read between two writes have to be held whole. A write that has taken effect must not be
+//! rejected for the size of its response, so [`held_bytes`] bounds them before the proposal.
 
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
 use crate::api::error;
-use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::output::ResponsePartWriter;
+use crate::api::read::sorted::{SortMemory, SortedRange};
 use crate::api::read::value_order;
 use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
 use crate::limits::API_SLICE_ROWS;
 use ringd_base::varint::put_varint;
 use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
 use ringd_proto::wire::EncodedResponseHeader;
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::index::KeyIndexReader;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::outcome::{
     ApplyResponse, DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome,
 };
+use ringd_state_machine::state::plan::ReadTxn;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey, ResponseFieldSelection};
 
 /// Tag of `PutResponse.prev_kv`.
@@ -33,8 +33,8 @@ const RESPONSE_RANGE: u8 = 0x0a;
 const RESPONSE_DELETE: u8 = 0x1a;
 const RESPONSE_TXN: u8 = 0x22;
 
-/// The response to a write, as a flat list of encoded bytes and of key-values still to be read, in wire order.
-pub(super) struct WriteResponse {
+/// A response, as a flat list of encoded bytes and of key-values still to be read, in wire order.
+pub(super) struct StreamedResponse {
     pieces: Vec<ResponseEncodingStep>,
 }
 
@@ -59,18 +59,42 @@ enum ResponseEncodingStep {
         rows: usize,
         tail: Vec<u8>,
     },
+    /// The same for a range that is too large to hold, and is sorted again while it is sent.
+    Passes {
+        range: Box<SortedRange>,
+        /// The number of key-values in each pass.
+        rows: Vec<usize>,
+        tail: Vec<u8>,
+    },
 }
 
-impl WriteResponse {
+impl StreamedResponse {
     /// The response to a put, a deletion or a transaction. It keeps no reference to the values in the request.
-    pub fn new(request: &WriteRequest, answer: ApplyResponse, identity: Identity, term: u64) -> WriteResponse {
-        let mut response = WriteResponse { pieces: Vec::new() };
+    pub fn of_write(request: &WriteRequest, answer: ApplyResponse, identity: Identity, term: u64) -> StreamedResponse {
+        let mut response = StreamedResponse { pieces: Vec::new() };
         let header = |revision| identity.header(revision, term);
         match (answer, request) {
             (ApplyResponse::Put(put), _) => response.put(&header(put.revision), put),
             (ApplyResponse::Delete(delete), _) => response.delete(&header(delete.revision), delete),
             (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => response.txn(&header(txn.revision), request, txn),
             _ => unreachable!("only puts, deletions and transactions return records"),
+        }
+        response
+    }
+
+    /// The response to a range.
+    pub fn of_range(header: &ResponseHeader, run: RangeEvaluator) -> StreamedResponse {
+        let mut response = StreamedResponse { pieces: Vec::new() };
+        response.range(header, run);
+        response
+    }
+
+    /// The response to a read-only transaction. It keeps no reference to the request.
+    pub fn of_read_txn(header: &ResponseHeader, txn: ReadTxn) -> StreamedResponse {
+        let mut response = StreamedResponse { pieces: Vec::new() };
+        response.header(header, SUCCEEDED, i64::from(txn.succeeded));
+        for run in txn.ranges {
+            response.nested(RESPONSES, |this| this.nested_range(run.restarted()));
         }
         response
     }
@@ -100,16 +124,15 @@ impl WriteResponse {
         self.records(PREV_KVS, delete.previous);
     }
 
-    fn range(&mut self, request: &RangeRequest, outcome: RangeOutcome) {
-        let run = match outcome {
-            RangeOutcome::Evaluated(run) => run,
-            RangeOutcome::Deferred { revision, at_main } => {
-                RangeEvaluator::resolved(request, revision, at_main).restarted().into()
-            }
-            RangeOutcome::Skipped => RangeEvaluator::resolved(request, 0, 0).into(),
-        };
-        self.header(&inner_header(run.header_revision()), 0, 0);
-        self.pieces.push(ResponseEncodingStep::Range(run));
+    fn range(&mut self, header: &ResponseHeader, run: RangeEvaluator) {
+        self.header(header, 0, 0);
+        self.pieces.push(ResponseEncodingStep::Range(run.into()));
+    }
+
+    fn nested_range(&mut self, run: RangeEvaluator) {
+        self.nested(RESPONSE_RANGE, |this| {
+            this.range(&inner_header(run.header_revision()), run)
+        });
     }
 
     fn txn(&mut self, header: &ResponseHeader, request: &TxnRequest, txn: TxnOutcome) {
@@ -122,7 +145,7 @@ impl WriteResponse {
         for (operation, outcome) in branch.iter().zip(txn.operations) {
             self.nested(RESPONSES, |this| match (outcome, &operation.request) {
                 (TxnOperationOutcome::Range(range), Some(Request::RequestRange(request))) => {
-                    this.nested(RESPONSE_RANGE, |this| this.range(request, range));
+                    this.nested_range(evaluator_of(request, range));
                 }
                 (TxnOperationOutcome::Txn(txn), Some(Request::RequestTxn(request))) => {
                     this.nested(RESPONSE_TXN, |this| {
@@ -142,19 +165,16 @@ impl WriteResponse {
         }
     }
 
-    fn nested(&mut self, tag: u8, content: impl FnOnce(&mut WriteResponse)) {
+    fn nested(&mut self, tag: u8, content: impl FnOnce(&mut StreamedResponse)) {
         self.pieces.push(ResponseEncodingStep::Open { tag, length: 0 });
         content(self);
         self.pieces.push(ResponseEncodingStep::Close);
     }
 
     /// Sends the response and completes the call.
-    pub async fn send(mut self, cx: &Context) -> Result<(), TaskExit> {
-        let mut grant = cx.grant();
-        let length = self.measure(cx, &mut grant).await?;
-        let mut output = ResponsePartWriter::begin(cx, length)?;
-        cx.connections
-            .with(|core, net| core.calls.response_started(cx.caller, net.now(), length));
+    pub async fn send(mut self, cx: &Context, mut memory: SortMemory) -> Result<(), TaskExit> {
+        let length = self.measure(cx, &mut memory).await?;
+        let mut output = ResponsePartWriter::begin_unary(cx, length)?;
         for piece in self.pieces {
             match piece {
                 ResponseEncodingStep::Bytes(bytes) => output.put(&bytes).await?,
@@ -167,6 +187,13 @@ impl WriteResponse {
                     output.put_rows(&mut walk, rows).await?;
                     output.put(&tail).await?;
                 }
+                ResponseEncodingStep::Passes { mut range, rows, tail } => {
+                    for rows in rows {
+                        let mut walk = Box::pin(range.next_pass(cx, &mut memory)).await?;
+                        output.put_rows(&mut walk, rows).await?;
+                    }
+                    output.put(&tail).await?;
+                }
                 ResponseEncodingStep::Close | ResponseEncodingStep::Records { .. } | ResponseEncodingStep::Range(_) => {
                 }
             }
@@ -177,18 +204,16 @@ impl WriteResponse {
 
     /// Finds the response's key-values and the lengths of its nested messages. Returns the length of the whole
     /// response.
-    async fn measure(&mut self, cx: &Context, grant: &mut ReadMemoryReservation) -> Result<usize, TaskExit> {
+    async fn measure(&mut self, cx: &Context, memory: &mut SortMemory) -> Result<usize, TaskExit> {
         // `open` has each unfinished nested message: its index in `pieces`, its tag, the response length before it.
         let (mut total, mut open) = (0, Vec::new());
         for at in 0..self.pieces.len() {
-            let walk = match std::mem::replace(&mut self.pieces[at], ResponseEncodingStep::Close) {
+            let (length, piece) = match std::mem::replace(&mut self.pieces[at], ResponseEncodingStep::Close) {
                 ResponseEncodingStep::Records { tag, revisions } => {
-                    // The list of revisions is already allocated, so do not wait for memory. It is charged to the read
-                    // budget only so that other reads wait instead.
-                    grant.grow(size_of_val(&revisions[..]));
-                    RangeIterator::of_records(revisions, tag)
+                    memory.charge(size_of_val(&revisions[..]));
+                    measure_rows(cx, RangeIterator::of_records(revisions, tag)).await?
                 }
-                ResponseEncodingStep::Range(run) => walk(cx, *run, grant).await?,
+                ResponseEncodingStep::Range(run) => measure_range(cx, *run, memory).await?,
                 ResponseEncodingStep::Open { tag, .. } => {
                     open.push((at, tag, total));
                     continue;
@@ -200,19 +225,20 @@ impl WriteResponse {
                     total = start + encode::kv_length(length);
                     continue;
                 }
-                ResponseEncodingStep::Bytes(bytes) => {
-                    total += bytes.len();
-                    self.pieces[at] = ResponseEncodingStep::Bytes(bytes);
-                    continue;
+                ResponseEncodingStep::Bytes(bytes) => (bytes.len(), ResponseEncodingStep::Bytes(bytes)),
+                ResponseEncodingStep::Rows { .. } | ResponseEncodingStep::Passes { .. } => {
+                    unreachable!("a response is measured once")
                 }
-                ResponseEncodingStep::Rows { .. } => unreachable!("a response is measured once"),
             };
-            let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
-            let (mut tail, (more, count)) = (Vec::new(), end.unwrap_or_default());
-            encode::put_range_end(&mut tail, more, count);
-            total += length + tail.len();
-            let walk = Box::new(walk);
-            self.pieces[at] = ResponseEncodingStep::Rows { walk, rows, tail };
+            if open.is_empty()
+                && let ResponseEncodingStep::Bytes(fields)
+                | ResponseEncodingStep::Rows { tail: fields, .. }
+                | ResponseEncodingStep::Passes { tail: fields, .. } = &piece
+            {
+                (cx.connections).with(|core, _| core.observers.response_encoded(cx.caller, fields));
+            }
+            total += length;
+            self.pieces[at] = piece;
         }
         Ok(total)
     }
@@ -225,34 +251,72 @@ fn inner_header(revision: i64) -> ResponseHeader {
     }
 }
 
-/// Creates an iterator over the key-values of a transaction's range, which apply may have found already.
-async fn walk(
+fn evaluator_of(request: &RangeRequest, outcome: RangeOutcome) -> RangeEvaluator {
+    match outcome {
+        RangeOutcome::Evaluated(run) => *run,
+        RangeOutcome::Deferred { revision, at_main } => {
+            RangeEvaluator::resolved(request, revision, at_main).restarted()
+        }
+        RangeOutcome::Skipped => RangeEvaluator::resolved(request, 0, 0),
+    }
+}
+
+/// Encodes a range's `more` and `count`.
+fn tail_of(end: Option<(bool, i64)>) -> Vec<u8> {
+    let (more, count) = end.unwrap_or_default();
+    let mut tail = Vec::new();
+    encode::put_range_end(&mut tail, more, count);
+    tail
+}
+
+/// Returns the encoded length of the key-values, and the step that sends them.
+async fn measure_rows(cx: &Context, walk: RangeIterator) -> Result<(usize, ResponseEncodingStep), TaskExit> {
+    let EncodedRangeSize { rows, length, end } = measure(cx, walk.clone(), usize::MAX).await?;
+    let tail = tail_of(end);
+    let walk = Box::new(walk);
+    Ok((length + tail.len(), ResponseEncodingStep::Rows { walk, rows, tail }))
+}
+
+/// Like [`measure_rows`], for a range that is not started, or whose key-values apply has all found.
+async fn measure_range(
     cx: &Context,
-    mut run: RangeEvaluator,
-    grant: &mut ReadMemoryReservation,
-) -> Result<RangeIterator, TaskExit> {
-    if run.is_in_key_order() && run.rows().is_empty() {
-        return Ok(RangeIterator::of_index(run));
-    }
-    grant.grow(run.rows().iter().map(row_size).sum());
-    loop {
-        let before = run.rows().len();
-        let done = run.step_within(&cx.index.pin(), API_SLICE_ROWS);
-        let found = &run.rows()[before..];
-        if !found.is_empty() {
-            cx.grow(grant, found.iter().map(row_size).sum()).await?;
-        }
-        if done {
-            break;
-        }
-        serve::yield_now().await;
-        cx.check_open()?;
-    }
-    let ranks = match run.needs_values() {
-        true => value_order::ranks(cx, run.rows()).await?,
-        false => Vec::new(),
+    run: RangeEvaluator,
+    memory: &mut SortMemory,
+) -> Result<(usize, ResponseEncodingStep), TaskExit> {
+    let walk = if !run.rows().is_empty() {
+        memory.charge(run.rows().iter().map(row_size).sum());
+        let ranks = value_order::ranks(cx, if run.needs_values() { run.rows() } else { &[] }).await?;
+        RangeIterator::of_rows(run.finish(|at| &ranks[at][..]))
+    } else if run.is_in_key_order() {
+        RangeIterator::of_index(run)
+    } else {
+        // Boxed, so that the tasks of all other responses stay small.
+        return Box::pin(measure_passes(cx, run, memory)).await;
     };
-    Ok(RangeIterator::of_rows(run.finish(|at| &ranks[at][..]), None))
+    measure_rows(cx, walk).await
+}
+
+async fn measure_passes(
+    cx: &Context,
+    run: RangeEvaluator,
+    memory: &mut SortMemory,
+) -> Result<(usize, ResponseEncodingStep), TaskExit> {
+    let mut range = SortedRange::new(run.clone());
+    let (mut rows, mut length) = (Vec::new(), 0);
+    loop {
+        let walk = range.next_pass(cx, memory).await?;
+        if memory.keep(&range, &walk) {
+            return measure_rows(cx, walk).await;
+        }
+        let size = measure(cx, walk, usize::MAX).await?;
+        rows.push(size.rows);
+        length += size.length;
+        if range.is_done() {
+            let tail = tail_of(size.end);
+            let range = Box::new(SortedRange::new(run));
+            return Ok((length + tail.len(), ResponseEncodingStep::Passes { range, rows, tail }));
+        }
+    }
 }
 
 /// The failure to report for a write that has taken effect. Any other status could be mistaken for a rejection; after a
@@ -317,12 +381,8 @@ impl<'a> TxnRangeBufferPlanner<'a> {
     fn visit(&mut self, request: &'a TxnRequest) {
         for operation in request.success.iter().chain(&request.failure) {
             match &operation.request {
-                Some(Request::RequestRange(range)) if !range.range_end.is_empty() => {
-                    if !RangeEvaluator::resolved(range, 0, 0).is_in_key_order() {
-                        self.held.push(range);
-                    } else if self.has_written {
-                        self.after_write.push(range);
-                    }
+                Some(Request::RequestRange(range)) if self.has_written && !range.range_end.is_empty() => {
+                    self.after_write.push(range);
                 }
                 Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => {
                     self.has_written = true;

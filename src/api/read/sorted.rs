@@ -1,0 +1,232 @@
+//! Puts a range of any size into response order within a bounded amount of memory.
+//!
+//! Each pass scans the whole range in the index, and selects the first key-values that follow those of the previous
+//! pass, as many as fit. Nearly every range needs one pass. The index and the memory of a pass are both parts of
+//! `--memory-budget`, which bounds the number of passes.
+
+use crate::api::core::{Context, TaskExit};
+use crate::api::read::memory::ReadMemoryReservation;
+use crate::api::read::value_order;
+use crate::api::read::walk::{RangeIterator, value_memory, with_value};
+use crate::limits::{API_SLICE_ROWS, API_SORTED_ROW_BYTES, API_WALK_ROWS};
+use ringd_runtime::reactor::serve;
+use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey};
+use std::cmp::Ordering;
+
+/// The read memory of one response. Its ranges are sorted one at a time, so they share the memory of a pass.
+///
+/// A range that is sorted again while it is sent needs exactly what it needed when it was measured. So a response never
+/// waits for this memory in the middle of its message.
+pub(super) struct SortMemory {
+    grant: ReadMemoryReservation,
+    /// The most bytes of key-values in a pass, and as many again that are kept from earlier passes.
+    pass_max: usize,
+    /// Bytes that are held until the response is sent.
+    kept: usize,
+    /// Bytes that are reserved for passes.
+    pass: usize,
+    is_pass_repeated: bool,
+}
+
+impl SortMemory {
+    pub fn new(cx: &Context) -> SortMemory {
+        SortMemory {
+            grant: cx.grant(),
+            pass_max: cx.settings(|settings| settings.read_memory.max()) / 2,
+            kept: 0,
+            pass: 0,
+            is_pass_repeated: false,
+        }
+    }
+
+    /// Reserves bytes until the response is sent.
+    pub async fn reserve(&mut self, cx: &Context, bytes: usize) -> Result<(), TaskExit> {
+        self.kept += bytes;
+        cx.grow_to(&mut self.grant, self.kept + self.pass).await
+    }
+
+    /// Counts bytes that apply has allocated, so that other reads wait instead of this one.
+    pub fn charge(&mut self, bytes: usize) {
+        self.kept += bytes;
+        self.grant.charge(bytes);
+    }
+
+    async fn reserve_pass(&mut self, cx: &Context, bytes: usize) -> Result<(), TaskExit> {
+        if bytes <= self.pass {
+            return Ok(());
+        }
+        self.pass = bytes;
+        cx.grow_to(&mut self.grant, self.kept + bytes).await
+    }
+
+    /// Whether `walk`, the result of a pass, is all of `range` and can be kept until it is sent. If not, the memory of
+    /// the passes stays reserved, to repeat them.
+    pub fn keep(&mut self, range: &SortedRange, walk: &RangeIterator) -> bool {
+        let kept = self.kept + walk.held_bytes();
+        self.is_pass_repeated |= !range.is_done() || kept > self.pass_max;
+        if self.is_pass_repeated {
+            self.grant.end_overdraft();
+            return false;
+        }
+        (self.kept, self.pass) = (kept, 0);
+        self.grant.shrink(kept);
+        true
+    }
+}
+
+#[derive(Clone)]
+struct SortedRow {
+    sort_key: u64,
+    /// In key order, which decides ties in both directions.
+    position: usize,
+    row: RangeResultKey,
+}
+
+/// The key-values that a pass has selected so far.
+#[derive(Default)]
+struct Selection {
+    rows: Vec<SortedRow>,
+    bytes: usize,
+    /// The key-values after this one are left to the next pass.
+    last: Option<SortedRow>,
+}
+
+/// A range, and how far its passes have got.
+pub(super) struct SortedRange {
+    /// Not started; each pass steps a clone.
+    run: RangeEvaluator,
+    /// The last key-value of the previous pass.
+    after: Option<SortedRow>,
+    /// The key-values that the limit still allows; 0 after the last pass.
+    left: usize,
+}
+
+impl SortedRange {
+    pub fn new(run: RangeEvaluator) -> SortedRange {
+        let left = run.limit().unwrap_or(usize::MAX);
+        SortedRange { run, after: None, left }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.left == 0
+    }
+
+    /// The next key-values in response order. A range in key order yields them all, without a scan.
+    pub async fn next_pass(&mut self, cx: &Context, memory: &mut SortMemory) -> Result<RangeIterator, TaskExit> {
+        let mut run = self.run.clone();
+        if run.is_in_key_order() {
+            self.left = 0;
+            return Ok(RangeIterator::of_index(run));
+        }
+        let mut selection = self.select(cx, &mut run, memory).await?;
+        self.truncate(cx, &mut selection, usize::MAX).await?;
+        self.after = selection.last;
+        self.left = self.after.as_ref().map_or(0, |_| self.left - selection.rows.len());
+        let mut found = run.finish(|_| &[]);
+        found.rows = selection.rows.into_iter().map(|sorted| sorted.row).collect();
+        found.rows.shrink_to_fit();
+        Ok(RangeIterator::of_rows(found))
+    }
+
+    async fn select(
+        &self,
+        cx: &Context,
+        run: &mut RangeEvaluator,
+        memory: &mut SortMemory,
+    ) -> Result<Selection, TaskExit> {
+        let mut selection = Selection::default();
+        let rows_max = self.left.saturating_mul(2).max(API_SLICE_ROWS);
+        let (mut position, mut value_bytes, mut is_done) = (0, 0, false);
+        while !is_done {
+            is_done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
+            for row in run.take_unsorted_rows() {
+                position += 1;
+                let sort_key = if run.needs_values() {
+                    value_bytes = value_memory(cx, &row).await?.max(value_bytes);
+                    memory.reserve_pass(cx, selection.bytes + value_bytes).await?;
+                    with_value(cx, &row, |value| run.sort_key(position, &row, value)).await?
+                } else {
+                    run.sort_key(position, &row, &[])
+                };
+                let row = SortedRow {
+                    sort_key,
+                    position,
+                    row,
+                };
+                if self.is_selected(cx, &row, &selection).await? {
+                    selection.bytes += self.bytes_of(&row);
+                    selection.rows.push(row);
+                }
+            }
+            memory.reserve_pass(cx, selection.bytes + value_bytes).await?;
+            if selection.bytes > memory.pass_max || selection.rows.len() > rows_max {
+                self.truncate(cx, &mut selection, memory.pass_max / 3 * 2).await?;
+            }
+            serve::yield_now().await;
+            cx.check_open()?;
+        }
+        Ok(selection)
+    }
+
+    fn bytes_of(&self, sorted: &SortedRow) -> usize {
+        // A sort by value copies the key-values that tie, and ranks them.
+        let copies = if self.run.needs_values() { 2 } else { 1 };
+        copies * API_SORTED_ROW_BYTES + sorted.row.key.as_ref().map_or(0, |key| key.len())
+    }
+
+    async fn is_selected(&self, cx: &Context, row: &SortedRow, selection: &Selection) -> Result<bool, TaskExit> {
+        for (bound, must_follow) in [(&self.after, true), (&selection.last, false)] {
+            let Some(bound) = bound else { continue };
+            let mut order = row.sort_key.cmp(&bound.sort_key);
+            if order.is_eq() && self.run.needs_values() {
+                let other = with_value(cx, &bound.row, <[u8]>::to_vec).await?;
+                order = self.directed(with_value(cx, &row.row, |value| value.cmp(&other)).await?);
+            }
+            if order.then(row.position.cmp(&bound.position)).is_gt() != must_follow {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn directed(&self, ascending: Ordering) -> Ordering {
+        if self.run.is_descending() {
+            ascending.reverse()
+        } else {
+            ascending
+        }
+    }
+
+    /// Sorts the selection, and drops what exceeds the limit or `bytes_max`. At least one key-value stays.
+    async fn truncate(&self, cx: &Context, selection: &mut Selection, bytes_max: usize) -> Result<(), TaskExit> {
+        let Selection { rows, bytes, last } = selection;
+        rows.sort_unstable_by_key(|sorted| (sorted.sort_key, sorted.position));
+        if self.run.needs_values() {
+            let ties = rows.chunk_by_mut(|left, right| left.sort_key == right.sort_key);
+            for tied in ties.filter(|tied| tied.len() > 1) {
+                self.sort_by_whole_value(cx, tied).await?;
+            }
+        }
+        let before = rows.len();
+        while rows.len() > self.left || (rows.len() > 1 && *bytes > bytes_max) {
+            *bytes -= rows.pop().map_or(0, |dropped| self.bytes_of(&dropped));
+        }
+        if rows.len() < before {
+            *last = rows.last().cloned();
+        }
+        Ok(())
+    }
+
+    /// Sorts key-values that have the same sort key. Their ranks take its place meanwhile.
+    async fn sort_by_whole_value(&self, cx: &Context, tied: &mut [SortedRow]) -> Result<(), TaskExit> {
+        let sort_key = tied[0].sort_key;
+        let rows: Vec<RangeResultKey> = tied.iter().map(|sorted| sorted.row.clone()).collect();
+        for (sorted, rank) in tied.iter_mut().zip(value_order::ranks(cx, &rows).await?) {
+            sorted.sort_key = self.run.sort_key(sorted.position, &sorted.row, &rank);
+        }
+        tied.sort_unstable_by_key(|sorted| (sorted.sort_key, sorted.position));
+        tied.iter_mut().for_each(|sorted| sorted.sort_key = sort_key);
+        serve::yield_now().await;
+        cx.check_open()
+    }
+}
