@@ -4,12 +4,17 @@
 //! fails no request. While the log is slow it also delays everything else on those connections, cancellations included,
 //! so the limit is higher then. Only if the log stays slow for a whole request timeout is the excess refused: it is no
 //! burst that could be worked off, and would wait in the sockets until its clients have given up.
+//!
+//! The limits are the member's: one core may use all that the others leave.
 
 use super::policy::Flow;
 use crate::limits::API_WAITING_BYTES;
-use crate::limits::{CALL_COST_BYTES, SLOW_LOG_LATENCY, URGENT_FLOW_BYTES};
+use crate::limits::{
+    CALL_COST_BYTES, CORE_WRITES_PART, REPORTED_BYTES_STEP, REPORTED_WRITES_STEP, SLOW_LOG_LATENCY, URGENT_FLOW_BYTES,
+};
 use ringd_base::limits::HTTP_CONNECTION_WINDOW;
 use rustc_hash::FxHashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The decision on a new write.
@@ -52,12 +57,46 @@ impl BacklogShare {
     }
 }
 
+/// The incomplete writes that all serve cores have reported.
+#[derive(Debug, Default)]
+pub struct MemberBacklog {
+    count: AtomicUsize,
+    bytes: AtomicUsize,
+    urgent_cost: AtomicUsize,
+}
+
+/// One serve core's knowledge of a sum in the [`MemberBacklog`].
+#[derive(Default)]
+struct SharedSum {
+    reported: usize,
+    others: usize,
+}
+
+impl SharedSum {
+    fn exchange(&mut self, sum: &AtomicUsize, own: usize, step: usize) {
+        let own = own - own % step;
+        if own != self.reported {
+            sum.fetch_add(own.wrapping_sub(self.reported), Ordering::Relaxed);
+            self.reported = own;
+        }
+        self.others = sum.load(Ordering::Relaxed) - own;
+    }
+
+    /// This core's part of a limit of the member.
+    fn part_of(&self, limit: usize) -> usize {
+        limit.saturating_sub(self.others).max(limit / CORE_WRITES_PART)
+    }
+}
+
 /// The incomplete writes of one serve core. `C` identifies a connection.
 pub struct WriteBacklog<C> {
     limits: WriteLimits,
     count: usize,
     bytes: usize,
     urgent_cost: u64,
+    shared_count: SharedSum,
+    shared_bytes: SharedSum,
+    shared_urgent_cost: SharedSum,
     /// The cost of each flow's writes.
     costs: FxHashMap<Flow, u64>,
     /// The sum of those flows' weights.
@@ -77,6 +116,9 @@ impl<C> WriteBacklog<C> {
             count: 0,
             bytes: 0,
             urgent_cost: 0,
+            shared_count: SharedSum::default(),
+            shared_bytes: SharedSum::default(),
+            shared_urgent_cost: SharedSum::default(),
             costs: FxHashMap::default(),
             weights: 0,
             paused: FxHashMap::default(),
@@ -85,13 +127,20 @@ impl<C> WriteBacklog<C> {
         }
     }
 
+    /// Reports this core's writes to the other serve cores, and learns theirs.
+    pub fn exchange(&mut self, member: &MemberBacklog) {
+        (self.shared_count).exchange(&member.count, self.count, REPORTED_WRITES_STEP);
+        (self.shared_bytes).exchange(&member.bytes, self.bytes, REPORTED_BYTES_STEP);
+        (self.shared_urgent_cost).exchange(&member.urgent_cost, self.urgent_cost as usize, REPORTED_BYTES_STEP);
+    }
+
     /// Decides on a new write of `bytes`. Unless it is refused, the caller adds it. With `reads_ahead`, the rest of the
     /// connection's input is needed, as it is while the log is slow.
     pub fn check(&mut self, flow: Flow, bytes: usize, connection: C, reads_ahead: bool, now: Duration) -> Backpressure {
         if !self.is_over_share(flow, bytes) || (reads_ahead || self.is_slow(now)) && self.may_read_ahead() {
             return Backpressure::Accept;
         }
-        if self.is_overloaded(now) || self.bytes >= self.bytes_max() {
+        if self.is_overloaded(now) || self.is_full() {
             return Backpressure::Refuse;
         }
         let (connections, last_bytes) = self.paused.entry(flow).or_default();
@@ -105,6 +154,7 @@ impl<C> WriteBacklog<C> {
     pub fn may_be_urgent(&self, flow: Flow, bytes: usize) -> bool {
         let cost = BacklogShare::queued(flow, bytes).cost();
         let limit = (self.limits.bytes as u64).min(self.limits.count as u64 * CALL_COST_BYTES) / 4;
+        let limit = self.shared_urgent_cost.part_of(limit as usize) as u64;
         self.costs.get(&flow).unwrap_or(&0) + cost <= URGENT_FLOW_BYTES && self.urgent_cost + cost <= limit
     }
 
@@ -126,8 +176,17 @@ impl<C> WriteBacklog<C> {
 
     /// Whether large requests are to be left in their sockets, because they would soon be refused. Pausing a connection
     /// after each write is not enough if there are many connections.
-    pub fn is_nearly_full(&self, now: Duration) -> bool {
-        self.bytes >= self.bytes_max() / 4 * 3 && !self.is_overloaded(now)
+    /// `arriving` is the size of the partly received ones, which may all complete at once.
+    pub fn is_nearly_full(&self, arriving: usize, now: Duration) -> bool {
+        let left = (self.bytes_max() / 4 * 3).saturating_sub(self.shared_bytes.others);
+        self.bytes + arriving >= left.max(self.limits.bytes / CORE_WRITES_PART) && !self.is_overloaded(now)
+    }
+
+    /// Whether heavy flows are refused. All cores together may have twice as much as one, because each completes the
+    /// uploads that it has begun.
+    fn is_full(&self) -> bool {
+        let left = (2 * self.bytes_max()).saturating_sub(self.shared_bytes.others);
+        self.bytes >= left.clamp(API_WAITING_BYTES / 8, self.bytes_max())
     }
 
     /// The size at which heavy flows are refused, since each paused connection adds one write. The rest of the hard
@@ -139,14 +198,15 @@ impl<C> WriteBacklog<C> {
     /// Whether the higher limit is not reached. It has space for all that one connection can have sent.
     fn may_read_ahead(&self) -> bool {
         let bytes = (self.bytes_max() / 2).max(self.limits.bytes + HTTP_CONNECTION_WINDOW as usize);
-        self.count < 2 * self.limits.count && self.bytes < bytes
+        self.count < self.shared_count.part_of(2 * self.limits.count) && self.bytes < self.shared_bytes.part_of(bytes)
     }
 
     /// Whether the limit is reached, and one more write would give a flow at least half of its share.
     fn is_over_share(&self, flow: Flow, bytes: usize) -> bool {
         let total = self.count as u64 * CALL_COST_BYTES + self.bytes as u64;
         let own = || self.costs.get(&flow).unwrap_or(&0) + CALL_COST_BYTES + bytes as u64;
-        (self.count >= self.limits.count || self.bytes >= self.limits.bytes)
+        (self.count >= self.shared_count.part_of(self.limits.count)
+            || self.bytes >= self.shared_bytes.part_of(self.limits.bytes))
             && 2 * own() * self.weights >= total * u64::from(flow.weight)
     }
 

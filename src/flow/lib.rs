@@ -19,7 +19,7 @@ mod writes;
 mod tests;
 
 pub use background::BackgroundBudget;
-pub use backlog::{BacklogShare, Backpressure, WriteBacklog, WriteLimits};
+pub use backlog::{BacklogShare, Backpressure, MemberBacklog, WriteBacklog, WriteLimits};
 pub use policy::{Flow, FlowPolicy};
 pub use queue::FairQueue;
 pub use throttle::WatchPressure;

@@ -9,6 +9,13 @@ pub const PROPOSALS_PENDING_MAX: usize = 20_000;
 /// Bytes of the proposals among the requests that wait for the log core (`API_WAITING`).
 pub const API_WAITING_BYTES: usize = 64 << 20;
 
+/// A serve core may have this part (1/N) of the member's limits on incomplete writes, whatever the others have. A light
+/// flow is then not paused for a heavy one on another core.
+pub const CORE_WRITES_PART: usize = 4;
+/// A serve core reports its incomplete writes to the others in these steps, so that few write to no shared memory.
+pub const REPORTED_WRITES_STEP: usize = 32;
+pub const REPORTED_BYTES_STEP: usize = 32 << 10;
+
 /// A write costs its size plus this many bytes, which take about as much CPU time as handling a call.
 pub const CALL_COST_BYTES: u64 = 1024;
 

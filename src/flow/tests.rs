@@ -410,3 +410,25 @@ fn backpressure_follows_weights_and_refuses_far_above_its_limit() {
     assert_eq!(backlog.check(light, 10, (), false, SECOND), Backpressure::Refuse);
     assert_eq!(backlog.check(heavy, 10, (), false, SECOND), Backpressure::Accept);
 }
+
+#[test]
+fn serve_core_may_have_the_writes_that_the_others_leave() {
+    let member = MemberBacklog::default();
+    let share = BacklogShare::queued(flow(1), 64 << 10);
+    let fill = |backlog: &mut WriteBacklog<()>| {
+        backlog.exchange(&member);
+        while backlog.check(share.flow, share.bytes, (), false, SECOND) == Backpressure::Accept {
+            backlog.add(share, SECOND);
+        }
+        backlog.exchange(&member);
+        backlog.bytes()
+    };
+    let [mut first, mut second] = [LIMITS; 2].map(WriteBacklog::new);
+    assert_eq!(fill(&mut first), LIMITS.bytes);
+    assert_eq!(fill(&mut second), LIMITS.bytes / crate::limits::CORE_WRITES_PART);
+    while first.bytes() > 0 {
+        first.release(share);
+    }
+    first.exchange(&member);
+    assert_eq!(fill(&mut second), LIMITS.bytes);
+}

@@ -4,12 +4,9 @@ use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_runtime::limits::NET_TICK;
 use std::time::Duration;
 
-/// Incomplete writes of the whole member at which backpressure begins, and the least share of a serve core. The rest of
-/// `PROPOSALS_PENDING_MAX` is left for other flows. With 8192, put throughput was the same.
+/// Incomplete writes of the whole member at which backpressure begins. The rest of `PROPOSALS_PENDING_MAX` is left for
+/// other flows. With 8192, put throughput was the same.
 pub const WRITES_IN_FLIGHT_MAX: usize = 3072;
-pub const WRITES_PER_CORE_MIN: usize = 1024;
-/// Deferred uploads resume one at a time, but wait no longer than this for the previous one to end.
-pub const UPLOAD_TURN_TIME: Duration = Duration::from_millis(200);
 
 /// Input that was left unread for this long is stale: cancellations may follow its requests. An idle serve core still
 /// runs once per `NET_TICK`.

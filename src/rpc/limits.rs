@@ -17,6 +17,10 @@ pub const HTTP_HEADER_TABLE_BYTES: usize = 4_096;
 pub const HTTP_CONTINUATION_FRAMES: u32 = 80;
 /// Receive window of a stream, in bytes.
 pub const HTTP_STREAM_WINDOW: u32 = 1 << 20;
+/// Receive window of a stream while its connection is throttled. Gets, keep-alives and small writes fit.
+pub const HTTP_THROTTLED_WINDOW: u32 = 1 << 10;
+/// The bytes that a throttled connection is granted at a time, unless one message needs more.
+pub const HTTP_GRANT_BYTES: usize = 2 << 20;
 /// Open streams of a connection, whatever SETTINGS_MAX_CONCURRENT_STREAMS allows; more are refused.
 pub const HTTP_STREAMS: usize = 65_536;
 /// Unsent output bytes per connection above which reading and scheduling pause (backpressure).
@@ -84,7 +88,7 @@ const _: () = assert!(HTTP_HEADER_LIST_BYTES <= HTTP_HEADER_BLOCK_BYTES);
 
 // Limits of gRPC messages.
 
-/// Bytes of partially received messages per connection. The call that exceeds the limit fails.
+/// Bytes of partially received messages per connection, unless its driver sets another limit.
 pub const GRPC_ASSEMBLY_BYTES: usize = 64 << 20;
 /// Largest response that is compressed for clients that compress their requests: a few ms of CPU time. Larger responses
 /// are sent uncompressed.

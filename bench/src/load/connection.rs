@@ -417,7 +417,15 @@ impl Connection {
 
     fn control(&mut self, header: FrameHeader, payload: &[u8]) -> io::Result<()> {
         let table_bytes = self.wire.server.table_bytes;
+        let stream_window = self.wire.server.stream_window;
         self.wire.control(header, payload)?;
+        let change = self.wire.server.stream_window - stream_window;
+        if change != 0 {
+            for slot in 0..self.slots.len() {
+                self.slots[slot].window += change;
+                self.send_rest(slot);
+            }
+        }
         if self.wire.server.table_bytes < table_bytes {
             return Err(io::Error::other(
                 "the server shrank the HPACK table after the handshake",

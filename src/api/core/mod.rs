@@ -49,6 +49,7 @@ use peer_link::PeerLink;
 use reads::pins::ReadPins;
 use reads::read_path::ReadPath;
 use reads::store::MvccStoreHandle;
+use ringd_base::memory::Pool;
 use ringd_base::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
 use ringd_config::auth::{AuthConfig, JwtConfig, TokenKind};
 use ringd_config::feature_gates::FeatureGates;
@@ -56,7 +57,7 @@ use ringd_config::http_access::BrowserAccessPolicy;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_flow::{BackgroundBudget, FlowPolicy, WriteLimits};
+use ringd_flow::{BackgroundBudget, FlowPolicy, MemberBacklog, WriteLimits};
 use ringd_proto::etcdserverpb::{ResponseHeader, TxnRequest};
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
@@ -102,16 +103,18 @@ pub struct ApiServerSettings {
     pub progress_interval: Duration,
     /// `--watch-eager-progress`.
     pub eager_progress: bool,
-    /// Limits on the writes that one serve core has in flight.
+    /// Limits on the writes that all serve cores have in flight.
     pub write_limits: WriteLimits,
+    /// Those writes.
+    pub member_backlog: Arc<MemberBacklog>,
     /// `--flow-weights` and `--flow-rate-limits`.
     pub flows: Arc<FlowPolicy>,
     /// The budget for background work.
     pub background: BackgroundBudget,
     /// The memory budget of long reads, shared by all serve cores.
     pub read_memory: ReadMemoryBudget,
-    /// Memory for the long keys of one serve core's watches, in bytes.
-    pub watch_key_bytes: usize,
+    /// The member's memory.
+    pub pool: Pool,
     /// The role of each listener, by listener index.
     pub listener_roles: Arc<[ListenerRole]>,
     /// Whether each listener's URL requires TLS, by listener index.
@@ -294,9 +297,9 @@ impl ApiCore {
         self.watches.tick(now);
     }
 
-    /// Trims the page cache if the store has shrunk, and updates the memory gauges. Called periodically.
+    /// Evicts idle pages from the page cache, and updates the memory gauges. Called periodically.
     pub fn count_memory(&self, net: &Net) {
-        self.reads.pages.shed(self.reads.index.pin().view());
+        self.reads.pages.cache().shed(net.now());
         let (metrics, pages) = (&*self.metrics, self.reads.pages.cache().usage());
         let (used, limits) = net.memory();
         metrics.answers.set(used.responses, limits.responses);

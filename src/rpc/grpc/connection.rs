@@ -294,6 +294,9 @@ impl Connection {
         self.call(id)?;
         let call = self.calls.get_mut(id.slot())?.take()?;
         self.assembling -= call.reader.buffered_bytes();
+        if !call.reader.may_end() {
+            self.http.set_missing(id, 0);
+        }
         // Free a large call table once it is idle. Pending events can still refer to streams that were removed.
         if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > 64 {
             self.calls = Vec::new();
@@ -312,12 +315,17 @@ impl Connection {
             return None;
         }
         let (before, buffered) = (current.data.len(), call.reader.buffered_bytes());
+        let was_partial = !call.reader.may_end();
         let result = call.reader.next(&mut current.data, max, &call.encoding);
         let (used, still_buffered) = (before - current.data.len(), call.reader.buffered_bytes());
-        if call.paused {
-            call.unreleased += used;
-        } else if used > 0 {
-            self.http.release(id, used);
+        let missing = call.reader.missing_bytes();
+        let released = if call.paused { 0 } else { used };
+        call.unreleased += used - released;
+        if was_partial || missing > 0 {
+            self.http.set_missing(id, missing);
+        }
+        if released > 0 {
+            self.http.release(id, released);
         }
         self.assembling = self.assembling - buffered + still_buffered;
         match result.and_then(|framed| framed.map(|framed| self.decompress(framed)).transpose()) {

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::gzip;
 use super::status::{Code, Status, quote};
-use crate::limits::GRPC_ASSEMBLY_FIRST_BYTES;
+use crate::limits::{GRPC_ASSEMBLY_FIRST_BYTES, HTTP_THROTTLED_WINDOW};
 
 /// The length of the prefix before each message.
 pub const PREFIX_LENGTH: usize = 5;
@@ -79,7 +79,8 @@ impl MessageReader {
         }
         let length = message_length(&self.prefix, max)?;
         let part = data.split_to(data.len().min(length - self.body.len()));
-        if self.body.is_empty() {
+        // Thousands of throttled streams may each wait with a short first part.
+        if self.body.is_empty() && part.len() > HTTP_THROTTLED_WINDOW as usize {
             self.body.reserve(length.min(part.len().max(GRPC_ASSEMBLY_FIRST_BYTES)));
         }
         self.body.extend_from_slice(&part);
@@ -95,6 +96,16 @@ impl MessageReader {
     /// The buffered bytes of a partial message.
     pub fn buffered_bytes(&self) -> usize {
         self.body.len()
+    }
+
+    /// The bytes that a partial message lacks; 0 until its length is known.
+    #[inline]
+    pub fn missing_bytes(&self) -> usize {
+        if self.may_end() {
+            return 0;
+        }
+        let [_, length @ ..] = self.prefix;
+        u32::from_be_bytes(length) as usize - self.body.len()
     }
 
     /// Whether the input may end here, outside a message body. A truncated prefix is accepted, as in grpc-go.

@@ -47,8 +47,8 @@ impl SendWindow {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceiveWindow {
     available: u32,
-    /// Bytes consumed but not yet returned by a WINDOW_UPDATE.
-    released: u32,
+    /// Bytes consumed but not yet returned by a WINDOW_UPDATE. Negative after a grant ahead of the data.
+    released: i64,
     size: u32,
 }
 
@@ -78,14 +78,38 @@ impl ReceiveWindow {
     /// accumulated.
     #[inline]
     pub fn release(&mut self, length: usize) -> Option<u32> {
-        let held = self.size - self.available - self.released;
-        debug_assert!(length <= held as usize, "released {length} of {held} bytes");
-        self.released += (length as u32).min(held);
-        if self.released < self.size / 2 {
+        self.consume(length);
+        self.update(self.size / 2)
+    }
+
+    /// Records `length` consumed bytes, without returning them to the peer.
+    #[inline]
+    pub fn consume(&mut self, length: usize) {
+        let held = i64::from(self.size) - i64::from(self.available) - self.released;
+        debug_assert!(length as i64 <= held, "released {length} of {held} bytes");
+        self.released += (length as i64).min(held);
+    }
+
+    /// Yields a WINDOW_UPDATE increment for the consumed bytes, if they are at least `threshold`.
+    #[inline]
+    pub fn update(&mut self, threshold: u32) -> Option<u32> {
+        if self.released < i64::from(threshold) {
             return None;
         }
-        self.available += self.released;
-        Some(std::mem::take(&mut self.released)).filter(|increment| *increment > 0)
+        self.open(self.released)
+    }
+
+    /// Yields the increment that lets the peer send `length` more bytes, if its initial window is now `initial`.
+    pub fn grant(&mut self, length: u32, initial: u32) -> Option<u32> {
+        let needed = length.saturating_add(self.size - initial).min(MAX_WINDOW);
+        self.open(i64::from(needed) - i64::from(self.available))
+    }
+
+    fn open(&mut self, increment: i64) -> Option<u32> {
+        let increment = u32::try_from(increment).ok().filter(|increment| *increment > 0)?;
+        self.available += increment;
+        self.released -= i64::from(increment);
+        Some(increment)
     }
 }
 

@@ -90,6 +90,8 @@ pub(crate) struct Stream {
     pub wants_writable: bool,
     pub send: SendWindow,
     pub receive: ReceiveWindow,
+    /// Bytes that must still arrive before the consumer can pass on what it has buffered.
+    pub missing: u32,
     /// Bytes that remain of the declared content-length.
     pub content_left: Option<u64>,
     queue: VecDeque<Bytes>,
@@ -110,6 +112,7 @@ impl Stream {
             wants_writable: false,
             send,
             receive,
+            missing: 0,
             content_left: None,
             queue: VecDeque::new(),
             queued: 0,

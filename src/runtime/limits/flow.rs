@@ -1,11 +1,23 @@
 //! The tuning constants of flow control (`flow`), and its bounds.
 
+use ringd_base::limits::HTTP_CONNECTION_WINDOW;
+use ringd_rpc::limits::{HTTP_GRANT_BYTES, HTTP_THROTTLED_WINDOW};
 use std::time::Duration;
 
-/// A partly received request of this size is an upload, which waits in its socket while a serve core is nearly full of
-/// incomplete writes. The parts that were read before may add up to the maximum.
+/// A connection with this many bytes of partly received requests is uploading, and may have to wait for its turn.
 pub const UPLOAD_BYTES_MIN: usize = 32 << 10;
-pub const DEFERRED_UPLOADS_BYTES_MAX: usize = 16 << 20;
+/// The member's share for partly received requests, however large the budget is.
+pub const UPLOADS_BYTES_MAX: usize = 128 << 20;
+/// The first parts of waiting uploads, each about one socket read, may exceed that share by this much.
+pub const DEFERRED_UPLOADS_BYTES_MAX: usize = 32 << 20;
+/// What a connection may add in its turn besides the longest request: its HTTP/2 window, one grant, and the first parts
+/// of 2 048 throttled streams.
+pub const UPLOAD_TURN_BYTES: usize =
+    HTTP_CONNECTION_WINDOW as usize + HTTP_GRANT_BYTES + 2048 * HTTP_THROTTLED_WINDOW as usize;
+/// The next upload waits no longer than this for a slow one, if there is memory for both.
+pub const UPLOAD_TURN_TIME: Duration = Duration::from_millis(200);
+/// If there is not, a connection that sends nothing for this long in its turn is closed.
+pub const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// A serve core handles its connections' input for this long before it sends responses and polls again.
 pub const ITERATION_INPUT_TIME: Duration = Duration::from_micros(500);

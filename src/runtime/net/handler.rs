@@ -76,10 +76,15 @@ pub trait RequestHandler: 'static {
         stream.shutdown(Shutdown::Both);
     }
 
-    /// Whether to stop reading a connection that has sent `bytes` of large gRPC requests, until [`Net::resume_upload`].
-    fn defers_upload(&mut self, connection: ConnectionKey, bytes: usize, now: Duration) -> bool {
-        let (_, _, _) = (connection, bytes, now);
+    /// Whether large requests must wait, because the handler lacks space once `arriving` more bytes have reached it.
+    fn defers_uploads(&self, arriving: usize, now: Duration) -> bool {
+        let (_, _) = (arriving, now);
         false
+    }
+
+    /// Reading from a connection has stopped until its upload's turn, or that wait is over.
+    fn set_upload_parked(&mut self, connection: ConnectionKey, is_parked: bool, now: Duration) {
+        let (_, _, _) = (connection, is_parked, now);
     }
 
     /// The client of a plain HTTP request has disconnected. No response can be sent; drop the request's state.

@@ -133,7 +133,7 @@ impl InProcessCallState {
     pub(super) fn memory_usage(&self) -> ClientBufferUsage {
         ClientBufferUsage {
             responses: self.bytes,
-            requests: 0,
+            ..ClientBufferUsage::default()
         }
     }
 

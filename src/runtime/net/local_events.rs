@@ -20,7 +20,7 @@ pub(super) fn begin<H: RequestHandler>(
     timeout: Option<Duration>,
     changed: Rc<Notify>,
 ) -> Result<Call, Status> {
-    let ConnectionDriver { handler, net } = driver;
+    let ConnectionDriver { handler, net, .. } = driver;
     let Some(peer) = net.peer(parent.connection()) else {
         return Err(cancelled());
     };

@@ -1,5 +1,5 @@
-//! Memory accounting and backpressure for one serve core's connections. The thread has two shares of the memory
-//! budget: one for unsent responses and one for partially received requests.
+//! Memory accounting and backpressure for one serve core's connections. All serve cores draw on two classes of the
+//! memory pool: unsent responses and partially received requests. A core's share is what the others leave.
 //!
 //! Memory for a response part that takes a while to produce is reserved first, so that producers that start together do
 //! not all count on the same free memory.
@@ -14,13 +14,16 @@
 //!
 //! So clients that do not read cost the other clients at most half of the share, and the server at most all of it.
 //!
-//! Partially received requests have their own share, and the call that exceeds it fails. While they use more than half
-//! of it, connections whose partial requests make no progress for the stall timeout are closed.
+//! While partially received requests use more than half of their class, [uploads take turns](super::uploads), and
+//! connections whose partial requests make no progress for the stall timeout are closed.
 
 use super::ids::Call;
+use super::options::ConnectionOptions;
+use crate::limits::flow::{DEFERRED_UPLOADS_BYTES_MAX, UPLOADS_BYTES_MAX};
 use crate::limits::{NET_BURST_BYTES, NET_BURST_RECEIVED_BYTES};
 use crate::reactor::allocator::{self, WorkBurstEndDetector};
-use ringd_rpc::limits::{GRPC_ASSEMBLY_BYTES, HTTP_CONNECTION_QUEUE_BYTES};
+use ringd_base::memory::{Account, Class};
+use ringd_rpc::limits::HTTP_CONNECTION_QUEUE_BYTES;
 use rustc_hash::FxHashSet;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -34,6 +37,9 @@ pub struct ClientBufferUsage {
     pub responses: usize,
     /// Bytes of partially received requests.
     pub requests: usize,
+    /// The part of `requests` that was added in the current upload turn. It has a bound of its own and is not reported
+    /// to the pool, so that a turn on one core fails no call on another.
+    pub(super) overdraft: usize,
 }
 
 /// Memory reserved for a response part that is being produced; it counts as if the part were queued. Drop it once the
@@ -59,8 +65,11 @@ impl Drop for ResponseMemoryPermit {
 
 /// The total memory usage of one thread's connections, and the limits for responses and for partial requests.
 pub(super) struct ConnectionMemoryBudget {
-    responses_max: usize,
-    requests_max: usize,
+    responses: Account,
+    requests: Account,
+    /// What the thread may hold whatever the others do: the longest message, and the longest body.
+    responses_min: usize,
+    requests_min: usize,
     pub(super) used: ClientBufferUsage,
     /// The sum of all live [`ResponseMemoryPermit`]s.
     reserved: Rc<Cell<usize>>,
@@ -73,11 +82,14 @@ pub(super) struct ConnectionMemoryBudget {
 }
 
 impl ConnectionMemoryBudget {
-    /// Creates one thread's memory accounting, with its limits for responses and for partial requests, in bytes.
-    pub(super) fn new(responses_max: usize, requests_max: usize) -> ConnectionMemoryBudget {
+    pub(super) fn new(options: &ConnectionOptions) -> ConnectionMemoryBudget {
+        let responses_min = options.grpc.max_message;
+        let requests_min = responses_min.max(options.max_body as usize);
         ConnectionMemoryBudget {
-            responses_max,
-            requests_max,
+            responses: options.pool.account(Class::Responses, responses_min),
+            requests: options.pool.account(Class::Requests, requests_min),
+            responses_min,
+            requests_min,
             used: ClientBufferUsage::default(),
             reserved: Rc::default(),
             used_peak: 0,
@@ -91,19 +103,23 @@ impl ConnectionMemoryBudget {
     pub(super) fn change(&mut self, before: ClientBufferUsage, now: ClientBufferUsage) {
         self.used.responses = self.used.responses + now.responses - before.responses;
         self.used.requests = self.used.requests + now.requests - before.requests;
+        self.used.overdraft = self.used.overdraft + now.overdraft - before.overdraft;
+        self.requests.set(self.used.requests - self.used.overdraft);
+        self.responses.set(self.committed());
     }
 
-    /// This thread's memory limits for unsent responses and for partially received requests.
+    /// This thread's current limits for unsent responses and for partially received requests.
     pub(super) fn limits(&self) -> ClientBufferUsage {
         ClientBufferUsage {
-            responses: self.responses_max,
-            requests: self.requests_max,
+            responses: self.responses.limit(),
+            requests: self.requests.limit().min(UPLOADS_BYTES_MAX),
+            overdraft: 0,
         }
     }
 
     /// Whether unsent responses have reached their memory limit.
     pub(super) fn is_full(&self) -> bool {
-        self.used.responses >= self.responses_max
+        self.used.responses >= self.responses_min && self.used.responses >= self.responses.limit()
     }
 
     /// The response memory that is used or reserved.
@@ -111,34 +127,52 @@ impl ConnectionMemoryBudget {
         self.used.responses + self.reserved.get()
     }
 
-    /// Whether partially received requests exceed their memory limit.
-    pub(super) fn requests_over_limit(&self) -> bool {
-        self.used.requests > self.requests_max
+    /// Whether responses take at least this part (1/N) of their limit. While they are few, the pool is not read.
+    pub(super) fn has_committed_part(&self, part: usize) -> bool {
+        self.committed() >= self.responses_min / part && self.committed() >= self.responses.limit() / part
     }
 
-    /// Whether partially received requests use more than half of their memory limit.
+    /// The bytes of partially received requests on all serve cores.
+    pub(super) fn member_requests(&self) -> usize {
+        self.used.requests + self.requests.others()
+    }
+
+    /// The current share for them.
+    pub(super) fn member_requests_share(&self) -> usize {
+        self.requests.pool().limit(Class::Requests).min(UPLOADS_BYTES_MAX)
+    }
+
+    /// Whether partially received requests use more than half of their share.
     pub(super) fn has_request_pressure(&self) -> bool {
-        self.used.requests > self.requests_max / 2
+        self.member_requests() > self.member_requests_share() / 2
+    }
+
+    /// This thread's hard limit on partially received requests, apart from the overdraft. It follows the ceiling, so
+    /// that no call fails while the caches give way.
+    pub(super) fn requests_max(&self) -> usize {
+        let ceiling = self.requests.pool().bounds(Class::Requests).ceiling;
+        let member_max = ceiling.min(UPLOADS_BYTES_MAX) + DEFERRED_UPLOADS_BYTES_MAX;
+        member_max.saturating_sub(self.requests.others()).max(self.requests_min)
     }
 
     /// Whether a call with an open flow control window may produce output. `flows` returns whether its client consumes
     /// output immediately.
     pub(super) fn admits(&self, flows: impl FnOnce() -> bool) -> bool {
-        let used = self.committed();
-        used < self.responses_max / 2 || used < self.responses_max && flows()
+        !self.has_committed_part(2) || !self.has_committed_part(1) && flows()
     }
 
     /// Reserves memory for a response part.
-    pub(super) fn reserve(&self, bytes: usize) -> ResponseMemoryPermit {
+    pub(super) fn reserve(&mut self, bytes: usize) -> ResponseMemoryPermit {
         let reserved = self.reserved.clone();
         reserved.set(reserved.get() + bytes);
+        self.responses.set(self.committed());
         ResponseMemoryPermit { reserved, bytes }
     }
 
     /// The byte limit on partially received messages for a connection whose current memory usage is `own`.
     pub(super) fn assembly_max(&self, own: ClientBufferUsage) -> usize {
-        let others = self.used.requests - own.requests;
-        self.requests_max.saturating_sub(others).min(GRPC_ASSEMBLY_BYTES)
+        let others = (self.used.requests - self.used.overdraft) - (own.requests - own.overdraft);
+        self.requests_max().saturating_sub(others)
     }
 
     /// The queued response bytes above which a connection with memory usage `own` refuses new calls. The threshold is
@@ -146,7 +180,7 @@ impl ConnectionMemoryBudget {
     /// with a single connection may read large values and make other calls concurrently.
     pub(super) fn queue_max(&self, own: ClientBufferUsage) -> usize {
         let others = self.used.responses - own.responses;
-        (self.responses_max / 2)
+        (self.responses.limit() / 2)
             .saturating_sub(others)
             .max(HTTP_CONNECTION_QUEUE_BYTES)
     }
@@ -173,6 +207,8 @@ impl ConnectionMemoryBudget {
     /// Returns free memory to the OS after a burst of requests or responses. `received` is the total of bytes received
     /// since startup.
     pub(super) fn give_back(&mut self, now: Duration, received: u64) {
+        // A dropped permit cannot reach the account.
+        self.responses.set(self.committed());
         let used = self.used.responses + self.used.requests;
         self.used_peak = used.max(self.used_peak);
         let burst_ended = self.used_peak >= NET_BURST_BYTES && used < self.used_peak / 4;

@@ -1,6 +1,7 @@
 //! Settings for client connections and their listeners.
 
 use crate::tls::Acceptor;
+use ringd_base::memory::Pool;
 use ringd_rpc::grpc;
 use ringd_rpc::http;
 use std::sync::Arc;
@@ -16,10 +17,8 @@ pub struct ConnectionOptions {
     pub max_body: u64,
     /// Maximum number of connections per serve core; further ones are closed immediately.
     pub connections: usize,
-    /// Limit on the unsent response bytes of all connections together.
-    pub response_bytes_max: usize,
-    /// Limit on the bytes of partially received requests of all connections together.
-    pub request_bytes_max: usize,
+    /// The memory for unsent responses and partially received requests, which all serve cores share.
+    pub pool: Pool,
     /// Settings by listener index. A listener without an entry has no TLS and accepts both protocols.
     pub listeners: Arc<[ListenerSettings]>,
 }

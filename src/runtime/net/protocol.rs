@@ -2,7 +2,7 @@
 
 use crate::reactor::serve::Notify;
 use ringd_rpc::grpc;
-use ringd_rpc::http::{ZeroCopyPayloads, http1};
+use ringd_rpc::http::{self, ZeroCopyPayloads, http1};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -72,6 +72,13 @@ impl Http1State {
 }
 
 impl ConnectionProtocol {
+    pub(super) fn http2(&mut self) -> Option<&mut http::Connection> {
+        match self {
+            ConnectionProtocol::Grpc(grpc) => Some(grpc.http()),
+            _ => None,
+        }
+    }
+
     /// Takes all pending output, and replaces it with the empty buffer `spare`.
     pub(super) fn take_output(&mut self, spare: Vec<u8>, now: Duration) -> (Vec<u8>, ZeroCopyPayloads) {
         match self {

@@ -329,8 +329,12 @@ impl RequestHandler for ApiCore {
         services.http(self, net, exchange, &request, &body);
     }
 
-    fn defers_upload(&mut self, connection: ConnectionKey, bytes: usize, now: Duration) -> bool {
-        self.try_defer_upload(connection, bytes, now)
+    fn defers_uploads(&self, arriving: usize, now: Duration) -> bool {
+        self.log.writes.is_nearly_full(arriving, now)
+    }
+
+    fn set_upload_parked(&mut self, connection: ConnectionKey, is_parked: bool, now: Duration) {
+        self.record_pause(connection, is_parked, now);
     }
 
     fn iteration_end(&mut self, net: &mut Net) {
@@ -350,7 +354,6 @@ impl RequestHandler for ApiCore {
         self.send_proposals(net);
         self.log.flush();
         self.resume_writers(net);
-        self.resume_uploads(net);
     }
 
     fn shutting_down(&mut self, net: &mut Net) {

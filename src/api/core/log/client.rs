@@ -3,7 +3,6 @@
 
 use super::outbox::ProposalOutbox;
 use super::read_index::ReadIndexQueue;
-use super::uploads::DeferredUploads;
 use super::waiter::Waiter;
 use crate::api::core::ApiServerSettings;
 use crate::api::error;
@@ -73,7 +72,6 @@ pub(in crate::api) struct LogClient {
 
     pub(in crate::api::core) writes: WriteBacklog<ConnectionKey>,
     pub(super) outbox: ProposalOutbox,
-    pub(super) uploads: DeferredUploads,
     pub(in crate::api::core) read_index: ReadIndexQueue,
 
     member_id: u64,
@@ -98,7 +96,6 @@ impl LogClient {
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
             writes: WriteBacklog::new(settings.write_limits),
             outbox: ProposalOutbox::default(),
-            uploads: DeferredUploads::default(),
             read_index: ReadIndexQueue::default(),
             member_id: settings.identity.member_id,
             last_id: settings.first_request_id.wrapping_add((core as u64) << 40),

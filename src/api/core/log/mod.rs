@@ -7,5 +7,4 @@ pub(super) mod propose;
 pub(super) mod read_index;
 pub(super) mod renewers;
 pub(super) mod submit;
-mod uploads;
 pub(super) mod waiter;

@@ -199,8 +199,7 @@ impl ApiCore {
         match self.log.writes.check(flow, bytes, connection, is_stale, now) {
             Backpressure::Accept => {}
             Backpressure::Pause => {
-                self.metrics.pauses.add(1);
-                self.log.outbox.paused(connection, now);
+                self.record_pause(connection, true, now);
                 net.pause_reading(connection);
             }
             Backpressure::Refuse => return Err(error::dropped(RequestDropReason::TooManyRequests)),
@@ -249,6 +248,7 @@ impl ApiCore {
     /// Reads the connections again whose flows are back below their limit.
     pub(in crate::api::core) fn resume_writers(&mut self, net: &mut Net) {
         let (log, now) = (&mut self.log, net.now());
+        log.writes.exchange(&self.settings.member_backlog);
         log.writes.resume(now, |connection| {
             log.outbox.resumed(connection, now);
             net.resume_reading(connection);

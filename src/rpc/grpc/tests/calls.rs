@@ -459,6 +459,39 @@ fn paused_call_withholds_window_updates() {
 }
 
 #[test]
+fn throttled_connection_grants_large_messages_in_order_and_keeps_small_ones_flowing() {
+    const LENGTH: usize = crate::limits::HTTP_GRANT_BYTES;
+    let updates = |caller: &mut TestGrpcClient| -> Vec<(u32, usize)> {
+        let frames = crate::http::tests::frames(&caller.server.take_output(Vec::new(), NOW));
+        let updates = (frames.iter()).filter(|frame| frame.kind == kind::WINDOW_UPDATE && frame.stream != 0);
+        let increment = |payload: &[u8]| u32::from_be_bytes(payload.try_into().unwrap()) as usize;
+        updates.map(|frame| (frame.stream, increment(&frame.payload))).collect()
+    };
+    let mut caller = TestGrpcClient::new(Config {
+        max_message: LENGTH,
+        plain_http: false,
+    });
+    let [_, first, second] = [1, 3, 5].map(|stream| caller.begin(stream, &[]));
+    caller.data(1, &framed(&[7; 2995]), false);
+    for stream in [5, 3] {
+        caller.data(stream, &message_prefix(LENGTH), false);
+    }
+    caller.server.http().throttle();
+    assert_eq!(updates(&mut caller), [(1, 3000)]);
+    assert!(!caller.server.http().is_held_back(), "the setting is not acknowledged");
+    let rest = 5 + LENGTH - crate::limits::HTTP_THROTTLED_WINDOW as usize;
+    for call in [first, second] {
+        caller.server.http().try_unthrottle();
+        assert!(caller.server.http().awaits_grant() && caller.server.http().grant());
+        caller.data(1, &framed(&[7; 595]), false);
+        assert_eq!(updates(&mut caller), [(call.id(), rest), (1, 600)]);
+        caller.server.cancel(call, crate::http::ErrorCode::CANCEL);
+    }
+    caller.server.http().try_unthrottle();
+    assert!(!caller.server.http().awaits_grant());
+}
+
+#[test]
 fn a_message_may_be_sent_in_parts() {
     let mut caller = caller();
     let events = caller.start(1, &[], true);

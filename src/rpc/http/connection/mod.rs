@@ -14,6 +14,7 @@
 
 mod receive;
 mod send;
+mod throttle;
 mod timer;
 
 use std::collections::VecDeque;
@@ -151,6 +152,9 @@ pub struct Connection {
     /// The size limit of a header block that spans frames, in bytes.
     block_max: usize,
     receive: ReceiveWindow,
+    throttle: Option<Box<throttle::ThrottledStreams>>,
+    /// The server's SETTINGS frames that the peer has not acknowledged.
+    unacknowledged_settings: u32,
     rate_limits: RateLimits,
     keepalive: keepalive::KeepaliveState,
 
@@ -214,6 +218,8 @@ impl Connection {
             block: None,
             block_max: HTTP_HEADER_BLOCK_BYTES,
             receive: ReceiveWindow::new(connection_window),
+            throttle: None,
+            unacknowledged_settings: 1,
             rate_limits: RateLimits::default(),
             keepalive: keepalive::KeepaliveState::default(),
             streams: OpenStreamTable::default(),
@@ -391,6 +397,7 @@ impl Connection {
         self.closed = Some(reason);
         self.input.clear();
         self.block = None;
+        self.throttle = None;
         let code = match reason {
             CloseReason::Fault { code, .. } => code,
             _ => ErrorCode::CANCEL,
@@ -406,6 +413,9 @@ impl Connection {
     /// Removes a stream and drops its queued data.
     fn remove(&mut self, stream: StreamKey) {
         if let Some(removed) = self.streams.remove(stream) {
+            if let Some(throttle) = &mut self.throttle {
+                throttle.forget(stream);
+            }
             self.queued -= removed.queued;
             self.ended -= u32::from(removed.local == super::stream::SendState::Ended);
             self.recheck_waiting |= !self.waiting.is_empty();

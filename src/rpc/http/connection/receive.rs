@@ -280,6 +280,10 @@ impl Connection {
         let Some(found) = self.streams.get_mut(stream) else {
             return;
         };
+        if self.throttle.is_some() {
+            found.receive.consume(length);
+            return self.update_throttled(stream);
+        }
         let increment = found.receive.release(length);
         if let Some(increment) = increment.filter(|_| found.remote_open) {
             self.write_window_update(stream.id(), increment);
@@ -364,6 +368,10 @@ impl Connection {
                 ErrorCode::FRAME_SIZE_ERROR,
                 "SETTINGS has an invalid length",
             ));
+        }
+        if is_ack && self.unacknowledged_settings > 0 {
+            self.unacknowledged_settings -= 1;
+            return Ok(());
         }
         if !self.rate_limits.settings.take(self.now) {
             return Err(StreamOrConnError::calm("too many SETTINGS frames"));

@@ -2,11 +2,15 @@
 //! responses are still served.
 
 use super::*;
+use crate::limits::RECEIVE_BYTES;
+use crate::limits::flow::UPLOAD_BYTES_MIN;
 
 fn with_memory(response_bytes_max: usize, request_bytes_max: usize) -> ConnectionOptions {
     ConnectionOptions {
-        response_bytes_max,
-        request_bytes_max,
+        pool: Pool::new(PoolBounds::fixed(|class| match class {
+            Class::Responses => response_bytes_max,
+            _ => request_bytes_max,
+        })),
         ..options()
     }
 }
@@ -126,57 +130,42 @@ fn calls_concurrent_with_large_responses_are_not_refused() {
     server.stop();
 }
 
-/// Waits until the bytes of partial requests satisfy `is_wanted`, or until `has_happened`.
-async fn wait_for_request_bytes(
-    server: &EchoServer,
-    is_wanted: impl Fn(usize) -> bool,
-    has_happened: impl Fn() -> bool,
-) {
-    let began = Instant::now();
-    while !is_wanted(server.seen.requests_held.load(Ordering::Relaxed)) && !has_happened() {
-        let held = server.seen.requests_held.load(Ordering::Relaxed);
-        assert!(
-            began.elapsed() < TIMEOUT,
-            "timed out with {held} bytes of partial requests buffered"
-        );
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
-
 #[test]
-fn partial_requests_share_one_limit_across_connections() {
+fn partial_requests_beyond_their_share_wait_and_then_complete() {
     const SHARE: usize = 1 << 20;
-    let server = EchoServer::start(with_memory(1 << 20, SHARE));
-    let runtime = client_runtime();
-    runtime.block_on(async {
+    const CLIENTS: usize = 16;
+    let server = EchoServer::start(with_memory(64 << 20, SHARE));
+    let held = || server.seen.requests_held.load(Ordering::Relaxed);
+    let message = framed(&vec![7; 900_000]);
+    client_runtime().block_on(async {
         let mut open = Vec::new();
-        let mut refused = 0;
-        for _ in 0..8 {
+        for _ in 0..CLIENTS {
             let socket = tokio::net::TcpStream::connect(server.address).await.unwrap();
             let (client, connection) = handshake(socket).await;
             tokio::spawn(connection);
             let mut client = client.ready().await.unwrap();
             let (response, mut body) = client.send_request(request("/echo/Unary"), false).unwrap();
-            let message = framed(&vec![7; 900_000]);
-            body.send_data(message.slice(..300_000), false).unwrap();
-            let response = tokio::spawn(read_response(response));
-            // The buffered bytes exclude the 5-byte gRPC message prefixes.
-            let all_held = (open.len() + 1) * (300_000 - 5);
-            wait_for_request_bytes(&server, |held| held >= all_held, || response.is_finished()).await;
-            if response.is_finished() {
-                assert_eq!(response.await.unwrap().1, "8");
-                refused += 1;
-            } else {
-                open.push((client, response, body, message));
-            }
+            body.send_data(message.slice(..600_000), false).unwrap();
+            open.push((client, tokio::spawn(read_response(response)), body));
         }
-        assert_eq!((open.len(), refused), (3, 5), "three fit in the share");
-        // Once the other partial requests are aborted, the remaining request can complete.
-        let (_client, response, mut body, message) = open.pop().unwrap();
-        open.into_iter().for_each(|(_, response, ..)| response.abort());
-        wait_for_request_bytes(&server, |held| held < 400_000, || false).await;
-        body.send_data(message.slice(300_000..), true).unwrap();
-        assert_eq!(response.await.unwrap().1, "0");
+        let began = Instant::now();
+        while held() <= SHARE {
+            assert!(began.elapsed() < TIMEOUT, "only {} bytes have arrived", held());
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        tokio::time::sleep(2 * NET_TICK).await;
+        let first_parts = CLIENTS * (UPLOAD_BYTES_MIN + RECEIVE_BYTES);
+        assert!(
+            held() <= SHARE + message.len() + first_parts,
+            "{} bytes are held",
+            held()
+        );
+        for (_, _, body) in &mut open {
+            body.send_data(message.slice(600_000..), true).unwrap();
+        }
+        for (_client, response, _body) in open {
+            assert_eq!(response.await.unwrap().1, "0");
+        }
     });
     server.stop();
 }

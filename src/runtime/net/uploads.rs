@@ -1,0 +1,178 @@
+//! Backpressure on large requests: while memory or the handler's space is scarce, connections send them in turns.
+//!
+//! A waiting connection is not read, unless HTTP/2 flow control already holds its large messages back; its small calls
+//! are then served as usual. Flows are not known before a request is complete, so turns go in order of arrival.
+//!
+//! Partial requests could fill the memory and wait for each other. To prevent that, the connection that has the turn
+//! may *overdraw* by as much as it needs to complete a message, and keeps the turn until the overdraft is returned or
+//! fits the share. So a serve core has at most one overdraft, and never waits for another core.
+
+use super::connection::{Connection, UploadState};
+use super::handler::RequestHandler;
+use super::ids::ConnectionKey;
+use super::table::Net;
+use crate::limits::flow::{UPLOAD_BYTES_MIN, UPLOAD_SILENCE_MAX, UPLOAD_TURN_BYTES, UPLOAD_TURN_TIME};
+use ringd_rpc::limits::HTTP_THROTTLED_WINDOW;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The uploading connections of one serve core.
+#[derive(Default)]
+pub(super) struct UploadQueue {
+    /// Each connection at most once, and whether it is parked.
+    waiting: VecDeque<(ConnectionKey, bool)>,
+    turn: Option<UploadTurn>,
+}
+
+struct UploadTurn {
+    connection: ConnectionKey,
+    began: Duration,
+    /// Since when the server has been waiting for the client, and not the reverse.
+    awaited_since: Duration,
+}
+
+impl UploadQueue {
+    /// Queues a connection if its large requests have to wait.
+    pub(super) fn check(&mut self, net: &mut Net, handler: &mut impl RequestHandler, slot: usize) {
+        let (key, now) = (net.key_of(slot), net.now());
+        let connection = &mut net.connections[slot];
+        if connection.upload != UploadState::Free {
+            return;
+        }
+        // A backlog is input that was not parsed yet, and may be small requests.
+        let must_wait = connection.counted.requests >= UPLOAD_BYTES_MIN
+            && !connection.has_backlog
+            && (net.memory.has_request_pressure() || handler.defers_uploads(net.memory.member_requests(), now));
+        let http2 = connection.protocol.http2();
+        if !must_wait && !http2.as_ref().is_some_and(|http| http.awaits_grant()) {
+            return;
+        }
+        let is_parked = http2.is_none_or(|http| {
+            http.throttle();
+            !http.is_held_back()
+        });
+        if is_parked {
+            connection.upload = UploadState::Parked;
+            handler.set_upload_parked(key, true, now);
+        } else {
+            connection.upload = UploadState::HeldBack;
+        }
+        self.waiting.push_back((key, is_parked));
+        net.mark(slot);
+    }
+
+    /// Queues a connection whose client can send no more without a turn. Any other is queued only by its next input, so
+    /// that a stalled one times out.
+    pub(super) fn check_throttled(&mut self, net: &mut Net, handler: &mut impl RequestHandler, slot: usize) {
+        if (net.connections[slot].protocol.http2()).is_some_and(|http| http.awaits_grant()) {
+            self.check(net, handler, slot);
+        }
+    }
+
+    /// Passes the turn on if it is over. Called in every loop iteration, before the flush.
+    pub(super) fn advance(&mut self, net: &mut Net, handler: &mut impl RequestHandler) {
+        let now = net.now();
+        if let Some(turn) = &mut self.turn
+            && let Some(slot) = net.find(turn.connection)
+        {
+            let is_complete = has_completed(&mut net.connections[slot]);
+            if !(is_complete || now >= turn.began + UPLOAD_TURN_TIME) || !may_keep_overdraft(net, slot) {
+                if is_complete && (handler.defers_uploads(0, now) || grant(net, slot)) || net.connections[slot].paused {
+                    turn.awaited_since = now;
+                }
+                return;
+            }
+            end_turn(net, slot);
+            self.check_throttled(net, handler, slot);
+        }
+        self.turn = None;
+        while self.turn.is_none()
+            && let Some(&(connection, is_parked)) = self.waiting.front()
+            && !handler.defers_uploads(0, now)
+        {
+            self.waiting.pop_front();
+            if is_parked {
+                handler.set_upload_parked(connection, false, now);
+            }
+            self.turn = net.find(connection).and_then(|slot| begin_turn(net, slot));
+        }
+    }
+
+    /// The connection that blocks the others, because it has an overdraft and does not complete its messages.
+    pub(super) fn blocker(&self, net: &Net) -> Option<usize> {
+        let turn = self.turn.as_ref().filter(|_| !self.waiting.is_empty())?;
+        let slot = net.find(turn.connection)?;
+        let connection = &net.connections[slot];
+        let silent_at = connection.received.max(turn.awaited_since) + UPLOAD_SILENCE_MAX;
+        let deadline = silent_at.min(turn.awaited_since + net.options.http.stall);
+        (connection.counted.overdraft > 0 && net.now() >= deadline).then_some(slot)
+    }
+}
+
+/// The bytes of partial requests beyond which a connection's request fails.
+pub(super) fn hard_limit(net: &Net, slot: usize) -> usize {
+    let connection = &net.connections[slot];
+    let UploadState::Turn { held_before } = connection.upload else {
+        return net.memory.assembly_max(connection.counted);
+    };
+    let longest = net.options.grpc.max_message.max(net.options.max_body as usize);
+    held_before + UPLOAD_TURN_BYTES + longest
+}
+
+/// Returns `None` if no message of the connection needs a turn any more.
+fn begin_turn(net: &mut Net, slot: usize) -> Option<UploadTurn> {
+    let now = net.now();
+    let connection = &mut net.connections[slot];
+    let held_before = connection.counted.requests;
+    connection.upload = UploadState::Turn { held_before };
+    // The wait was no stall of the client.
+    connection.received = now;
+    connection.resume.notify();
+    if has_completed(connection) && !grant(net, slot) {
+        end_turn(net, slot);
+        return None;
+    }
+    Some(UploadTurn {
+        connection: net.key_of(slot),
+        began: now,
+        awaited_since: now,
+    })
+}
+
+fn end_turn(net: &mut Net, slot: usize) {
+    let connection = &mut net.connections[slot];
+    connection.upload = UploadState::Free;
+    if let Some(http) = connection.protocol.http2() {
+        http.try_unthrottle();
+    }
+    net.mark(slot);
+    net.recount(slot);
+}
+
+/// Whether a connection has sent all that it was allowed to.
+fn has_completed(connection: &mut Connection) -> bool {
+    match connection.protocol.http2() {
+        Some(http) => http.awaits_grant(),
+        None => connection.counted.requests < UPLOAD_BYTES_MIN,
+    }
+}
+
+/// Lets the next messages of an HTTP/2 connection complete. Returns whether there were any.
+fn grant(net: &mut Net, slot: usize) -> bool {
+    let is_granted = net.connections[slot].protocol.http2().is_some_and(|http| http.grant());
+    if is_granted {
+        net.mark(slot);
+    }
+    is_granted
+}
+
+/// Whether what a connection has added in its turn may stay afterwards.
+fn may_keep_overdraft(net: &mut Net, slot: usize) -> bool {
+    let (connection, memory) = (&mut net.connections[slot], &net.memory);
+    let streams = connection.protocol.http2().map_or(0, |http| http.stream_count());
+    // A busy client always has the first parts of its waiting messages here.
+    let first_parts = UPLOAD_BYTES_MIN + streams * HTTP_THROTTLED_WINDOW as usize;
+    connection.counted.overdraft == 0
+        || memory.member_requests() <= memory.member_requests_share()
+        || connection.counted.requests <= first_parts && memory.used.requests <= memory.requests_max()
+}
