@@ -69,7 +69,8 @@ fn full_disk_is_logged_once_and_shown_in_readyz_and_metrics() {
             put_until(&channel, true).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(server.log().matches(&full).count(), 1, "{}", server.log());
+        let message = format!(r#""msg":"{full}"#);
+        assert_eq!(server.log().matches(&message).count(), 1, "{}", server.log());
         ballast.set_len(0).expect("space is freed");
         put_until(&channel, false).await;
         assert!(page("/health").contains(r#""health":"true""#) && channel.status().await.errors.is_empty());
