@@ -11,7 +11,7 @@ use std::process::Command;
 const OFFLINE_COMMANDS: [&str; 9] = [
     "verify --data-dir DIR",
     "dump-logs --data-dir DIR",
-    "hashkv DIR",
+    "hashkv DIR/member/snap/db",
     "defrag --data-dir DIR",
     "salvage DIR salvaged.db",
     "snapshot restore salvaged.db --data-dir restored",
