@@ -12,7 +12,7 @@ pub mod limits;
 pub mod peers;
 pub mod server;
 
-pub use ringd_base::{injected_bug, io};
+pub use ringd_base::{injected_bug, io, memory};
 pub use ringd_config as config;
 pub use ringd_engine::{budget, consensus, conversion, log_core, peer_protocol};
 pub use ringd_flow as flow;

@@ -1,4 +1,4 @@
-//! What every other crate of the server may use: the disk interface, checksums, varints, metrics and injected bugs.
+//! What every other crate of the server may use: the disk interface, the memory pool, checksums, varints and metrics.
 
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
@@ -7,5 +7,6 @@ pub mod cgroup;
 pub mod injected_bug;
 pub mod io;
 pub mod limits;
+pub mod memory;
 pub mod metrics;
 pub mod varint;

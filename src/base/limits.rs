@@ -27,3 +27,10 @@ pub const WAL_SLOW_BATCH_BYTES_MAX: usize = 3 << 20;
 pub const WAL_SLOW_WRITE_TIME: Duration = Duration::from_millis(100);
 /// Buffers of written WAL batches are kept for reuse up to this size.
 pub const WAL_SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
+
+/// A thread reports its memory to the pool in steps of this size.
+pub const POOL_REPORT_BYTES: usize = 64 << 10;
+/// The caches leave a class this many times its recent peak, because backpressure begins well below a limit.
+pub const POOL_GROWTH_FACTOR: usize = 4;
+/// They leave the index 1/N more than it holds: evicted pages are not all reusable for its small allocations.
+pub const POOL_INDEX_GROWTH_PART: usize = 2;

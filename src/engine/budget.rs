@@ -1,38 +1,30 @@
-//! Divides `--memory-budget` into shares. `docs/sizing.md` lists the shares in a table.
+//! Derives the memory pool and the log core's limits from `--memory-budget`. `docs/sizing.md` has them as a table.
 
 use crate::limits::{
-    CHECKPOINT_DIRTY_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, PAGE_CACHE_BYTES_MAX, PAGE_CACHE_BYTES_MIN,
-    PROPOSALS_PENDING_BYTES_MAX, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
+    CACHES_SLACK_BYTES, CHECKPOINT_DIRTY_BYTES, CHECKPOINT_EARLY_BYTES, DICTIONARIES_SMALL_BUDGET_BYTES,
+    GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX, SERVE_CORE_CACHE_BYTES, UNSTORED_BYTES_MAX,
+    WINDOW_BYTES_MAX,
 };
-use crate::log_core::memory::{BUDGET_PARTS, INDEX_PARTS, MemoryLimits};
+use crate::log_core::memory::{INDEX_SIXTEENTHS, MemoryLimits};
 use ringd_base::cgroup;
+use ringd_base::memory::{Class, PoolBounds};
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_config::{self as config, Config, ConfigError};
 use ringd_storage::limits::pages::DICTIONARIES_BYTES;
 use ringd_storage::pages::CompressionOptions;
 
-/// The shares of `--memory-budget`, in bytes. They add up to at most the budget, unless a share is raised to fit the
-/// largest message.
+/// The limits that follow from `--memory-budget`, in bytes. Writes and page caches have memory set aside, because they
+/// must always make progress; the rest is the pool. A limit is raised if it cannot hold the largest message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// The whole memory budget, in bytes.
     pub total: u64,
-    /// The log core's memory limits: event window, changes not yet checkpointed, caches, index and proposals.
+    /// The log core's limits, and the bounds of the pool.
     pub log_core: MemoryLimits,
     /// The page caches of all serve cores.
     pub page_caches: usize,
-    /// The shared page cache (resident set), which all threads read.
-    pub resident_pages: usize,
     /// Compression dictionaries.
     pub dictionaries: usize,
-    /// Unsent responses, across all connections.
-    pub answers: usize,
-    /// Partially received requests, across all connections.
-    pub requests: usize,
-    /// Memory held by long reads, across all threads.
-    pub reads: usize,
-    /// Long watch keys, across all threads.
-    pub watch_keys: usize,
 }
 
 impl MemoryBudget {
@@ -44,10 +36,14 @@ impl MemoryBudget {
         }
     }
 
-    /// The shares that the resident set may borrow while they are unused. A small budget lends nothing: the program
-    /// itself and the allocator's overhead need that slack.
-    pub fn lendable(&self) -> usize {
-        (self.log_core.index_max + self.dictionaries).saturating_sub(MEMORY_BUDGET_MIN as usize)
+    /// The most that a class of the pool ever holds.
+    pub fn ceiling(&self, class: Class) -> usize {
+        self.log_core.pool.of(class).ceiling
+    }
+
+    /// The size of each serve core's page cache. It holds only the pages of reads in progress.
+    pub fn page_cache(&self, serve_cores: usize) -> usize {
+        (self.page_caches / serve_cores).min(SERVE_CORE_CACHE_BYTES)
     }
 
     /// The configured memory budget, or by default half of the available memory.
@@ -56,7 +52,7 @@ impl MemoryBudget {
             0 => default_total(),
             bytes => bytes,
         };
-        MemoryBudget::shares(total, config.max_request_bytes, config.quota_bytes)
+        MemoryBudget::new(total, config.max_request_bytes)
     }
 
     /// A warning if the configured budget exceeds the available memory.
@@ -64,40 +60,43 @@ impl MemoryBudget {
         overcommit_warning(config.memory_budget, available_memory())
     }
 
-    /// Divides a memory budget of `total` bytes into its shares.
-    pub fn shares(total: u64, max_request_bytes: usize, quota: Option<u64>) -> MemoryBudget {
-        let share = |parts: u64| usize::try_from(total / BUDGET_PARTS * parts).unwrap_or(usize::MAX);
+    /// The limits for a memory budget of `total` bytes.
+    pub fn new(total: u64, max_request_bytes: usize) -> MemoryBudget {
+        let bytes = usize::try_from(total).unwrap_or(usize::MAX);
         let message = max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
-        let unstored = (share(3) as u64).min(UNSTORED_BYTES_MAX);
+        let unstored = (total / 32 * 3).min(UNSTORED_BYTES_MAX);
+        let pending_max = (bytes / 32).min(PROPOSALS_PENDING_BYTES_MAX).max(message);
+        let cache = (bytes / 64).min(LOG_CORE_CACHE_BYTES);
+        let page_caches = bytes / 128 * 5;
+        let index_max = bytes / 16 * INDEX_SIXTEENTHS;
+        let dictionaries = (bytes / 512 * 5).max(bytes.saturating_sub(DICTIONARIES_SMALL_BUDGET_BYTES) / 18);
+        // Uncheckpointed changes are held twice, as entries and as events, and the log core has two page caches.
+        let set_aside = pending_max.saturating_add(2 * unstored as usize + 2 * cache + page_caches);
+        let floor = (bytes / 32).max(message);
+        let caches_max = (bytes / 4).max((bytes / 3 * 2).saturating_sub(CACHES_SLACK_BYTES));
+        let pool = PoolBounds::new(bytes.saturating_sub(set_aside), |class| match class {
+            Class::Index => (0, index_max + dictionaries),
+            Class::Requests => (floor, bytes / 8),
+            Class::Responses => (floor, bytes / 16),
+            Class::Reads => (floor, bytes / 8),
+            Class::WatchKeys => (bytes / 128, bytes / 64),
+            Class::Caches => (bytes / 64, caches_max),
+        });
         let log_core = MemoryLimits {
-            window: share(7).min(WINDOW_BYTES_MAX),
+            window: caches_max.min(WINDOW_BYTES_MAX),
             checkpoint_at: (unstored / 3).min(CHECKPOINT_DIRTY_BYTES),
-            // Uncheckpointed changes are held twice, as entries and as events, so they take 6/32 of the memory budget.
+            early_checkpoint_at: CHECKPOINT_EARLY_BYTES,
             unstored_max: unstored,
-            pending_max: share(1).max(message).min(PROPOSALS_PENDING_BYTES_MAX.max(message)),
-            // The log core has two page caches of this size, which together take 1/32 of the memory budget.
-            cache: (share(1) / 2).min(LOG_CORE_CACHE_BYTES),
-            index_max: share(INDEX_PARTS),
+            pending_max,
+            cache,
+            index_max,
+            pool,
         };
-        let watch_keys = share(1) / 2;
-        // Of the budget's 32 parts, page caching gets 2.5, plus whatever the event window and uncheckpointed changes
-        // leave of their 13. Each serve core has its own cache, so without the cap at the backend quota many threads
-        // would cache the store many times over.
-        let for_pages = share(16) - watch_keys - log_core.window - 2 * unstored as usize;
-        let store = usize::try_from(quota.unwrap_or(0)).unwrap_or(usize::MAX);
-        // The shared page cache serves most reads. Per-thread caches matter only once the store outgrows it.
-        let page_caches = (for_pages / 4).max((for_pages / 2).min(PAGE_CACHE_BYTES_MIN));
-        let page_caches = page_caches.min(store.max(PAGE_CACHE_BYTES_MAX));
         MemoryBudget {
             total,
             log_core,
             page_caches,
-            resident_pages: for_pages - page_caches - for_pages / 8,
-            dictionaries: for_pages / 8,
-            answers: share(2).max(message),
-            requests: share(1).max(message),
-            reads: share(4).max(message.saturating_mul(2)),
-            watch_keys,
+            dictionaries,
         }
     }
 }
@@ -107,7 +106,7 @@ impl MemoryBudget {
 pub fn offline_compression(is_enabled: bool) -> Result<CompressionOptions, ConfigError> {
     let variable = std::env::var("ETCD_MEMORY_BUDGET").ok().filter(|text| !text.is_empty());
     let total = config::memory_budget(variable.as_deref().unwrap_or("0"));
-    let share = |total| MemoryBudget::shares(total, 0, None).dictionaries;
+    let share = |total| MemoryBudget::new(total, 0).dictionaries;
     let dictionary_bytes = match total.map_err(|error| ConfigError::new(format!("ETCD_MEMORY_BUDGET: {error}")))? {
         0 => share(default_total()).max(DICTIONARIES_BYTES),
         total => share(total),
@@ -147,44 +146,22 @@ mod tests {
 
     const REQUEST: usize = 3 << 19;
 
-    fn sum(budget: &MemoryBudget) -> u64 {
-        let log_core = budget.log_core;
-        let shares = [
-            log_core.window,
-            2 * log_core.unstored_max as usize,
-            log_core.pending_max,
-            2 * log_core.cache,
-            log_core.index_max,
-            budget.page_caches,
-            budget.resident_pages,
-            budget.dictionaries,
-            budget.answers,
-            budget.requests,
-            budget.reads,
-            budget.watch_keys,
-        ];
-        shares.iter().sum::<usize>() as u64
-    }
-
     #[test]
-    fn shares_do_not_exceed_the_budget() {
-        for total in [MEMORY_BUDGET_MIN, 256 << 20, 512 << 20, 8 << 30, 1 << 40] {
-            let budget = MemoryBudget::shares(total, REQUEST, Some(u64::MAX));
-            assert!(sum(&budget) <= total, "{total}: {budget:?}");
-            assert!(budget.log_core.checkpoint_at < budget.log_core.unstored_max);
+    fn full_index_and_all_floors_fit_the_budget() {
+        for mebibytes in (64..8192).step_by(16).chain([12 << 10, 1 << 20]) {
+            let budget = MemoryBudget::new(mebibytes << 20, REQUEST);
+            let (limits, index) = (budget.log_core, budget.ceiling(Class::Index));
+            let floors: usize = Class::ALL.map(|class| limits.pool.of(class).floor).iter().sum();
+            let (checkpoint_at, unstored_max) = limits.write_limits(index);
+            let writes = 2 * unstored_max as usize + limits.pending_max;
+            let sum = index + floors + writes + 2 * limits.cache + budget.page_caches;
+            assert!(sum as u64 <= budget.total, "{sum}: {budget:?}");
+            assert!(0 < checkpoint_at && checkpoint_at < unstored_max);
+            assert_eq!(
+                limits.write_limits(index / 2),
+                (limits.checkpoint_at, limits.unstored_max)
+            );
         }
-    }
-
-    #[test]
-    fn the_resident_set_gets_most_of_a_large_share_for_pages() {
-        let mebibytes = |total, quota| {
-            let budget = MemoryBudget::shares(total, REQUEST, quota);
-            (budget.page_caches >> 20, budget.resident_pages >> 20)
-        };
-        assert_eq!(mebibytes(256 << 20, Some(2 << 30)), (10, 7));
-        // 6144 MiB, less watch keys (192), event window (96) and uncheckpointed changes (512).
-        assert_eq!(mebibytes(12 << 30, Some(2 << 30)), (1336, 3340));
-        assert_eq!(mebibytes(12 << 30, None), (1024, 3652));
     }
 
     #[test]
@@ -200,14 +177,10 @@ mod tests {
 
     #[test]
     fn largest_message_fits_in_the_minimum_budget() {
-        let budget = MemoryBudget::shares(MEMORY_BUDGET_MIN, 100 << 20, None);
-        for share in [
-            budget.requests,
-            budget.answers,
-            budget.reads,
-            budget.log_core.pending_max,
-        ] {
-            assert!(share >= 100 << 20);
+        let budget = MemoryBudget::new(MEMORY_BUDGET_MIN, 100 << 20);
+        for class in [Class::Requests, Class::Responses, Class::Reads] {
+            assert!(budget.log_core.pool.of(class).floor >= 100 << 20);
         }
+        assert!(budget.log_core.pending_max >= 100 << 20);
     }
 }

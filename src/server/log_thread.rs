@@ -14,6 +14,7 @@ use crate::limits::{
     SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
 use ringd_base::io::disk::{Disk, DiskError};
+use ringd_base::memory::Pool;
 use ringd_engine::consensus::replica::Identity;
 use ringd_engine::log_core::boot::repair::RepairPlan;
 use ringd_engine::log_core::boot::{self, BootError, BootOptions};
@@ -89,6 +90,8 @@ pub struct LogThread {
     pub boot_cpus: roles::CpuSet,
     /// The parameters for recovering the storage and starting raft.
     pub boot: BootOptions,
+    /// The memory that the log core shares with the serve cores.
+    pub pool: Pool,
     /// The repairs that limit further ones.
     pub repairs: RepairHistory,
     /// Lets other threads wake the log core.
@@ -252,6 +255,7 @@ impl LogThread {
         let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
+        core.share_memory(&self.pool);
         core.set_wal_buffer(huge_page::buffer());
         if self.boot_cpus.cpus().len() == 1 {
             // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice.

@@ -5,6 +5,7 @@
 //! printable characters, whatever text clients and peers supply.
 
 use super::log_outputs::{LogOutputOpenError, LogWriters};
+use ringd_base::memory::Class;
 use ringd_config::log::{LogConfig, LogLevel};
 use ringd_config::{Config, ETCD_VERSION};
 use ringd_engine::budget::MemoryBudget;
@@ -73,7 +74,7 @@ pub fn log_configuration(config: &Config) {
     );
 }
 
-/// Logs the actual CPU assignment and the memory budget's shares in bytes, named as in `docs/sizing.md`.
+/// Logs the actual CPU assignment and the most bytes that each use of the memory budget can get.
 pub fn log_resources(roles: &ThreadPlacements, budget: &MemoryBudget) {
     let log_core = &budget.log_core;
     let serving: Vec<_> = roles.serve.iter().map(|role| role.cpus.cpus()).collect();
@@ -86,14 +87,14 @@ pub fn log_resources(roles: &ThreadPlacements, budget: &MemoryBudget) {
         "not-stored-yet" = 2 * log_core.unstored_max,
         index = log_core.index_max,
         "page-caches" = budget.page_caches,
-        "resident-pages" = budget.resident_pages,
+        "resident-pages" = budget.ceiling(Class::Caches),
         dictionaries = budget.dictionaries,
-        "watch-keys" = budget.watch_keys,
+        "watch-keys" = budget.ceiling(Class::WatchKeys),
         "log-core-page-caches" = 2 * log_core.cache,
         proposals = log_core.pending_max,
-        answers = budget.answers,
-        requests = budget.requests,
-        "long-reads" = budget.reads,
+        answers = budget.ceiling(Class::Responses),
+        requests = budget.ceiling(Class::Requests),
+        "long-reads" = budget.ceiling(Class::Reads),
         "assigned CPUs and memory budget"
     );
 }

@@ -61,9 +61,9 @@ pub(super) fn hash(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Byt
     Ok(())
 }
 
-/// The current store, with this thread's page reader for it.
+/// The current store, with a page reader for one scan.
 pub(super) fn source(core: &ApiCore) -> StoreReader {
-    (core.reads.store.clone(), core.reads.pages.clone())
+    (core.reads.store.clone(), core.reads.pages.for_scan())
 }
 
 /// Responds with the hash of the key-value history up to `revision`, or of the whole history if `revision` is 0.
@@ -88,9 +88,10 @@ fn hash_history(
         TaskPriority::Long,
         move |cx, view| async move {
             let check_open = || cx.check_open();
-            let history = KvHistoryReader::new(&cx.pages, &cx.index, &check_open);
+            let pages = cx.pages.for_scan();
+            let history = KvHistoryReader::new(&pages, &cx.index, &check_open);
             let hash = history.hash_kv(&view, hasher).await?;
-            drop((view, turn));
+            drop((view, pages, turn));
             cx.send_whole(encode_response(header, hash)).await
         },
     );

@@ -6,7 +6,6 @@ use crate::limits::{API_READ_AHEAD_PAGES, API_READ_AHEAD_STORE_BYTES};
 use bytes::Bytes;
 use ringd_base::io::buffer::AlignedBuffer;
 use ringd_base::io::disk::DiskError;
-use ringd_runtime::reactor::allocator;
 use ringd_runtime::reactor::serve::{self, PageFile, PageFileReader};
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -62,7 +61,7 @@ impl PageReader {
     /// Creates a reader of `file` with a page cache of `cache_bytes`.
     pub fn new(file: PageFileReader, cache_bytes: usize) -> PageReader {
         PageReader {
-            cache: Rc::new(RefCell::new(PageCache::new(cache_bytes))),
+            cache: Rc::new(RefCell::new(PageCache::for_requests(cache_bytes))),
             cache_bytes,
             file,
         }
@@ -75,7 +74,12 @@ impl PageReader {
 
     /// A reader with a small cache of its own, for a long scan that would displace the pages that requests need.
     pub fn for_scan(&self) -> PageReader {
-        PageReader::new(self.file.clone(), SCAN_CACHE_BYTES.min(self.cache_bytes / 4))
+        let cache_bytes = SCAN_CACHE_BYTES.min(self.cache_bytes / 4);
+        PageReader {
+            cache: Rc::new(RefCell::new(PageCache::new(cache_bytes))),
+            cache_bytes,
+            file: self.file.clone(),
+        }
     }
 
     /// Runs `read`, loading each page that it misses and retrying.
@@ -152,7 +156,8 @@ impl PageReader {
     fn read_ahead_run(&self, view: &View, address: &PageAddress, id: RecordId) -> Vec<PageAddress> {
         let cache = self.cache.borrow();
         let is_small = view.pages.bytes_in_use() <= API_READ_AHEAD_STORE_BYTES;
-        let is_worthwhile = is_small && cache.has_capacity(API_READ_AHEAD_PAGES * PAGE_BYTES);
+        let is_kept = view.pages.fits_in_memory() || cache.has_capacity(API_READ_AHEAD_PAGES * PAGE_BYTES);
+        let is_worthwhile = is_small && is_kept;
         let around = is_worthwhile.then(|| view.pages.leaves_around(&cache, id, API_READ_AHEAD_PAGES));
         around
             .filter(|run| run.contains(address))
@@ -205,15 +210,6 @@ impl PageReader {
     /// Reports corruption, and returns the error for the read that found it.
     pub fn corrupt(&self, problem: &dyn Display) -> KeyValueReadError {
         KeyValueReadError::Corrupt(serve::report_corruption(&self.file, problem))
-    }
-
-    /// Evicts a batch of pages from the page cache after the store has shrunk, and returns the memory to the OS after
-    /// the last batch.
-    pub fn shed(&self, view: &View) {
-        let in_use = usize::try_from(view.pages.bytes_in_use()).unwrap_or(usize::MAX);
-        if self.cache.borrow_mut().shed(in_use) {
-            allocator::trim();
-        }
     }
 
     /// This thread's page cache.

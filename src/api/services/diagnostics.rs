@@ -73,8 +73,9 @@ fn start_usage(
 /// Counts the records in the page file. Leaf pages hold keys and value lengths, so large values are not read.
 async fn scan_pages(cx: &Context, view: &View, tally: &mut KeyspaceUsageTotals) -> Result<(), TaskExit> {
     let mut scan = KeyVersionScan::new(RecordId::ZERO);
+    let pages = cx.pages.for_scan();
     loop {
-        let step = cx.pages.retry(view, |cache| {
+        let step = pages.retry(view, |cache| {
             let index = cx.index.pin();
             scan.step_heads(&view.pages, cache, API_SLICE_ROWS, |head| {
                 let revision = Revision::new(head.id.main, head.id.sub);

@@ -92,6 +92,11 @@ pub const RESTORE_SLICE: usize = 4096;
 pub const RESTORE_KEY_BYTES: usize = 8 << 20;
 /// Bytes of entries applied since the last checkpoint that trigger the next. A small memory budget lowers it.
 pub const CHECKPOINT_DIRTY_BYTES: u64 = 32 << 20;
+/// A small store gets its checkpoint early: after 1/N of its size or this many bytes of entries, whichever is more.
+pub const CHECKPOINT_EARLY_BYTES: u64 = 8 << 20;
+pub const CHECKPOINT_EARLY_STORE_PART: u64 = 4;
+/// An early checkpoint waits this many times as long as the last commit took, which bounds the cost of its syncs.
+pub const CHECKPOINT_EARLY_PAUSE_FACTOR: u32 = 32;
 /// Writes are throttled while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
 pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
 /// Maximum interval between checkpoints while there are changes.
@@ -168,14 +173,26 @@ pub const STALLED_WAL_ENTRIES_MAX: u64 = 1 << 16;
 /// How long to wait for the log core to accept or reject a received snapshot, and how often to poll.
 pub const SNAPSHOT_ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Maximum size of the event window, regardless of the memory budget. Older records are served from the page caches.
-/// With a window four times as large, gets after many writes use 20% less CPU, but a million small keys use twice the
-/// memory.
+/// The event window keeps the checkpointed events of about this long, within these sizes. A watcher that lags further
+/// reads pages.
+pub const WINDOW_HISTORY: Duration = Duration::from_millis(500);
+pub const WINDOW_BYTES_MIN: usize = 8 << 20;
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
-/// Maximum total size of the serve cores' page caches, unless the quota is larger.
-pub const PAGE_CACHE_BYTES_MAX: usize = 1 << 30;
-/// Minimum total size of the page caches, or half of the memory budget's share for pages if that is less.
-pub const PAGE_CACHE_BYTES_MIN: usize = 64 << 20;
+/// Without reads, the resident set holds 1/N of the uncompressed size of the current data, or this many bytes. That is
+/// enough for all of Kubernetes' objects, each of which its next update reads.
+pub const RESIDENT_LIVE_PART: usize = 4;
+pub const RESIDENT_BYTES_MIN: usize = 4 << 20;
+/// The period over which the resident set counts the pages that are read.
+pub const RESIDENT_AGE_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the caches are resized, and how often the pool forgets a part of its peaks.
+pub const CACHES_INTERVAL: Duration = Duration::from_millis(20);
+pub const POOL_AGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The caches leave this much of their part of a large budget to the program and the allocator's free memory.
+pub const CACHES_SLACK_BYTES: usize = 128 << 20;
+/// Compression dictionaries get a larger part of the memory budget above this size.
+pub const DICTIONARIES_SMALL_BUDGET_BYTES: usize = 384 << 20;
+/// Maximum size of a serve core's page cache.
+pub const SERVE_CORE_CACHE_BYTES: usize = 32 << 20;
 /// Bytes by which a gRPC message may exceed `--max-request-bytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 /// Time allowed at shutdown for pending proposals to commit.

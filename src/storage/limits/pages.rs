@@ -103,8 +103,10 @@ pub const SCAN_READ_AHEAD_PAGES: usize = 128;
 pub const SCAN_READ_AHEAD_CACHE_PART: usize = 4;
 /// Size of the private page cache of a scan that runs once in the background.
 pub const SCAN_CACHE_BYTES: usize = SCAN_READ_AHEAD_CACHE_PART * SCAN_READ_AHEAD_PAGES * PAGE_BYTES;
-/// The memory that the resident set has borrowed is adjusted in steps of this size.
-pub const RESIDENT_CAPACITY_STEP_BYTES: usize = 1 << 20;
+/// The resident set shrinks in steps of this size: about 1 ms of work.
+pub const RESIDENT_EVICT_STEP_BYTES: usize = 16 << 20;
+/// Its capacity is this many times the bytes that are read, because a period sees only a sample of the working set.
+pub const RESIDENT_READ_FACTOR: usize = 4;
 
 /// Consecutive pages a checkpoint reserves at once and writes with one operation.
 pub const CHUNK_PAGES: u32 = 32;
@@ -140,10 +142,8 @@ pub const CACHE_MIN_ENTRIES: usize = HEIGHT_MAX as usize + 4;
 /// How many of a page cache's [`CACHE_MIN_ENTRIES`] may be values larger than [`EXTENT_PACK_BYTES`]: those of a record
 /// and of its previous version.
 pub const CACHE_MIN_LARGE_EXTENTS: usize = 2;
-/// A page cache is shrunk once it exceeds the store's used size by a quarter plus this many bytes.
-pub const CACHE_EXCESS_BYTES: usize = 16 << 20;
-/// Pages evicted per step of shrinking a page cache: under 1 ms of work.
-pub const CACHE_SHED_ENTRIES: usize = 2048;
+/// A page leaves a page cache once it has not been used for one or two of these intervals.
+pub const CACHE_IDLE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Pages that deletes may write in one checkpoint; the remaining deletes are returned to the caller.
 pub const DELETE_PAGES: u32 = 4096;

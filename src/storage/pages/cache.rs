@@ -7,11 +7,10 @@
 use super::page::{Corrupt, PageAddress, StoredPageKind};
 use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::{PREFETCH_BATCH, prefetch_all};
-use crate::limits::pages::{
-    CACHE_EXCESS_BYTES, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, CACHE_SHED_ENTRIES, EXTENT_PACK_BYTES,
-};
+use crate::limits::pages::{CACHE_IDLE_INTERVAL, CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
 use rustc_hash::FxHashMap;
 use std::ops::Add;
+use std::time::Duration;
 
 type Key = (u32, u64, StoredPageKind, u32);
 
@@ -78,7 +77,9 @@ pub struct PageCache {
     hand: usize,
     map: FxHashMap<Key, CachedPage>,
     entries: Vec<ClockEvictionEntry>,
-    is_shedding: bool,
+    shed_at: Duration,
+    uses_when_shed: u64,
+    is_for_requests: bool,
 }
 
 impl PageCache {
@@ -94,8 +95,22 @@ impl PageCache {
             hand: 0,
             map: FxHashMap::default(),
             entries: Vec::new(),
-            is_shedding: false,
+            shed_at: Duration::ZERO,
+            uses_when_shed: 0,
+            is_for_requests: false,
         }
+    }
+
+    /// A cache whose pages join the resident set. Those of a scan must not, for it reads each only once.
+    pub fn for_requests(capacity: usize) -> PageCache {
+        PageCache {
+            is_for_requests: true,
+            ..PageCache::new(capacity)
+        }
+    }
+
+    pub(super) fn is_for_requests(&self) -> bool {
+        self.is_for_requests
     }
 
     /// The cache's current size and hit counters.
@@ -120,7 +135,10 @@ impl PageCache {
 
     /// Drops all cached pages.
     pub fn clear(&mut self) {
-        *self = PageCache::new(self.capacity);
+        *self = PageCache {
+            is_for_requests: self.is_for_requests,
+            ..PageCache::new(self.capacity)
+        };
     }
 
     fn key(address: &PageAddress) -> Key {
@@ -258,22 +276,18 @@ impl PageCache {
         }
     }
 
-    /// Shrinks the cache by one step if it is much larger than `in_use`, the store's used size. The excess is freed or
-    /// rewritten pages, which cannot be identified, so pages not used recently are evicted. Returns true from the call
-    /// that finishes shrinking.
-    pub fn shed(&mut self, in_use: usize) -> bool {
-        self.is_shedding |= self.bytes > in_use + in_use / 4 + CACHE_EXCESS_BYTES;
-        for _ in 0..CACHE_SHED_ENTRIES {
-            if !self.is_shedding {
-                return false;
-            }
-            if self.bytes <= in_use || self.entries.len() <= CACHE_MIN_ENTRIES {
-                self.is_shedding = false;
-                return true;
-            }
-            self.evict();
+    /// Drops the pages that have not been used lately.
+    pub fn shed(&mut self, now: Duration) {
+        if now < self.shed_at + CACHE_IDLE_INTERVAL {
+            return;
         }
-        false
+        for index in (0..self.entries.len()).rev() {
+            if self.entries[index].used_at <= self.uses_when_shed {
+                self.remove(index);
+            }
+        }
+        self.shed_at = now;
+        self.uses_when_shed = self.uses;
     }
 
     /// Updates the lookup map after a cache entry moved to `index`.
@@ -374,31 +388,20 @@ mod tests {
         assert!((28..30).all(|page| cache.contains(&extent(64 * page, &large))));
     }
 
-    /// Pages that the file no longer has are evicted from a large cache, while pages in use stay.
     #[test]
-    fn shed_evicts_pages_beyond_the_used_size() {
-        let bytes = vec![7; 8 * PAGE_BYTES];
+    fn shed_evicts_only_pages_that_were_idle_for_an_interval() {
+        let bytes = vec![7; PAGE_BYTES];
         let mut cache = PageCache::new(1 << 30);
-        let all = 4 * CACHE_EXCESS_BYTES / bytes.len();
-        let page = |number: usize| extent(2 + 8 * number as u32, &bytes);
-        for number in 0..all {
-            cache.insert(&page(number), &bytes).unwrap();
+        for page in 2..100 {
+            cache.insert(&extent(page, &bytes), &bytes).unwrap();
         }
-        assert!(!cache.shed(4 * CACHE_EXCESS_BYTES) && cache.usage().bytes == all * bytes.len());
-        let in_use = CACHE_EXCESS_BYTES;
-        let mut steps = 0;
-        loop {
-            (0..all / 8).for_each(|number| assert!(cache.get(&page(number)).is_some()));
-            steps += 1;
-            if cache.shed(in_use) {
-                break;
-            }
-        }
-        assert_eq!(
-            (cache.usage().bytes, steps),
-            (in_use, 1 + (all - all / 4) / CACHE_SHED_ENTRIES)
-        );
-        assert!(!cache.shed(in_use), "completion is reported once");
+        cache.shed(CACHE_IDLE_INTERVAL);
+        assert!(cache.get(&extent(50, &bytes)).is_some());
+        cache.shed(CACHE_IDLE_INTERVAL * 3 / 2);
+        assert_eq!(cache.usage().bytes, 98 * PAGE_BYTES);
+        cache.shed(CACHE_IDLE_INTERVAL * 2);
+        assert!(cache.contains(&extent(50, &bytes)));
+        assert_eq!(cache.usage().bytes, PAGE_BYTES);
     }
 
     #[test]

@@ -51,6 +51,7 @@ pub use migration::FileFormatMigration;
 pub use page::{Corrupt, PageAddress, ReadFailure, TreeId};
 pub use preload::PagePreloadProgress;
 pub use record::{BorrowedKeyVersion, KeyVersionHeader, KeyVersionToStore, RecordId, StoredKeyVersion};
+pub use resident::ResidentSetSize;
 pub use root::prefetch::PrefetchedLeafHints;
 pub use root::{MetadataTreeValue, Root, StateMachineMetadata};
 pub use scan::{KeyVersionScan, MetadataTreeScan, TreeScanProgress};

@@ -7,11 +7,9 @@ use super::node::Node;
 use super::page::{Corrupt, PageAddress, TreeId};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::RecordId;
-use super::resident::SharedResidentPages;
 use super::root::Root;
 use crate::limits::pages::{PAGE_BYTES, PRELOAD_PASSES_MAX, PRELOAD_STEP_BYTES};
 use crossbeam_epoch::{self as epoch, Guard};
-use std::sync::Arc;
 
 const RECORDS: u8 = TreeId::Records as u8;
 
@@ -27,16 +25,6 @@ pub struct PagePreloadProgress {
     /// Whether the current pass started at the first record.
     covers_all_records: bool,
     is_done: bool,
-    /// The in-memory page set that this preload fills.
-    resident: Option<Arc<SharedResidentPages>>,
-}
-
-impl Drop for PagePreloadProgress {
-    fn drop(&mut self) {
-        if let Some(resident) = &self.resident {
-            resident.set_preloading(false);
-        }
-    }
 }
 
 impl PagePreloadProgress {
@@ -45,7 +33,8 @@ impl PagePreloadProgress {
         if self.is_done || !root.inner.resident.admits(PAGE_BYTES) {
             return None;
         }
-        self.resident.insert(root.inner.resident.clone()).set_preloading(true);
+        // Clients list their data after a restart. The rest is for the pages that checkpoints write meanwhile.
+        root.inner.resident.expect_reads(2 * root.bytes_in_use() as usize);
         let pages = self.missing_pages(root, &epoch::pin())?;
         let needed = pages.first().copied();
         if needed.is_some() && std::mem::replace(&mut self.last_needed, needed) == needed {

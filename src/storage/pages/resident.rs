@@ -1,8 +1,11 @@
-//! The resident set: pages that stay in memory from the checkpoint that wrote them, shared by all threads.
+//! The resident set: pages in memory, shared by all threads.
 //!
 //! A direct-mapped table by page number, read without locks under an epoch guard. The store adds each page that it
-//! writes and removes each page that it frees, so a store that fits the capacity is never read from disk. Beyond the
-//! capacity a CLOCK sweep evicts pages that were not read recently, and readers fall back to their own caches.
+//! writes and removes each page that it frees, and requests add those that they read from disk. Beyond the capacity a
+//! CLOCK sweep evicts pages that were not read recently.
+//!
+//! The capacity follows the reads, not the writes, so that history which nobody reads takes no memory. It is a multiple
+//! of the distinct bytes read in a period, and halves with each period once they end.
 //!
 //! The sweep evicts no tree nodes while they take at most half of the capacity. Every compaction reads nearly all
 //! leaves but few values, and with large values the leaves are a small part of the store.
@@ -11,20 +14,46 @@ use super::cache::CacheUsage;
 use super::page::{PageAddress, StoredPageKind};
 use super::page_bytes::VerifiedPageBytes;
 use super::prefetch::prefetch_all;
-use crate::limits::pages::{PAGE_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_SEGMENT_SLOTS};
+use crate::limits::pages::{
+    PAGE_BYTES, RESIDENT_EVICT_STEP_BYTES, RESIDENT_FLUSH_BYTES, RESIDENT_READ_FACTOR, RESIDENT_SEGMENT_SLOTS,
+};
 use crossbeam_epoch::{self as epoch, Atomic, Guard, Owned, Shared};
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+
+/// Precedes the first period.
+const NEVER_READ: u32 = 0;
+
+/// The bounds of the resident set's capacity.
+#[derive(Clone, Copy, Debug)]
+pub struct ResidentSetSize {
+    /// The capacity without reads.
+    pub floor: usize,
+    pub limit: usize,
+    /// Whether the period in which reads are counted is over.
+    pub ends_period: bool,
+}
 
 struct MemoryResidentPage {
     address: PageAddress,
     block: VerifiedPageBytes,
     /// Whether the page was read since the CLOCK sweep last passed it.
     referenced: AtomicBool,
+    /// The last period in which the page was read.
+    read_in: AtomicU32,
 }
 
 impl MemoryResidentPage {
+    fn new(address: PageAddress, block: VerifiedPageBytes, read_in: u32) -> Owned<MemoryResidentPage> {
+        Owned::new(MemoryResidentPage {
+            address,
+            block,
+            referenced: AtomicBool::new(false),
+            read_in: AtomicU32::new(read_in),
+        })
+    }
+
     /// The page's length if it is a tree node, and 0 for an extent of values.
     fn node_bytes(&self) -> usize {
         match self.address.kind {
@@ -38,18 +67,25 @@ type Slot = Atomic<MemoryResidentPage>;
 
 /// A lock-free table of pages, shared by all threads.
 pub(super) struct SharedResidentPages {
-    capacity: AtomicUsize,
+    floor: AtomicUsize,
+    limit: AtomicUsize,
+    /// The capacity that the reads of this period ask for, and that which remains from earlier ones.
+    demand: AtomicUsize,
+    earlier_demand: AtomicUsize,
+    period: AtomicU32,
     bytes: AtomicUsize,
     /// The part of `bytes` that is tree nodes.
     node_bytes: AtomicUsize,
     /// The table's segments, allocated on first use so that a small store has a small table. Their number is a power of
     /// two.
     segments: Box<[OnceLock<Box<[Slot]>>]>,
+    /// The number of segments up to the last that is allocated.
+    segments_used: AtomicUsize,
     hand: AtomicUsize,
     /// Bytes of pages removed since epoch-based memory reclamation was last run.
     retired_bytes: AtomicUsize,
-    /// Whether the page file is being loaded into memory after startup.
-    is_preloading: AtomicBool,
+    /// The newest commit.
+    generation: AtomicU64,
 }
 
 fn entry<'g>(slot: &Slot, guard: &'g Guard) -> Option<&'g MemoryResidentPage> {
@@ -64,35 +100,62 @@ impl SharedResidentPages {
         let slots = (capacity / PAGE_BYTES).saturating_mul(4).min(u32::MAX as usize);
         let segments = slots.div_ceil(RESIDENT_SEGMENT_SLOTS).next_power_of_two();
         SharedResidentPages {
-            capacity: AtomicUsize::new(capacity),
+            floor: AtomicUsize::new(capacity),
+            limit: AtomicUsize::new(capacity),
+            demand: AtomicUsize::new(0),
+            earlier_demand: AtomicUsize::new(0),
+            period: AtomicU32::new(NEVER_READ + 1),
             bytes: AtomicUsize::new(0),
             node_bytes: AtomicUsize::new(0),
             segments: (0..segments).map(|_| OnceLock::new()).collect(),
+            segments_used: AtomicUsize::new(0),
             hand: AtomicUsize::new(0),
             retired_bytes: AtomicUsize::new(0),
-            is_preloading: AtomicBool::new(false),
+            generation: AtomicU64::new(0),
         }
     }
 
-    /// The resident set's size and capacity. Hits are counted by the readers' caches.
+    /// The resident set's size and limit. Hits are counted by the readers' caches.
     pub fn usage(&self) -> CacheUsage {
         CacheUsage {
             bytes: self.bytes.load(Relaxed),
-            capacity: self.capacity(),
+            capacity: self.limit.load(Relaxed),
             ..CacheUsage::default()
         }
     }
 
     fn capacity(&self) -> usize {
-        self.capacity.load(Relaxed)
+        let demand = self.demand.load(Relaxed).max(self.earlier_demand.load(Relaxed));
+        demand.max(self.floor.load(Relaxed)).min(self.limit.load(Relaxed))
     }
 
-    /// Changes the capacity, and evicts the pages that exceed it.
-    pub fn set_capacity(&self, capacity: usize) {
-        if capacity != self.capacity() {
-            self.capacity.store(capacity, Relaxed);
-            self.evict_until(capacity, &epoch::pin());
+    /// Changes the bounds of the capacity, and evicts a bounded part of the pages that exceed it.
+    pub fn resize(&self, size: ResidentSetSize) {
+        self.floor.store(size.floor, Relaxed);
+        self.limit.store(size.limit, Relaxed);
+        let bytes = self.bytes.load(Relaxed);
+        if size.ends_period {
+            let decayed = self.earlier_demand.load(Relaxed).min(bytes) / 2;
+            (self.earlier_demand).store(self.demand.swap(0, Relaxed).max(decayed), Relaxed);
+            self.period.fetch_add(1, Relaxed);
         }
+        if bytes > self.capacity() {
+            let guard = &epoch::pin();
+            self.evict_until(
+                self.capacity().max(bytes.saturating_sub(RESIDENT_EVICT_STEP_BYTES)),
+                guard,
+            );
+        }
+    }
+
+    /// Makes space for `bytes` that are about to be read.
+    pub fn expect_reads(&self, bytes: usize) {
+        self.earlier_demand.fetch_max(bytes, Relaxed);
+    }
+
+    /// Records the newest commit.
+    pub fn set_generation(&self, generation: u64) {
+        self.generation.store(generation, Relaxed);
     }
 
     fn segment(&self, number: usize) -> &OnceLock<Box<[Slot]>> {
@@ -104,7 +167,11 @@ impl SharedResidentPages {
     }
 
     fn new_slot(&self, number: usize) -> &Slot {
-        let allocate = || (0..RESIDENT_SEGMENT_SLOTS).map(|_| Atomic::null()).collect();
+        let allocate = || {
+            let segment = number / RESIDENT_SEGMENT_SLOTS % self.segments.len();
+            self.segments_used.fetch_max(segment + 1, Relaxed);
+            (0..RESIDENT_SEGMENT_SLOTS).map(|_| Atomic::null()).collect()
+        };
         &self.segment(number).get_or_init(allocate)[number % RESIDENT_SEGMENT_SLOTS]
     }
 
@@ -114,6 +181,11 @@ impl SharedResidentPages {
         // An unconditional store would move the cache line between the CPUs that read it.
         if !entry.referenced.load(Relaxed) {
             entry.referenced.store(true, Relaxed);
+        }
+        let period = self.period.load(Relaxed);
+        if entry.read_in.load(Relaxed) != period {
+            entry.read_in.store(period, Relaxed);
+            self.count_read(address);
         }
         Some(&entry.block)
     }
@@ -132,40 +204,43 @@ impl SharedResidentPages {
 
     /// Whether a page or value of this length is worth keeping in memory: one large value must not evict all leaves.
     pub fn admits(&self, length: usize) -> bool {
-        length <= self.capacity() / 8
+        length <= (self.limit.load(Relaxed) / 8).min(self.capacity() / 2)
     }
 
     /// Adds a page that a checkpoint wrote, and evicts others if necessary.
     pub fn insert(&self, address: PageAddress, bytes: &[u8]) {
+        self.replace(address, || VerifiedPageBytes::trusted(&address, bytes), NEVER_READ);
+    }
+
+    /// Adds a page that a request has read from the commit `generation`, unless that is an old one: a long read of it
+    /// would fill memory with pages that are already freed.
+    pub fn offer(&self, generation: u64, address: &PageAddress, block: &VerifiedPageBytes) {
+        if generation >= self.generation.load(Relaxed) && !self.contains(address) {
+            self.count_read(address);
+            self.replace(*address, || block.clone(), self.period.load(Relaxed));
+        }
+    }
+
+    fn count_read(&self, address: &PageAddress) {
+        (self.demand).fetch_add(RESIDENT_READ_FACTOR * address.length(), Relaxed);
+    }
+
+    fn replace(&self, address: PageAddress, block: impl FnOnce() -> VerifiedPageBytes, read_in: u32) {
         if !self.admits(address.length()) {
             return;
         }
         let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
-        // In a file of several times the capacity, pages share slots.
+        // In a file of several times the limit, pages share slots.
         if address.kind == StoredPageKind::Extent && entry(slot, guard).is_some_and(|other| self.is_protected(other)) {
             return;
         }
-        self.evict_until(self.capacity().saturating_sub(address.length()), guard);
+        // An excess is left to `resize`, which evicts it in steps.
+        let bytes_max = self.capacity().max(self.bytes.load(Relaxed));
+        self.evict_until(bytes_max.saturating_sub(address.length()), guard);
         self.bytes.fetch_add(address.length(), Relaxed);
-        let entry = Owned::new(MemoryResidentPage {
-            address,
-            block: VerifiedPageBytes::trusted(&address, bytes),
-            referenced: AtomicBool::new(false),
-        });
+        let entry = MemoryResidentPage::new(address, block(), read_in);
         self.node_bytes.fetch_add(entry.node_bytes(), Relaxed);
         self.retire(slot.swap(entry, AcqRel, guard), guard);
-    }
-
-    pub fn set_preloading(&self, is_preloading: bool) {
-        self.is_preloading.store(is_preloading, Relaxed);
-    }
-
-    /// While the startup preload runs, keeps a page that a request has read, so that it is not read twice. Afterwards
-    /// this does nothing: a long read of an old commit would fill memory with pages that are already freed.
-    pub fn offer(&self, address: &PageAddress, block: &VerifiedPageBytes) {
-        if self.is_preloading.load(Relaxed) && self.admits(address.length()) {
-            self.insert_if_free(*address, block.clone());
-        }
     }
 
     /// Keeps a page read from the file in memory, unless its table slot is taken. Returns false if capacity is reached.
@@ -174,11 +249,7 @@ impl SharedResidentPages {
         if self.bytes.fetch_update(Relaxed, Relaxed, grow).is_err() {
             return false;
         }
-        let entry = Owned::new(MemoryResidentPage {
-            address,
-            block,
-            referenced: AtomicBool::new(false),
-        });
+        let entry = MemoryResidentPage::new(address, block, NEVER_READ);
         let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
         self.node_bytes.fetch_add(entry.node_bytes(), Relaxed);
         if let Err(taken) = slot.compare_exchange(Shared::null(), entry, AcqRel, Acquire, guard) {
@@ -211,18 +282,22 @@ impl SharedResidentPages {
     }
 
     fn evict_until(&self, bytes_max: usize, guard: &Guard) {
-        let slots = self.segments.len() * RESIDENT_SEGMENT_SLOTS;
+        let slots = self.segments_used.load(Relaxed) * RESIDENT_SEGMENT_SLOTS;
+        // Most slots of a large file are empty, so the hand moves privately. Concurrent sweeps only repeat some work.
+        let mut hand = self.hand.load(Relaxed);
         // Readers may set reference bits as fast as the CLOCK sweep clears them, so its second round ignores them.
         for step in 0..2 * slots {
             if self.bytes.load(Relaxed) <= bytes_max {
-                return;
+                break;
             }
-            if let Some(slot) = self.slot(self.hand.fetch_add(1, Relaxed)) {
+            hand = if hand + 1 < slots { hand + 1 } else { 0 };
+            if let Some(slot) = self.slot(hand) {
                 self.remove_if(slot, guard, |entry| {
                     !self.is_protected(entry) && (!entry.referenced.swap(false, Relaxed) || step >= slots)
                 });
             }
         }
+        self.hand.store(hand, Relaxed);
     }
 
     fn remove_if(&self, slot: &Slot, guard: &Guard, condition: impl FnOnce(&MemoryResidentPage) -> bool) {

@@ -147,11 +147,18 @@ impl Root {
         self.inner.dictionaries.bytes()
     }
 
+    /// Whether the resident set can grow to hold all of this commit.
+    pub fn fits_in_memory(&self) -> bool {
+        self.bytes_in_use() <= self.inner.resident.usage().capacity as u64
+    }
+
     /// Verifies and caches the bytes of a page that a read reported as missing.
     pub fn insert(&self, cache: &mut PageCache, address: &PageAddress, bytes: &[u8]) -> Result<(), ReadFailure> {
         match VerifiedPageBytes::verified(address, bytes) {
             Ok(block) => {
-                self.inner.resident.offer(address, &block);
+                if cache.is_for_requests() {
+                    self.inner.resident.offer(self.generation(), address, &block);
+                }
                 cache.insert_block(address, block);
                 Ok(())
             }

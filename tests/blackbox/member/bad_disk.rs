@@ -174,7 +174,7 @@ async fn start_with_keys_on_disk(parent: &Path, arguments: &[&str]) -> (Server, 
         &[&["--memory-budget=64MiB"], arguments].concat(),
     );
     let channel = server.channel().await;
-    for key in 0..400 {
+    for key in 0..1600 {
         channel.put(format!("{key}"), incompressible(key, 20_000)).await;
     }
     assert!(server.stop().success());

@@ -93,20 +93,20 @@ fn startup_logs_cores_and_memory_shares() {
     );
     for (name, parts) in [
         ("memory-budget", 32),
-        ("event-window", 7),
+        ("event-window", 8),
         ("not-stored-yet", 6),
-        ("index", 7),
+        ("index", 22),
         ("log-core-page-caches", 1),
         ("proposals", 1),
         ("answers", 2),
-        ("requests", 1),
+        ("requests", 4),
         ("long-reads", 4),
     ] {
         assert_eq!(reported[name].as_u64(), Some(parts << 21), "{name} in {reported}");
     }
     for (name, sixteenths) in [
         ("page-caches", 20),
-        ("resident-pages", 15),
+        ("resident-pages", 128),
         ("dictionaries", 5),
         ("watch-keys", 8),
     ] {

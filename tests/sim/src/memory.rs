@@ -2,6 +2,7 @@
 
 use ringd::budget::MemoryBudget;
 use ringd::log_core::core::LogCore;
+use ringd::memory::Class;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_state_machine::limits::WINDOW_BLOCK_BYTES;
 use ringd_storage::limits::pages::{CACHE_MIN_ENTRIES, CACHE_MIN_LARGE_EXTENTS, EXTENT_PACK_BYTES};
@@ -50,7 +51,19 @@ impl MemoryBudgetChecker {
         within("proposals", used.proposals, shares.pending_max + request)?;
         within("the index", used.index, shares.index_max + pending)?;
         within("page caches", used.cache.bytes, used.cache.capacity + 2 * pinned)?;
-        within("the resident set", used.resident.bytes, self.budget.resident_pages)?;
+        within(
+            "the resident set",
+            used.resident.bytes,
+            self.budget.ceiling(Class::Caches),
+        )?;
+        // The caches give way to the index, which may have grown by the pending writes since they were resized.
+        let beside_index = (shares.pool.total + pending).saturating_sub(used.index);
+        let floor = shares.pool.of(Class::Caches).floor;
+        within(
+            "the resident set beside the index",
+            used.resident.bytes,
+            beside_index.max(floor),
+        )?;
         self.check_total("the log core", used.total())
     }
 

@@ -20,6 +20,7 @@ use ringd::io::medium::SeededRng;
 use ringd::log_core::boot;
 use ringd::log_core::core::LogCore;
 use ringd::log_core::mailbox::messages::{Reply, Request};
+use ringd::memory::Class;
 use ringd::proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_flow::limits::CALL_COST_BYTES;
@@ -115,11 +116,11 @@ impl OverloadRun {
             value_bytes[FLOOD] = 20_000;
         }
         let request_bytes = 64 << 10;
-        let budget = MemoryBudget::shares(MEMORY_BUDGET_MIN * pick(&[2, 4]), request_bytes, None);
+        let budget = MemoryBudget::new(MEMORY_BUDGET_MIN * pick(&[2, 4]), request_bytes);
         options.options.memory = budget.log_core;
         options.options.quota_bytes = None;
         options.pages.cache_bytes = budget.log_core.cache;
-        options.pages.resident_bytes = budget.resident_pages;
+        options.pages.resident_bytes = budget.ceiling(Class::Caches);
         let mut disk = FaultyDisk::new(seed);
         let clock = SimulatedClock::at(Duration::ZERO);
         let log_core = boot::start(&mut disk, options, clock).map_err(|error| error.to_string())?;

@@ -25,6 +25,7 @@ use ringd::io::medium::SeededRng;
 use ringd::log_core::boot::{BootOptions, start};
 use ringd::log_core::core::LogCore;
 use ringd::log_core::memory::MemoryLimits;
+use ringd::memory::Class;
 use ringd::mvcc::view::View;
 use ringd::pages::PageStore;
 use ringd::state::lease::DelegatedRenewer;
@@ -142,7 +143,7 @@ impl SimulationRun {
         disk.set_barriers_lie(canary == InjectedBug::MetaBeforeData);
         let mut watchers = SimulatedWatchers::new(canary, random.bits(), profile);
         if let Some(swarm) = &swarm {
-            watchers.set_cache_bytes(swarm.budget.page_caches / swarm.serve_cores);
+            watchers.set_cache_bytes(swarm.budget.page_cache(swarm.serve_cores));
         }
         let reads = InProgressRangeReads::new(canary, random.bits(), boot.readers.clone());
         SimulationRun {
@@ -163,7 +164,7 @@ impl SimulationRun {
             leases: ExpectedLeaseExpiries::default(),
             near_expiry: Vec::new(),
             watchers,
-            storage: PageStoreDriver::new(seed, swarm.map(|swarm| swarm.budget.resident_pages)),
+            storage: PageStoreDriver::new(seed, swarm.map(|swarm| swarm.budget.ceiling(Class::Caches))),
             reads,
             earlier: None,
             errors_injected: false,

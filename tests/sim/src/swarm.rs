@@ -5,6 +5,7 @@ use super::memory::MemoryBudgetChecker;
 use ringd::budget::MemoryBudget;
 use ringd::io::medium::SeededRng;
 use ringd::log_core::boot::BootOptions;
+use ringd::memory::Class;
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_state_machine::limits::WINDOW_BLOCK_BYTES;
 use ringd_storage::limits::pages::{
@@ -92,7 +93,7 @@ impl SeedDerivedConfig {
         let least = (bytes_max / 4).max(8 * request_bytes);
         let quota_bytes = (random.below(4) == 0).then(|| least + random.below(least));
         SeedDerivedConfig {
-            budget: MemoryBudget::shares(total, request_bytes as usize, quota_bytes),
+            budget: MemoryBudget::new(total, request_bytes as usize),
             profile,
             quota_bytes,
             disk_bytes: (random.below(4) == 0).then(|| 32 * MIB + random.below(2 * bytes_max)),
@@ -127,7 +128,7 @@ impl SeedDerivedConfig {
             bytes_max: 32 * MIB,
         };
         SeedDerivedConfig {
-            budget: MemoryBudget::shares(MEMORY_BUDGET_MIN / 8, request_bytes as usize, None),
+            budget: MemoryBudget::new(MEMORY_BUDGET_MIN / 8, request_bytes as usize),
             profile: WorkloadProfile {
                 value_bytes_max: 100 * KIB,
                 bulk: Some(bulk),
@@ -155,7 +156,7 @@ impl SeedDerivedConfig {
         boot.replica.wal.segment_bytes = 8 * MIB;
         boot.replica.wal.max_wals = boot.replica.wal.max_wals.pow(2);
         boot.pages.compression.dictionary_bytes = self.budget.dictionaries;
-        boot.pages.resident_bytes = self.budget.resident_pages;
+        boot.pages.resident_bytes = self.budget.ceiling(Class::Caches);
         boot.pages.cache_bytes = memory.cache;
         boot.pages.boot_leaves = memory.boot_leaves(boot.decoders);
         // Scale down the page file's reserve of free pages along with the simulation's small memory budget.

@@ -176,7 +176,7 @@ impl SimulatedWatchers {
             hub: new_hub(&mut random, 1),
             random,
             profile,
-            cache: PageCache::new(LOG_CORE_CACHE_BYTES),
+            cache: PageCache::for_requests(LOG_CORE_CACHE_BYTES),
             loading: None,
             stalled: 0,
             next_stream: 0,
@@ -188,7 +188,7 @@ impl SimulatedWatchers {
 
     /// Sets the size of the page cache through which watches read past events.
     pub fn set_cache_bytes(&mut self, bytes: usize) {
-        self.cache = PageCache::new(bytes);
+        self.cache = PageCache::for_requests(bytes);
     }
 
     /// Reconnects all clients after a startup.

@@ -61,7 +61,7 @@ impl ApplyPageLoader {
         ApplyPageLoader {
             file,
             tokens,
-            cache: PageCache::new(cache_bytes),
+            cache: PageCache::for_requests(cache_bytes),
             read_batch_bytes: cache_bytes / 2,
             root: None,
             wanted: Vec::new(),

@@ -11,6 +11,7 @@
 
 mod autopilot;
 mod batch;
+mod caches;
 mod deltas;
 mod divergence;
 mod features;
@@ -53,6 +54,7 @@ use super::replication::read_index::ReadIndexRounds;
 use super::replication::self_repair::SelfRepair;
 use super::replication::snapshot_install::SnapshotInstall;
 use super::replication::ticker::RaftTickSchedule;
+use super::storage::caches::CachePlanner;
 use super::storage::checkpoint::{CheckpointEvent, CheckpointFacts, CheckpointScheduler};
 use super::storage::compression::CheckpointCompression;
 use super::storage::corruption::CorruptionAlarm;
@@ -67,6 +69,7 @@ use reports::ScrapedUsage;
 use ringd_base::io::buffer::AlignedBuffer;
 use ringd_base::io::corruption::Damage;
 use ringd_base::io::disk::{Disk, DiskCompletion};
+use ringd_base::memory::Pool;
 use ringd_flow::{WatchPressure, WriteScheduler};
 use ringd_proto::etcdserverpb::RequestHeader;
 use ringd_state_machine::auth::ROOT;
@@ -95,6 +98,7 @@ pub struct LogCore {
     applier: EntryApplier,
     deltas: DeltaExpansion,
     checkpoints: CheckpointScheduler,
+    caches: CachePlanner,
     compaction: Compaction,
     space: StorageSpaceTracker,
     corruption: CorruptionAlarm,
@@ -166,6 +170,7 @@ impl LogCore {
             applier: EntryApplier::default(),
             deltas: DeltaExpansion::new(options.value_deltas),
             checkpoints,
+            caches: CachePlanner::new(&Pool::new(options.memory.pool), options.memory.window),
             compaction: Compaction::new(&options),
             space,
             corruption: CorruptionAlarm::new(&options, member_id),
@@ -405,10 +410,7 @@ impl LogCore {
         let (replica, checkpoints) = (&mut self.replica, &mut self.checkpoints);
         let is_commit_needed =
             (self.rewrites).advance(disk, replica, checkpoints, applied_index, &mut self.counters, now);
-        let index_bytes = space::index_bytes(&self.state);
-        let unused_bytes = self.checkpoints.memory().index_max.saturating_sub(index_bytes);
-        let cache_bytes = self.state.resize_entry_cache(unused_bytes);
-        self.checkpoints.resize_resident_set(index_bytes + cache_bytes);
+        self.resize_caches(now);
         self.space.update(self.replica.wal(), &self.checkpoints);
         let pressure = self.space.pressure(self.replica.wal(), &self.state, &self.checkpoints);
         let facts = CheckpointFacts {

@@ -13,7 +13,7 @@ use std::ptr::null_mut;
 struct IndexEntryHeader {
     /// The key's revision list; null in a separator.
     list: AtomicPtr<RevisionListHeader>,
-    /// The length of the key's newest value, for quotas. Only the writer reads and writes it.
+    /// The length of the key's newest value. Only the writer reads and writes it.
     value_length: u32,
     key_length: u32,
 }

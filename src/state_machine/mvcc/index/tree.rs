@@ -39,6 +39,7 @@ pub struct KeyIndexTree {
     keys: usize,
     kept_tombstones: KeptTombstones,
     live_key_bytes: usize,
+    live_value_bytes: usize,
     revisions: usize,
     last: Revision,
 }
@@ -112,6 +113,7 @@ impl KeyIndexTree {
             keys: 0,
             kept_tombstones: KeptTombstones::default(),
             live_key_bytes: 0,
+            live_value_bytes: 0,
             revisions: 0,
             last: Revision::ZERO,
         }
@@ -139,6 +141,24 @@ impl KeyIndexTree {
     /// The total length of the keys that are not deleted.
     pub fn live_key_bytes(&self) -> usize {
         self.live_key_bytes
+    }
+
+    /// The total length of their values.
+    pub fn live_value_bytes(&self) -> usize {
+        self.live_value_bytes
+    }
+
+    /// Records the length of a key's newest value, which is 0 after a deletion.
+    ///
+    /// # Safety
+    /// The entry is not retired.
+    unsafe fn set_value_length(&mut self, entry: Entry, length: usize) {
+        // SAFETY: the caller's condition.
+        unsafe {
+            self.live_value_bytes -= entry.value_length();
+            entry.set_value_length(length);
+            self.live_value_bytes += entry.value_length();
+        }
     }
 
     /// Revisions in the tree, tombstones included.
@@ -280,7 +300,7 @@ impl KeyIndexTree {
             }
         };
         // SAFETY: the entry is in the writer's tree.
-        unsafe { entry.set_value_length(value_length) };
+        unsafe { self.set_value_length(entry, value_length) };
         if previous.is_none() {
             self.live_key_bytes += key.len();
         }
@@ -312,7 +332,7 @@ impl KeyIndexTree {
             record.lease,
         );
         // SAFETY: the entry is new.
-        unsafe { entry.set_value_length(record.value.len()) };
+        unsafe { self.set_value_length(entry, record.value.len()) };
         self.insert_entry(entry, !tombstone, revision.main);
         if !tombstone {
             self.live_key_bytes += record.key.len();
@@ -332,6 +352,8 @@ impl KeyIndexTree {
         self.append(entry, revision, true, 0);
         self.set_live(key, false, revision.main);
         self.live_key_bytes -= key.len();
+        // SAFETY: the entry is in the writer's tree.
+        unsafe { self.set_value_length(entry, 0) };
         Some(previous)
     }
 

@@ -682,6 +682,7 @@ impl PageStore {
         self.keeps_free_pages = keeps_free_pages;
         self.encoder = out.values.committed(&mut self.dictionaries);
         let dictionaries = self.dictionaries.dictionaries.clone();
+        out.resident.set_generation(out.generation);
         out.freed
             .iter()
             .for_each(|freed| out.resident.remove(freed.start, freed.length));

@@ -105,21 +105,48 @@ fn leaves_stay_resident_while_values_are_evicted() {
     assert_eq!(records, 2000);
 }
 
+/// Resizes the resident set with a floor of 1 MiB, and returns its size.
+fn resize(store: &PageStore, limit: usize, ends_period: bool) -> usize {
+    store.resize_resident_set(ResidentSetSize {
+        floor: 1 << 20,
+        limit,
+        ends_period,
+    });
+    store.resident_usage().bytes
+}
+
+fn read_from(disk: &mut MemoryDisk, store: &PageStore, root: &Root, mut cache: PageCache, main: i64) {
+    load(disk, store, root, &mut cache, |cache| {
+        root.record(cache, RecordId::new(main, 0))
+    })
+    .unwrap();
+}
+
 #[test]
-fn borrowed_memory_is_returned_when_the_index_grows() {
-    let options = Options {
-        resident_borrowed_bytes: 30 << 20,
-        ..with_capacity(1 << 20)
-    };
-    let mut disk = MemoryDisk::new();
-    let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
-    store.resize_resident_set(0);
-    store.run(&mut disk, pods(2..1002).cut()).unwrap().unwrap();
+fn a_lower_limit_evicts_pages_that_are_in_use() {
+    let (_, store) = filled(64 << 20);
     assert_eq!(in_memory(store.root(), 2..1002).len(), 1000);
-    for (index_bytes, resident_bytes) in [(18 << 20, 4 << 20), (30 << 20, 1 << 20)] {
-        store.resize_resident_set(index_bytes);
-        assert!((resident_bytes / 2..=resident_bytes).contains(&store.resident_usage().bytes));
+    for limit in [4 << 20, 1 << 20, 1 << 19] {
+        assert!((limit / 2..=limit).contains(&resize(&store, limit, false)));
     }
+}
+
+#[test]
+fn the_resident_set_grows_with_reads_and_shrinks_when_they_end() {
+    let (mut disk, mut store) = filled(64 << 20);
+    resize(&store, usize::MAX, false);
+    store.run(&mut disk, pods(1002..2002).cut()).unwrap().unwrap();
+    assert!(store.resident_usage().bytes <= 1 << 20, "writes made it grow");
+    // The first reads may evict each other.
+    for main in (2..2002).chain(2..2002) {
+        read_from(&mut disk, &store, store.root(), PageCache::for_requests(0), main);
+    }
+    for _ in 0..5 {
+        resize(&store, usize::MAX, true);
+        assert_eq!(in_memory(store.root(), 2..2002).len(), 2000);
+    }
+    let sizes = [(); 7].map(|()| resize(&store, usize::MAX, true));
+    assert!(sizes[1] <= sizes[0] / 2 && sizes[6] <= 1 << 20, "{sizes:?}");
 }
 
 #[test]
@@ -189,20 +216,13 @@ fn readers_see_whole_records_while_pages_are_evicted() {
 }
 
 #[test]
-fn pages_that_requests_read_become_resident_only_during_the_preload() {
+fn pages_of_scans_and_of_old_commits_do_not_become_resident() {
     let (mut disk, _) = filled(0);
-    let store = PageStore::open(&mut disk, Path::new(PATH), with_capacity(64 << 20)).unwrap();
-    let mut read = |main| {
-        let (root, mut cache) = (store.root(), PageCache::new(1 << 20));
-        load(&mut disk, &store, root, &mut cache, |cache| {
-            root.record(cache, RecordId::new(main, 0))
-        })
-        .unwrap();
-    };
-    let mut preload = PagePreloadProgress::default();
-    preload.step(store.root()).unwrap();
-    read(100);
-    drop(preload);
-    read(900);
-    assert_eq!(in_memory(store.root(), [100, 900].into_iter()), [100]);
+    let mut store = PageStore::open(&mut disk, Path::new(PATH), with_capacity(64 << 20)).unwrap();
+    let old = store.root().clone();
+    store.run(&mut disk, pods(1002..1003).cut()).unwrap().unwrap();
+    read_from(&mut disk, &store, store.root(), PageCache::for_requests(0), 100);
+    read_from(&mut disk, &store, store.root(), PageCache::new(0), 500);
+    read_from(&mut disk, &store, &old, PageCache::for_requests(0), 900);
+    assert_eq!(in_memory(store.root(), [100, 500, 900].into_iter()), [100]);
 }

@@ -85,6 +85,9 @@ pub fn check_invariants(tree: &KeyIndexTree) {
     );
     assert_eq!(totals.keys, tree.keys());
     assert_eq!(totals.live_key_bytes, tree.live_key_bytes());
+    let mut value_bytes = 0;
+    tree.walk_value_lengths(b"", usize::MAX, |_, length| value_bytes += length);
+    assert_eq!(value_bytes, tree.live_value_bytes());
     assert_eq!(totals.revisions, tree.revisions());
     assert_eq!(totals.bytes, tree.bytes(), "byte accounting");
     let node_share = totals.nodes * totals.kept_tombstones / totals.keys.max(1) * size_of::<IndexTreeNode>();

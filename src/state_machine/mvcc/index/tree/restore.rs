@@ -50,7 +50,7 @@ impl KeyIndexTree {
             }
             let entry = loader.restore_record(revision, &record, tombstone)?;
             // SAFETY: the entry is in the writer's tree.
-            unsafe { entry.set_value_length(value_length) };
+            unsafe { loader.tree.set_value_length(entry, value_length) };
         }
         loader.leave_leaf();
         self.last = last;
@@ -127,6 +127,8 @@ impl IndexBatchLoader<'_> {
         self.tree.revisions -= revisions.len();
         if revisions.newest().is_some() {
             self.tree.live_key_bytes -= key.len();
+            // SAFETY: the entry is not retired yet.
+            unsafe { self.tree.set_value_length(entry, 0) };
         }
         // SAFETY: the entry is not retired yet.
         unsafe { self.tree.kept_tombstones.count(entry, false) };

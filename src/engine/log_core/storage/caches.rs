@@ -1,0 +1,136 @@
+//! Sizes the event window and the resident set: by their use, and within what the pool leaves them.
+
+use crate::limits::{
+    CACHES_INTERVAL, POOL_AGE_INTERVAL, RESIDENT_AGE_INTERVAL, RESIDENT_BYTES_MIN, RESIDENT_LIVE_PART,
+    WINDOW_BYTES_MIN, WINDOW_HISTORY,
+};
+use ringd_base::memory::{Account, Class, Pool};
+use ringd_storage::pages::ResidentSetSize;
+use std::time::Duration;
+
+/// What the sizes of the caches depend on.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CacheFacts {
+    /// The bytes of [`Class::Index`].
+    pub index_bytes: usize,
+    /// The uncompressed size of all current keys and values.
+    pub live_bytes: usize,
+    /// The bytes of all events since startup.
+    pub appended_bytes: u64,
+}
+
+/// The sizes that the caches are to have.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheSizes {
+    pub window: usize,
+    pub resident: ResidentSetSize,
+}
+
+/// The log core's accounts in the memory pool, and its policy for the caches.
+pub struct CachePlanner {
+    index: Account,
+    caches: Account,
+    window_max: usize,
+    /// About the bytes of the events of the last [`WINDOW_HISTORY`].
+    recent_bytes: usize,
+    appended_bytes: u64,
+    planned_at: Option<Duration>,
+    /// The time over which sizes were planned. It begins at zero, so that a preload gets a whole period.
+    age: Duration,
+}
+
+impl CachePlanner {
+    pub fn new(pool: &Pool, window_max: usize) -> CachePlanner {
+        CachePlanner {
+            index: pool.account(Class::Index, 0),
+            caches: pool.account(Class::Caches, 0),
+            window_max,
+            recent_bytes: 0,
+            appended_bytes: 0,
+            planned_at: None,
+            age: Duration::ZERO,
+        }
+    }
+
+    pub fn is_due(&self, now: Duration) -> bool {
+        self.planned_at.is_none_or(|at| now >= at + CACHES_INTERVAL)
+    }
+
+    pub fn plan(&mut self, facts: CacheFacts, now: Duration) -> CacheSizes {
+        let elapsed = now.saturating_sub(self.planned_at.replace(now).unwrap_or(now));
+        let before = self.age;
+        let after = before + elapsed;
+        self.age = after;
+        let has_passed = |period: Duration| after.as_secs() / period.as_secs() > before.as_secs() / period.as_secs();
+        if has_passed(POOL_AGE_INTERVAL) {
+            self.caches.pool().age();
+        }
+        let kept = WINDOW_HISTORY.saturating_sub(elapsed).div_duration_f64(WINDOW_HISTORY);
+        let appended = facts.appended_bytes.saturating_sub(self.appended_bytes);
+        self.recent_bytes = (self.recent_bytes as f64 * kept) as usize + appended as usize;
+        self.appended_bytes = facts.appended_bytes;
+
+        self.index.set(facts.index_bytes);
+        let limit = self.caches.limit();
+        let window = self.recent_bytes.max(WINDOW_BYTES_MIN);
+        let window = window.min(self.window_max).min(limit / 2);
+        let resident = ResidentSetSize {
+            floor: (facts.live_bytes / RESIDENT_LIVE_PART).max(RESIDENT_BYTES_MIN),
+            limit: limit - window,
+            ends_period: has_passed(RESIDENT_AGE_INTERVAL),
+        };
+        CacheSizes { window, resident }
+    }
+
+    /// Reports what the caches hold, or may hold before the next plan.
+    pub fn report(&mut self, bytes: usize) {
+        self.caches.set(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::MemoryBudget;
+
+    fn planner(total: u64) -> (CachePlanner, Pool) {
+        let limits = MemoryBudget::new(total, 3 << 19).log_core;
+        let pool = Pool::new(limits.pool);
+        (CachePlanner::new(&pool, limits.window), pool)
+    }
+
+    #[test]
+    fn window_follows_the_write_rate() {
+        let (mut planner, _) = planner(8 << 30);
+        let mut facts = CacheFacts::default();
+        let mut now = Duration::ZERO;
+        let mut window_at = |mebibytes_per_second: u64| {
+            let mut window = 0;
+            for _ in 0..50 {
+                now += Duration::from_millis(100);
+                facts.appended_bytes += (mebibytes_per_second << 20) / 10;
+                window = planner.plan(facts, now).window;
+            }
+            window.div_ceil(1 << 20)
+        };
+        assert_eq!([1, 100, 1000, 0].map(&mut window_at), [8, 50, 96, 8]);
+    }
+
+    #[test]
+    fn caches_give_way_to_the_index_and_to_requests() {
+        let (mut planner, pool) = planner(256 << 20);
+        let mut mebibytes = |index: usize| {
+            let facts = CacheFacts {
+                index_bytes: index << 20,
+                ..CacheFacts::default()
+            };
+            let sizes = planner.plan(facts, Duration::ZERO);
+            (sizes.window + sizes.resident.limit) >> 20
+        };
+        let [empty, half, full] = [0, 80, 176].map(&mut mebibytes);
+        assert_eq!((empty, full), (64, 4));
+        assert!(full < half && half < empty, "{half}");
+        pool.take(Class::Requests, 4 << 20);
+        assert_eq!(mebibytes(80), half - 8);
+    }
+}
