@@ -31,7 +31,9 @@ pub(super) async fn send(
     let decided = plan::decide_compared(&request, &comparing, &cx.index.pin(), readable, &NoPrefetchedValues)
         .map_err(|error| error::status(&error))?;
     drop((request, comparing));
-    StreamedResponse::of_read_txn(header, decided).send(cx, memory).await
+    StreamedResponse::of_read_txn(header, decided)
+        .verify_and_send(cx, memory)
+        .await
 }
 
 /// Evaluates the compares of values and of ranges.

@@ -7,11 +7,12 @@
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
 use crate::api::error;
+use crate::api::read::memory::MemoryReserveResult;
 use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::sorted::{SortMemory, SortedRange};
 use crate::api::read::value_order;
-use crate::api::read::walk::{EncodedRangeSize, RangeIterator, measure, row_size};
-use crate::limits::API_SLICE_ROWS;
+use crate::api::read::walk::{EncodedRangeSize, RangeIterator, fill, measure, row_size, value_memory, with_value};
+use crate::limits::{API_DIRECT_BYTES, API_SLICE_ROWS};
 use ringd_base::varint::put_varint;
 use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
 use ringd_proto::wire::EncodedResponseHeader;
@@ -174,6 +175,33 @@ impl StreamedResponse {
     /// Sends the response and completes the call.
     pub async fn send(mut self, cx: &Context, mut memory: SortMemory) -> Result<(), TaskExit> {
         let length = self.measure(cx, &mut memory).await?;
+        self.send_measured(cx, memory, length).await
+    }
+
+    /// Like [`send`](Self::send), but first reads the values of single keys. No status can follow a partly sent
+    /// message, so only then does the client learn that one is corrupt.
+    pub async fn verify_and_send(mut self, cx: &Context, mut memory: SortMemory) -> Result<(), TaskExit> {
+        let length = self.measure(cx, &mut memory).await?;
+        for piece in &self.pieces {
+            if let ResponseEncodingStep::Rows { walk, rows: 1, .. } = piece
+                && walk.projection == ResponseFieldSelection::Record
+            {
+                let mut walk = walk.clone();
+                fill(cx, &mut walk).await?;
+                if let Some(row) = walk.batch.pop() {
+                    let mut grant = cx.grant();
+                    let bytes = value_memory(cx, &row).await?;
+                    if bytes > API_DIRECT_BYTES && grant.grow(bytes) != MemoryReserveResult::Granted {
+                        continue;
+                    }
+                    with_value(cx, &row, |_| ()).await?;
+                }
+            }
+        }
+        self.send_measured(cx, memory, length).await
+    }
+
+    async fn send_measured(self, cx: &Context, mut memory: SortMemory, length: usize) -> Result<(), TaskExit> {
         let mut output = ResponsePartWriter::begin_unary(cx, length)?;
         for piece in self.pieces {
             match piece {

@@ -91,7 +91,7 @@ async fn read_old(channel: &Channel) {
 
 #[test]
 fn old_versions_leave_the_page_cache_and_are_still_read() {
-    let mut server = Server::start(Program::Ringd, &["--cores=1", "--memory-budget=96MiB"]);
+    let mut server = Server::start(Program::Ringd, &["--cores=1", "--memory-budget=64MiB"]);
     let hash = block_on(async {
         let channel = server.channel().await;
         fill(&channel).await;
