@@ -10,8 +10,7 @@ from guest import FILLER, Guest, expect, wait_until
 PORTS = itertools.count(2000, 2)
 KEYS_PER_WRITER = 10_000
 FIRST_KEYS = itertools.count(10_000_000, KEYS_PER_WRITER)
-# The long election timeout also lengthens the request timeout.
-FLAGS = "--io-driver=io_uring --heartbeat-interval=1000 --election-timeout=10000"
+FLAGS = "--io-driver=io_uring --heartbeat-interval=1000"
 SMALL = "--cores=2 --memory-budget=128MiB"
 
 
@@ -29,9 +28,11 @@ class Member:
 
     def spawn(self, cgroup: str = "/sys/fs/cgroup") -> None:
         peers = ",".join(f"{member.port}={member.peer_url}" for member in self.cluster)
+        # The request timeout follows this one. Only a cluster ever waits for an election.
+        election_timeout = 50_000 if len(self.cluster) == 1 else 15_000
         command = (
             f"ringd --name={self.port} --data-dir={self.directory} --initial-cluster={peers} {FLAGS} {self.flags}"
-            f" --listen-client-urls={self.url} --advertise-client-urls={self.url}"
+            f" --election-timeout={election_timeout} --listen-client-urls={self.url} --advertise-client-urls={self.url}"
             f" --listen-peer-urls={self.peer_url} --initial-advertise-peer-urls={self.peer_url}"
         )
         self.pid = self.guest.run(f"(echo 0 >{cgroup}/cgroup.procs && exec {command}) >{self.log} 2>&1 & echo $!")
