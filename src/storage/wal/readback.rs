@@ -92,6 +92,7 @@ impl EntryOffsetIndex {
             path: directory.join(position.segment.file_name()),
             start: position.place,
             end,
+            capacity: u64::MAX,
             low,
             high: high.min(next.map_or(u64::MAX, |next| next.index)),
             step: WalEntryReadStep::Open,
@@ -116,7 +117,9 @@ pub struct AsyncWalEntryReader {
     path: PathBuf,
     start: FramePosition,
     /// The segment offset at which the read ends; `None` for the end of the segment.
-    pub(super) end: Option<u64>,
+    end: Option<u64>,
+    /// The segment has only zeros from this offset on.
+    pub(super) capacity: u64,
     low: u64,
     high: u64,
     step: WalEntryReadStep,
@@ -135,7 +138,7 @@ impl AsyncWalEntryReader {
             },
             WalEntryReadStep::Read(file, length) => {
                 let offset = self.block();
-                let end = self.end.unwrap_or(length);
+                let end = self.end.unwrap_or(length.min(self.capacity));
                 Operation::Read {
                     file,
                     offset,

@@ -480,7 +480,7 @@ impl Writer {
         // A segment that was just closed still has its hole, which the read buffer must not cover.
         let capacity = self.capacities[self.segments.binary_search(&reader.segment()).ok()?];
         if capacity < self.options.segment_bytes {
-            reader.end.get_or_insert(capacity);
+            reader.capacity = capacity;
         }
         Some(reader)
     }

@@ -66,6 +66,17 @@ fn capacity_grows_under_load_up_to_its_bound_and_shrinks_afterwards() {
 }
 
 #[test]
+fn entries_are_read_back_to_the_end_of_small_segments() {
+    let mut options = growing();
+    options.capacity.max = STEP;
+    let mut wal = start(options);
+    wal.flush_each(1..=40, ENTRY_BYTES);
+    assert!(wal.writer.segments().len() > 3);
+    let entries = super::format::read_back(&mut wal, 1);
+    assert!(entries.iter().map(|entry| entry.index).eq(1..=40));
+}
+
+#[test]
 fn slow_disk_extends_its_segment_instead_of_rotating() {
     let mut wal = start(growing());
     wal.disk.set_delay_us(50_000..60_000);

@@ -331,7 +331,7 @@ proptest! {
 }
 
 /// All entries from `low` on, read back from the WAL.
-fn read_back(harness: &mut WalWriterFixture, low: u64) -> Vec<Entry> {
+pub(super) fn read_back(harness: &mut WalWriterFixture, low: u64) -> Vec<Entry> {
     let mut entries: Vec<Entry> = Vec::new();
     while let Some(mut reading) = harness.writer.read_back(low + entries.len() as u64, u64::MAX) {
         let before = entries.len();
