@@ -236,7 +236,7 @@ impl DurabilityModel {
             durable,
             change,
         });
-        fold(&mut file.pending, 0, |change| change.apply(&mut file.durable));
+        fold(&mut file.pending, 0, |change, _| change.apply(&mut file.durable));
     }
 
     /// Records a directory change that has reached the volatile cache.
@@ -265,15 +265,15 @@ impl DurabilityModel {
     /// Makes a file's changes up to number `covered` durable.
     pub fn sync(&mut self, inode: InodeId, covered: u64) {
         let file = self.files.entry(inode).or_default();
-        fold(&mut file.pending, covered, |change| change.apply(&mut file.durable));
+        fold(&mut file.pending, covered, |change, _| change.apply(&mut file.durable));
     }
 
     /// Models a failed fsync: of the changes up to number `covered`, random sectors become durable, and no later sync
-    /// writes the rest.
+    /// writes the rest. A write that was durable by itself stays so.
     pub fn sync_failed(&mut self, inode: InodeId, covered: u64, random: &mut SeededRng) {
         let file = self.files.entry(inode).or_default();
-        fold(&mut file.pending, covered, |change| {
-            change.apply_kept(&mut file.durable, &mut |_| random.coin());
+        fold(&mut file.pending, covered, |change, is_durable| {
+            change.apply_kept(&mut file.durable, &mut |_| is_durable || random.coin());
         });
     }
 
@@ -287,7 +287,9 @@ impl DurabilityModel {
                 pending.durable |=
                     moved.contains_key(&pending.number) || is_covered && !self.moves.contains_key(&pending.number);
             }
-            fold(&mut directory.pending, 0, |change| change.apply(&mut directory.durable));
+            fold(&mut directory.pending, 0, |change, _| {
+                change.apply(&mut directory.durable)
+            });
         }
     }
 
@@ -324,13 +326,13 @@ impl DurabilityModel {
 }
 
 /// Applies and removes the oldest pending disk changes, as long as they are durable or numbered at most `covered`.
-fn fold<C>(pending: &mut Vec<UnsyncedChange<C>>, covered: u64, mut apply: impl FnMut(&C)) {
+fn fold<C>(pending: &mut Vec<UnsyncedChange<C>>, covered: u64, mut apply: impl FnMut(&C, bool)) {
     let settled = pending
         .iter()
         .take_while(|change| change.durable || change.number <= covered)
         .count();
     for change in pending.drain(..settled) {
-        apply(&change.change);
+        apply(&change.change, change.durable);
     }
 }
 
