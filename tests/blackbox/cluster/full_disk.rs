@@ -40,14 +40,19 @@ fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
         cluster.settle().await;
         // These entries fill the WAL but not the page file, while another process takes all space that gets free.
         let mut entries = 0..1000;
-        while cluster.sum_series(FOLLOWER, "ringd_wal_segments_recycled_total") == 0 {
+        loop {
             assert!(entries.next().is_some(), "{}", cluster.members[FOLLOWER].log());
             fill(&mut ballast);
             let delete = etcd::delete(vec![b'k'; VALUE_BYTES]);
             let _: pb::DeleteRangeResponse = channel.call(etcd::DELETE_RANGE, &delete).await.expect("a delete");
+            if cluster.sum_series(FOLLOWER, "ringd_wal_segments_recycled_total") > 0 {
+                cluster.settle().await;
+                // The headroom that the follower gives back meanwhile can be enough for another segment.
+                if cluster.sum_series(FOLLOWER, "ringd_disk_full") == 1 {
+                    break;
+                }
+            }
         }
-        cluster.settle().await;
-        assert_eq!(cluster.sum_series(FOLLOWER, "ringd_disk_full"), 1);
         assert_eq!(cluster.sum_series(FOLLOWER, "ringd_scrub_findings_total"), 0);
         cluster.members[FOLLOWER].kill();
         cluster.members[FOLLOWER].restart();

@@ -174,20 +174,25 @@ fn large_puts_at_a_follower_with_a_small_budget_wait_for_the_next_leader() {
         [LEADER, 2]
             .iter()
             .for_each(|member| cluster.members[*member].signal("STOP"));
-        // One upload at a time, since this budget has little memory for partly received requests.
         let handled = || {
             ["grpc_server_msg_received_total", "ringd_flow_pauses_total"]
                 .map(|series| cluster.sum_series(FOLLOWER, series))
         };
+        let earlier: u64 = handled().iter().sum();
         let mut puts = Vec::new();
         for (number, channel) in channels.into_iter().enumerate() {
-            let (put, earlier) = (put(format!("key/{number}"), vec![0; VALUE_BYTES]), handled());
+            let put = put(format!("key/{number}"), vec![0; VALUE_BYTES]);
             puts.push(tokio::spawn(async move {
                 channel.call::<pb::PutResponse>(PUT, &put).await.err()
             }));
-            sleep(Duration::from_millis(10)).await;
-            wait::until_async("the put is received or deferred", async || handled() != earlier).await;
         }
+        // A put can count in both series, so the sum must also have stopped rising.
+        let mut last = 0;
+        wait::until_async("all puts are received or deferred", async || {
+            let sum: u64 = handled().iter().sum();
+            std::mem::replace(&mut last, sum) == sum && sum >= earlier + WRITERS as u64
+        })
+        .await;
         let growth = resident().saturating_sub(before) as usize;
         cluster.members[2].signal("CONT");
         let results = join_all(puts).await.into_iter();
