@@ -81,6 +81,8 @@ pub(super) struct Connection {
     pub(super) paused: bool,
     /// Backpressure on its large requests.
     pub(super) upload: UploadState,
+    /// The bytes of partial requests at the end of its last turn.
+    pub(super) held_after_turn: usize,
     /// Wakes the connection's read task when it may read from the socket again.
     pub(super) resume: Rc<Notify>,
     /// If a shutdown has ended one of its streams: since when it has had no other call.

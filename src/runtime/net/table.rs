@@ -416,6 +416,7 @@ impl Net {
             is_input_backlog: false,
             paused: false,
             upload: UploadState::Free,
+            held_after_turn: 0,
             resume: resume.clone(),
             expendable_since: None,
             moves: MoveState {

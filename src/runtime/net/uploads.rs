@@ -39,8 +39,10 @@ impl UploadQueue {
         if connection.upload != UploadState::Free {
             return;
         }
-        // A backlog is input that was not parsed yet, and may be small requests.
+        // A backlog is input that was not parsed yet, and may be small requests. Input that adds nothing needs no turn:
+        // the client acknowledges each change of the throttle, which would otherwise cause the next.
         let must_wait = connection.counted.requests >= UPLOAD_BYTES_MIN
+            && connection.counted.requests != connection.held_after_turn
             && !connection.has_backlog
             && (net.memory.has_request_pressure() || handler.defers_uploads(net.memory.member_requests(), now));
         let http2 = connection.protocol.http2();
@@ -147,6 +149,7 @@ fn end_turn(net: &mut Net, slot: usize) {
     }
     net.mark(slot);
     net.recount(slot);
+    net.connections[slot].held_after_turn = net.connections[slot].counted.requests;
 }
 
 /// Whether a connection has sent all that it was allowed to.

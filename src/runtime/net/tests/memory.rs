@@ -189,13 +189,22 @@ fn stalled_partial_requests_are_closed_under_memory_pressure() {
         }
         let message = framed(&vec![7; 300_000]);
         let (_, response, mut slow, _client) = calls.pop().unwrap();
-        for (_, _, body, _) in &mut calls {
+        let began = Instant::now();
+        for (count, (_, _, body, _)) in (1..).zip(&mut calls) {
             body.send_data(message.slice(..299_000), false).unwrap();
+            while server.seen.requests_held.load(Ordering::Relaxed) < count * 298_000 {
+                assert!(began.elapsed() < TIMEOUT, "the requests do not arrive");
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
         }
-        // A request that makes progress is not closed, however slow it is.
+        // The first connection is now throttled when it lacks less than a frame, which needs no grant.
+        calls[0].2.send_data(message.slice(299_000..299_001), false).unwrap();
+        // A request that makes progress is not closed, however slow it is. It keeps up the pressure on the last other.
         let mut rest = message;
-        while rest.len() > 10_000 {
-            slow.send_data(rest.split_to(10_000), false).unwrap();
+        while rest.len() > 20_000 || !calls.iter().all(|(over, ..)| over.is_finished()) {
+            assert!(began.elapsed() < TIMEOUT, "a stalled request stays");
+            let length = if rest.len() > 20_000 { 10_000 } else { 1 };
+            slow.send_data(rest.split_to(length), false).unwrap();
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
         slow.send_data(rest, true).unwrap();
