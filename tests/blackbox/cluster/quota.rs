@@ -41,31 +41,28 @@ fn member_disarms_its_alarm_after_another_member_did() {
     block_on(cluster.transfer_leadership(0));
     let [leader, small] = [0, SMALL].map(|member| block_on(cluster.id(member)));
     let mut number = 0;
-    // Free pages between the values count against the quota. If a checkpoint reclaims them, the first alarm ends.
-    wait::until("its alarm outlasts the leader's", || {
-        wait::until("the member with the small quota raises NOSPACE", || {
-            number += 1;
-            let request = put(format!("key{number}"), incompressible(number, VALUE_BYTES));
-            let _: Option<pb::PutResponse> = call(&cluster, PUT, &request);
-            alarms(&cluster) == Some(vec![small])
-        });
-
-        // The leader's alarm comes and goes while the other member still has no space.
-        for action in [
-            pb::alarm_request::AlarmAction::Activate,
-            pb::alarm_request::AlarmAction::Deactivate,
-        ] {
-            let request = pb::AlarmRequest {
-                action: action as i32,
-                member_id: leader,
-                alarm: pb::AlarmType::Nospace as i32,
-            };
-            wait::until("the alarm request is applied", || {
-                call::<pb::AlarmResponse>(&cluster, ALARM, &request).is_some()
-            });
-        }
+    wait::until("the member with the small quota raises NOSPACE", || {
+        number += 1;
+        let request = put(format!("key{number}"), incompressible(number, VALUE_BYTES));
+        let _: Option<pb::PutResponse> = call(&cluster, PUT, &request);
         alarms(&cluster) == Some(vec![small])
     });
+
+    // The leader's alarm comes and goes while the other member still has no space.
+    for action in [
+        pb::alarm_request::AlarmAction::Activate,
+        pb::alarm_request::AlarmAction::Deactivate,
+    ] {
+        let request = pb::AlarmRequest {
+            action: action as i32,
+            member_id: leader,
+            alarm: pb::AlarmType::Nospace as i32,
+        };
+        wait::until("the alarm request is applied", || {
+            call::<pb::AlarmResponse>(&cluster, ALARM, &request).is_some()
+        });
+    }
+    assert_eq!(alarms(&cluster), Some(vec![small]));
 
     let delete = pb::DeleteRangeRequest {
         key: "key".into(),

@@ -189,6 +189,26 @@ fn restarts_do_not_grow_the_file() {
     assert_matches_model(&mut disk, &store, &model);
 }
 
+/// The values outgrow the headroom, so the file grows past its reserve, and gets new headroom after them.
+#[test]
+fn headroom_does_not_count_as_size() {
+    for extra_headroom in [0, 2 << 20] {
+        let options = Options {
+            reserve_pages: RESERVE_PAGES,
+            ..options()
+        };
+        let mut disk = MemoryDisk::new();
+        let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
+        store.set_extra_headroom(1 << 20);
+        store.settle(&mut disk).unwrap();
+        store.set_extra_headroom(extra_headroom);
+        store.settle(&mut disk).unwrap();
+        age(&mut disk, &mut store, 30, 1, 260_000);
+        let (size, in_use) = (store.size(), store.size_in_use());
+        assert!(size < in_use / 10 * 11, "{in_use} of {size} bytes are in use");
+    }
+}
+
 /// Two of these values leave a third of a write buffer's pages unused. Such gaps belong to the reserve.
 #[test]
 fn gaps_between_the_first_large_values_do_not_count_as_size() {
