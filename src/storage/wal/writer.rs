@@ -14,7 +14,9 @@
 
 mod extension;
 mod full_disk;
+mod purge;
 mod retire;
+mod rotation;
 
 use super::capacity::RecentWrites;
 use super::frame::{BatchMarkerSecret, DELTAS_VERSION, FRAME_OVERHEAD_MAX, FrameWriter};
@@ -24,7 +26,7 @@ use super::preallocate::Preallocator;
 use super::readback::{AsyncWalEntryReader, EntryOffsetIndex};
 use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::recycle::SegmentRecycling;
-use super::segment::{ActiveSegment, FramePosition, SegmentName, write_head};
+use super::segment::{ActiveSegment, FramePosition, SegmentName};
 use super::term_file::TermFileWriter;
 use super::{Error, NewestSegmentFile, Options, TOKENS};
 use crate::limits::WAL_BATCH_BYTES_MAX;
@@ -462,16 +464,6 @@ impl Writer {
         }
     }
 
-    /// Releases the entries below `index`, which durable checkpoints cover. Those from `wanted` on are kept for lagging
-    /// followers while there is space. Segments that hold only unwanted entries are purged, oldest first, down to
-    /// `max_wals` segments; on a full disk all released segments are purged.
-    pub fn release_to(&mut self, index: u64, wanted: u64) {
-        self.released = self.released.max(index);
-        self.wanted = self.wanted.max(wanted.min(index));
-        self.positions.release_to(self.wanted);
-        self.trim();
-    }
-
     /// Plans a read of the entries `low..high` from the WAL; `None` if `low` is not known to be in its durable part.
     /// One read returns at least one entry and at most about 1 MiB; call again for the rest.
     pub fn read_back(&self, low: u64, high: u64) -> Option<AsyncWalEntryReader> {
@@ -491,74 +483,6 @@ impl Writer {
 
     pub(super) fn set_positions(&mut self, positions: EntryOffsetIndex) {
         self.positions = positions;
-    }
-
-    /// Sets the used lengths of the segments just before the active one. Older ones count as full.
-    pub(super) fn set_closed_lengths(&mut self, lengths: &[u64]) {
-        for (capacity, &length) in self.capacities.iter_mut().rev().skip(1).zip(lengths.iter().rev()) {
-            *capacity = self.options.capacity_for(length);
-        }
-    }
-
-    /// The position of the first of the newest segments that total at most `bytes`.
-    fn first_within(&self, bytes: u64) -> usize {
-        let mut total = 0;
-        let excess = self.capacities.iter().rposition(|capacity| {
-            total += capacity;
-            total > bytes
-        });
-        excess.map_or(0, |position| position + 1)
-    }
-
-    /// The lowest `wanted` for [`Writer::release_to`] that leaves segments of at most `bytes`, or only the active one.
-    pub fn wanted_within(&self, bytes: u64) -> u64 {
-        match self.first_within(bytes).min(self.segments.len() - 1) {
-            0 => 0,
-            first => self.segments[first].first_index.saturating_add(1),
-        }
-    }
-
-    /// The raft index just before the newest segments that total at most `bytes`; the last index if none fits.
-    pub fn last_before(&self, bytes: u64) -> u64 {
-        let first = self.segments.get(self.first_within(bytes));
-        first.map_or(self.last_index, |name| name.first_index.saturating_sub(1))
-    }
-
-    /// The WAL bytes that `--max-wals` retains in any case, not counting the segment in which the needed entries begin.
-    pub fn bytes_kept(&self) -> u64 {
-        match self.options.max_wals {
-            0 => u64::MAX,
-            kept => (kept as u64 - 1).saturating_mul(self.options.capacity_max()),
-        }
-    }
-
-    /// Purges all released segments immediately, because the disk is full.
-    pub fn free_space(&mut self) {
-        // On a full disk no later entry may come, so also purge a segment that ends right before the first needed one.
-        self.trim_to(1, self.released.saturating_add(1));
-        self.housekeeping.skip_pauses();
-    }
-
-    fn trim(&mut self) {
-        match (self.no_space(), self.options.max_wals) {
-            (true, _) => self.free_space(),
-            (false, 0) => {}
-            (false, max_wals) => self.trim_to(max_wals, self.wanted),
-        }
-    }
-
-    fn trim_to(&mut self, kept: usize, released: u64) {
-        while self.segments.len() > kept && self.segments[1].first_index < released {
-            self.remove_oldest();
-        }
-    }
-
-    fn remove_oldest(&mut self) {
-        if let Some(oldest) = self.segments.pop_front() {
-            self.capacities.pop_front();
-            self.positions.forget(oldest);
-            self.housekeeping.remove(self.directory.join(oldest.file_name()));
-        }
     }
 
     fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
@@ -696,70 +620,6 @@ impl Writer {
         disk.submit(self.options.tokens.start, operation);
     }
 
-    /// Rotates to the preallocated segment if it is ready; otherwise the WAL waits for it.
-    fn rotate<D: Disk + ?Sized>(&mut self, disk: &mut D) {
-        let Some((file, temporary, capacity)) = self.preallocator.take() else {
-            return;
-        };
-        self.next_capacity = capacity;
-        let name = SegmentName {
-            sequence: self.active.name.sequence + 1,
-            first_index: self.written_index + 1,
-        };
-        let mut head = AlignedBuffer::zeroed(ALIGNMENT);
-        let key = BatchMarkerSecret(self.options.mark_key);
-        let (length, crc) = write_head(
-            &mut head,
-            name,
-            self.active.crc,
-            &self.metadata,
-            &self.written_state,
-            key,
-        );
-        let next = ActiveSegment::new(file, name, length as u64, head[..length].to_vec(), crc, Some(key)).unused();
-        self.current = WalWriterIoState::Rotation {
-            step: SegmentRotationStep::Head,
-            submitted: false,
-            temporary,
-            next: Box::new(next),
-        };
-        self.submit_rotation_step(disk, SegmentRotationStep::Head);
-    }
-
-    fn submit_rotation_step<D: Disk + ?Sized>(&mut self, disk: &mut D, step: SegmentRotationStep) {
-        let WalWriterIoState::Rotation {
-            submitted,
-            temporary,
-            next,
-            ..
-        } = &mut self.current
-        else {
-            unreachable!("no rotation is in progress");
-        };
-        assert!(!*submitted);
-        *submitted = true;
-        let operation = match step {
-            SegmentRotationStep::Head => {
-                let mut buffer = AlignedBuffer::zeroed(ALIGNMENT);
-                buffer[..next.tail.len()].copy_from_slice(&next.tail);
-                Operation::Write {
-                    file: next.file,
-                    offset: 0,
-                    buffer,
-                    durable: !self.options.unsafe_no_fsync,
-                }
-            }
-            SegmentRotationStep::Rename => Operation::Rename {
-                from: temporary.clone(),
-                to: self.directory.join(next.name.file_name()),
-            },
-            SegmentRotationStep::SyncDirectory => Operation::SyncDirectory {
-                path: self.directory.clone(),
-            },
-        };
-        disk.submit(self.options.tokens.start, operation);
-    }
-
     fn log_completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
         match std::mem::replace(&mut self.current, WalWriterIoState::Failed) {
             WalWriterIoState::Batch {
@@ -816,37 +676,6 @@ impl Writer {
             }
             WalWriterIoState::Failed => Ok(None),
             WalWriterIoState::Idle => unreachable!("a completion although nothing was in flight"),
-        }
-    }
-
-    fn after_rotation_step(
-        &mut self,
-        step: SegmentRotationStep,
-        temporary: PathBuf,
-        next: Box<ActiveSegment>,
-    ) -> WalWriterIoState {
-        let step = match step {
-            SegmentRotationStep::Head => SegmentRotationStep::Rename,
-            SegmentRotationStep::Rename if !self.options.unsafe_no_fsync => SegmentRotationStep::SyncDirectory,
-            SegmentRotationStep::Rename | SegmentRotationStep::SyncDirectory => {
-                assert_eq!(next.name.sequence, self.active.name.sequence + 1);
-                self.segments.push_back(next.name);
-                // Readers and copies need not go through the hole. etcd's segments have none.
-                let length = self.options.capacity_for(self.active.offset);
-                let has_hole = length < self.options.segment_bytes && self.active.key.is_some();
-                self.housekeeping.close(self.active.file, has_hole.then_some(length));
-                self.capacities.pop_back();
-                self.capacities.extend([length, self.next_capacity]);
-                self.may_extend = true;
-                self.active = *next;
-                return WalWriterIoState::Idle;
-            }
-        };
-        WalWriterIoState::Rotation {
-            step,
-            submitted: false,
-            temporary,
-            next,
         }
     }
 }
