@@ -7,7 +7,6 @@ use crate::log_core::boot::directory::{GUARD_BYTES, GUARD_FILE, PAGE_FILE, is_gu
 use ringd_base::io::buffer::ALIGNMENT;
 use ringd_base::io::file_system::FileSystem;
 use ringd_config::cluster::CONVERSION_DIRECTORY;
-use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use ringd_storage::wal::SegmentName;
 use ringd_storage::wal::offline::is_created_by_ringd;
 use std::ops::ControlFlow;
@@ -88,16 +87,15 @@ impl SnapAndWalDirs {
         Ok(names.iter().filter_map(|name| SegmentName::parse(name)).collect())
     }
 
-    /// Fails unless there is space for a database and for WAL entries of these sizes, and for the server to start on
-    /// them: it needs the new segment and preallocates the next.
-    pub(super) fn check_space(&self, database_bytes: u64, entry_bytes: u64) -> Result<(), ConversionError> {
+    /// Fails unless there is space for a database and for a WAL of these sizes. The latter includes the segment that
+    /// the server preallocates when it starts.
+    pub(super) fn check_space(&self, database_bytes: u64, wal_bytes: u64) -> Result<(), ConversionError> {
         let measure = |directory: &Path| {
             let available = self.files.system.available_bytes(directory);
             let available = available.map_err(failed("measure the free space of", directory))?;
             Ok::<_, ConversionError>((self.files.status(directory)?.device, available))
         };
         let ((snap_device, snap_available), (wal_device, wal_available)) = (measure(&self.snap)?, measure(&self.wal)?);
-        let wal_bytes = entry_bytes + 2 * WAL_SEGMENT_BYTES;
         let snap_bytes = database_bytes + SPACE_MARGIN_BYTES + if snap_device == wal_device { wal_bytes } else { 0 };
         for (directory, needed, available) in [
             (&self.snap, snap_bytes, snap_available),

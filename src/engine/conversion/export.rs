@@ -21,6 +21,7 @@ use ringd_state_machine::state::members::Members;
 use ringd_state_machine::state::version::MinorVersion;
 use ringd_state_machine::state::{State, replay};
 use ringd_state_machine::state_table::{self, MemberState};
+use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use ringd_storage::limits::pages::{OPERATIONS, READ_AHEAD};
 use ringd_storage::pages::{
     Options, PageAddress, PageCache, PageStore, ReadFailure, RecordId, StoredKeyVersion, TreeId,
@@ -72,7 +73,7 @@ pub fn export<D: Disk>(
         check_quotas(exporter.meta(names::QUOTAS)?.is_some(), &log).map_err(|problem| invalid(&path, problem))?;
     exporter.expand_deltas(state, &mut log, &directories.wal)?;
     let length = exporter.measure()?;
-    directories.check_space(length, log.entry_bytes())?;
+    directories.check_space(length, log.entry_bytes() + 2 * WAL_SEGMENT_BYTES)?;
     // Only the guard keeps etcd out while the files are exchanged.
     if !directories.files.exists(&directories.database())? {
         make_guard(&mut directories.files.system.disk(), &directories.snap)?;
@@ -86,7 +87,7 @@ pub fn export<D: Disk>(
         if log.start.index > 0 {
             snapshot_file::write(staging, &log.start, &members(staging)?)?;
         }
-        log.write(staging, &segments, 0)
+        log.write(staging, &segments, 0, WAL_SEGMENT_BYTES)
     };
     let ((), saved) = convert(directories, ImportOrExport::Export, build, || Ok(()))?;
     Ok(ImportExportSummary {

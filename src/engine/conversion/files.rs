@@ -250,20 +250,21 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Writes the rest, without syncing it, and extends the file to `length_min` bytes, with allocated blocks where the
-    /// file system supports that.
+    /// Gives the first `length` bytes disk blocks, where the file system supports that.
+    pub fn allocate(&mut self, length: u64) -> io::Result<()> {
+        let (file, offset) = (self.file.id, 0);
+        match self.file.call(Operation::Allocate { file, offset, length }) {
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
+            allocated => allocated.map(drop),
+        }
+    }
+
+    /// Writes the rest, without syncing it, and extends the file to `length_min` bytes with a hole.
     pub fn finish(mut self, length_min: u64) -> io::Result<()> {
         if self.filled > 0 {
             self.write_pending()?;
         }
         let (file, length) = (self.file.id, self.written.max(length_min));
-        if length > self.written {
-            let offset = 0;
-            match self.file.call(Operation::Allocate { file, offset, length }) {
-                Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-                allocated => return allocated.map(drop),
-            }
-        }
         self.file.call(Operation::Truncate { file, length }).map(drop)
     }
 }

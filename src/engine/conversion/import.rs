@@ -20,6 +20,7 @@ use crate::log_core::boot::directory::PAGE_FILE;
 use ringd_base::io::file_system::FileLock;
 use ringd_state_machine::state::legacy::V2Store;
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
+use ringd_storage::limits::WAL_CAPACITY_STEP_BYTES;
 use ringd_storage::pages::CompressionOptions;
 use ringd_storage::wal::{SegmentName, Snapshot};
 use std::path::PathBuf;
@@ -236,12 +237,9 @@ impl EtcdMember {
         verify: impl FnOnce() -> Result<FileLock, ConversionError>,
     ) -> Result<ImportExportSummary, ConversionError> {
         // Measuring the database's contents takes time, so do it only if an estimate from its length does not fit.
-        let entry_bytes = self.log.entry_bytes();
-        if directories
-            .check_space(2 * self.database.length(), entry_bytes)
-            .is_err()
-        {
-            directories.check_space(page_file::measure(&self.database)?, entry_bytes)?;
+        let wal_bytes = self.log.entry_bytes() + self.wal_end + 2 * WAL_CAPACITY_STEP_BYTES;
+        if directories.check_space(2 * self.database.length(), wal_bytes).is_err() {
+            directories.check_space(page_file::measure(&self.database)?, wal_bytes)?;
         }
         let source = EtcdImportInputs {
             database: &self.database,
@@ -250,7 +248,8 @@ impl EtcdMember {
             compression,
         };
         let build = |staging: &SnapAndWalDirs| {
-            self.log.write(staging, &self.segments, self.wal_end)?;
+            self.log
+                .write(staging, &self.segments, self.wal_end, WAL_CAPACITY_STEP_BYTES)?;
             origin::write(staging, self.version)?;
             let imported = source.write(&staging.snap, progress)?;
             Ok((imported, staging.files.status(&staging.snap.join(PAGE_FILE))?.length))

@@ -72,7 +72,14 @@ impl RaftLog {
     ///
     /// The last segment is padded to `old_end`, where the records of its namesake end. A server may still be running
     /// when the older copy is written over its files, and its next batch must not overwrite the copy's records.
-    pub fn write(&self, staging: &SnapAndWalDirs, old: &[SegmentName], old_end: u64) -> Result<(), ConversionError> {
+    /// Its capacity is a multiple of `capacity_step`.
+    pub fn write(
+        &self,
+        staging: &SnapAndWalDirs,
+        old: &[SegmentName],
+        old_end: u64,
+        capacity_step: u64,
+    ) -> Result<(), ConversionError> {
         let names = self.segment_names(old);
         let at_start = HardState {
             commit: self.start.index,
@@ -104,7 +111,9 @@ impl RaftLog {
                     writer.hard_state(&self.hard_state)?;
                 }
                 let end = writer.finish(old_end.min(WAL_SEGMENT_BYTES) + ALIGNMENT as u64)?;
-                file.finish(WAL_SEGMENT_BYTES.max(end.offset + ALIGNMENT as u64))?;
+                let length = WAL_SEGMENT_BYTES.max(end.offset + ALIGNMENT as u64);
+                file.allocate(end.offset.next_multiple_of(capacity_step).min(length))?;
+                file.finish(length)?;
                 Ok(end.crc)
             };
             crc = write().map_err(failed("write", &path))?;

@@ -80,6 +80,19 @@ fn corrupt_or_unknown_etcd_files_are_refused() {
 }
 
 #[test]
+fn import_fits_a_volume_that_barely_holds_etcd() {
+    let Some(mount) = MountedFileSystem::tmpfs(130_000_000) else {
+        return;
+    };
+    let mut server = Server::start_in(&mount.path(), Program::Reference, &[]);
+    put_keys(&server, 0..5, 100);
+    server.stop();
+    restart_as(&mut server, Program::Ringd);
+    put_keys(&server, 5..10, 100);
+    assert_eq!(count_keys(&server), 10);
+}
+
+#[test]
 fn wal_of_another_cluster_is_refused() {
     let mut other = Server::prepare(Program::Reference, &[]);
     other.set_initial_cluster(InitialCluster {
@@ -196,11 +209,11 @@ fn too_little_disk_space_is_refused_before_anything_is_written() {
             .ok()
     };
     let ballast = mount.path().join("ballast");
-    for (command, done) in [
-        (&["import"][..], "imported"),
-        (&["export", "--etcd-version=3.7"], "exported"),
+    for (command, done, ballast_bytes) in [
+        (&["import"][..], "imported", 400_000_000),
+        (&["export", "--etcd-version=3.7"], "exported", 300_000_000),
     ] {
-        fs::write(&ballast, vec![1; 300_000_000]).expect("space for the ballast");
+        fs::write(&ballast, vec![1; ballast_bytes]).expect("space for the ballast");
         let before = modified();
         ProcessOutput::of(ringctl(&server, command)).expect(1, &["not enough disk space", "MiB are available"]);
         assert_eq!(modified(), before);
