@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 
 const RINGD: Program = Program::Ringd;
 const ETCD: Program = Program::Reference;
+/// Gives segments their full size, so that one holds all of a test's entries. By default, the duration of the syncs
+/// decides where a segment ends, and the last may hold only one small batch.
+const ONE_SEGMENT: &str = "--max-wals=5";
 
 /// Starts a cluster with data, of which the first member leads. `flags` are for the ringd members.
 async fn start(programs: &[Program], flags: &[&str]) -> Cluster {
@@ -153,7 +156,7 @@ fn member_that_cannot_open_its_page_file_is_repaired_at_startup() {
 #[test]
 fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
     block_on(async {
-        let mut cluster = start(&[RINGD; 3], &[]).await;
+        let mut cluster = start(&[RINGD; 3], &[ONE_SEGMENT]).await;
         cluster.settle().await;
         cluster.members[1].stop();
         cluster.members[1].restart();
@@ -189,7 +192,7 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
 #[test]
 fn member_that_has_become_the_sole_voter_keeps_its_corrupt_wal() {
     block_on(async {
-        let mut cluster = start(&[RINGD; 3], &["--strict-reconfig-check=false"]).await;
+        let mut cluster = start(&[RINGD; 3], &["--strict-reconfig-check=false", ONE_SEGMENT]).await;
         let channel = cluster.members[0].channel().await;
         for member in 1..3 {
             let id = cluster.id(member).await;
@@ -242,7 +245,7 @@ fn member_whose_files_are_both_corrupt_catches_up_but_founds_no_cluster_before()
 #[test]
 fn member_whose_wal_has_lost_its_end_recovers_it_from_a_new_leader() {
     block_on(async {
-        let mut cluster = start(&[RINGD; 3], &[]).await;
+        let mut cluster = start(&[RINGD; 3], &[ONE_SEGMENT]).await;
         cluster.members[1].stop();
         cluster.members[1].restart();
         cluster.settle().await;
@@ -262,7 +265,7 @@ fn member_whose_wal_has_lost_its_end_recovers_it_from_a_new_leader() {
 #[test]
 fn member_beside_etcd_is_repaired_by_its_snapshot_and_its_entries() {
     block_on(async {
-        let mut cluster = start(&[ETCD, ETCD, RINGD], &[]).await;
+        let mut cluster = start(&[ETCD, ETCD, RINGD], &[ONE_SEGMENT]).await;
         corrupt_value(&cluster.members[2]).await;
         expect_repaired(&mut cluster, 2, 1).await;
         assert!(cluster.members[2].log().contains("applied snapshot"));
