@@ -22,6 +22,7 @@ pub(super) struct UploadQueue {
     /// Each connection at most once, and whether it is parked.
     waiting: VecDeque<(ConnectionKey, bool)>,
     turn: Option<UploadTurn>,
+    blocker_checked_at: Duration,
 }
 
 struct UploadTurn {
@@ -101,7 +102,11 @@ impl UploadQueue {
     }
 
     /// The connection that blocks the others, because it has an overdraft and does not complete its messages.
-    pub(super) fn blocker(&self, net: &Net) -> Option<usize> {
+    pub(super) fn blocker(&mut self, net: &Net) -> Option<usize> {
+        // After a stall of this thread, the client's input may be waiting in the socket.
+        if net.now() > std::mem::replace(&mut self.blocker_checked_at, net.now()) + UPLOAD_SILENCE_MAX / 2 {
+            return None;
+        }
         let turn = self.turn.as_ref().filter(|_| !self.waiting.is_empty())?;
         let slot = net.find(turn.connection)?;
         let connection = &net.connections[slot];
