@@ -176,7 +176,7 @@ pub const SNAPSHOT_ACCEPT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The event window keeps the checkpointed events of about this long, within these sizes. A watcher that lags further
 /// reads pages.
 pub const WINDOW_HISTORY: Duration = Duration::from_millis(500);
-pub const WINDOW_BYTES_MIN: usize = 8 << 20;
+pub const WINDOW_BYTES_MIN: usize = 2 << 20;
 pub const WINDOW_BYTES_MAX: usize = 96 << 20;
 /// Without reads, the resident set holds 1/N of the uncompressed size of the current data, or this many bytes. That is
 /// enough for all of Kubernetes' objects, each of which its next update reads.

@@ -113,7 +113,7 @@ mod tests {
             }
             window.div_ceil(1 << 20)
         };
-        assert_eq!([1, 100, 1000, 0].map(&mut window_at), [8, 50, 96, 8]);
+        assert_eq!([1, 100, 1000, 0].map(&mut window_at), [2, 50, 96, 2]);
     }
 
     #[test]
