@@ -21,6 +21,7 @@ const ABOUT_FLAGS: &[&str] = &[
     "docs/clusters.md",
     "docs/compatibility.md",
     "docs/configuration.md",
+    "docs/limits.md",
     "docs/operations.md",
     "docs/tls.md",
     "docs/sizing.md",
@@ -70,7 +71,7 @@ fn all_gates_are_listed_with_their_defaults() {
 
 #[test]
 fn limits_are_as_listed() {
-    let rows = rows("docs/sizing.md");
+    let rows = rows("docs/limits.md");
     for (name, limit) in [
         ("pending proposals", PROPOSALS_PENDING_MAX),
         ("writes in flight, all clients", WRITES_IN_FLIGHT_MAX),
