@@ -30,6 +30,8 @@ PODS = b"/registry/pods/"
 COMPACT_SECONDS, WARM_UP_SECONDS = 3.0, 7.0
 COMPACT_SECONDS_MIN = 0.1
 QUICK_KEYS = 200
+# Until ringd has given back the disk space that it preallocates under load.
+REST_SECONDS = 5
 # Lighter, so that a debug build keeps up.
 QUICK_FLAGS = ("--streams", "4", "--heartbeat-rate", "20")
 # The longest that a list or the gets may take, and that a whole run may exceed its duration.
@@ -235,6 +237,7 @@ class ObjectRuns:
                 server.await_ready()
                 server.load("objects-load", *self.flags(objects.STORE), seconds_max=OVERRUN_SECONDS_MAX)
                 settle([server], 2 * self.comparison.settings.settle_seconds)
+                time.sleep(0 if self.extent.quick else REST_SECONDS)
             self.loaded[name] = server
             self.sync()
         return self.loaded[name]
