@@ -72,7 +72,7 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     let file = if direct {
         match options.clone().custom_flags(libc::O_DIRECT).open(path) {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-                warn_of_buffering(path);
+                warn_of_buffering(path, "the file system does not support O_DIRECT");
                 // Linux creates the file before it finds that O_DIRECT is unsupported.
                 if mode == OpenMode::CreateNew {
                     options.create_new(false).create(true);
@@ -88,6 +88,10 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     // file's owner may turn that off, so a failure is ignored.
     let _ = change_flags(&file, |flags| flags | libc::O_NOATIME);
     let mut guarantees = guarantees::of(&file, path)?;
+    if !guarantees.has_reliable_direct_writes {
+        warn_of_buffering(path, "btrfs can lose writes with O_DIRECT");
+        change_flags(&file, |flags| flags & !libc::O_DIRECT)?;
+    }
     if buffer_large_sectors(&file, path)? && mode != OpenMode::ReadOnly {
         // XFS accepts a buffered write without blocking, but then syncs it in the submitting thread.
         guarantees.submits_without_blocking = false;
@@ -133,13 +137,10 @@ fn change_flags(file: &File, change: impl FnOnce(i32) -> i32) -> io::Result<()> 
     Ok(())
 }
 
-fn warn_of_buffering(path: &Path) {
+fn warn_of_buffering(path: &Path, cause: &str) {
     static WARNED: AtomicBool = AtomicBool::new(false);
     if !WARNED.swap(true, Ordering::Relaxed) {
-        tracing::warn!(
-            path = %path.display(),
-            "the file system does not support O_DIRECT; falling back to buffered I/O"
-        );
+        tracing::warn!(path = %path.display(), "{cause}; falling back to buffered I/O");
     }
 }
 

@@ -30,6 +30,9 @@ pub(in crate::reactor) struct FileSystemGuarantees {
     pub(super) honours_dsync: bool,
     /// Whether io_uring can submit a read or write without blocking.
     pub(super) submits_without_blocking: bool,
+    /// Whether a direct write stores any buffer. On Linux 6.1, btrfs loses one that is only partly mapped, and may
+    /// still report success. Touching it first would not do: the kernel can unmap a page at any time.
+    pub(super) has_reliable_direct_writes: bool,
 }
 
 impl FileSystemGuarantees {
@@ -58,6 +61,7 @@ pub(super) fn of(file: &File, path: &Path) -> io::Result<FileSystemGuarantees> {
     Ok(FileSystemGuarantees {
         honours_dsync: honoured,
         submits_without_blocking: NON_BLOCKING.contains(&kind),
+        has_reliable_direct_writes: kind != libc::BTRFS_SUPER_MAGIC,
     })
 }
 
