@@ -51,6 +51,23 @@ fn last_segment_deleted_or_truncated_after_kill_is_refused() {
 }
 
 #[test]
+fn missing_wal_does_not_hide_a_corrupt_page_file() {
+    let mut server = Server::start(Program::Ringd, &[BUDGET]);
+    server.kill();
+    // As after a first start on a disk that lost the new page file's contents.
+    let member = server.data_directory().join("member");
+    fs::remove_dir_all(member.join("wal")).expect("the WAL is removed");
+    for entry in fs::read_dir(member.join("snap")).expect("the directory") {
+        let path = entry.expect("an entry").path();
+        if !path.ends_with("db") {
+            fs::remove_file(path).expect("the file is removed");
+        }
+    }
+    fs::write(member.join("snap/db.ringd"), [0; 16384]).expect("a blank page file");
+    ProcessOutput::of(server.command(Program::Ringd)).expect(1, &["db.ringd", "meta page"]);
+}
+
+#[test]
 fn missing_empty_or_foreign_wal_directory_is_refused_before_and_after_the_first_checkpoint() {
     // The same flags give the other server the same member and cluster IDs.
     let mut other = Server::start(Program::Ringd, &[BUDGET]);

@@ -109,6 +109,10 @@ pub fn plan<D: Disk>(disk: &mut D, boot: &BootOptions, error: &BootError) -> Res
     let Some(file) = corrupt_file(disk, boot, error, own) else {
         return Ok(None);
     };
+    // Nothing can be repaired without a WAL, and its absence must not hide `error`.
+    if disk.list(&boot.wal_directory).is_err_and(|error| error.is_not_found()) {
+        return Ok(None);
+    }
     let survey = wal::survey(disk, &boot.wal_directory, &boot.replica.wal).map_err(ReplicaError::from)?;
     let wal::Snapshot { index, term, .. } = survey.checkpoint;
     if file == CorruptFile::PageFile && boot.repair.lost_state.is_some() {
