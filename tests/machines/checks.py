@@ -150,9 +150,8 @@ def cgroup(machine: Machine) -> str:
     member = Member(guest, machine.mount(Volume("ext4")), flags="")
     member.spawn(f"{pod}/member")
     member.wait_until_healthy()
-    budget = member.logged_number("memory-budget")
-    cores = member.logged_number("cores")
-    expect(budget == 128 * MIB and cores <= 2, f"a budget of {budget} bytes and {cores} cores ignore the limits")
+    budget, cores = member.budget_and_cores()
+    expect(budget == 128 * MIB and cores == 2, f"a budget of {budget} bytes and {cores} cores ignore the limits")
     guest.run("""printf '{"key":"AAAA","value":"%s"}' "$(head -c 1000000 /dev/urandom | base64 -w 0)" >/tmp/large""")
     put = f"wget -q -O /dev/null --post-file /tmp/large {member.url}/v3/kv/put"
     guest.run(f"seq 32 | xargs -P 4 -I NUMBER {put}")
@@ -160,7 +159,15 @@ def cgroup(machine: Machine) -> str:
     member.verify()
     member.stop()
     guest.run(f"grep -x 'oom 0' {pod}/memory.events")
-    return f"{cores} cores, a peak of {int(guest.run(f'cat {pod}/memory.peak')) // MIB} MiB"
+    peak = int(guest.run(f"cat {pod}/memory.peak"))
+    # That budget alone limits the cores to two. Only a larger one shows that the CPU quota is read.
+    guest.run(f"echo {2048 * MIB} >{pod}/memory.max")
+    member.spawn(f"{pod}/member")
+    member.wait_until_healthy()
+    defaults = member.budget_and_cores()
+    expect(defaults == (1024 * MIB, 2), f"the budget and cores in 2 GiB and two CPUs are {defaults}")
+    member.stop()
+    return f"{cores} cores, a peak of {peak // MIB} MiB"
 
 
 def power_cuts(machine: Machine) -> str:

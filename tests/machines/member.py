@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import re
 from typing import Any
 
 from guest import FILLER, Guest, expect, wait_until
@@ -60,11 +59,9 @@ class Member:
     def call(self, path: str, **request: object) -> dict[str, Any]:
         return dict(json.loads(self.guest.run(f"post {self.port} {path} '{json.dumps(request)}'")))
 
-    def logged_number(self, field: str) -> int:
-        """The last value of a field in the member's log."""
-        values = re.findall(rf'"{field}":(\d+)', self.guest.run(f"cat {self.log}"))
-        expect(values, f"the log has no field {field}")
-        return int(values[-1])
+    def budget_and_cores(self) -> tuple[int, int]:
+        assigned = json.loads(self.guest.run(f"grep 'assigned CPUs and memory budget' {self.log}"))
+        return assigned["memory-budget"], assigned["cores"]
 
     def writer(self, count: int = KEYS_PER_WRITER) -> str:
         """A command that puts new keys, one at a time."""
