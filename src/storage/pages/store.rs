@@ -23,7 +23,7 @@ use super::page::{ExtentRef, FIRST_DATA_PAGE, TREE_COUNT, checksum};
 use super::resident::{ResidentSetSize, SharedResidentPages};
 use super::root::{CommittedRootData, Root, StateMachineMetadata, TreeRef};
 use crate::limits::pages::{
-    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, HEADROOM_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
+    BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
     WRITER_CACHE_BYTES_MIN,
 };
 use checkpoint::Checkpoint;
@@ -495,9 +495,8 @@ impl PageStore {
             Some((start, length)) if start + length == space.file_pages => length,
             _ => 0,
         };
-        // The headroom is appended to the file. It must not turn a reserve among the used pages into size.
-        let in_tail = tail.saturating_sub(HEADROOM_PAGES.saturating_add(self.planned_headroom));
-        let reserved = (space.reserve.saturating_sub(in_tail)).min(space.available.pages() - tail);
+        // The tail may be headroom, which comes and goes, so it is never taken for the reserve.
+        let reserved = space.reserve.min(space.available.pages() - tail);
         let bytes = |pages: u32| u64::from(pages) * PAGE_BYTES as u64;
         self.sizes = (bytes(space.file_pages - tail - reserved), space.used_bytes());
         if let Some(job) = &self.defragmentation {
