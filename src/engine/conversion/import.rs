@@ -20,7 +20,7 @@ use crate::log_core::boot::directory::PAGE_FILE;
 use ringd_base::io::file_system::FileLock;
 use ringd_state_machine::state::legacy::V2Store;
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
-use ringd_storage::limits::WAL_CAPACITY_STEP_BYTES;
+use ringd_storage::limits::{WAL_CAPACITY_STEP_BYTES, WAL_SEGMENT_BYTES};
 use ringd_storage::pages::CompressionOptions;
 use ringd_storage::wal::{SegmentName, Snapshot};
 use std::path::PathBuf;
@@ -62,6 +62,7 @@ pub fn import(
     if segments.is_empty() {
         return remove_empty_database(directories).map(|()| EtcdImportOutcome::Empty);
     }
+    release_preallocated_segment(directories)?;
     let before = file_versions(directories)?;
     drop(locked);
     let verify = || {
@@ -111,6 +112,23 @@ fn create_empty_database(directories: &SnapAndWalDirs, options: EtcdImportOption
     // Unlike a write, this leaves the length alone: an etcd that starts now may already have initialized the file.
     drop(files.create(&directories.database())?);
     files.copy_ownership(&wal.join(segment.file_name()), &directories.database(), 0o600)
+}
+
+/// If space is short, removes the empty segment that a killed etcd leaves. etcd does the same when it stops.
+fn release_preallocated_segment(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
+    let database_bytes = directories.files.status(&directories.database())?.length;
+    if directories
+        .check_space(2 * database_bytes, 2 * WAL_SEGMENT_BYTES)
+        .is_ok()
+    {
+        return Ok(());
+    }
+    for path in ["0.tmp", "1.tmp"].map(|name| directories.wal.join(name)) {
+        if directories.files.exists(&path)? {
+            directories.files.remove(&path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Takes the lock that bbolt holds while etcd runs.

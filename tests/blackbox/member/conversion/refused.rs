@@ -86,7 +86,8 @@ fn import_fits_a_volume_that_barely_holds_etcd() {
     };
     let mut server = Server::start_in(&mount.path(), Program::Reference, &[]);
     put_keys(&server, 0..5, 100);
-    server.stop();
+    // This leaves etcd's preallocated segment.
+    server.kill();
     restart_as(&mut server, Program::Ringd);
     put_keys(&server, 5..10, 100);
     assert_eq!(count_keys(&server), 10);
