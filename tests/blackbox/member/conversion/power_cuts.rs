@@ -96,8 +96,8 @@ impl Machine {
                     source,
                 });
             }
-            Operation::Allocate { length, .. } if path.starts_with(WAL) => {
-                *length = SEGMENT_BYTES;
+            Operation::Allocate { length, .. } | Operation::Truncate { length, .. } if path.starts_with(WAL) => {
+                *length = SEGMENT_BYTES.min(*length);
                 true
             }
             Operation::Open { mode, .. } => *mode == OpenMode::CreateNew,

@@ -59,6 +59,7 @@ impl Disk for CopiedDisk {
         let result = match operation {
             // The zeros after the new WAL's records would only make it slow to read.
             Operation::Allocate { .. } => Ok(DiskOpOutcome::Done),
+            Operation::Truncate { length, .. } if length == WAL_SEGMENT_BYTES => Ok(DiskOpOutcome::Done),
             _ => self.0.lock().call(operation),
         };
         self.1.push(DiskCompletion { token, result });
