@@ -67,10 +67,11 @@ impl State {
     fn follow(&mut self, change: &StandbyChangeRequest) -> Result<(), StandbyError> {
         let prefixes = normalize_prefixes(&change.prefixes)?;
         if let Some(source) = &self.standby.state().source {
-            let is_same = source.cluster_id == change.cluster_id && source.prefixes == prefixes;
-            return is_same
-                .then_some(())
-                .ok_or(StandbyError::OtherSource(source.cluster_id));
+            if source.cluster_id != change.cluster_id || source.prefixes != prefixes {
+                return Err(StandbyError::OtherSource(source.cluster_id));
+            }
+            self.standby.record_takeover(change);
+            return Ok(());
         }
         let fence = self.standby.whole_fence();
         let is_reversal = prefixes.is_empty() && fence.is_some_and(|fence| fence.destination_id == change.cluster_id);

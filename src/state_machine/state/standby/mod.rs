@@ -127,6 +127,15 @@ impl StandbyTracker {
         self.state.source.as_mut()
     }
 
+    /// Records what the process that takes over a standby cluster leaves for the next one.
+    pub(super) fn record_takeover(&mut self, change: &StandbyChangeRequest) {
+        let Some(source) = self.source_mut() else { return };
+        source.is_vacant = change.vacates;
+        if change.fence_id != 0 {
+            source.fence_id = change.fence_id;
+        }
+    }
+
     /// Makes this a standby cluster, or ends that. Either replaces a fence of all keys.
     pub(super) fn set_source(&mut self, source: Option<StandbySource>) {
         self.state.source = source;
