@@ -27,6 +27,7 @@ mod names;
 pub mod parse;
 mod placement;
 pub mod raw;
+pub mod redaction;
 pub mod security;
 pub mod urls;
 pub mod value_deltas;
@@ -228,6 +229,8 @@ pub struct Config {
     pub client_tls: TlsSettings,
     /// TLS settings for peer connections.
     pub peer_tls: TlsSettings,
+    /// The flags that are set, with their values unless those could be secrets.
+    pub redacted_flags: Vec<(&'static str, String)>,
     /// Warnings to log once the logger is installed.
     pub warnings: Vec<String>,
 }
@@ -322,6 +325,7 @@ impl Config {
             scrub_interval: duration(&raw, "scrub-interval")?,
             client_tls: TlsSettings::from_raw(&raw, TlsConnectionKind::Clients)?,
             peer_tls: TlsSettings::from_raw(&raw, TlsConnectionKind::Peers)?,
+            redacted_flags: raw.redacted(),
             gates: raw.gates,
             warnings: raw.warnings,
         })

@@ -52,6 +52,12 @@ impl RawConfig {
         self.set.keys().copied()
     }
 
+    /// The flags that were set, with their values unless those could be secrets.
+    pub(super) fn redacted(&self) -> Vec<(&'static str, String)> {
+        let with_value = |name: &'static str| (name, super::redaction::redact(name, self.get(name)).to_string());
+        self.names().map(with_value).collect()
+    }
+
     /// Records a configuration problem at `location`: a flag, a variable or a line of the config file.
     pub(super) fn add_problem(&mut self, location: &str, problem: &str) {
         self.problems.push(format!("{location}: {problem}"));

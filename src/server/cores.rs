@@ -517,6 +517,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
         listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
         http_access: config.http_access.clone(),
+        redacted_flags: config.redacted_flags.as_slice().into(),
     }
 }
 

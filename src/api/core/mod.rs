@@ -121,6 +121,8 @@ pub struct ApiServerSettings {
     pub listener_tls: Arc<[bool]>,
     /// `--cors` and `--host-whitelist`.
     pub http_access: BrowserAccessPolicy,
+    /// The flags that are set, without secrets.
+    pub redacted_flags: Arc<[(&'static str, String)]>,
     /// The metrics of all serve cores.
     pub metrics: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.

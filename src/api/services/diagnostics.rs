@@ -1,4 +1,4 @@
-//! ringd's Diagnostics service: the store's usage by prefix, and the member's load.
+//! ringd's Diagnostics service: the store's usage by prefix, and the member's load and settings.
 
 use crate::api::core::observers::load::{LoadMeasurementRequest, LoadReport, PerCoreCallLoad};
 use crate::api::core::{ApiCore, Caller, Context, ScanTurn, TaskExit, TaskPriority};
@@ -13,7 +13,9 @@ use ringd_engine::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN, LOAD_MEASUREMEN
 use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::depth::decode;
-use ringd_proto::ringdpb::{LoadRequest, LoadResponse, MemberProgress, UsageRequest, UsageResponse};
+use ringd_proto::ringdpb::{
+    LoadRequest, LoadResponse, MemberProgress, Setting, SettingsRequest, SettingsResponse, UsageRequest, UsageResponse,
+};
 use ringd_rpc::grpc::{Code, Status};
 use ringd_runtime::net::Net;
 use ringd_runtime::reactor::serve;
@@ -26,6 +28,18 @@ use std::cmp::Reverse;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
+
+pub(super) async fn settings(cx: &Context, _: SettingsRequest) -> Result<SettingsResponse, Status> {
+    let flags = cx.settings(|settings| settings.redacted_flags.clone());
+    let settings = flags.iter().map(|(name, value)| Setting {
+        name: name.to_string(),
+        value: value.clone(),
+    });
+    Ok(SettingsResponse {
+        header: Some(cx.header()),
+        settings: settings.collect(),
+    })
+}
 
 pub(super) fn usage(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: UsageRequest = decode(message).map_err(|error| error::status(&error.into()))?;

@@ -17,6 +17,9 @@ pub const CORRUPT_EXIT_ELECTIONS: u32 = CORRUPT_ALARM_RETRY_ELECTIONS + 1;
 pub const LOAD_MEASUREMENTS_MAX: usize = 8;
 pub const LOAD_DURATION_MIN: Duration = Duration::from_millis(100);
 pub const LOAD_DURATION_MAX: Duration = Duration::from_secs(60);
+/// The most changes that `ringd_recent_leader_changes` counts, and for how long.
+pub const LEADER_CHANGES_KEPT: usize = 16;
+pub const LEADER_CHANGES_WINDOW: Duration = Duration::from_secs(15 * 60);
 
 /// The most prefixes that have series in `/metrics`, apart from the fullest of each quota.
 pub const QUOTA_METRICS_PREFIXES_MAX: usize = 100;

@@ -42,6 +42,8 @@ pub struct LogCoreCounters {
     pub leader_changes: u64,
     /// New leaders seen, indexed by [`LeaderChangeCause`].
     pub leader_changes_by_cause: [u64; 4],
+    /// When the latest new leaders were seen, apart from the first since startup.
+    pub leader_change_times: [Option<Duration>; crate::limits::LEADER_CHANGES_KEPT],
     /// ReadIndex rounds in which a waiter timed out.
     pub reads_timed_out: u64,
     /// ReadIndex rounds abandoned because the leader changed.
@@ -103,6 +105,7 @@ impl Default for LogCoreCounters {
         LogCoreCounters {
             leader_changes: 0,
             leader_changes_by_cause: [0; 4],
+            leader_change_times: Default::default(),
             reads_timed_out: 0,
             reads_failed: 0,
             heartbeats_late: 0,

@@ -120,7 +120,8 @@ async fn assert_serves_only_local_reads(member: &Server, token: Option<&str>, vo
             Range | RangeStream | Watch | LeaseLeases | MemberList | MemberRoles
         )
     });
-    served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot | Usage | Load | QuotaList));
+    served.retain(|method| !matches!(method, Status | Hash | HashKv | Snapshot));
+    served.retain(|method| !matches!(method, Usage | Load | Settings | QuotaList));
     if member.metrics().contains("etcd_server_has_leader 0") {
         served.retain(|method| *method != Defragment);
     }

@@ -56,7 +56,7 @@ pub(in crate::api::core) fn is_audited(method: Method) -> bool {
     let is_read = matches!(method, Range | RangeStream | LeaseTimeToLive | LeaseLeases | Leader)
         || matches!(
             method,
-            MemberList | MemberRoles | QuotaList | StandbyStatus | Status | Load | HealthCheck | HealthList
+            MemberList | MemberRoles | QuotaList | StandbyStatus | Status | Load | Settings | HealthCheck | HealthList
         )
         || matches!(method, AuthStatus | UserGet | UserList | RoleGet | RoleList);
     !is_read && !method.is_endless()

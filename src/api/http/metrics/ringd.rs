@@ -3,6 +3,7 @@
 use crate::api::core::ApiCore;
 use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use ringd_base::metrics::{CoreMetrics, MetricsText};
+use ringd_engine::limits::LEADER_CHANGES_WINDOW;
 use ringd_engine::log_core::mailbox::messages::Status;
 use ringd_engine::log_core::memory::MemoryUse;
 use ringd_runtime::reactor::activity::{MailboxGauge, ThreadStats};
@@ -19,6 +20,8 @@ type MemoryShareRow<'a> = (&'a str, &'static str, u64, u64);
 /// Writes all ringd-specific metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status>) {
     let settings = &core.settings;
+    text.family("ringd_build_info", Gauge, "1 for the version of ringd that is running.");
+    text.series(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
     // The thread statistics are set before the first client is served.
     let Some(activities) = settings.activities.get() else {
         return;
@@ -30,6 +33,11 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     if let Some(status) = status {
         put_group_commits(text, status);
         put_deltas(text, status);
+        let since = settings.log_core_epoch.elapsed().saturating_sub(LEADER_CHANGES_WINDOW);
+        let changes = status.counters.leader_change_times.iter().flatten();
+        let recent = changes.filter(|time| **time >= since).count();
+        let help = "Changes of the leader in the last 15 minutes.";
+        text.single("ringd_recent_leader_changes", Gauge, help, recent as f64);
         let help = "1 while writes have waited for a minute without apply making progress.";
         text.single("ringd_apply_stalled", Gauge, help, f64::from(status.stall.is_some()));
     }

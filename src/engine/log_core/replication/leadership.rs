@@ -108,6 +108,10 @@ impl Leadership {
         if leader != 0
             && let Some((cause, took)) = self.evidence.on_leader(leader, node.term(), self.member_id, now)
         {
+            if counters.leader_changes > 1 {
+                counters.leader_change_times.rotate_right(1);
+                counters.leader_change_times[0] = Some(now);
+            }
             counters.leader_changes_by_cause[cause as usize] += 1;
             tracing::info!(cause = cause.name(), ?took, term = node.term(), "leader changed");
         }
