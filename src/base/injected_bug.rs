@@ -72,6 +72,34 @@ pub enum ServerBug {
     IgnoresStability,
     /// The autopilot promotes a member that an alarm names or that is out of space, or makes it the leader.
     IgnoresFitness,
+    /// An empty member takes a silent one for empty.
+    FoundsDespiteSilence,
+    /// Empty members found a cluster if they are a majority of the list, although another member has data.
+    FoundsWithMajority,
+    /// Empty members found a cluster although their lists differ.
+    FoundsDespiteOtherList,
+    /// An empty member derives its ID from its name, instead of drawing it.
+    DerivesIdentity,
+    /// An empty member draws another ID at each startup.
+    ForgetsCandidateId,
+    /// A member that has lost its volume resumes under its former ID.
+    ResumesFormerSelf,
+    /// The leader adds a candidate as a voter.
+    AdmitsAsVoter,
+    /// The leader adds a candidate while another is still catching up.
+    AdmitsConcurrently,
+    /// The leader removes a candidate's former self although that responds.
+    ReplacesLiveMember,
+    /// The leader removes any silent member for a candidate.
+    ReplacesStoppedMember,
+    /// A member sets its data aside because its peers are empty.
+    AbandonsData,
+    /// A removed member keeps its data, and so never joins again.
+    KeepsRemovedData,
+    /// A member counts silent voters as lost, and offers the recovery from a lost majority.
+    CountsSilentAsLost,
+    /// A new cluster serves clients before it has its root password.
+    ServesBeforeRootPassword,
 }
 
 #[cfg(feature = "testing")]
