@@ -31,7 +31,7 @@ pub use format::encryption::{Identities, Recipients};
 pub use secret::hide_private_keys;
 pub use selection::KeySelection;
 pub use target::{BackupTarget, S3Options};
-pub use time::{Moment, Timestamp, parse_duration};
+pub use time::{Moment, Timestamp};
 
 /// Runs work that blocks or computes for long on a thread of its own.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

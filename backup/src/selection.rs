@@ -3,8 +3,7 @@
 use crate::limits::{KEYS_ONLY_PAGE_KEYS, REVERT_PAGE_KEYS};
 use ringd_client::proto::{KeyValue, RangeRequest};
 use ringd_client::{Client, Error};
-
-const SEPARATOR: u8 = b'/';
+use ringd_config::input::PrefixPattern;
 
 /// A union of exact keys, prefixes and patterns. The default selects nothing.
 #[derive(Default)]
@@ -31,11 +30,13 @@ impl KeySelection {
 
     /// The keys that start with `pattern`, in which `*` stands for any bytes within one level, and `\*` for a star.
     pub fn prefix(pattern: impl AsRef<[u8]>) -> KeySelection {
-        let pieces = split_at_stars(pattern.as_ref());
-        match &pieces[..] {
-            [literal] => KeySelection::of(literal, Rule::Prefix),
-            _ => KeySelection::filtered(pieces[0].clone(), move |key| starts_with_pieces(key, &pieces)),
+        let ends_with_star = pattern.as_ref().ends_with(b"*") && !pattern.as_ref().ends_with(br"\*");
+        let pattern = PrefixPattern::new(pattern);
+        let head = pattern.head().to_vec();
+        if pattern.literal().is_some() && !ends_with_star {
+            return KeySelection::of(&head, Rule::Prefix);
         }
+        KeySelection::filtered(head, move |key| pattern.matches(key))
     }
 
     /// The keys that start with `prefix` and that `filter` accepts.
@@ -149,45 +150,6 @@ async fn read_pages(
         page.kvs.iter().for_each(&mut visit);
     }
     Ok(())
-}
-
-/// The literal pieces before, between and after the stars of a pattern. There is at least one.
-fn split_at_stars(mut rest: &[u8]) -> Vec<Vec<u8>> {
-    let (mut pieces, mut piece) = (Vec::new(), Vec::new());
-    loop {
-        rest = match rest {
-            [] => break,
-            [b'*', rest @ ..] => {
-                pieces.push(std::mem::take(&mut piece));
-                rest
-            }
-            [b'\\', byte @ b'*', rest @ ..] | [byte, rest @ ..] => {
-                piece.push(*byte);
-                rest
-            }
-        };
-    }
-    pieces.push(piece);
-    pieces
-}
-
-/// Whether `key` starts with the pieces, with bytes of one level between them. The earliest match of a piece is the
-/// best: a later one is in the same level, and leaves less for the next star.
-fn starts_with_pieces(key: &[u8], pieces: &[Vec<u8>]) -> bool {
-    let after_star = |rest: &'_ [u8], piece: &[u8]| {
-        let level = rest.iter().position(|byte| *byte == SEPARATOR).unwrap_or(rest.len());
-        (0..=level).find(|skipped| rest[*skipped..].starts_with(piece))
-    };
-    let Some((first, others)) = pieces.split_first() else {
-        return true;
-    };
-    let rest = key.strip_prefix(&first[..]);
-    let rest = rest.and_then(|rest| {
-        (others.iter()).try_fold(rest, |rest, piece| {
-            Some(&rest[after_star(rest, piece)? + piece.len()..])
-        })
-    });
-    rest.is_some()
 }
 
 #[cfg(test)]

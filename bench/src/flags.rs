@@ -4,7 +4,7 @@ use crate::kubernetes::KubernetesVersion;
 use crate::load::connection;
 use crate::load::process::ServerProcessIds;
 use crate::load::template::{KEYS_MAX, KEYS_PER_CALL, ListOptions, ListedFields, NUMBERS_PER_CALL};
-use ringd_config::values::duration;
+use ringd_config::input::duration;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 

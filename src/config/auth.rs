@@ -2,7 +2,7 @@
 
 use super::raw::RawConfig;
 use super::security::FilePathWithFlag;
-use super::{ConfigError, unsigned, values};
+use super::{ConfigError, input, unsigned};
 use crate::limits::{JWT_TTL, SIMPLE_TOKEN_TTL};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl TokenKind {
                 "priv-key" => jwt.private_key = file(),
                 "pub-key" => jwt.public_key = file(),
                 "ttl" if value.is_empty() => {}
-                "ttl" => jwt.ttl = values::duration(value).map_err(invalid)?,
+                "ttl" => jwt.ttl = input::duration(value).map_err(invalid)?,
                 _ => return Err(invalid(format!("{name:?} is not a known JWT option"))),
             }
         }

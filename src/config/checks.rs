@@ -12,7 +12,7 @@ use super::placement::PlacementPolicy;
 use super::raw::RawConfig;
 use super::security::{TlsConnectionKind, TlsSettings};
 use super::{
-    ConfigError, WalWriteMode, auto_compaction, listen_urls, memory_budget, progress_interval, unsigned, urls, values,
+    ConfigError, WalWriteMode, auto_compaction, input, listen_urls, memory_budget, progress_interval, unsigned, urls,
 };
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ fn relations(raw: &RawConfig) -> Vec<String> {
         });
     }
     let time = raw.get("compact-hash-check-time");
-    check(values::duration(time) != Ok(Duration::ZERO), &|| {
+    check(input::duration(time) != Ok(Duration::ZERO), &|| {
         format!("--compact-hash-check-time must be >0 (set to {time})")
     });
     for name in ["max-txn-ops", "max-request-bytes"] {

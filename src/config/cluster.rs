@@ -4,7 +4,7 @@ use super::ConfigError;
 use super::raw::RawConfig;
 use super::security::TlsSettings;
 use super::urls::{self, NetAddress, Resolve, Url};
-use super::values;
+use super::{input, values};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Discovery {
     pub(super) fn from_raw(raw: &RawConfig, has_log: bool) -> Result<Option<Discovery>, ConfigError> {
         let invalid = |message: &str| Err(ConfigError::new(message.to_string()));
         let (domain, token) = (raw.get("discovery-srv"), raw.get("discovery-token"));
-        let endpoints = values::list(raw.get("discovery-endpoints"));
+        let endpoints = input::list(raw.get("discovery-endpoints"));
         let set = [
             !raw.get("initial-cluster").is_empty(),
             !domain.is_empty(),
@@ -181,7 +181,7 @@ impl InitialCluster {
     /// Parses the value of `--initial-cluster`: `name=URL,name=URL`.
     pub fn parse(text: &str, exists: bool) -> Result<InitialCluster, ConfigError> {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for pair in values::list(text) {
+        for pair in values::member_pairs(text) {
             let Some((member, url)) = pair.split_once('=') else {
                 return Err(ConfigError::new(format!(
                     "--initial-cluster: {pair:?} is not of the form name=URL"

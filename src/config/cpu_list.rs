@@ -6,7 +6,7 @@ use super::ConfigError;
 /// Parses `--cpus` into CPU numbers, in the order given.
 pub fn parse(text: &str) -> Result<Vec<usize>, ConfigError> {
     let mut cpus = Vec::new();
-    for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+    for item in super::input::list(text).iter().map(String::as_str) {
         let (first, last) = item.split_once('-').unwrap_or((item, item));
         let range = match [first, last].map(|number| number.trim().parse::<usize>()) {
             [Ok(first), Ok(last)] if first <= last && last < libc::CPU_SETSIZE as usize => first..=last,

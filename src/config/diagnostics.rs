@@ -2,8 +2,8 @@
 
 use super::log::LogRotation;
 use super::raw::RawConfig;
-use super::{ConfigError, values};
-use ringd_base::limits::{METRICS_PATTERNS_MAX, PREFIX_BYTES_MAX};
+use super::{ConfigError, input};
+use ringd_base::limits::METRICS_PATTERNS_MAX;
 use std::path::PathBuf;
 
 /// The settings of the audit log and of the per-key-prefix metrics.
@@ -37,7 +37,7 @@ impl DiagnosticsConfig {
 }
 
 fn audit(raw: &RawConfig) -> Result<Option<AuditConfig>, ConfigError> {
-    let (path, prefixes) = (raw.get("audit-log"), values::list(raw.get("audit-log-prefixes")));
+    let (path, prefixes) = (raw.get("audit-log"), input::prefix_list(raw.get("audit-log-prefixes")));
     if path.is_empty() {
         return match prefixes.is_empty() {
             true => Ok(None),
@@ -57,13 +57,8 @@ fn audit(raw: &RawConfig) -> Result<Option<AuditConfig>, ConfigError> {
 
 fn metrics_prefixes(text: &str) -> Result<Vec<String>, String> {
     let mut patterns = Vec::new();
-    for pattern in values::list(text) {
-        if !pattern.split('*').skip(1).all(|rest| rest.starts_with('/')) {
-            return Err(format!("{pattern:?}: a * must be followed by /, as in /registry/*/"));
-        }
-        if pattern.len() > PREFIX_BYTES_MAX {
-            return Err(format!("{pattern:?} is longer than {PREFIX_BYTES_MAX} bytes"));
-        }
+    for pattern in input::prefix_list(text) {
+        input::check_grouping_pattern(&pattern).map_err(|problem| format!("{pattern:?}: {problem}"))?;
         if !patterns.contains(&pattern) {
             patterns.push(pattern);
         }

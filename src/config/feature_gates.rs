@@ -3,7 +3,7 @@
 //! An unknown gate is an error. `AllAlpha` and `AllBeta` set all gates of a stage that are not set explicitly.
 
 use super::ConfigError;
-use super::values;
+use super::{input, values};
 use std::collections::BTreeMap;
 
 /// The maturity of a feature.
@@ -50,7 +50,7 @@ pub struct FeatureGates {
 impl FeatureGates {
     /// Sets feature gates from a list of the form `A=true,B=false`.
     pub fn parse(&mut self, text: &str) -> Result<(), ConfigError> {
-        for pair in text.split(',').filter(|pair| !pair.is_empty()) {
+        for pair in input::pair_list(text, |value| values::boolean(value).is_ok()) {
             let (name, value) = match pair.split_once('=') {
                 Some((name, value)) => (name.trim(), value.trim()),
                 None => return Err(invalid(format!("missing bool value for {}", pair.trim()))),

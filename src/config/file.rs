@@ -6,7 +6,7 @@ use super::flags::FlagType;
 use super::names::{self, FlagOrFeatureGate, nearest};
 use super::raw::RawConfig;
 use super::yaml::{self, Entry, Node};
-use super::{ConfigError, checks};
+use super::{ConfigError, checks, input, pitfalls};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub fn read(path: &Path) -> Result<RawConfig, ConfigError> {
 }
 
 fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
-    let document = yaml::decode(bytes).and_then(|text| yaml::parse(&text));
+    let document = input::text(bytes).and_then(|text| yaml::parse(&text));
     let document = document.map_err(ConfigError::new)?;
     let mut reader = ConfigFileReader::default();
     reader.raw.is_from_file = true;
@@ -107,6 +107,11 @@ impl ConfigFileReader {
                     FlagOrFeatureGate::Flag(flag) => flag.kind,
                     FlagOrFeatureGate::Gate(_) => FlagType::Boolean,
                 };
+                if let (FlagOrFeatureGate::Flag(flag), Node::Scalar(scalar)) = (setting, value)
+                    && let Some(warning) = pitfalls::of_number_in_file(flag, &scalar.text)
+                {
+                    self.raw.warnings.push(format!("config file: {location}: {warning}"));
+                }
                 match text(kind, value) {
                     Some(text)
                         if text.is_empty()

@@ -188,3 +188,9 @@ pub const FLAGS: &[Flag] = &[
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
+
+/// Whether etcd has a flag too. In [`FLAGS`], ringd's own begin with `audit-log`.
+pub(super) fn is_of_etcd(flag: &Flag) -> bool {
+    let mut of_etcd = FLAGS.iter().take_while(|known| known.name != "audit-log");
+    of_etcd.any(|known| known.name == flag.name)
+}

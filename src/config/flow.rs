@@ -1,7 +1,7 @@
 //! `--flow-weights` and `--flow-rate-limits`.
 
 use super::raw::RawConfig;
-use super::{ConfigError, values};
+use super::{ConfigError, input};
 use crate::limits::{FLOW_RULES_MAX, FLOW_WEIGHT_MAX};
 use ringd_base::limits::PREFIX_BYTES_MAX;
 
@@ -39,7 +39,7 @@ impl FlowConfig {
 type ParseValue<T> = fn(&FlowSelector, &str) -> Result<T, String>;
 
 fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(FlowSelector, T)>, ConfigError> {
-    let entries = values::list(raw.get(flag));
+    let entries = input::pair_list(raw.get(flag), |value| input::size(without_period(value)).is_ok());
     if entries.len() > FLOW_RULES_MAX {
         return Err(ConfigError::new(format!(
             "--{flag} has more than {FLOW_RULES_MAX} entries"
@@ -64,33 +64,40 @@ fn rules<T>(raw: &RawConfig, flag: &str, parse: ParseValue<T>) -> Result<Vec<(Fl
 }
 
 fn weight(selector: &FlowSelector, text: &str) -> Result<u32, String> {
-    let is_valid = |pattern: &str| pattern.split('*').skip(1).all(|rest| rest.starts_with('/'));
-    if matches!(selector, FlowSelector::Prefix(pattern) if !is_valid(pattern)) {
-        return Err("a * must be followed by /, as in /tenants/*/".to_string());
+    if let FlowSelector::Prefix(pattern) = selector {
+        input::check_grouping_pattern(pattern)?;
     }
-    let weight = text
-        .parse()
+    let weight = input::count(text)
         .ok()
+        .and_then(|weight| u32::try_from(weight).ok())
         .filter(|weight| (1..=FLOW_WEIGHT_MAX).contains(weight));
     weight.ok_or_else(|| format!("a weight is a whole number from 1 to {FLOW_WEIGHT_MAX}"))
 }
 
 fn rate(selector: &FlowSelector, text: &str) -> Result<Rate, String> {
     if matches!(selector, FlowSelector::Prefix(prefix) if prefix.contains('*')) {
-        return Err("a rate limit takes no *; name each prefix".to_string());
+        return Err("a rate limit takes no *; name each prefix, which covers all keys below it".to_string());
     }
-    let text = text.to_ascii_lowercase();
-    let text = text.strip_suffix("/s").unwrap_or(&text);
-    // A size needs its B, because `10k` could mean either.
-    let rate = match text.parse() {
-        Ok(calls) => Some(Rate::Calls(calls)),
-        Err(_) => values::bytes(text)
-            .ok()
-            .filter(|_| text.ends_with('b'))
-            .map(Rate::Bytes),
+    let text = without_period(text);
+    // A size needs its B or i, because `10k` could mean either.
+    let rate = match text.as_bytes().last() {
+        Some(b'0'..=b'9') => input::count(text).ok().map(Rate::Calls),
+        Some(b'B' | b'b' | b'I' | b'i') => input::size(text).ok().map(Rate::Bytes),
+        _ => None,
     };
     let rate = rate.filter(|rate| !matches!(rate, Rate::Calls(0) | Rate::Bytes(0)));
     rate.ok_or_else(|| "a rate is above 0: calls per second, such as 500, or bytes, such as 10MiB".to_string())
+}
+
+/// A rate without its `/s`.
+fn without_period(rate: &str) -> &str {
+    let is_second = |unit: &str| {
+        ["s", "sec", "second"]
+            .iter()
+            .any(|known| unit.trim().eq_ignore_ascii_case(known))
+    };
+    let parts = rate.split_once('/').filter(|(_, unit)| is_second(unit));
+    parts.map_or(rate, |(amount, _)| amount.trim_end())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `--cors` and `--host-whitelist`: the allowed CORS origins and `Host` headers.
 
 use super::raw::RawConfig;
-use super::{ConfigError, urls, values};
+use super::{ConfigError, input, urls};
 use std::sync::Arc;
 
 /// The wildcard in `--cors` and `--host-whitelist`. An empty list also allows everything.
@@ -25,7 +25,7 @@ impl BrowserAccessPolicy {
                 named.flat_map(|url| spellings(&url.text)).collect()
             }
         };
-        let mut hosts = values::list(raw.get("host-whitelist"));
+        let mut hosts = input::comma_list(raw.get("host-whitelist"));
         if hosts.is_empty() {
             hosts.push(ALL.to_string());
         }

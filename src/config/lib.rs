@@ -10,6 +10,7 @@ pub mod auth;
 mod checks;
 pub mod cluster;
 pub mod cpu_list;
+mod data_directory;
 pub mod diagnostics;
 pub mod distributed_tracing;
 pub mod feature_gates;
@@ -19,12 +20,14 @@ pub mod flags;
 pub mod flow;
 mod help;
 pub mod http_access;
+pub mod input;
 mod io_driver;
 pub mod limits;
 pub mod log;
 pub mod membership;
 mod names;
 pub mod parse;
+mod pitfalls;
 mod placement;
 pub mod raw;
 pub mod redaction;
@@ -39,7 +42,6 @@ pub use help::help;
 pub use io_driver::IoDriver;
 pub use placement::PlacementPolicy;
 pub use wal_writer::WalWriteMode;
-pub use yaml::decode as decode_text;
 
 use crate::limits::MEMORY_BUDGET_MIN;
 use auth::AuthConfig;
@@ -247,7 +249,9 @@ impl Config {
     }
 
     /// Validates and converts the raw flag values. An error also includes any warnings about the config file.
-    pub fn from_raw(raw: RawConfig) -> Result<Config, ConfigError> {
+    pub fn from_raw(mut raw: RawConfig) -> Result<Config, ConfigError> {
+        let warning = data_directory::check(&directories(&raw, raw.get("name")).0)?;
+        raw.warnings.extend(warning);
         let file_warnings = raw
             .warnings
             .iter()
@@ -381,7 +385,7 @@ fn directories(raw: &RawConfig, name: &str) -> (PathBuf, PathBuf) {
 /// Parses the value of `--memory-budget`.
 pub fn memory_budget(text: &str) -> Result<u64, ConfigError> {
     let invalid = |problem: String| ConfigError::new(format!("--memory-budget: {problem}"));
-    match values::bytes(text).map_err(invalid)? {
+    match input::size(text).map_err(invalid)? {
         bytes @ 1..MEMORY_BUDGET_MIN => Err(invalid(format!(
             "{bytes} bytes is too small; use at least {}MiB, or 0 for half of the available memory",
             MEMORY_BUDGET_MIN >> 20
@@ -392,7 +396,7 @@ pub fn memory_budget(text: &str) -> Result<u64, ConfigError> {
 
 /// A flag's URLs, sorted and deduplicated as in etcd.
 fn urls(raw: &RawConfig, name: &str) -> Result<Vec<Url>, ConfigError> {
-    let listed = values::list(raw.get(name));
+    let listed = input::list(raw.get(name));
     let parsed: Result<Vec<Url>, _> = listed.iter().map(|text| values::url(text)).collect();
     let mut urls = parsed.map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))?;
     urls.sort();
@@ -445,7 +449,7 @@ fn streams(raw: &RawConfig) -> Result<u32, ConfigError> {
 }
 
 fn duration(raw: &RawConfig, name: &str) -> Result<Duration, ConfigError> {
-    values::duration(raw.get(name)).map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
+    input::duration(raw.get(name)).map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
 }
 
 fn auto_compaction(raw: &RawConfig) -> Result<AutoCompaction, ConfigError> {

@@ -1,7 +1,7 @@
 //! Logging settings: `--log-level`, `--log-format`, `--log-outputs` and log rotation.
 
 use super::raw::RawConfig;
-use super::{ConfigError, boolean, values};
+use super::{ConfigError, boolean, input};
 use serde_json::{Map, Value};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -104,7 +104,7 @@ impl LogConfig {
 
 /// Parses `--log-outputs` and removes duplicates. As in etcd, `/dev/null` disables all outputs.
 fn outputs(text: &str) -> Vec<LogOutput> {
-    let names = values::list(text);
+    let names = input::comma_list(text);
     if names.iter().any(|name| name == "/dev/null") {
         return Vec::new();
     }
@@ -112,7 +112,10 @@ fn outputs(text: &str) -> Vec<LogOutput> {
         "default" | "stderr" => LogOutput::Stderr,
         "stdout" => LogOutput::Stdout,
         "systemd/journal" => LogOutput::Journal,
-        path => LogOutput::File(path.strip_prefix("file://").unwrap_or(path).into()),
+        path => LogOutput::File(
+            path.strip_prefix("file://")
+                .map_or_else(|| path.into(), input::file_url_path),
+        ),
     };
     let mut outputs: Vec<LogOutput> = names.iter().map(output).collect();
     outputs.sort();

@@ -5,7 +5,7 @@
 use super::feature_gates::FeatureGates;
 use super::flags::{self, FLAGS, Flag, FlagSupportLevel, FlagType};
 use super::names::{FlagOrFeatureGate, is_deprecated};
-use super::{values, yaml};
+use super::{input, pitfalls, values, yaml};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -66,7 +66,12 @@ impl RawConfig {
     /// Sets a flag or feature gate. `location` names the source for error messages.
     pub(super) fn set(&mut self, setting: FlagOrFeatureGate, value: OsString, location: &str) {
         let set = match setting {
-            FlagOrFeatureGate::Flag(flag) => normalize(flag, value).map(|value| self.set_flag(flag, value)),
+            FlagOrFeatureGate::Flag(flag) => normalize(flag, value.clone()).map(|normalized| {
+                let warning = pitfalls::of_value(flag, &value.to_string_lossy());
+                self.warnings
+                    .extend(warning.map(|warning| format!("{location}: {warning}")));
+                self.set_flag(flag, normalized);
+            }),
             FlagOrFeatureGate::Gate(gate) => match value.to_str().map(values::boolean) {
                 Some(Ok(value)) => {
                     self.append_gates(&format!("{gate}={value}"));
@@ -146,7 +151,7 @@ impl RawConfig {
         let text = self.get(flag.name);
         self.is_set(flag.name)
             && match flag.kind {
-                FlagType::Duration => values::duration(text) != values::duration(flag.default),
+                FlagType::Duration => input::duration(text) != input::duration(flag.default),
                 _ => self.os_str(flag.name) != flag.default,
             }
     }
@@ -164,8 +169,8 @@ fn normalize(flag: &Flag, value: OsString) -> Result<OsString, String> {
         // Go accepts negative durations, and etcd treats them like 0: off, or the default.
         FlagType::Duration => match text.trim().strip_prefix('-') {
             _ if text.trim() == "+0" => "0s".to_string(),
-            Some(magnitude) if values::duration(magnitude).is_ok() => "0s".to_string(),
-            _ => values::duration(text.trim()).map(|_| text.trim().to_string())?,
+            Some(magnitude) if input::duration(magnitude).is_ok() => "0s".to_string(),
+            _ => input::duration(text.trim()).map(|_| text.trim().to_string())?,
         },
         FlagType::Word | FlagType::Urls | FlagType::List => text.trim().to_string(),
         FlagType::Text | FlagType::Path => text.to_string(),
@@ -177,11 +182,31 @@ fn normalize(flag: &Flag, value: OsString) -> Result<OsString, String> {
 fn integer(flag: &Flag, text: &str) -> Result<i64, String> {
     // etcd's unsigned flags accept values above `i64::MAX`, which are clamped.
     let is_unsigned = yaml::integer(text).is_some_and(|number| u64::try_from(number).is_ok());
-    let number = values::integer(text).or_else(|problem| is_unsigned.then_some(i64::MAX).ok_or(problem))?;
+    let number = match values::integer(text) {
+        Ok(number) => number,
+        Err(_) if is_unsigned => i64::MAX,
+        Err(_) if flag.name.ends_with("-bytes") => input::byte_flag(text)?,
+        Err(problem) => in_unit_of(flag, text).ok_or(problem)?,
+    };
     Ok(match flag.name {
         "max-concurrent-streams" if number == 0 => u32::MAX.into(),
         // A gRPC message's length prefix has only 32 bits.
         "max-request-bytes" => number.min(u32::MAX.into()),
         _ => number,
     })
+}
+
+/// Reads a count that Go does not accept, or a duration for a flag that counts seconds or milliseconds.
+fn in_unit_of(flag: &Flag, text: &str) -> Option<i64> {
+    let unit: u128 = match flag.name {
+        "heartbeat-interval" | "election-timeout" => 1_000_000,
+        "auth-token-ttl" => 1_000_000_000,
+        // These count years and megabytes, so that `6M` is not six million.
+        "self-signed-cert-validity" | "bootstrap-defrag-threshold-megabytes" => return None,
+        _ => return input::count(text).ok()?.try_into().ok(),
+    };
+    let nanoseconds = input::duration(text).ok()?.as_nanos();
+    i64::try_from(nanoseconds / unit)
+        .ok()
+        .filter(|_| nanoseconds.is_multiple_of(unit))
 }

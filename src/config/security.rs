@@ -1,6 +1,7 @@
 //! TLS settings, separately for client and peer connections.
 
 use super::flags::FlagSupportLevel;
+use super::input;
 use super::raw::RawConfig;
 use super::values::{self, Url};
 use super::{ConfigError, boolean, directories, unsigned};
@@ -299,7 +300,7 @@ pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
             ));
         }
     }
-    let unknown = values::list(raw.get("cipher-suites"));
+    let unknown = input::list(raw.get("cipher-suites"));
     let unknown: Vec<String> = unknown
         .into_iter()
         .filter(|name| !CIPHERS.contains(&canonical_cipher_name(name).as_str()))
@@ -318,7 +319,8 @@ pub(super) fn applies(raw: &RawConfig, name: &str) -> bool {
     let of_peers = ["listen-peer-urls", "initial-advertise-peer-urls"];
     let uses_tls = |names: &[&str]| names.iter().flat_map(|name| urls(raw, name)).any(|url| url.uses_tls());
     let bootstrap_flags = ["initial-cluster", "discovery-srv"].map(|name| raw.get(name));
-    let mut named = bootstrap_flags[0].split(',').filter_map(|pair| pair.split_once('='));
+    let pairs = values::member_pairs(bootstrap_flags[0]);
+    let mut named = pairs.iter().filter_map(|pair| pair.split_once('='));
     let peers = uses_tls(&of_peers) || named.any(|(_, url)| values::uses_tls(url)) || !bootstrap_flags[1].is_empty();
     let clients = uses_tls(CLIENT_FLAGS.listen_urls);
     let is_shared = [
@@ -337,7 +339,7 @@ pub(super) fn applies(raw: &RawConfig, name: &str) -> bool {
 
 /// A flag's valid URLs. Invalid ones are reported elsewhere.
 fn urls(raw: &RawConfig, name: &str) -> Vec<Url> {
-    let listed = values::list(raw.get(name));
+    let listed = input::list(raw.get(name));
     listed.iter().filter_map(|text| values::url(text).ok()).collect()
 }
 
@@ -356,8 +358,11 @@ fn pair(raw: &RawConfig, certificate: &'static str, key: &'static str) -> Result
 }
 
 fn allowed(raw: &RawConfig, flags: &TlsFlagNames) -> Result<AllowedNames, ConfigError> {
-    let names = flags.allowed_names.map(|flag| values::list(raw.get(flag)));
-    let (names, hosts) = (names.unwrap_or_default(), values::list(raw.get(flags.allowed_hosts)));
+    let names = flags.allowed_names.map(|flag| input::comma_list(raw.get(flag)));
+    let (names, hosts) = (
+        names.unwrap_or_default(),
+        input::comma_list(raw.get(flags.allowed_hosts)),
+    );
     match (names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(AllowedNames::All),
         (false, true) => Ok(AllowedNames::CommonNames(names)),
@@ -443,7 +448,7 @@ impl TlsProtocolSettings {
 
 fn ciphers(text: &str) -> Result<Vec<&'static str>, ConfigError> {
     let mut supported = Vec::new();
-    let (mut is_limited, names) = (false, values::list(text));
+    let (mut is_limited, names) = (false, input::list(text));
     for name in &names {
         let name = canonical_cipher_name(name);
         if let Some(known) = CIPHERS.iter().find(|known| **known == name) {

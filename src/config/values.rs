@@ -1,44 +1,9 @@
-//! Parsers for flag values: Go durations, byte sizes, booleans, lists and URLs.
+//! Parsers for flag values: those whose syntax is etcd's own. `input` has the general ones.
 
 pub use super::urls::{NetAddress, Url, bind_address, url, uses_tls};
 
-use super::yaml;
+use super::{input, yaml};
 use std::time::Duration;
-
-/// Parses a Go duration: `1h30m`, `300ms`, `1.5s`, `0`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let invalid = || format!("{text:?} is not a duration such as 300ms, 5s or 1h30m");
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut seconds = 0f64;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(invalid)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        rest = &rest[digits..];
-        let unit_end = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(rest.len());
-        let unit = match &rest[..unit_end] {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(invalid()),
-        };
-        seconds += number * unit;
-        rest = &rest[unit_end..];
-    }
-    Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
-}
 
 /// Reads a boolean as Go's flag package does.
 pub fn boolean(text: &str) -> Result<bool, String> {
@@ -56,31 +21,9 @@ pub fn integer(text: &str) -> Result<i64, String> {
     number.ok_or_else(|| format!("{text:?} is not a whole number"))
 }
 
-/// Reads a size in bytes: a number, possibly with a fraction or an exponent, and a unit in any case. `Gi`, `GiB` and
-/// `G` are powers of 1024, `GB` is one of 1000.
-pub fn bytes(text: &str) -> Result<u64, String> {
-    let invalid = || format!("{text:?} is not a size such as 536870912, 512MiB, 2Gi or 2GB");
-    let lower = text.trim().to_ascii_lowercase().replace('_', "");
-    let (number, unit) = lower.split_at(lower.trim_end_matches(char::is_alphabetic).len());
-    let factor = match unit.as_bytes() {
-        [] | [b'b'] => 1,
-        [prefix, rest @ ..] => {
-            let power = (1..).zip(b"kmgt").find(|(_, known)| *known == prefix);
-            let power = power.ok_or_else(invalid)?.0;
-            match rest {
-                b"" | b"i" | b"ib" => 1024u64.pow(power),
-                b"b" => 1000u64.pow(power),
-                _ => return Err(invalid()),
-            }
-        }
-    };
-    if let Ok(whole) = number.trim().parse::<u64>() {
-        return whole.checked_mul(factor).ok_or_else(invalid);
-    }
-    let bytes = number.trim().parse::<f64>().map_err(|_| invalid())? * factor as f64;
-    // A size below one byte must not become 0, which means the default.
-    let is_valid = (1.0..u64::MAX as f64).contains(&bytes);
-    is_valid.then_some(bytes.round() as u64).ok_or_else(invalid)
+/// Splits `--initial-cluster` into items of the form `name=URL`.
+pub(super) fn member_pairs(text: &str) -> Vec<String> {
+    input::pair_list(text, |value| url(value).is_ok())
 }
 
 /// `--compaction-batch-limit` and `--compaction-sleep-interval`. By default a compaction does not pause.
@@ -117,11 +60,18 @@ impl AutoCompaction {
         };
         let retention = if retention.is_empty() { "0" } else { retention };
         let number = retention.parse::<i64>().ok().filter(|number| *number >= 0);
-        let nanoseconds = match number {
+        let count = input::count(retention).ok().and_then(|count| i64::try_from(count).ok());
+        let nanoseconds = match number.or(count.filter(|_| is_revision && !retention.ends_with('M'))) {
             Some(revisions) if is_revision => revisions,
             Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(invalid)?,
             None => {
-                let duration = duration(retention).map_err(|_| invalid())?;
+                // Days as a number of revisions would silently turn compaction off.
+                let parse = if is_revision {
+                    input::go_duration
+                } else {
+                    input::duration
+                };
+                let duration = parse(retention).map_err(|_| invalid())?;
                 i64::try_from(duration.as_nanos()).map_err(|_| invalid())?
             }
         };
@@ -133,29 +83,9 @@ impl AutoCompaction {
     }
 }
 
-/// Splits a comma-separated list; empty text is an empty list.
-pub fn list(text: &str) -> Vec<String> {
-    text.split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
-        .map(String::from)
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_parse_like_go() {
-        assert_eq!(duration("1h30m").unwrap(), Duration::from_secs(5400));
-        assert_eq!(duration("300ms").unwrap(), Duration::from_millis(300));
-        assert_eq!(duration("1.5s").unwrap(), Duration::from_millis(1500));
-        assert_eq!(duration("0").unwrap(), Duration::ZERO);
-        for invalid in ["", "5", "s", "5x", "-1s", "1h30"] {
-            assert!(duration(invalid).is_err(), "{invalid}");
-        }
-    }
 
     #[test]
     fn retention_parses_like_etcd() {
@@ -181,23 +111,6 @@ mod tests {
             assert!(AutoCompaction::parse("periodic", invalid).is_err(), "{invalid}");
         }
         assert!(AutoCompaction::parse("sometimes", "1").is_err());
-    }
-
-    #[test]
-    fn byte_sizes_accept_binary_and_decimal_units() {
-        assert_eq!(bytes("512MiB").unwrap(), 512 << 20);
-        assert_eq!(bytes("7").unwrap(), 7);
-        for text in ["2Gi", "2gi", "2 GiB", "2G", "2048m", "2_048Mi"] {
-            assert_eq!(bytes(text), Ok(2 << 30), "{text}");
-        }
-        for text in ["2GB", "2gb", "2000MB", "2e9", "2e+09", "0.002TB"] {
-            assert_eq!(bytes(text), Ok(2_000_000_000), "{text}");
-        }
-        assert_eq!(bytes("1.5Gi"), Ok(3 << 29));
-        for text in ["x", "", "Gi", "-1G", "2Gx", "0.1", "inf", "1e30", "2µ"] {
-            assert!(bytes(text).is_err(), "{text}");
-        }
-        assert!(bytes("99999999999TiB").is_err());
     }
 
     #[test]

@@ -49,34 +49,6 @@ pub struct Document {
     pub second: Option<usize>,
 }
 
-/// Decodes a text file according to its byte order mark, or as UTF-8 if it has none. Removes further byte order marks,
-/// which result from concatenating files, and a trailing Ctrl-Z, which old Windows editors append.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.ok().filter(|_| bytes.len().is_multiple_of(2))
-    };
-    let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes).ok_or("the file is not valid UTF-16")?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes).ok_or("the file is not valid UTF-16")?,
-        _ if bytes.contains(&0) => {
-            let problem = "the file has NUL bytes, like UTF-16 without a byte order mark; save it as UTF-8";
-            return Err(problem.to_string());
-        }
-        _ => std::str::from_utf8(bytes)
-            .map_err(|error| {
-                let line = 1 + bytes[..error.valid_up_to()]
-                    .iter()
-                    .filter(|byte| **byte == b'\n')
-                    .count();
-                format!("line {line} is not UTF-8; save the file as UTF-8")
-            })?
-            .to_string(),
-    };
-    Ok(text.trim_end_matches('\u{1a}').replace('\u{feff}', ""))
-}
-
 /// Reads the first YAML document of a text. The error names the line.
 pub fn parse(text: &str) -> Result<Document, String> {
     load(text).map_err(|problem| {
@@ -298,29 +270,6 @@ mod tests {
         ] {
             assert_eq!(integer(text), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn encoding_follows_the_byte_order_mark() {
-        let text = "name: münchen\n";
-        let units: Vec<u16> = text.encode_utf16().collect();
-        let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
-        let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
-        for bytes in [
-            text.as_bytes().to_vec(),
-            [b"\xEF\xBB\xBF", text.as_bytes()].concat(),
-            [text.as_bytes(), b"\x1a"].concat(),
-            [b"\xFF\xFE", &little[..]].concat(),
-            [b"\xFE\xFF", &big[..]].concat(),
-        ] {
-            assert_eq!(decode(&bytes).as_deref(), Ok(text));
-        }
-        assert_eq!(
-            decode(b"a: 1\nname: M\xfcller\n").unwrap_err(),
-            "line 2 is not UTF-8; save the file as UTF-8"
-        );
-        assert!(decode(&little).unwrap_err().contains("byte order mark"));
-        assert!(decode(b"\xFF\xFEa").is_err());
     }
 
     #[test]

@@ -128,16 +128,15 @@ fn parse_recipient(key: &str) -> Result<(String, Recipient)> {
 
 /// The lines of a key file, without comments. A file without keys is an error, because it must not disable encryption.
 fn key_lines(file: &Path) -> Result<Vec<String>> {
-    let text = std::fs::read_to_string(file).map_err(|error| match secret::may_be_key(&file.to_string_lossy()) {
+    let bytes = std::fs::read(file).map_err(|error| match secret::may_be_key(&file.to_string_lossy()) {
         true => Error::Config(format!(
             "failed to read a key file: {error}; its name is not shown because it looks like a key; pass the path of \
              a file that has the key"
         )),
         false => Error::file(file, error),
     })?;
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let keys: Vec<String> = keys.map(str::to_string).collect();
+    let mut keys = ringd_config::input::key_lines(&bytes);
+    keys.retain(|line| !line.starts_with('#'));
     match keys.is_empty() {
         true => Err(Error::file(file, "the file has no keys")),
         false => Ok(keys),

@@ -70,7 +70,7 @@ impl Upload for UnfinishedTempFile {
 }
 
 impl BackupDirectory {
-    pub fn new(path: &str) -> BackupDirectory {
+    pub fn new(path: impl Into<PathBuf>) -> BackupDirectory {
         BackupDirectory(path.into())
     }
 

@@ -67,7 +67,7 @@ impl BackupTarget {
             _ if url.contains(char::is_control) || secret::has_private_key(url) => return Err(invalid()),
             None if !is_mistyped(url) => Arc::new(BackupDirectory::new(url)),
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
-                Arc::new(BackupDirectory::new(path))
+                Arc::new(BackupDirectory::new(ringd_config::input::file_url_path(path)))
             }
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("s3") => Arc::new(Bucket::open(path, options)?),
             _ => return Err(invalid()),

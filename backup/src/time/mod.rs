@@ -1,12 +1,10 @@
 //! Wall-clock times.
 
-mod absolute;
 mod zone;
 
 use chrono::{DateTime, SecondsFormat};
 use std::fmt;
 use std::time::{Duration, SystemTime};
-use zone::LocalZone;
 
 /// Microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
@@ -19,16 +17,7 @@ impl Timestamp {
 
     /// Parses a date and time with a zone, or a duration before `now` such as `10m ago`.
     pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp, String> {
-        let text = text.trim();
-        let parsed = match text.to_ascii_lowercase().strip_suffix("ago") {
-            Some(duration) => parse_duration(&text[..duration.len()]).map(|duration| now.minus(duration)),
-            None => absolute::parse(text, LocalZone::at)
-                .map(Timestamp)
-                .map_err(|error| error.to_string()),
-        };
-        parsed.map_err(|cause| {
-            format!("{cause}; expected a time with a zone such as 2026-01-31T09:30:00Z, or one such as \"10m ago\"")
-        })
+        ringd_config::input::time(text, now.0, zone::local_zone).map(Timestamp)
     }
 
     pub fn minus(self, duration: Duration) -> Timestamp {
@@ -45,15 +34,6 @@ impl Timestamp {
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0).max(0) as u64)
     }
-}
-
-/// Parses a duration such as `1h30m` or `7 Days`, in any letter case. `M` is refused, because a backup's retention must
-/// not be minutes where months were meant.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err("the unit M is ambiguous; write m for minutes, or months".to_string());
-    }
-    humantime::parse_duration(&text.trim().to_ascii_lowercase()).map_err(|error| error.to_string())
 }
 
 impl fmt::Display for Timestamp {

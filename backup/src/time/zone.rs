@@ -1,24 +1,17 @@
 //! This machine's time zone. chrono knows its offsets, but not its abbreviations.
 
 use chrono::{DateTime, Local, TimeZone};
+use ringd_config::input::LocalZone;
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
-pub struct LocalZone {
-    pub abbreviation: String,
-    /// Seconds east of UTC.
-    pub offset: i32,
-}
-
-impl LocalZone {
-    /// The zone that is in use at a time in seconds since the Unix epoch.
-    pub fn at(seconds: i64) -> Option<LocalZone> {
-        let time = DateTime::from_timestamp(seconds, 0)?.naive_utc();
-        Some(LocalZone {
-            abbreviation: abbreviation_at(seconds)?,
-            offset: Local.offset_from_utc_datetime(&time).local_minus_utc(),
-        })
-    }
+/// The zone that is in use at a time in seconds since the Unix epoch.
+pub fn local_zone(seconds: i64) -> Option<LocalZone> {
+    let time = DateTime::from_timestamp(seconds, 0)?.naive_utc();
+    Some(LocalZone {
+        abbreviation: abbreviation_at(seconds)?,
+        offset: Local.offset_from_utc_datetime(&time).local_minus_utc(),
+    })
 }
 
 #[allow(unsafe_code)]

@@ -6,7 +6,7 @@
 //! last of a repeated flag wins.
 
 use clap::{Arg, Command};
-use ringd_config::values;
+use ringd_config::{input, values};
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -182,16 +182,16 @@ fn find_flag_recursively<'a>(command: &'a Command, argument: &OsStr) -> Option<(
     find_flag(command, argument).or_else(below)
 }
 
-/// An unsigned number in any of Go's forms: `1000`, `1_000`, `0x3e8`, `01750`.
+/// An unsigned number in any of Go's forms: `1000`, `1_000`, `0x3e8`, `01750`; or any other count.
 pub fn unsigned(text: &str) -> Result<u64, String> {
-    let number = values::integer(text).map_or_else(|_| text.parse().ok(), |number| u64::try_from(number).ok());
+    let number = values::integer(text).map_or_else(|_| input::count(text).ok(), |number| u64::try_from(number).ok());
     number.ok_or_else(|| format!("{text:?} is not a non-negative integer"))
 }
 
 /// Parses `--timeout`. A negative duration is valid in Go and expires immediately.
 pub fn timeout(text: &str) -> Result<Duration, String> {
     match text.strip_prefix('-') {
-        Some(magnitude) => values::duration(magnitude).map(|time| time.min(Duration::from_nanos(1))),
-        None => values::duration(text),
+        Some(magnitude) => input::duration(magnitude).map(|time| time.min(Duration::from_nanos(1))),
+        None => input::duration(text),
     }
 }

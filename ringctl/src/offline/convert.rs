@@ -4,7 +4,7 @@ use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
 use crate::progress::Progress;
 use clap::ArgAction;
-use ringd_config::values;
+use ringd_config::{input, values};
 use ringd_engine::budget::offline_compression;
 use ringd_engine::conversion::{
     self, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary, SnapAndWalDirs,
@@ -34,8 +34,14 @@ pub struct ExportArguments {
     #[arg(long, value_name = "VERSION", value_parser = etcd_version)]
     etcd_version: MinorVersion,
     /// etcd's flag of this name, to warn if the database is near or above it; 0 is etcd's default, 2 GiB
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "BYTES")]
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "BYTES",
+          value_parser = quota_bytes)]
     quota_backend_bytes: i64,
+}
+
+/// Plain digits are decimal, even after a zero.
+fn quota_bytes(text: &str) -> Result<i64, String> {
+    text.parse().or_else(|_| input::byte_flag(text))
 }
 
 /// Also accepts a release or an image tag, such as `v3.6.4` or `3.5.21-0`.

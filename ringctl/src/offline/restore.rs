@@ -9,7 +9,7 @@ use super::{BadFlags, backup, page_file};
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::cluster::{InitialCluster, has_log};
-use ringd_config::{ConfigError, values};
+use ringd_config::{ConfigError, input, values};
 use ringd_engine::budget::offline_compression;
 use ringd_engine::log_core::boot::backup::{Backup, restore};
 use ringd_state_machine::state::backend::EtcdDbImportSummary;
@@ -177,7 +177,7 @@ fn warn_of_ignored_wal(database: &Path) {
 
 /// The new cluster's members, and this member's ID.
 fn cluster(arguments: &Arguments) -> Result<(Vec<Member>, u64), ConfigError> {
-    let urls = values::list(&arguments.initial_advertise_peer_urls);
+    let urls = input::list(&arguments.initial_advertise_peer_urls);
     let urls: Result<Vec<String>, String> = urls.iter().map(|url| Ok(values::url(url)?.text)).collect();
     let mut urls = urls.map_err(|problem| ConfigError::new(format!("--initial-advertise-peer-urls: {problem}")))?;
     urls.sort();

@@ -1,6 +1,6 @@
 //! The text forms of Go's standard library that etcdctl reads and prints: numbers, durations, quoted strings, errors.
 
-use ringd_config::values;
+use ringd_config::{input, values};
 use std::io;
 use std::num::IntErrorKind;
 use std::time::Duration;
@@ -114,14 +114,14 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
 /// `time.ParseDuration`. A negative duration is treated as zero.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let magnitude = text.strip_prefix(['-', '+']).unwrap_or(text);
-    match values::duration(magnitude) {
+    match input::go_duration(magnitude) {
         Ok(_) if text.starts_with('-') => return Ok(Duration::ZERO),
         Ok(duration) if i64::try_from(duration.as_nanos()).is_ok() => return Ok(duration),
         _ => {}
     }
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
     let mut units = magnitude.split(is_numeric).filter(|unit| !unit.is_empty());
-    let unknown = units.find(|unit| values::duration(&format!("1{unit}")).is_err());
+    let unknown = units.find(|unit| input::go_duration(&format!("1{unit}")).is_err());
     let problem = match unknown {
         _ if !magnitude.starts_with(is_numeric) => "invalid duration".to_string(),
         Some(unit) => format!("unknown unit {} in duration", quote(unit)),

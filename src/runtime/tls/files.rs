@@ -2,25 +2,14 @@
 
 use super::certificate::Certificate;
 use crate::limits::tls::{FILE_BYTES_MAX, FILE_SETTLED};
-use base64::Engine;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use ringd_config::decode_text;
+use ringd_config::input::{self, Pem};
 use ringd_config::security::FilePathWithFlag;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use std::fmt::Display;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-
-/// A base64 decoder that accepts whatever the decoder of Go or of rustls accepts.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::STANDARD,
-    GeneralPurposeConfig::new()
-        .with_decode_allow_trailing_bits(true)
-        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// An error in a certificate, key or CRL file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -159,7 +148,7 @@ impl LoadedTlsFile {
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let found = self.labelled("PRIVATE KEY").next();
         let der = found.ok_or_else(|| self.error(self.missing("private key", "PRIVATE KEY")))??;
-        PrivateKeyDer::try_from(der).map_err(|_| match self.text().contains("ENCRYPTED") {
+        PrivateKeyDer::try_from(der).map_err(|_| match Pem::parse(&self.bytes).is_encrypted {
             true => self.error("the key is encrypted; remove the passphrase with `openssl pkey -in KEY -out PLAIN`"),
             false => self.error("the key is not in PKCS#8, PKCS#1 or SEC1 format"),
         })
@@ -173,48 +162,25 @@ impl LoadedTlsFile {
 
     /// The PEM blocks with their labels. A DER file is one block with an empty label.
     fn blocks(&self) -> Vec<(String, Result<Vec<u8>, TlsError>)> {
-        let text = self.text();
-        if !text.contains("-----BEGIN") && self.bytes.first() == Some(&0x30) {
+        let pem = Pem::parse(&self.bytes);
+        if pem.blocks.is_empty() && self.bytes.first() == Some(&0x30) {
             return vec![(String::new(), Ok(self.bytes.clone()))];
         }
-        let invalid_pem = |problem: &dyn Display| self.error(format!("invalid PEM: {problem}"));
-        let decode = |label: &str, rest: &str| {
-            let end = format!("-----END {label}-----");
-            let (body, _) = rest
-                .split_once(&end)
-                .ok_or_else(|| invalid_pem(&format!("{end} is missing")))?;
-            // Lines with a colon are PEM headers.
-            let lines = body.lines().filter(|line| !line.contains(':'));
-            let base64: String = lines.flat_map(str::split_whitespace).collect();
-            BASE64.decode(base64).map_err(|error| invalid_pem(&error))
-        };
-        // A PEM marker counts only at the start of a line, so that a block can be commented out.
-        let text = format!("\n{text}");
-        let blocks = text.split("\n-----BEGIN ").skip(1);
-        let blocks = blocks.filter_map(|block| block.split_once("-----").filter(|(label, _)| !label.is_empty()));
+        if pem.has_skipped_block {
+            let path = self.path.display();
+            tracing::warn!(%path, "ignoring a PEM block that does not begin on a line of its own");
+        }
+        let blocks = pem.blocks.into_iter();
         blocks
-            .map(|(label, rest)| (label.to_string(), decode(label, rest)))
+            .map(|(label, content)| (label, content.map_err(|problem| self.error(problem))))
             .collect()
     }
 
-    /// The content as text, with each line trimmed: PEM that was copied from a YAML file is indented.
-    fn text(&self) -> String {
-        // The text around the PEM blocks may be in any encoding.
-        let text = decode_text(&self.bytes).unwrap_or_else(|_| String::from_utf8_lossy(&self.bytes).into_owned());
-        let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
-        lines.fold(String::with_capacity(text.len() + 1), |text, line| text + line + "\n")
-    }
-
     fn missing(&self, what: &str, label: &str) -> String {
-        let text = self.text();
-        if text.trim().is_empty() && self.bytes.first() != Some(&0x30) {
+        if input::key_lines(&self.bytes).is_empty() {
             return format!("no {what} found: the file is empty or not text");
         }
-        let others = text.lines().filter_map(|line| {
-            let label = line.strip_prefix("-----BEGIN ")?;
-            label.strip_suffix("-----")
-        });
-        let others: Vec<&str> = others.collect();
+        let others = Vec::from_iter(Pem::parse(&self.bytes).blocks.into_iter().map(|(label, _)| label));
         match others.is_empty() {
             true => format!("no {what} found: expected -----BEGIN {label}-----"),
             false => format!("no {what} found, only {}", others.join(", ")),

@@ -143,7 +143,7 @@ fn refusal(drops_users: bool) -> &'static str {
 }
 
 fn new_root(password_file: &Path, revision: u64) -> Result<User, Box<dyn Error>> {
-    let text = std::fs::read_to_string(password_file)?;
+    let text = ringd_config::input::text(&std::fs::read(password_file)?)?;
     let password = text.trim_end_matches(['\r', '\n']);
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes").into());

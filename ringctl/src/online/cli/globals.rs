@@ -74,8 +74,8 @@ pub struct GlobalFlags {
 impl GlobalFlags {
     /// The endpoints of all `--endpoints` flags.
     pub fn listed_endpoints(&self) -> Vec<String> {
-        let endpoints = self.endpoints.iter().flat_map(|list| list.split(','));
-        let endpoints = endpoints.map(|endpoint| endpoint.trim().trim_matches('"'));
-        endpoints.filter(|text| !text.is_empty()).map(str::to_string).collect()
+        let endpoints = self.endpoints.iter().flat_map(|list| ringd_config::input::list(list));
+        let endpoints = endpoints.map(|endpoint| endpoint.trim_matches('"').to_string());
+        endpoints.filter(|text| !text.is_empty()).collect()
     }
 }

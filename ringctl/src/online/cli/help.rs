@@ -5,13 +5,14 @@ use crate::online::go;
 use clap::{Arg, Command};
 
 /// The sections of the top-level help. Commands that are not listed here are offline commands.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: &[(&str, &str)] = &[
     ("Key-value commands", "compaction del get lease put txn watch"),
     (
         "Cluster maintenance commands",
-        "alarm defrag downgrade endpoint member move-leader snapshot",
+        "alarm defrag downgrade endpoint member move-leader quota snapshot",
     ),
     ("Continuous backup commands", "backup history revert"),
+    ("Standby cluster commands", "promote replicate switchover"),
     ("Concurrency commands", "elect lock"),
     ("Authentication commands", "auth role user"),
     ("Diagnostic commands", "top usage"),

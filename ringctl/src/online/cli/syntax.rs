@@ -4,8 +4,10 @@
 
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
+use crate::program::Program;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use ringd_client::Bytes;
+use ringd_config::input;
 use std::any::TypeId;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -35,6 +37,8 @@ pub struct ScannedArgs<'a> {
     replaced: Vec<(&'a Arg, OsString)>,
     pub operands: PositionalArgs,
     pub wants_help: bool,
+    /// Whether values may have spellings that Go refuses, which they may not under the name `etcdctl`.
+    is_lenient: bool,
 }
 
 /// The type of a flag's value.
@@ -58,6 +62,20 @@ impl FlagType {
             _ if matches!(flag.get_action(), ArgAction::Append) => FlagType::Strings,
             _ => FlagType::String,
         }
+    }
+
+    /// Rewrites a size, a count or a duration such as `8GiB`, `1e+06` or `7d` in Go's syntax.
+    fn respell(self, flag: &Arg, value: &OsStr) -> Option<String> {
+        let text = value.to_str()?;
+        let name = flag.get_long()?;
+        let respelled = match self {
+            FlagType::Int | FlagType::Uint if name.ends_with("bytes") => input::byte_flag(text).ok()?.to_string(),
+            // A TTL of `5M` is not five million seconds.
+            FlagType::Int | FlagType::Uint if name != "ttl" => input::count(text).ok()?.to_string(),
+            FlagType::Duration => go::format_duration(input::duration(text).ok()?),
+            _ => return None,
+        };
+        Some(respelled)
     }
 
     /// Validates a value in Go's syntax and returns it in a form that clap accepts.
@@ -159,7 +177,10 @@ impl<'a> CommandPath<'a> {
 
     /// Separates the flags from the operands.
     pub fn scan(&self, arguments: Vec<OsString>) -> Result<ScannedArgs<'a>, String> {
-        let mut scanned = ScannedArgs::default();
+        let mut scanned = ScannedArgs {
+            is_lenient: self.root().get_name() == Program::Ringctl.name(),
+            ..ScannedArgs::default()
+        };
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
             match argument.as_bytes() {
@@ -246,7 +267,13 @@ impl<'a> ScannedArgs<'a> {
     /// Sets a flag. The last value wins, except that lists accumulate.
     pub fn set(&mut self, flag: &'a Arg, value: &OsStr) -> Result<(), String> {
         let flag_type = FlagType::of(flag);
-        let normalized = flag_type.normalize(value).map_err(|cause| {
+        let normalized = flag_type.normalize(value).or_else(|cause| {
+            let respelled = flag_type.respell(flag, value).filter(|_| self.is_lenient);
+            respelled
+                .and_then(|text| flag_type.normalize(OsStr::new(&text)).ok())
+                .ok_or(cause)
+        });
+        let normalized = normalized.map_err(|cause| {
             let short = flag.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
             invalid_value(
                 &format!("{short}--{}", flag.get_long().unwrap_or_default()),

@@ -5,7 +5,7 @@ use crate::online::failure::{Failure, Result, call_failure};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_client::{Bytes, Error, Method};
-use ringd_config::values;
+use ringd_config::input;
 use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::{
     self as pb, QuotaDeleteRequest, QuotaDeleteResponse, QuotaListRequest, QuotaListResponse, QuotaPrefixUsage,
@@ -89,14 +89,10 @@ fn limit(flag: &str, text: Option<&str>, parse: fn(&str) -> std::result::Result<
 }
 
 async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>) -> Result<(String, Value)> {
-    let count = |text: &str| {
-        let parsed = text.replace('_', "").parse();
-        parsed.map_err(|_| format!("{text:?} is not a whole number such as 100000"))
-    };
     let quota = pb::Quota {
         prefix: prefix_operand(invocation, "set")?,
-        max_bytes: limit("bytes", bytes, values::bytes)?,
-        max_keys: limit("keys", keys, count)?,
+        max_bytes: limit("bytes", bytes, input::size)?,
+        max_keys: limit("keys", keys, input::count)?,
     };
     let limits = match (quota.max_bytes, quota.max_keys) {
         (0, 0) => return Err(Failure::bad_arguments("quota set needs --bytes, --keys or both")),

@@ -77,10 +77,11 @@ pub async fn run(invocation: &Invocation, peer_urls: &str) -> Result {
         return Err(Failure::bad_arguments("member ID is not provided"));
     };
     let (client, _) = invocation.connect().await?;
-    let (Ok(old_id), [_, name], false) = (go::parse_uint(old, 16), &operands[..], peer_urls.is_empty()) else {
+    let listed = ringd_config::input::list(peer_urls);
+    let (Ok(old_id), [_, name], false) = (go::parse_uint(old, 16), &operands[..], listed.is_empty()) else {
         return Err(incomplete_command(&client, old).await);
     };
-    let urls = peer_urls.split(',').map(|url| strict_url(url).map(|url| url.text));
+    let urls = listed.iter().map(|url| strict_url(url).map(|url| url.text));
     let peer_urls = urls.collect::<Result<_, _>>();
     let mut replacement = MemberReplacement {
         client,

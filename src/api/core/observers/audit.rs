@@ -16,6 +16,7 @@ use crate::api::method::Method;
 use crate::limits::diagnostics::{AUDIT_OPERATIONS_MAX, AUDIT_QUEUE_BYTES, AUDIT_REFUSAL_OPERATIONS_MAX};
 use bytes::Bytes;
 use hashbrown::HashMap;
+use ringd_config::input::PrefixPattern;
 use ringd_proto::depth::decode_txn;
 use ringd_proto::etcdserverpb::TxnRequest;
 use ringd_proto::interval::RangeEnd;
@@ -63,17 +64,20 @@ pub(in crate::api::core) fn is_audited(method: Method) -> bool {
 }
 
 /// The key prefixes of `--audit-log-prefixes`.
-struct PrefixFilter(Vec<String>);
+struct PrefixFilter(Vec<PrefixPattern>);
 
 impl PrefixFilter {
-    /// Whether the key range contains any key with one of the audited prefixes.
+    /// Whether the key range may contain an audited key. A range is compared with the part before the first `*`.
     fn passes(&self, key: &[u8], range_end: &[u8]) -> bool {
-        let overlaps = |prefix: &[u8]| match RangeEnd::from_request(range_end) {
-            RangeEnd::Single => key.starts_with(prefix),
-            RangeEnd::Before(end) => key.starts_with(prefix) || (key < prefix && prefix < end),
-            RangeEnd::Unbounded => key.starts_with(prefix) || key < prefix,
+        let overlaps = |pattern: &PrefixPattern| {
+            let head = pattern.head();
+            match RangeEnd::from_request(range_end) {
+                RangeEnd::Single => pattern.matches(key),
+                RangeEnd::Before(end) => key.starts_with(head) || (key < head && head < end),
+                RangeEnd::Unbounded => key.starts_with(head) || key < head,
+            }
         };
-        self.0.is_empty() || self.0.iter().any(|prefix| overlaps(prefix.as_bytes()))
+        self.0.is_empty() || self.0.iter().any(overlaps)
     }
 }
 
@@ -119,7 +123,7 @@ impl Auditor {
         Auditor {
             records,
             counters,
-            filter: PrefixFilter(prefixes),
+            filter: PrefixFilter(prefixes.iter().map(PrefixPattern::new).collect()),
             pending: HashMap::new(),
         }
     }
@@ -336,7 +340,7 @@ mod tests {
 
     #[test]
     fn filter_passes_every_range_that_overlaps_a_prefix() {
-        let filter = PrefixFilter(vec!["/b/".to_string()]);
+        let filter = PrefixFilter(vec![PrefixPattern::new("/b/")]);
         let passing = [
             ("/b/x", ""),
             ("/b/", "/b0"),

@@ -67,8 +67,8 @@ impl BackupRunArgs {
 
 /// Parses a duration. Unlike etcdctl's syntax, this one has days.
 fn duration(flag: &str, text: &str) -> Result<Duration> {
-    let invalid = |cause| format!("invalid --{flag} {text:?}: {cause}; expected a duration such as 30s, 12h or 7d");
-    ringd_backup::parse_duration(text).map_err(|cause| Failure::bad_arguments(invalid(cause)))
+    let invalid = |cause| format!("invalid --{flag}: {cause}");
+    ringd_config::input::duration(text).map_err(|cause| Failure::bad_arguments(invalid(cause)))
 }
 
 /// Parses a duration of which 0 means for ever.

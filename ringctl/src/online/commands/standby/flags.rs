@@ -36,8 +36,7 @@ pub struct DestinationFlags {
 impl DestinationFlags {
     /// Creates the clients, which connect when they are first used.
     pub fn clusters(&self, invocation: &Invocation) -> Result<Clusters> {
-        let listed = self.to.iter().flat_map(|list| list.split(','));
-        let endpoints = Vec::from_iter(listed.map(str::trim).filter(|one| !one.is_empty()).map(String::from));
+        let endpoints = ringd_config::input::list(self.to.as_deref().unwrap_or_default());
         if endpoints.is_empty() {
             return Err(Failure::bad_arguments(
                 "--to must name the endpoints of the destination cluster",

@@ -84,7 +84,7 @@ impl SwitchoverArgs {
     }
 
     fn limit(&self) -> Result<Duration> {
-        let limit = ringd_backup::parse_duration(&self.fence_timeout).ok();
+        let limit = ringd_config::input::duration(&self.fence_timeout).ok();
         let text = &self.fence_timeout;
         let invalid = || Failure::bad_arguments(format!("invalid --fence-timeout {text:?}: it must be from 1s to 1d"));
         (limit.filter(|limit| (1..=24 * 60 * 60).contains(&limit.as_secs()))).ok_or_else(invalid)

@@ -3,7 +3,7 @@
 //! The text is split into words, which are classified by their shape, so their order does not matter. A spelling that
 //! can mean two moments is refused: one without a zone, or with a date such as 01/02/2026.
 
-use super::zone::LocalZone;
+use super::durations::duration;
 use chrono::{DateTime, Datelike, Month, NaiveDate, NaiveTime, Weekday};
 
 const DATE_FORMATS: [&str; 7] = [
@@ -45,7 +45,7 @@ const ZONES: [(i32, &str); 26] = [
 const AMBIGUOUS_ZONES: [&str; 2] = ["cst", "ist"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidTime {
+enum InvalidTime {
     #[error("no valid date was found")]
     Date,
     #[error("no valid time of day was found")]
@@ -69,8 +69,28 @@ struct Words<'a> {
     abbreviations: Vec<&'a str>,
 }
 
-/// Returns microseconds since the Unix epoch. `local_zone` returns this machine's zone at a time in seconds since then.
-pub fn parse(text: &str, local_zone: impl Fn(i64) -> Option<LocalZone>) -> Result<i64, InvalidTime> {
+/// A machine's time zone at some moment.
+pub struct LocalZone {
+    pub abbreviation: String,
+    /// Seconds east of UTC.
+    pub offset: i32,
+}
+
+/// Reads a date and time with a zone, or a duration before `now` such as `10m ago`. `now` and the result are in
+/// microseconds since the Unix epoch. `local_zone` returns this machine's zone at a time in seconds since then.
+pub fn time(text: &str, now: i64, local_zone: impl Fn(i64) -> Option<LocalZone>) -> Result<i64, String> {
+    let text = text.trim();
+    let before_now = |age: u128| now.saturating_sub(i64::try_from(age).unwrap_or(i64::MAX)).max(0);
+    let parsed = match text.to_ascii_lowercase().strip_suffix("ago") {
+        Some(age) => duration(text[..age.len()].trim_end()).map(|age| before_now(age.as_micros())),
+        None => parse(text, local_zone).map_err(|error| error.to_string()),
+    };
+    parsed.map_err(|cause| {
+        format!("{cause}; expected a time with a zone such as 2026-01-31T09:30:00Z, or one such as \"10m ago\"")
+    })
+}
+
+fn parse(text: &str, local_zone: impl Fn(i64) -> Option<LocalZone>) -> Result<i64, InvalidTime> {
     if let Some(time) = parse_compact(text) {
         return Ok(time);
     }
@@ -95,8 +115,13 @@ pub fn parse(text: &str, local_zone: impl Fn(i64) -> Option<LocalZone>) -> Resul
     words.offset(is_in_use).map(at)
 }
 
-/// Parses the forms without separators: `date +%s`, with or without `@`, and the basic format of ISO 8601.
+/// Parses the forms without separators: the time since the epoch, with or without `@`, and ISO 8601's basic format.
 fn parse_compact(text: &str) -> Option<i64> {
+    // From 2001 to 2286, the number of digits tells milliseconds, microseconds and nanoseconds apart.
+    let digits = text.strip_prefix('@').unwrap_or(text);
+    if [13, 16, 19].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return format!("{digits:0<16}")[..16].parse().ok();
+    }
     let whole_digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let parsed = match text.strip_prefix('@').or(Some(text).filter(|_| whole_digits == 10)) {
         Some(seconds) => DateTime::parse_from_str(seconds, "%s%.f"),
@@ -110,6 +135,7 @@ fn parse_compact(text: &str) -> Option<i64> {
 /// and a zone's name in brackets.
 fn normalize(text: &str) -> String {
     let text = text.to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
+    let text = text.replace('\u{2212}', "-");
     let end = [" m=", "(", "["].iter().filter_map(|suffix| text.find(suffix)).min();
     let text = &text[..end.unwrap_or(text.len())];
     let is_digit = |index: usize| text.as_bytes().get(index).is_some_and(u8::is_ascii_digit);
@@ -141,8 +167,9 @@ impl<'a> Words<'a> {
     }
 
     fn add(&mut self, word: &'a str) {
-        // JavaScript prints GMT+0100. GMT+1 is not accepted, because POSIX gives it the opposite sign.
-        let offset = word.strip_prefix("gmt").filter(|rest| rest.len() == 5).unwrap_or(word);
+        // JavaScript prints GMT+0100, and Windows UTC+01:00. GMT+1 is refused: POSIX gives it the opposite sign.
+        let offset = word.strip_prefix("gmt").or(word.strip_prefix("utc"));
+        let offset = offset.filter(|rest| matches!(rest.len(), 5 | 6)).unwrap_or(word);
         if offset.starts_with(['+', '-']) {
             self.offsets.push(offset);
         } else if word == "am" || word == "pm" {
@@ -244,6 +271,13 @@ mod tests {
             "20260131T093000Z",
             "1769851800",
             "@1769851800",
+            "1769851800000",
+            "@1769851800000",
+            "1769851800000000",
+            "1769851800000000000",
+            "2026-01-31 10:30:00 UTC+01:00",
+            "2026-01-31T10:30:00UTC+0100",
+            "2026-01-31 04:30 GMT\u{2212}05:00",
         ] {
             assert_eq!(in_utc(text), Ok(MOMENT), "{text}");
         }
@@ -289,6 +323,8 @@ mod tests {
             ("2026-01-31 09:30:00 +01 +02", InvalidTime::UnknownZone),
             ("2026-01-31 09:30:00é", InvalidTime::UnknownZone),
             ("2026-01-31 03:15:00 nachm. +0545", InvalidTime::UnknownZone),
+            ("2026-01-31 09:30:00 UTC+1", InvalidTime::UnknownZone),
+            ("20260131093000", InvalidTime::Date),
             ("1207", InvalidTime::Date),
         ] {
             assert_eq!(in_utc(text), Err(error), "{text}");

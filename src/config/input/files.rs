@@ -1,0 +1,74 @@
+//! The encodings of text files, and `file://` URLs.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// This many printable ASCII bytes in a row are not UTF-16.
+const ASCII_RUN_BYTES: usize = 32;
+
+/// Decodes a text file according to its byte order mark, or as UTF-8 if it has none. Removes further byte order marks,
+/// which result from concatenating files, and a trailing Ctrl-Z, which old Windows editors append.
+pub fn text(bytes: &[u8]) -> Result<String, String> {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+        let text: Result<String, _> = char::decode_utf16(units).collect();
+        text.ok().filter(|_| bytes.len().is_multiple_of(2))
+    };
+    let text = match bytes {
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes).ok_or("the file is not valid UTF-16")?,
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes).ok_or("the file is not valid UTF-16")?,
+        _ if bytes.contains(&0) => {
+            let problem = "the file has NUL bytes, like UTF-16 without a byte order mark; save it as UTF-8";
+            return Err(problem.to_string());
+        }
+        _ => std::str::from_utf8(bytes)
+            .map_err(|error| {
+                let line = 1 + bytes[..error.valid_up_to()]
+                    .iter()
+                    .filter(|byte| **byte == b'\n')
+                    .count();
+                format!("line {line} is not UTF-8; save the file as UTF-8")
+            })?
+            .to_string(),
+    };
+    Ok(text.trim_end_matches('\u{1a}').replace('\u{feff}', ""))
+}
+
+/// The trimmed, non-empty lines of a file of keys or certificates. Those are ASCII, so the comments may be in any
+/// encoding, and files in different encodings may be concatenated.
+pub fn key_lines(bytes: &[u8]) -> Vec<String> {
+    let is_utf16 = matches!(bytes, [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]);
+    let mut runs = bytes.split(|byte| !byte.is_ascii_graphic());
+    let is_mixed = is_utf16 && runs.any(|run| run.len() >= ASCII_RUN_BYTES);
+    // U+FFFE is the mark of the other byte order.
+    let decoded = text(bytes).ok().filter(|text| !is_mixed && !text.contains('\u{fffe}'));
+    let decoded = decoded.unwrap_or_else(|| {
+        let narrow = bytes.iter().copied().filter(|byte| !matches!(byte, 0 | 0xFE | 0xFF));
+        String::from_utf8_lossy(&Vec::from_iter(narrow)).replace('\u{feff}', "")
+    });
+    let lines = decoded.split(['\r', '\n', '\u{1a}']).map(str::trim);
+    lines.filter(|line| !line.is_empty()).map(String::from).collect()
+}
+
+/// The one line of a password file, without its line break. An error never quotes the content.
+pub fn secret(bytes: &[u8]) -> Result<String, String> {
+    match text(bytes)?.trim_end_matches(['\r', '\n']) {
+        "" => Err("the file is empty".to_string()),
+        lines if lines.contains(['\r', '\n']) => Err("the file has more than one line".to_string()),
+        line => Ok(line.to_string()),
+    }
+}
+
+/// Decodes the escapes in the path of a `file://` URL. A name that exists with its `%` is taken as it is, because
+/// ringd 0.2.0 created such names.
+pub fn file_url_path(path: &str) -> PathBuf {
+    let has_escape = |part: &&Path| {
+        part.file_name()
+            .is_some_and(|name| name.as_encoded_bytes().contains(&b'%'))
+    };
+    if Path::new(path).ancestors().find(has_escape).is_some_and(Path::exists) {
+        return path.into();
+    }
+    OsString::from_vec(percent_encoding::percent_decode_str(path).collect()).into()
+}

@@ -1,0 +1,81 @@
+//! PEM files, also when they are indented, in UTF-16, on one line, or concatenated without a line break.
+
+use super::files::key_lines;
+use base64::Engine;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+const BEGIN: &str = "-----BEGIN ";
+
+/// A base64 decoder that accepts whatever the decoder of Go or of rustls accepts.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// The content of a PEM file.
+#[derive(Default)]
+pub struct Pem {
+    /// Each block's label and content. An invalid block is an error only for a reader that needs it.
+    pub blocks: Vec<(String, Result<Vec<u8>, String>)>,
+    /// Whether a label or a header says that a key is encrypted.
+    pub is_encrypted: bool,
+    /// Whether a block was skipped that has text other than `#` before its first marker.
+    pub has_skipped_block: bool,
+}
+
+impl Pem {
+    /// A block begins at the start of a line or directly after another block, so that it can be commented out.
+    pub fn parse(bytes: &[u8]) -> Pem {
+        let text = key_lines(bytes).join("\n");
+        let parts: Vec<&str> = text.split(BEGIN).collect();
+        let mut pem = Pem::default();
+        let mut is_commented = false;
+        for (before, block) in parts.iter().zip(&parts[1..]) {
+            let lead = before.rsplit('\n').next().unwrap_or_default().trim_end();
+            let follows_block = lead.contains("-----END ") && lead.ends_with("-----");
+            // A comment extends to the end of its line, even over several blocks.
+            is_commented = (is_commented && !before.contains('\n')) || lead.starts_with('#');
+            is_commented |= !lead.is_empty() && !follows_block;
+            if is_commented {
+                pem.has_skipped_block |= !lead.trim_matches('#').is_empty();
+            } else if let Some((label, rest)) = split_label(block) {
+                pem.is_encrypted |= label.contains("ENCRYPTED") || rest.contains(",ENCRYPTED");
+                pem.blocks.push((label.to_string(), decode(label, rest)));
+            }
+        }
+        pem
+    }
+}
+
+/// A label ends with its line at the latest, so that no message shows a key as part of it.
+fn split_label(block: &str) -> Option<(&str, &str)> {
+    let line = block.lines().next()?;
+    let label = line.split("-----").next()?.trim_end_matches('-');
+    (!label.is_empty()).then(|| (label, block[label.len()..].strip_prefix("-----").unwrap_or_default()))
+}
+
+fn decode(label: &str, rest: &str) -> Result<Vec<u8>, String> {
+    let end = format!("-----END {label}-----");
+    let (body, _) = rest
+        .split_once(&end)
+        .ok_or_else(|| format!("invalid PEM: {end} is missing"))?;
+    // Lines with a colon are headers.
+    let lines = body.lines().filter(|line| !line.contains(':'));
+    let base64: String = lines.flat_map(str::split_whitespace).collect();
+    BASE64.decode(base64).map_err(|error| format!("invalid PEM: {error}"))
+}
+
+/// Rewrites a PEM file in the strict form that every library reads. The result is empty if there is no block.
+pub fn pem(bytes: &[u8]) -> Result<String, String> {
+    let mut text = String::new();
+    for (label, content) in Pem::parse(bytes).blocks {
+        if content.is_err() && !label.contains("CERTIFICATE") && !label.contains("KEY") {
+            continue;
+        }
+        let lines: String = content?.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
+        text += &format!("{BEGIN}{label}-----\n{lines}-----END {label}-----\n");
+    }
+    Ok(text)
+}
