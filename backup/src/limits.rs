@@ -92,6 +92,8 @@ pub const STANDBY_APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 pub const SOURCE_DENIALS_MAX: u32 = 5;
 /// A spare replicator takes over after the destination has had no batch for this long.
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(15);
+/// A source counts as stopped after this long without a response. A leader without a quorum steps down sooner.
+pub const SOURCE_SILENCE: Duration = Duration::from_secs(5);
 /// How often a switchover tries to get hashes with the same compact revision, and how long each may take.
 pub const HASH_ATTEMPTS: usize = 3;
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(3600);

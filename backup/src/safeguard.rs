@@ -19,6 +19,20 @@ pub enum Safeguard {
     WholeAge,
     /// A restore refuses users that are out of date.
     WholeRestore,
+    /// A fence names one standby, even if another has the same cluster ID.
+    UniqueFences,
+    /// Each switchover raises an alarm of its own, which no earlier undo can disarm.
+    AlarmPerAttempt,
+    /// An undo takes the destination's epoch before it removes the fence.
+    UndoEpoch,
+    /// A destination does not open while its source renews leases.
+    SourceStop,
+    /// A switchover copies the leases and users once more after the fence.
+    FinalPoll,
+    /// The age and the lag grow while the source is fenced.
+    FencedLag,
+    /// A spare replicator takes over at once after an undo.
+    Vacancy,
 }
 
 #[cfg(test)]

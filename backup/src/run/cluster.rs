@@ -5,6 +5,7 @@ use crate::format::BackedUpAuthStatus;
 use crate::format::record::BucketRow;
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
+use ringd_client::proto::admin::Fence;
 use ringd_client::proto::{RangeResponse, WatchCreateRequest, WatchResponse};
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ pub trait Member {
     /// A linearizable read of the status. `compact_revision` is the last known compact revision.
     async fn status(&self, compact_revision: i64) -> Result<ClusterStatus>;
     async fn auth_status(&self) -> Result<BackedUpAuthStatus>;
+    /// The fences, and the alarms that stand in for them.
+    async fn fences(&self) -> Result<Vec<Fence>>;
     /// Reads up to `limit` keys, from `first` on, as they were at `revision`, or as they are if that is 0. Returns
     /// `None` if the revision is compacted.
     async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>>;

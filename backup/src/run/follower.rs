@@ -74,6 +74,12 @@ impl<'a> Follower<'a> {
         // response therefore comes from the process that gave the proof.
         let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
         let follow = async {
+            self.session
+                .context
+                .metrics
+                .fences
+                .poll(&*member, &[], |_| false)
+                .await?;
             let journal = self.attach(&*member).await?;
             tokio::select! {
                 biased;
@@ -178,6 +184,7 @@ impl<'a> Follower<'a> {
             let poll = poll(member, received.compact_revision).await?;
             check_poll(&received, &poll)?;
             journal.borrow_mut().observe(poll);
+            context.metrics.fences.poll(member, &[], |_| false).await?;
             leases.poll(journal, member).await;
             let is_wanted = (session.state().wanted_sync).take_if(|wanted| journal.borrow().is_synced_at(*wanted));
             if poll.started + interval / 2 >= next_flush || is_wanted.is_some() {

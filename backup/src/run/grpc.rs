@@ -1,19 +1,22 @@
 //! Reads from a member of ringd or etcd over gRPC.
 
 use super::cluster::{Cluster, ClusterStatus, Download, Member, Watch};
-use super::spool;
+use super::connection::Connection;
+use super::{fences, spool};
 use crate::format::BackedUpAuthStatus;
 use crate::limits::{CALL_TIMEOUT, STALL_TIMEOUT};
 use crate::{Error, Result};
 use async_trait::async_trait;
+use ringd_client::proto::admin::Fence;
 use ringd_client::proto::watch_request::RequestUnion;
 use ringd_client::proto::{
     AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RangeResponse, StatusRequest,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use ringd_client::{Client, Method, Reason, RequestSender, ResponseStream};
+use ringd_client::{Client, Method, Reason, Request, RequestSender, ResponseStream};
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::time::timeout;
 
 const WATCH: Method = Method::read("/etcdserverpb.Watch/Watch");
@@ -29,6 +32,32 @@ pub struct GrpcConnection {
 struct GrpcWatch {
     _requests: RequestSender<WatchRequest>,
     responses: ResponseStream<WatchResponse>,
+}
+
+impl Connection for Client {
+    async fn call<R: Request + 'static>(&self, request: R) -> ringd_client::Result<R::Response> {
+        Client::call(self, request).await
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        Client::endpoints(self)
+    }
+
+    fn with_endpoint(&self, endpoint: &str) -> ringd_client::Result<Client> {
+        Client::with_endpoint(self, endpoint)
+    }
+
+    fn with_require_leader(&self, require_leader: bool) -> Client {
+        Client::with_require_leader(self, require_leader)
+    }
+
+    fn with_timeout(&self, timeout: Duration) -> Client {
+        Client::with_timeout(self, timeout)
+    }
+
+    fn to_member(&self, spool_directory: &Path) -> impl Member {
+        GrpcConnection::new(self.clone(), spool_directory.to_path_buf())
+    }
 }
 
 impl Cluster for GrpcConnection {
@@ -86,6 +115,10 @@ impl Member for GrpcConnection {
         };
         self.known_auth.set(index.map(|index| (auth, index.saturating_add(1))));
         Ok(auth)
+    }
+
+    async fn fences(&self) -> Result<Vec<Fence>> {
+        fences::read(&self.client).await
     }
 
     async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>> {

@@ -1,5 +1,6 @@
 //! The metrics of the backup process, and their HTTP endpoint.
 
+use super::fences::FenceMonitor;
 use crate::limits::{METRICS_CONNECTIONS, METRICS_REQUEST_BYTES, METRICS_TIMEOUT, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
 use std::net::SocketAddr;
@@ -26,6 +27,7 @@ struct Moments {
 #[derive(Default)]
 pub struct Metrics {
     moments: Mutex<Moments>,
+    pub fences: FenceMonitor,
     pub cluster_revision: MetricValue,
     pub cluster_up: MetricValue,
     pub target_up: MetricValue,
@@ -90,7 +92,7 @@ impl Metrics {
         let age =
             |since: Option<Instant>| since.map_or("+Inf".into(), |since| since.elapsed().as_secs_f64().to_string());
         let (restorable_at, revision) = (
-            restorable.map(|moment| moment.0),
+            self.fences.limit(restorable.map(|moment| moment.0)),
             restorable.map_or(0, |moment| moment.1),
         );
         #[rustfmt::skip]
@@ -114,7 +116,7 @@ impl Metrics {
             ("timeline_breaks_total", &self.timeline_breaks, "Timelines ended by a compaction or a restore."),
         ];
         let values = values.map(|(name, value, help)| (name, value.get().to_string(), help));
-        let metrics = moments.into_iter().chain(values);
+        let metrics = moments.into_iter().chain(values).chain([self.fences.metric()]);
         metrics.map(|metric| render_metric("ringd_backup", metric)).collect()
     }
 }

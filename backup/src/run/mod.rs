@@ -12,6 +12,8 @@
 pub(crate) mod backlog;
 pub(crate) mod clock;
 pub(crate) mod cluster;
+pub(crate) mod connection;
+pub(crate) mod fences;
 mod follower;
 mod full;
 pub(crate) mod grpc;

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
+use ringd_client::proto::admin::Fence;
 use ringd_client::proto::{RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse};
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
@@ -91,6 +92,10 @@ impl Member for ModelMember {
             auth_revision: self.call().await?.history.auth_revision,
             auth_enabled: false,
         })
+    }
+
+    async fn fences(&self) -> Result<Vec<Fence>> {
+        Ok(Vec::new())
     }
 
     async fn page(&self, first: &[u8], revision: i64, limit: usize) -> Result<Option<RangeResponse>> {

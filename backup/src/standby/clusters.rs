@@ -1,17 +1,21 @@
 //! The two clusters, and the calls that read and change their roles.
 
+use super::fence_id::{StandbyIdentity, names_cluster};
 use crate::limits::STANDBY_CALL_TIMEOUT;
+use crate::run::connection::Connection;
 use crate::{Error, Result};
+use bytes::Bytes;
 use ringd_client::proto::admin::{
     Fence, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
 };
-use ringd_client::proto::{AlarmType, AuthStatusRequest, MemberListRequest, RangeRequest};
+use ringd_client::proto::{AuthStatusRequest, RangeRequest};
 use ringd_client::{Client, Code, Reason};
 use std::path::PathBuf;
+use tracing::warn;
 
-pub struct Clusters {
-    pub source: Client,
-    pub destination: Client,
+pub struct Clusters<C = Client> {
+    pub source: C,
+    pub destination: C,
     /// The directory for the temporary copy of the source's database.
     pub spool_directory: PathBuf,
 }
@@ -29,7 +33,7 @@ pub struct RoleStatus {
 
 impl RoleStatus {
     /// Returns `None` if the member is etcd or an older ringd.
-    pub(super) async fn read_if_supported(client: &Client) -> Result<Option<RoleStatus>> {
+    pub(super) async fn read_if_supported(client: &impl Connection) -> Result<Option<RoleStatus>> {
         let response = match client
             .with_timeout(STANDBY_CALL_TIMEOUT)
             .call(StandbyStatusRequest {})
@@ -48,7 +52,7 @@ impl RoleStatus {
         }))
     }
 
-    pub async fn read(client: &Client) -> Result<RoleStatus> {
+    pub async fn read(client: &impl Connection) -> Result<RoleStatus> {
         let unsupported = || {
             let endpoints = client.endpoints().join(",");
             Error::Refused(format!(
@@ -58,26 +62,22 @@ impl RoleStatus {
         RoleStatus::read_if_supported(client).await?.ok_or_else(unsupported)
     }
 
-    pub fn fence_for(&self, destination_id: u64) -> Option<&Fence> {
+    /// The fence of all keys, if it is for a cluster with this ID.
+    pub(super) fn whole_fence_for(&self, cluster_id: u64) -> Option<&Fence> {
         let mut fences = self.state.fences.iter();
-        fences.find(|fence| fence.destination_id == destination_id)
+        fences.find(|fence| fence.prefixes.is_empty() && names_cluster(fence.destination_id, cluster_id))
     }
-}
 
-/// The destinations for which CORRUPT alarms fence a cluster. Such an alarm names a cluster ID in place of a member.
-pub async fn alarm_fences(client: &Client) -> Result<Vec<u64>> {
-    let client = client.with_timeout(STANDBY_CALL_TIMEOUT);
-    let mut alarms = client.maintenance().alarms().await?.alarms;
-    alarms.retain(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id != 0);
-    if !alarms.is_empty() {
-        let members = client.call(MemberListRequest::default()).await?.members;
-        alarms.retain(|alarm| members.iter().all(|member| member.id != alarm.member_id));
+    pub(super) fn identity(&self) -> StandbyIdentity {
+        StandbyIdentity {
+            cluster_id: self.cluster_id,
+            fence_id: self.state.source.as_ref().map_or(0, |source| source.fence_id),
+        }
     }
-    Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
 }
 
 /// Changes a cluster's role. Another epoch than the request's is [`Error::Displaced`].
-pub async fn change(client: &Client, request: StandbyChangeRequest) -> Result<StandbyChangeResponse> {
+pub async fn change(client: &impl Connection, request: StandbyChangeRequest) -> Result<StandbyChangeResponse> {
     let result = client.with_timeout(STANDBY_CALL_TIMEOUT).call(request).await;
     result.map_err(|error| match error.reason() {
         Some(Reason::StandbyEpochChanged) => Error::Displaced,
@@ -112,10 +112,10 @@ pub fn explain_destination(error: Error) -> Error {
 }
 
 /// The cluster ID and the revision of a cluster of ringd or etcd.
-pub async fn identify(client: &Client) -> Result<(u64, i64)> {
+pub async fn identify(client: &impl Connection) -> Result<(u64, i64)> {
     let header = client
         .with_timeout(STANDBY_CALL_TIMEOUT)
-        .get(RangeRequest::key([0]))
+        .call(RangeRequest::key([0]))
         .await?
         .header;
     Ok(header
@@ -124,7 +124,11 @@ pub async fn identify(client: &Client) -> Result<(u64, i64)> {
 }
 
 /// Fails if making `destination` the standby of the source would harm either.
-pub async fn check_new_standby(clusters: &Clusters, destination: &RoleStatus) -> Result<()> {
+pub async fn check_new_standby<C: Connection>(
+    clusters: &Clusters<C>,
+    destination: &RoleStatus,
+    prefixes: &[Bytes],
+) -> Result<()> {
     let (source_id, source_revision) = identify(&clusters.source).await?;
     let refuse = |reason: &str| Err(Error::Refused(reason.to_string()));
     if source_id == destination.cluster_id {
@@ -135,15 +139,15 @@ pub async fn check_new_standby(clusters: &Clusters, destination: &RoleStatus) ->
     }
     let source = RoleStatus::read_if_supported(&clusters.source).await?;
     let followed = source.and_then(|source| source.state.source);
-    if followed.is_some_and(|followed| followed.cluster_id == destination.cluster_id) {
+    if followed.is_some_and(|followed| names_cluster(followed.cluster_id, destination.cluster_id)) {
         return refuse("the source is the standby of the destination; finish or undo the switchover first");
     }
-    if destination.fence_for(source_id).is_some() && source_revision < destination.revision {
+    if destination.whole_fence_for(source_id).is_some() && source_revision < destination.revision {
         return refuse(
             "the source has lost revisions that the destination has; to use the destination again, promote it",
         );
     }
-    let is_protected = async |client: &Client| {
+    let is_protected = async |client: &C| {
         let status = client
             .with_timeout(STANDBY_CALL_TIMEOUT)
             .call(AuthStatusRequest {})
@@ -157,5 +161,31 @@ pub async fn check_new_standby(clusters: &Clusters, destination: &RoleStatus) ->
              it; enable it in the source, or disable it in the destination",
         );
     }
+    for prefix in prefixes {
+        check_new_prefix(&clusters.source, prefix).await?;
+    }
     Ok(())
+}
+
+/// A standby keeps its prefixes for good, so a forgotten slash must be refused before it has them.
+async fn check_new_prefix(source: &impl Connection, prefix: &[u8]) -> Result<()> {
+    if has_keys(source, prefix).await? {
+        return Ok(());
+    }
+    let shown = prefix.escape_ascii();
+    if has_keys(source, &[b"/", prefix].concat()).await? {
+        return Err(Error::Refused(format!(
+            "the source has no key under \"{shown}\", but has some under \"/{shown}\"; correct --prefix"
+        )));
+    }
+    warn!(prefix = %shown, "the source has no key under a prefix; replicating it in case it gets some");
+    Ok(())
+}
+
+pub async fn has_keys(cluster: &impl Connection, prefix: &[u8]) -> Result<bool> {
+    let count = RangeRequest {
+        count_only: true,
+        ..RangeRequest::prefix(prefix)
+    };
+    Ok(cluster.with_timeout(STANDBY_CALL_TIMEOUT).call(count).await?.count > 0)
 }

@@ -1,5 +1,6 @@
 //! The metrics of `ringctl replicate`.
 
+use crate::run::fences::FenceMonitor;
 use crate::run::metrics::{MetricValue, render_metric};
 use std::sync::{Mutex, PoisonError};
 use tokio::time::Instant;
@@ -8,6 +9,7 @@ use tokio::time::Instant;
 pub struct ReplicationMetrics {
     /// The last moment of the source that the destination is known to have.
     synced_at: Mutex<Option<Instant>>,
+    pub fences: FenceMonitor,
     pub following: MetricValue,
     pub source_revision: MetricValue,
     pub revision: MetricValue,
@@ -22,10 +24,16 @@ impl ReplicationMetrics {
         *self.synced_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(instant);
     }
 
+    pub fn synced_at(&self) -> Option<Instant> {
+        self.fences
+            .limit(*self.synced_at.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
-        let synced_at = *self.synced_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let lag = synced_at.map_or("+Inf".into(), |since| since.elapsed().as_secs_f64().to_string());
+        let lag = self
+            .synced_at()
+            .map_or("+Inf".into(), |since| since.elapsed().as_secs_f64().to_string());
         let lag = (
             "lag_seconds",
             lag,
@@ -42,7 +50,7 @@ impl ReplicationMetrics {
             ("destination_errors_total", &self.destination_errors, "Batches that had to be sent again."),
         ];
         let values = values.map(|(name, value, help)| (name, value.get().to_string(), help));
-        let metrics = [lag].into_iter().chain(values);
+        let metrics = [lag, self.fences.metric()].into_iter().chain(values);
         metrics.map(|metric| render_metric("ringd_replicate", metric)).collect()
     }
 }

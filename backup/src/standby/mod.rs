@@ -6,24 +6,28 @@
 
 mod clusters;
 mod copy;
+mod fence_id;
 mod leases;
-mod metrics;
+pub(crate) mod metrics;
 mod outbox;
 mod replicator;
 mod sender;
+mod source_stop;
 mod switchover;
 
-pub use clusters::{Clusters, RoleStatus, alarm_fences};
-pub use switchover::{FenceKind, Switchover, SwitchoverOutcome, SwitchoverStep, promote, unfence};
+pub use crate::run::fences::alarm_fences;
+pub use clusters::{Clusters, RoleStatus};
+pub use switchover::{FenceKind, Switchover, SwitchoverOptions, SwitchoverOutcome, SwitchoverStep, promote, unfence};
 
 use crate::limits::{RECONNECT_DELAY, STANDBY_POLL_INTERVAL, TAKEOVER_DELAY};
+use crate::run::connection::Connection;
 use crate::run::session::FailureLog;
 use crate::run::{metrics::serve, spool};
 use crate::{Error, Result};
 use bytes::Bytes;
 use clusters::is_transient;
 use metrics::ReplicationMetrics;
-use replicator::Replicator;
+use replicator::{Replicator, Takeover};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
@@ -38,23 +42,35 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
         let metrics = metrics.clone();
         serve(address, move || metrics.render()).await?;
     }
-    let (mut failures, mut may_begin) = (FailureLog::default(), true);
+    run_process(clusters, prefixes, metrics).await
+}
+
+pub(crate) async fn run_process(
+    clusters: &Clusters<impl Connection>,
+    prefixes: &[Bytes],
+    metrics: Arc<ReplicationMetrics>,
+) -> Result<()> {
+    let mut failures = FailureLog::default();
+    let mut takeover = Takeover::Start;
     loop {
-        let error = match Replicator::attach(clusters, prefixes, may_begin, metrics.clone()).await {
+        let error = match Replicator::attach(clusters, prefixes, takeover, metrics.clone()).await {
             Ok(replicator) => {
-                // A destination that is opened later must stay open, even if it could become a standby again.
-                may_begin = false;
+                takeover = Takeover::Spare {
+                    epoch: replicator.epoch,
+                };
                 replicator.run().await
             }
             Err(error) => error,
         };
         metrics.following.set(0);
         match error {
-            Error::Displaced if !wait_as_spare(clusters, metrics.revision.get()).await? => {
-                info!("the destination has been opened, so replication ends");
-                return Ok(());
+            Error::Displaced => {
+                let Some(epoch) = wait_as_spare(clusters, metrics.revision.get()).await? else {
+                    info!("the destination has been opened, so replication ends");
+                    return Ok(());
+                };
+                takeover = Takeover::Spare { epoch };
             }
-            Error::Displaced => {}
             error if is_transient(&error) => {
                 if failures.is_due() {
                     warn!(%error, "failed to start replicating; retrying");
@@ -66,9 +82,9 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
     }
 }
 
-/// Waits while another process replicates, which a switchover does too. Returns true when that process has been silent
-/// for long enough to take over, and false once the destination is open. It has reached the revision `reached`.
-async fn wait_as_spare(clusters: &Clusters, mut reached: i64) -> Result<bool> {
+/// Waits while another process replicates, which a switchover does too. Returns its epoch when it has vacated that or
+/// been silent for long enough, and `None` once the destination is open. That has reached the revision `reached`.
+async fn wait_as_spare(clusters: &Clusters<impl Connection>, mut reached: i64) -> Result<Option<u64>> {
     info!("another process has taken over the destination; waiting in case it stops");
     let (mut progress, mut since) = (None, Instant::now());
     loop {
@@ -80,14 +96,18 @@ async fn wait_as_spare(clusters: &Clusters, mut reached: i64) -> Result<bool> {
                             "the destination has lost its data: it is open at revision {}, and had reached {reached}",
                             status.revision
                         ))),
-                        false => Ok(false),
+                        false => Ok(None),
                     };
                 };
                 reached = source.revision;
                 if progress.replace((status.state.epoch, source.sequence)) != progress {
                     since = Instant::now();
-                } else if since.elapsed() >= TAKEOVER_DELAY {
-                    return Ok(true);
+                }
+                if source.is_vacant {
+                    info!("a switchover has failed or was undone; taking over");
+                }
+                if source.is_vacant || since.elapsed() >= TAKEOVER_DELAY {
+                    return Ok(Some(status.state.epoch));
                 }
             }
             // The other process cannot reach the destination either.

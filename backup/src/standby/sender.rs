@@ -7,11 +7,12 @@ use super::clusters::explain_destination;
 use super::outbox::{Batch, Outbox};
 use crate::Error;
 use crate::limits::{BATCHES_IN_FLIGHT, RECONNECT_DELAY, SMALL_BATCHES_IN_FLIGHT, STANDBY_APPEND_TIMEOUT};
+use crate::run::connection::Connection;
 use crate::run::session::FailureLog;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use ringd_client::proto::admin::StandbyAppendRequest;
-use ringd_client::{Client, Code, Reason};
+use ringd_client::{Code, Reason};
 use std::collections::VecDeque;
 use tracing::warn;
 
@@ -34,7 +35,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends until a failure that retrying cannot cure.
-    pub async fn run(mut self, destination: &Client) -> Error {
+    pub async fn run(mut self, destination: &impl Connection) -> Error {
         let (endpoints, mut failures) = (destination.endpoints(), FailureLog::default());
         for endpoint in endpoints.iter().cycle() {
             let member = match destination.with_endpoint(endpoint) {
@@ -66,7 +67,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends to one member until a call fails. The window starts at one batch, so that the oldest always progresses.
-    async fn send_to(&mut self, member: &Client) -> ringd_client::Error {
+    async fn send_to(&mut self, member: &impl Connection) -> ringd_client::Error {
         let (mut in_flight, mut window) = (FuturesOrdered::new(), 1);
         loop {
             while in_flight.len() < window
@@ -104,6 +105,6 @@ impl<'a> Sender<'a> {
     }
 }
 
-async fn append(member: &Client, request: StandbyAppendRequest) -> ringd_client::Result<()> {
+async fn append(member: &impl Connection, request: StandbyAppendRequest) -> ringd_client::Result<()> {
     member.call(request).await.map(drop)
 }

@@ -2,22 +2,36 @@
 //!
 //! A switchover takes the destination's epoch, *then* fences the source, and opens the destination in that epoch. An
 //! undo reads the source's epoch, *then* takes the destination's, and removes the fence in the epoch that it read. So
-//! of any two that run at once, or whose calls arrive late, one fails before both clusters accept writes.
+//! of any two that run at once, or whose calls arrive late, one fails before both clusters accept writes. Alarms have
+//! no epoch: an undo disarms only those that it has listed first, and each switchover raises a new one.
 
-use super::clusters::{Clusters, RoleStatus, alarm_fences, change, explain_destination, identify, is_transient};
-use super::replicator::Replicator;
+use super::clusters::{Clusters, RoleStatus, change, explain_destination, has_keys, identify, is_transient};
+use super::fence_id::{StandbyIdentity, names_cluster};
+use super::replicator::{Replicator, Takeover};
+use super::source_stop;
 use crate::limits::{HASH_ATTEMPTS, HASH_TIMEOUT, RECONNECT_DELAY, STANDBY_CALL_TIMEOUT};
+use crate::run::connection::Connection;
+use crate::run::fences::{alarm_fences, overlap, takes_keys};
+use crate::safeguard::Safeguard;
 use crate::{Error, Result};
 use bytes::Bytes;
-use ringd_client::proto::admin::StandbyChangeRequest;
 use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin::{Fence, StandbyChangeRequest};
 use ringd_client::proto::alarm_request::AlarmAction;
-use ringd_client::proto::{AlarmRequest, AlarmType};
+use ringd_client::proto::{AlarmRequest, AlarmType, HashKvRequest, LeaseLeasesRequest};
 use ringd_client::{Client, Reason};
-use ringd_state_machine::state::standby::covers;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
+
+const NO_FENCE: &str = "the source is etcd or an older ringd, which cannot refuse the writes to a prefix; stop every \
+    client that writes these keys or renews their leases, pass --writers-stopped, and start them only against the \
+    destination";
+const RENEWS_LEASES: &str = "the source has leases, which etcd or an older ringd renews in spite of the fence, so a \
+    lock could be held in both clusters; pass --wait-for-source-stop and stop the source when asked, or stop its \
+    clients first and pass --writers-stopped";
 
 /// How a source is kept from accepting writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +55,21 @@ pub enum SwitchoverStep {
     Fenced {
         revision: i64,
     },
+    /// The destination has everything, and opens once the operator has stopped the source.
+    AwaitingSourceStop,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SwitchoverOptions {
+    /// What is added to the revision of a destination with prefixes.
+    pub bump: i64,
+    /// How long each step may take while the source refuses writes.
+    pub limit: Duration,
+    /// The operator confirms that no client writes the keys or renews their leases.
+    pub are_writers_stopped: bool,
+    pub waits_for_source_stop: bool,
+    /// Whether a prefix without keys may move.
+    pub allows_empty: bool,
 }
 
 pub struct SwitchoverOutcome {
@@ -52,18 +81,21 @@ pub struct SwitchoverOutcome {
 }
 
 /// A source and its standby cluster.
-pub struct Switchover<'a> {
-    clusters: &'a Clusters,
-    source_id: u64,
-    destination_id: u64,
+pub struct Switchover<'a, C = Client> {
+    clusters: &'a Clusters<C>,
+    /// The ID by which the destination follows the source.
+    followed_id: u64,
+    destination: Cell<StandbyIdentity>,
+    /// The destination's epoch, once this process has taken it.
+    epoch: Cell<Option<u64>>,
     pub prefixes: Vec<Bytes>,
     pub fence_kind: FenceKind,
-    /// Whether the source is fenced for the destination, by an earlier attempt.
-    pub is_fenced: bool,
-    /// Whether that attempt has also opened the destination.
+    /// Whether the source may be fenced for the destination, by this attempt or an earlier one.
+    may_be_fenced: Cell<bool>,
+    /// Whether an earlier attempt has also opened the destination.
     pub is_finished: bool,
-    /// Another destination, for which the source is fenced as a whole.
-    pub other_destination: Option<u64>,
+    /// The ID of a fence that keeps the keys for another destination.
+    pub other_fence: Option<u64>,
 }
 
 /// Repeats a step that reads an epoch and changes it, while it fails in a way that may pass.
@@ -77,88 +109,130 @@ async fn persist<T>(limit: Duration, step: impl AsyncFn() -> Result<T>) -> Resul
     }
 }
 
-fn already_fenced(destination_id: u64) -> Error {
-    Error::Refused(format!("the source is already fenced for cluster {destination_id:x}"))
+/// Like [`persist`], for a step that may also begin again after another process has changed the epoch.
+async fn insist<T>(limit: Duration, step: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match persist(limit, &step).await {
+            Err(Error::Displaced) if started.elapsed() < limit => {}
+            result => return result,
+        }
+    }
 }
 
-impl<'a> Switchover<'a> {
+fn refuse<T>(reason: impl Into<String>) -> Result<T> {
+    Err(Error::Refused(reason.into()))
+}
+
+impl<'a, C: Connection> Switchover<'a, C> {
     /// Reads both clusters' roles, and changes nothing.
-    pub async fn inspect(clusters: &'a Clusters) -> Result<Switchover<'a>> {
+    pub async fn inspect(clusters: &'a Clusters<C>) -> Result<Self> {
         let (source_id, source_revision) = identify(&clusters.source).await?;
+        let source = RoleStatus::read_if_supported(&clusters.source).await?;
+        let source = source.filter(|source| !source.is_mixed || source.state.epoch != 0);
+        // A source keeps its alarm when it is upgraded to a release that has fences.
+        let alarms = alarm_fences(&clusters.source).await?;
         let destination = RoleStatus::read(&clusters.destination)
             .await
             .map_err(explain_destination)?;
-        let source = RoleStatus::read_if_supported(&clusters.source).await?;
-        let source = source.filter(|source| !source.is_mixed || source.state.epoch != 0);
-        let fence = source
-            .as_ref()
-            .and_then(|source| source.fence_for(destination.cluster_id));
-        // A source keeps its alarm when it is upgraded to a release that has fences.
-        let alarms = alarm_fences(&clusters.source).await?;
-        let has_alarm = fence.is_none() && alarms.contains(&destination.cluster_id);
+        let (identity, is_finished) = (destination.identity(), destination.state.source.is_none());
+        let is_own = |id: u64| identity.owns(id) || is_finished && names_cluster(id, identity.cluster_id);
         let fences = source.iter().flat_map(|source| &source.state.fences);
-        let whole = fences.filter(|fence| fence.prefixes.is_empty());
-        let mut destinations = whole.map(|fence| fence.destination_id).chain(alarms);
-        let mut switchover = Switchover {
-            clusters,
-            source_id,
-            destination_id: destination.cluster_id,
-            prefixes: fence.map(|fence| fence.prefixes.clone()).unwrap_or_default(),
-            fence_kind: FenceKind::Fence,
-            is_fenced: fence.is_some() || has_alarm,
-            is_finished: destination.state.source.is_none(),
-            other_destination: destinations.find(|id| *id != destination.cluster_id),
-        };
-        let fenced_revision = fence.map_or(source_revision, |fence| fence.revision);
-        let refuse = |reason: &str| Err(Error::Refused(reason.to_string()));
-        match destination.state.source {
-            None if switchover.is_fenced && destination.revision >= fenced_revision => {}
-            None if switchover.is_fenced => {
+        let copied = destination.state.source.as_ref().map(|followed| &followed.prefixes);
+        let mut candidates = fences
+            .clone()
+            .filter(|fence| copied.is_none_or(|copied| *copied == fence.prefixes));
+        let fence = candidates.rfind(|fence| is_own(fence.destination_id));
+        let mut ids = fence.iter().map(|fence| &fence.destination_id).chain(&alarms);
+        if !is_finished && ids.any(|id| *id == identity.cluster_id) {
+            warn!("an older ringctl has fenced the source by cluster ID; no other standby with that ID may be open");
+        }
+        let has_alarm = fence.is_none() && alarms.iter().any(|id| is_own(*id));
+        let is_fenced = fence.is_some() || has_alarm;
+        let followed = destination
+            .state
+            .source
+            .filter(|followed| names_cluster(followed.cluster_id, source_id));
+        let (followed_id, prefixes) = match followed {
+            None if !is_finished || !is_fenced => {
+                return refuse("the destination is not a standby of this source; run `ringctl replicate` first");
+            }
+            None if destination.revision < fence.map_or(source_revision, |fence| fence.revision) => {
                 return refuse(
                     "the source is fenced for the destination, which has lost its data; do not move clients",
                 );
             }
-            Some(followed) if followed.cluster_id == source_id && !followed.is_copying => {
-                switchover.prefixes = followed.prefixes;
-            }
-            Some(followed) if followed.cluster_id == source_id => {
+            None => (source_id, fence.map(|fence| fence.prefixes.clone()).unwrap_or_default()),
+            Some(followed) if followed.is_copying => {
                 return refuse("the destination has not finished its initial copy; keep `ringctl replicate` running");
             }
-            _ => return refuse("the destination is not a standby of this source; run `ringctl replicate` first"),
-        }
-        if source.is_none() || has_alarm {
-            let has_all_keys = switchover.prefixes.is_empty();
-            switchover.fence_kind = if has_all_keys {
-                FenceKind::Alarm
-            } else {
-                FenceKind::None
-            };
-        }
-        Ok(switchover)
+            Some(_) if source.as_ref().is_some_and(|source| source.state.source.is_some()) => {
+                return refuse("the source is itself a standby cluster, so it has no writes to move or to take back");
+            }
+            Some(followed) => (followed.cluster_id, followed.prefixes),
+        };
+        let conflicting = fences.filter(|fence| takes_keys(&fence.prefixes, &prefixes));
+        let other_fence = conflicting
+            .map(|fence| fence.destination_id)
+            .chain(alarms)
+            .find(|id| !is_own(*id));
+        Ok(Switchover {
+            clusters,
+            followed_id,
+            destination: identity.into(),
+            epoch: Cell::new(None),
+            fence_kind: match source {
+                Some(_) if !has_alarm => FenceKind::Fence,
+                _ if prefixes.is_empty() => FenceKind::Alarm,
+                _ => FenceKind::None,
+            },
+            prefixes,
+            may_be_fenced: is_fenced.into(),
+            is_finished,
+            other_fence,
+        })
     }
 
-    /// Runs the switchover, or finishes one. `bump` is added to the destination's revision. The source refuses writes
-    /// for at most about `limit`, after which this fails; the caller should then [undo](Self::undo) it.
-    pub async fn run(&self, bump: i64, limit: Duration, report: impl Fn(SwitchoverStep)) -> Result<SwitchoverOutcome> {
-        persist(limit, async || self.check_preconditions().await).await?;
-        let attach = async || Replicator::attach(self.clusters, &self.prefixes, false, Arc::default()).await;
-        let replicator = persist(limit, attach).await?;
-        let drain = async {
-            report(SwitchoverStep::CatchingUp);
-            replicator.sync().await;
-            let hashed_revision = self.compare_hashes(&replicator).await?;
-            report(SwitchoverStep::Verified { hashed_revision });
-            replicator.sync().await;
-            let fenced_at = Instant::now();
-            let revision = persist(limit, async || self.fence().await).await?;
-            report(SwitchoverStep::Fenced { revision });
-            let timed_out = |_| Error::Cluster("timed out waiting for the destination to catch up".to_string());
-            timeout(limit, replicator.sync()).await.map_err(timed_out)?;
-            Ok::<_, Error>((revision, fenced_at))
-        };
+    /// Fails, and changes nothing, if the switchover needs another decision of the operator.
+    pub async fn check(&self, options: &SwitchoverOptions) -> Result<()> {
+        let source = self.clusters.source.with_timeout(STANDBY_CALL_TIMEOUT);
+        if self.fence_kind == FenceKind::None && !options.are_writers_stopped {
+            return refuse(NO_FENCE);
+        }
+        if self.forbids_leases(options) && !source.call(LeaseLeasesRequest {}).await?.leases.is_empty() {
+            return refuse(RENEWS_LEASES);
+        }
+        if options.waits_for_source_stop {
+            if !self.prefixes.is_empty() {
+                return refuse("--wait-for-source-stop applies only to a standby for all keys");
+            }
+            source_stop::check_observable(&source).await?;
+        }
+        for prefix in self.prefixes.iter().filter(|_| !options.allows_empty) {
+            if !has_keys(&source, prefix).await? {
+                return refuse(format!(
+                    "the source has no key under \"{}\", so nothing would move there; replicate the right --prefix \
+                     to an empty cluster, or pass --allow-empty",
+                    prefix.escape_ascii()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a client could go on renewing a lease at the source after the destination has opened.
+    fn forbids_leases(&self, options: &SwitchoverOptions) -> bool {
+        let is_prevented = options.are_writers_stopped || options.waits_for_source_stop;
+        self.fence_kind == FenceKind::Alarm && !is_prevented && Safeguard::SourceStop.is_enabled()
+    }
+
+    /// Runs the switchover, or finishes one. After a failure the caller must [roll it back](Self::roll_back).
+    pub async fn run(&self, options: &SwitchoverOptions, report: impl Fn(SwitchoverStep)) -> Result<SwitchoverOutcome> {
+        persist(options.limit, async || self.check_preconditions().await).await?;
+        let replicator = insist(options.limit, async || self.attach().await).await?;
         let (source_revision, fenced_at) = tokio::select! {
             biased;
-            result = drain => result?,
+            result = self.drain(&replicator, options, report) => result?,
             error = replicator.run() => return Err(error),
         };
         let (reached, digest) = (replicator.outbox.state().revision, replicator.outbox.state().digest);
@@ -171,10 +245,11 @@ impl<'a> Switchover<'a> {
             epoch: replicator.epoch,
             revision: source_revision,
             digest,
-            bump,
+            // The source goes on with its other keys, so clients of the prefixes see its revision rise until they move.
+            bump: if self.prefixes.is_empty() { 0 } else { options.bump },
             ..Default::default()
         };
-        let revision = persist(limit, async || self.open(open.clone()).await).await?;
+        let revision = persist(options.limit, async || self.open(open.clone()).await).await?;
         Ok(SwitchoverOutcome {
             source_revision,
             revision,
@@ -182,16 +257,81 @@ impl<'a> Switchover<'a> {
         })
     }
 
+    async fn attach(&self) -> Result<Replicator<'a, C>> {
+        let replicator =
+            Replicator::attach(self.clusters, &self.prefixes, Takeover::Switchover, Arc::default()).await?;
+        self.destination.set(replicator.identity);
+        self.epoch.set(Some(replicator.epoch));
+        if !replicator.is_identity_stored() {
+            warn!(
+                "the destination is too old to store a fence ID; no other process can finish or undo this switchover"
+            );
+        }
+        Ok(replicator)
+    }
+
+    /// Fences the source, and copies all that it has. Returns its last revision, and when it was fenced.
+    async fn drain(
+        &self,
+        replicator: &Replicator<'_, C>,
+        options: &SwitchoverOptions,
+        report: impl Fn(SwitchoverStep),
+    ) -> Result<(i64, Instant)> {
+        report(SwitchoverStep::CatchingUp);
+        replicator.sync().await;
+        let hashed_revision = self.compare_hashes(replicator).await?;
+        report(SwitchoverStep::Verified { hashed_revision });
+        replicator.sync().await;
+        let fenced_at = Instant::now();
+        self.may_be_fenced.set(true);
+        let revision = persist(options.limit, async || self.fence().await).await?;
+        report(SwitchoverStep::Fenced { revision });
+        if Safeguard::FinalPoll.is_enabled() {
+            let timed_out = |_| Error::Cluster("timed out waiting for the destination to catch up".to_string());
+            timeout(options.limit, replicator.sync()).await.map_err(timed_out)?;
+        }
+        if self.forbids_leases(options) && replicator.has_leases() {
+            return refuse(RENEWS_LEASES);
+        }
+        if options.waits_for_source_stop {
+            report(SwitchoverStep::AwaitingSourceStop);
+            source_stop::wait(&self.clusters.source, options.limit).await?;
+        }
+        Ok((revision, fenced_at))
+    }
+
+    fn is_own(&self, fence_id: u64) -> bool {
+        self.destination.get().owns(fence_id)
+    }
+
+    fn is_own_fence(&self, fence: &Fence) -> bool {
+        self.is_own(fence.destination_id) && fence.prefixes == self.prefixes
+    }
+
+    /// The ID of the source's fence for the destination, or the one that a new fence gets.
+    fn fence_id_at(&self, source: &RoleStatus) -> u64 {
+        let own = source.state.fences.iter().find(|fence| self.is_own_fence(fence));
+        own.map_or(self.destination.get().fence_id, |fence| fence.destination_id)
+    }
+
+    fn already_fenced(&self, id: u64) -> Error {
+        let mut reason = format!("the source is already fenced for cluster {id:x}");
+        if names_cluster(id, self.destination.get().cluster_id) {
+            reason += ", which is another standby with the destination's cluster ID";
+        }
+        Error::Refused(reason)
+    }
+
     /// Fails, before the replicator is displaced, if the switchover is bound to.
     async fn check_preconditions(&self) -> Result<()> {
-        if let Some(id) = self.other_destination {
-            return Err(already_fenced(id));
+        if let Some(id) = self.other_fence {
+            return Err(self.already_fenced(id));
         }
         if self.fence_kind == FenceKind::Fence {
             self.check_fences(&RoleStatus::read(&self.clusters.source).await?)?;
         }
         let destination = self.clusters.destination.with_timeout(STANDBY_CALL_TIMEOUT);
-        let alarms = destination.maintenance().alarms().await;
+        let alarms = destination.call(AlarmRequest::default()).await;
         match alarms
             .map_err(|error| explain_destination(error.into()))?
             .alarms
@@ -207,13 +347,11 @@ impl<'a> Switchover<'a> {
 
     /// The destination has no fences, so it must not take over keys that have moved to a third cluster.
     fn check_fences(&self, source: &RoleStatus) -> Result<()> {
-        let overlaps = |theirs: &[Bytes]| {
-            let is_below = |one: &[Bytes], other: &[Bytes]| one.iter().any(|prefix| covers(other, prefix));
-            theirs.is_empty() || is_below(theirs, &self.prefixes) || is_below(&self.prefixes, theirs)
-        };
-        let mut others = (source.state.fences.iter()).filter(|fence| fence.destination_id != self.destination_id);
-        match others.find(|fence| overlaps(&fence.prefixes)) {
-            Some(fence) if fence.prefixes.is_empty() => Err(already_fenced(fence.destination_id)),
+        let mut others = source.state.fences.iter().filter(|fence| !self.is_own_fence(fence));
+        match others.find(|fence| overlap(&fence.prefixes, &self.prefixes)) {
+            Some(fence) if takes_keys(&fence.prefixes, &self.prefixes) => {
+                Err(self.already_fenced(fence.destination_id))
+            }
             Some(fence) => Err(Error::Refused(format!(
                 "some of these keys are already fenced for cluster {:x}, and the destination would accept writes to \
                  them too; once no client uses them here, remove that fence with `ringctl promote --prefix`",
@@ -225,11 +363,11 @@ impl<'a> Switchover<'a> {
 
     /// Compares the whole history, while the source still takes writes. Returns `None` if that is not possible: with
     /// prefixes, or if a compaction interferes every time. The replicator has compared the keys in any case.
-    async fn compare_hashes(&self, replicator: &Replicator<'_>) -> Result<Option<i64>> {
+    async fn compare_hashes(&self, replicator: &Replicator<'_, C>) -> Result<Option<i64>> {
         for _ in (0..HASH_ATTEMPTS).filter(|_| self.prefixes.is_empty()) {
             let revision = replicator.outbox.state().revision;
             replicator.outbox.flush().await;
-            let hash = async |client: &Client| client.with_timeout(HASH_TIMEOUT).maintenance().hash_kv(revision).await;
+            let hash = async |client: &C| client.with_timeout(HASH_TIMEOUT).call(HashKvRequest { revision }).await;
             match tokio::join!(hash(&self.clusters.source), hash(&self.clusters.destination)) {
                 // Before the first compaction, etcd reports either -1 or 0.
                 (Ok(source), Ok(copy)) if source.compact_revision.max(0) != copy.compact_revision.max(0) => {}
@@ -256,7 +394,7 @@ impl<'a> Switchover<'a> {
                 let fence = StandbyChangeRequest {
                     action: Action::Fence.into(),
                     epoch: status.state.epoch,
-                    cluster_id: self.destination_id,
+                    cluster_id: self.fence_id_at(&status),
                     prefixes: self.prefixes.clone(),
                     ..Default::default()
                 };
@@ -268,9 +406,10 @@ impl<'a> Switchover<'a> {
             },
             FenceKind::Alarm => {
                 // Of two switchovers to different destinations, at least one sees the other's alarm.
-                self.set_alarm(AlarmAction::Activate).await?;
-                if let Some(id) = (alarm_fences(source).await?.into_iter()).find(|id| *id != self.destination_id) {
-                    return Err(already_fenced(id));
+                self.set_alarm(AlarmAction::Activate, self.destination.get().fence_id)
+                    .await?;
+                if let Some(id) = (alarm_fences(source).await?.into_iter()).find(|id| !self.is_own(*id)) {
+                    return Err(self.already_fenced(id));
                 }
             }
             FenceKind::None => {}
@@ -278,11 +417,11 @@ impl<'a> Switchover<'a> {
         Ok(identify(source).await?.1)
     }
 
-    /// The alarm names the destination's cluster ID in place of a member, which tells it from a real one.
-    async fn set_alarm(&self, action: AlarmAction) -> Result<()> {
+    /// The alarm has a fence ID in place of a member's, which tells it from a real one.
+    async fn set_alarm(&self, action: AlarmAction, fence_id: u64) -> Result<()> {
         let request = AlarmRequest {
             action: action.into(),
-            member_id: self.destination_id,
+            member_id: fence_id,
             alarm: AlarmType::Corrupt.into(),
         };
         let source = self.clusters.source.with_timeout(STANDBY_CALL_TIMEOUT);
@@ -303,47 +442,65 @@ impl<'a> Switchover<'a> {
         }
     }
 
+    /// Cleans up after [`Self::run`] has failed. Returns whether that took an undo.
+    pub async fn roll_back(&self, limit: Duration) -> Result<bool> {
+        if self.may_be_fenced.get() {
+            return self.undo(limit).await.map(|()| true);
+        }
+        if let Some(epoch) = self.epoch.get() {
+            // If this fails, a spare replicator only takes over later.
+            let _ = self.vacate(epoch).await;
+        }
+        Ok(false)
+    }
+
     /// Lets the source accept writes again, if the destination is still its standby.
     pub async fn undo(&self, limit: Duration) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            match persist(limit, async || self.undo_once().await).await {
-                Err(Error::Displaced) if started.elapsed() < limit => {}
-                result => return result,
-            }
-        }
+        insist(limit, async || self.undo_once().await).await
     }
 
     async fn undo_once(&self) -> Result<()> {
-        let (source, destination) = (&self.clusters.source, &self.clusters.destination);
-        let source_epoch = match self.fence_kind {
-            FenceKind::Fence => RoleStatus::read(source).await?.state.epoch,
-            FenceKind::Alarm | FenceKind::None => 0,
+        let source = &self.clusters.source;
+        let status = match self.fence_kind {
+            FenceKind::Fence => Some(RoleStatus::read(source).await?),
+            FenceKind::Alarm | FenceKind::None => None,
         };
-        let state = RoleStatus::read(destination).await?.state;
-        if state.source.is_none() {
-            return Err(Error::Refused(
-                "the destination is open and may have accepted writes, so the switchover cannot be undone".to_string(),
-            ));
+        let alarms = alarm_fences(source).await?;
+        let destination = RoleStatus::read(&self.clusters.destination).await?;
+        let Some(followed) = &destination.state.source else {
+            return refuse("the destination is open and may have accepted writes, so the switchover cannot be undone");
+        };
+        if followed.fence_id != 0 {
+            self.destination.set(destination.identity());
         }
+        if Safeguard::UndoEpoch.is_enabled() {
+            self.vacate(destination.state.epoch).await?;
+        }
+        for id in alarms.into_iter().filter(|id| self.is_own(*id)) {
+            self.set_alarm(AlarmAction::Deactivate, id).await?;
+        }
+        match status {
+            Some(status) => unfence(source, status.state.epoch, self.fence_id_at(&status)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the destination's `epoch`, and leaves the next one to a spare replicator.
+    async fn vacate(&self, epoch: u64) -> Result<()> {
         let follow = StandbyChangeRequest {
             action: Action::Follow.into(),
-            epoch: state.epoch,
-            cluster_id: self.source_id,
+            epoch,
+            cluster_id: self.followed_id,
             prefixes: self.prefixes.clone(),
+            vacates: Safeguard::Vacancy.is_enabled(),
             ..Default::default()
         };
-        change(destination, follow).await?;
-        match self.fence_kind {
-            FenceKind::Fence => unfence(source, source_epoch, self.destination_id).await,
-            FenceKind::Alarm => self.set_alarm(AlarmAction::Deactivate).await,
-            FenceKind::None => Ok(()),
-        }
+        change(&self.clusters.destination, follow).await.map(drop)
     }
 }
 
 /// Removes a cluster's fence for a destination, if its epoch is still `epoch`.
-pub async fn unfence(cluster: &Client, epoch: u64, destination_id: u64) -> Result<()> {
+pub async fn unfence(cluster: &impl Connection, epoch: u64, destination_id: u64) -> Result<()> {
     let request = StandbyChangeRequest {
         action: Action::Unfence.into(),
         epoch,
@@ -354,7 +511,7 @@ pub async fn unfence(cluster: &Client, epoch: u64, destination_id: u64) -> Resul
 }
 
 /// Opens a standby or fenced cluster whose epoch is still `epoch`. Returns its revision before the bump.
-pub async fn promote(cluster: &Client, epoch: u64, bump: i64) -> Result<i64> {
+pub async fn promote(cluster: &impl Connection, epoch: u64, bump: i64) -> Result<i64> {
     let request = StandbyChangeRequest {
         action: Action::Promote.into(),
         epoch,

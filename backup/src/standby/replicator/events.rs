@@ -3,6 +3,7 @@
 use super::Replicator;
 use crate::limits::{OUTBOX_BYTES, STALL_TIMEOUT};
 use crate::run::cluster::Member;
+use crate::run::connection::Connection;
 use crate::run::journal::{Change, Interruption};
 use crate::run::reader::RevisionReader;
 use crate::{Error, Result};
@@ -11,7 +12,7 @@ use ringd_state_machine::state::standby::covers;
 use std::convert::Infallible;
 use tokio::time::timeout;
 
-impl Replicator<'_> {
+impl<C: Connection> Replicator<'_, C> {
     pub(super) fn push(&self, changes: &ReplicatedChanges) -> Result<()> {
         let mut leases = self.leases.borrow_mut();
         changes.records.iter().for_each(|record| leases.note(record.lease));

@@ -5,13 +5,14 @@ mod polls;
 mod start;
 
 use super::clusters::{Clusters, RoleStatus, change, check_new_standby, explain_destination, identify, is_denied};
+use super::fence_id::{StandbyIdentity, names_cluster};
 use super::leases::LeaseTracker;
 use super::metrics::ReplicationMetrics;
 use super::outbox::Outbox;
 use super::sender::Sender;
 use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, SOURCE_DENIALS_MAX, STANDBY_BATCH_BYTES_MIN};
 use crate::run::cluster::Member;
-use crate::run::grpc::GrpcConnection;
+use crate::run::connection::Connection;
 use crate::run::journal::Interruption;
 use crate::run::reader::closed;
 use crate::run::session::FailureLog;
@@ -28,9 +29,22 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+/// The condition on which a process takes the destination's epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takeover {
+    /// A new replicator displaces any process, and makes the destination a standby if it is not one.
+    Start,
+    /// A spare replicator displaces only the holder of this epoch. A destination that was opened stays open.
+    Spare { epoch: u64 },
+    /// A switchover displaces any process, and gives the standby its next fence ID.
+    Switchover,
+}
+
 /// The holder of one epoch of the destination.
-pub struct Replicator<'a> {
-    clusters: &'a Clusters,
+pub struct Replicator<'a, C> {
+    clusters: &'a Clusters<C>,
+    source_id: u64,
+    pub identity: StandbyIdentity,
     pub epoch: u64,
     pub outbox: Outbox,
     /// The destination when the epoch began.
@@ -45,14 +59,14 @@ pub struct Replicator<'a> {
     round_wanted: Notify,
 }
 
-impl<'a> Replicator<'a> {
-    /// Displaces any other replicator. With `may_begin`, first makes the destination a standby if it is not one.
+impl<'a, C: Connection> Replicator<'a, C> {
+    /// Takes the destination's epoch, which displaces any other replicator.
     pub async fn attach(
-        clusters: &'a Clusters,
+        clusters: &'a Clusters<C>,
         prefixes: &[Bytes],
-        may_begin: bool,
+        takeover: Takeover,
         metrics: Arc<ReplicationMetrics>,
-    ) -> Result<Replicator<'a>> {
+    ) -> Result<Self> {
         let prefixes = normalize_prefixes(prefixes).map_err(|error| Error::Config(error.to_string()))?;
         let (source_id, _) = identify(&clusters.source).await?;
         let read = async || {
@@ -61,26 +75,40 @@ impl<'a> Replicator<'a> {
                 .map_err(explain_destination)
         };
         let before = read().await?;
-        match &before.state.source {
-            None if may_begin => check_new_standby(clusters, &before).await?,
-            None => return Err(Error::Displaced),
-            Some(source) if source.cluster_id != source_id => {
-                let old = source.cluster_id;
-                return Err(Error::Diverged(format!(
-                    "the source's cluster ID is {source_id:x}, not {old:x}"
-                )));
+        let followed_id = match &before.state.source {
+            None if takeover == Takeover::Start => {
+                check_new_standby(clusters, &before, &prefixes).await?;
+                // A fenced cluster follows only the ID that its fence names.
+                before
+                    .whole_fence_for(source_id)
+                    .map_or(source_id, |fence| fence.destination_id)
             }
-            Some(_) => {}
-        }
+            None if takeover == Takeover::Switchover => {
+                return Err(Error::Refused("another process has opened the destination".to_string()));
+            }
+            None => return Err(Error::Displaced),
+            Some(source) if names_cluster(source.cluster_id, source_id) => source.cluster_id,
+            Some(source) => {
+                let reason = format!("the source's cluster ID is {source_id:x}, not {:x}", source.cluster_id);
+                return Err(Error::Diverged(reason));
+            }
+        };
         if before.max_batch_bytes < STANDBY_BATCH_BYTES_MIN {
             return Err(Error::Refused(
                 "the destination's --max-request-bytes is too small".to_string(),
             ));
         }
+        let mut identity = before.identity();
+        match takeover {
+            Takeover::Spare { epoch } if epoch != before.state.epoch => return Err(Error::Displaced),
+            Takeover::Switchover => identity.fence_id = identity.next_fence_id(),
+            Takeover::Start | Takeover::Spare { .. } => {}
+        }
         let follow = StandbyChangeRequest {
             action: Action::Follow.into(),
             epoch: before.state.epoch,
-            cluster_id: source_id,
+            cluster_id: followed_id,
+            fence_id: identity.fence_id,
             prefixes,
             ..Default::default()
         };
@@ -89,6 +117,8 @@ impl<'a> Replicator<'a> {
         let initial = state.source.filter(|_| state.epoch == epoch).ok_or(Error::Displaced)?;
         Ok(Replicator {
             clusters,
+            source_id,
+            identity,
             epoch,
             outbox: Outbox::new(&initial, before.max_batch_bytes, metrics),
             is_copying: initial.is_copying.into(),
@@ -118,6 +148,16 @@ impl<'a> Replicator<'a> {
         self.round_wanted.notify_waiters();
         self.outbox.wait_until(|_| self.queued_round.get() >= round).await;
         self.outbox.flush().await;
+    }
+
+    /// Whether the destination has stored the fence ID, which 0.2.0 does not.
+    pub fn is_identity_stored(&self) -> bool {
+        self.initial.fence_id == self.identity.fence_id
+    }
+
+    /// Whether the destination has a lease once it has applied the outbox.
+    pub fn has_leases(&self) -> bool {
+        !self.leases.borrow().ids().is_empty()
     }
 
     async fn follow(&self) -> Error {
@@ -160,7 +200,7 @@ impl<'a> Replicator<'a> {
     async fn follow_member(&self, endpoint: &str) -> Result<Infallible, Interruption> {
         let client = self.clusters.source.with_endpoint(endpoint)?;
         let client = client.with_require_leader(true).with_timeout(CALL_TIMEOUT);
-        let member = GrpcConnection::new(client.clone(), self.clusters.spool_directory.clone());
+        let member = client.to_member(&self.clusters.spool_directory);
         // A watch reports refused credentials only as a text.
         identify(&client).await?;
         // As in the backup, this idle watch shows that every response comes from the process that gave the proof.

@@ -4,22 +4,29 @@ use super::Replicator;
 use crate::format::BackedUpAuthStatus;
 use crate::limits::{LEASE_LOOKUPS_REMOTE, POLL_INTERVAL, STANDBY_POLL_INTERVAL};
 use crate::run::cluster::Member;
+use crate::run::connection::Connection;
 use crate::run::journal::Interruption;
 use crate::run::reader::poll;
 use crate::standby::copy::SnapshotMetadata;
 use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use ringd_client::Code;
 use ringd_client::proto::admin::{AccountsExportRequest, ReplicatedChanges};
-use ringd_client::{Client, Code};
 use std::collections::HashSet;
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep_until};
 
-impl Replicator<'_> {
+impl<C: Connection> Replicator<'_, C> {
     pub(super) async fn measure_lag(&self, member: &dyn Member) -> Result<Infallible, Interruption> {
         let mut compact_revision = 0;
         loop {
             let started = Instant::now();
+            let is_own = |id| self.identity.owns(id);
+            self.outbox
+                .metrics
+                .fences
+                .poll(member, &self.initial.prefixes, is_own)
+                .await?;
             let status = member.status(compact_revision).await?;
             compact_revision = status.compact_revision;
             self.outbox.note_moment(started, status.revision);
@@ -28,11 +35,7 @@ impl Replicator<'_> {
     }
 
     /// Polls for what a watch does not show: users, leases and compactions.
-    pub(super) async fn poll_repeatedly(
-        &self,
-        member: &dyn Member,
-        client: &Client,
-    ) -> Result<Infallible, Interruption> {
+    pub(super) async fn poll_repeatedly(&self, member: &dyn Member, client: &C) -> Result<Infallible, Interruption> {
         let (mut auth, mut compact_revision) = (None, 0);
         loop {
             let round = self.begun_round.get() + 1;
@@ -77,7 +80,7 @@ impl Replicator<'_> {
     }
 
     /// Queues the member's users and roles. etcd returns the password hashes only in a snapshot.
-    async fn copy_accounts(&self, member: &dyn Member, client: &Client, auth: BackedUpAuthStatus) -> Result<()> {
+    async fn copy_accounts(&self, member: &dyn Member, client: &C, auth: BackedUpAuthStatus) -> Result<()> {
         let accounts = match client.call(AccountsExportRequest {}).await {
             Err(error) if error.code() == Code::Unimplemented && !auth.has_had_users() => Some(Default::default()),
             Err(error) if error.code() == Code::Unimplemented => {

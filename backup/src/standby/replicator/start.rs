@@ -5,21 +5,21 @@ use crate::format::BackupPosition;
 use crate::limits::STANDBY_CALL_TIMEOUT;
 use crate::run::backlog::Backlog;
 use crate::run::cluster::{Database, Member};
-use crate::run::grpc::GrpcConnection;
+use crate::run::connection::Connection;
 use crate::run::journal::{Interruption, check_poll};
 use crate::run::proof::{check_history, compare_keys};
 use crate::run::reader::poll;
 use crate::standby::clusters::identify;
 use crate::standby::copy::{SnapshotHistory, SnapshotMetadata};
 use crate::{Error, Result};
+use ringd_client::Reason;
 use ringd_client::proto::LeaseLeasesRequest;
 use ringd_client::proto::admin::ReplicatedChanges;
-use ringd_client::{Client, Reason};
 use std::collections::HashSet;
 use std::sync::Arc;
 use tracing::info;
 
-impl Replicator<'_> {
+impl<C: Connection> Replicator<'_, C> {
     /// Returns a snapshot if the initial copy is incomplete. Otherwise proves that the member has the history that the
     /// destination ends with.
     pub(super) async fn prepare(&self, member: &dyn Member) -> Result<Option<Arc<dyn Database>>, Interruption> {
@@ -31,7 +31,7 @@ impl Replicator<'_> {
         listed.iter().for_each(|lease| self.leases.borrow_mut().note(lease.id));
         let first = poll(member, 0).await?;
         let position = BackupPosition {
-            cluster_id: self.initial.cluster_id,
+            cluster_id: self.source_id,
             revision: self.revision(),
             ..Default::default()
         };
@@ -41,7 +41,7 @@ impl Replicator<'_> {
             return Ok(Some(member.snapshot().await?.await?));
         }
         check_history(&position, &first)?;
-        let standby = GrpcConnection::new(destination, self.clusters.spool_directory.clone());
+        let standby = destination.to_member(&self.clusters.spool_directory);
         let backlog = Backlog::after(position.revision);
         let compared = compare_keys(member, &standby, &backlog, &self.initial.prefixes);
         backlog.collect_during(member, compared).await?;
@@ -99,7 +99,7 @@ impl Replicator<'_> {
 }
 
 /// A client of one member that has applied everything that was acknowledged before this call.
-async fn current_member(cluster: &Client) -> Result<Client> {
+async fn current_member<C: Connection>(cluster: &C) -> Result<C> {
     let attempts = cluster.endpoints().into_iter().map(|endpoint| {
         Box::pin(async move {
             let member = cluster.with_endpoint(&endpoint)?;

@@ -4,17 +4,14 @@ use super::flags::{self, DestinationFlags, describe};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use ringd_backup::standby::{FenceKind, Switchover, SwitchoverStep};
-use std::cell::Cell;
+use ringd_backup::standby::{FenceKind, Switchover, SwitchoverOptions, SwitchoverStep};
 use std::ffi::OsString;
 use std::time::Duration;
 use tracing_subscriber::filter::LevelFilter;
 
 const ALARM_NOTE: &str = "The source is etcd or an older ringd, so a CORRUPT alarm stands in for the fence. It fails \
-    the members' health checks, and `alarm disarm` removes it: stop the source once its clients have moved, and do not \
+    the members' health checks, and `alarm disarm` removes it: stop the source for good afterwards, and do not \
     change its users meanwhile.";
-const NO_FENCE: &str = "the source is etcd or an older ringd, which cannot refuse the writes to a prefix; stop every \
-    client that writes these keys, pass --writers-stopped, and start them only against the destination";
 
 #[derive(clap::Args)]
 pub struct SwitchoverArgs {
@@ -29,9 +26,15 @@ pub struct SwitchoverArgs {
     /// How long to wait for a cluster once the source is fenced, before the switchover is undone
     #[arg(long, default_value = "30s")]
     fence_timeout: String,
-    /// Confirm that no client writes the prefixes, if the source is etcd
+    /// Confirm that no client writes the keys or renews their leases, if the source is etcd
     #[arg(long)]
     writers_stopped: bool,
+    /// Open the destination only after you have stopped the fenced source; needed if that is etcd and has leases
+    #[arg(long)]
+    wait_for_source_stop: bool,
+    /// Move a prefix although the source has no key under it
+    #[arg(long)]
+    allow_empty: bool,
     /// Let the source accept writes again after a switchover that was interrupted
     #[arg(long)]
     undo: bool,
@@ -57,7 +60,7 @@ impl SwitchoverArgs {
         }
         if self.undo {
             switchover.undo(limit).await?;
-            return terminal::write_line(match switchover.other_destination {
+            return terminal::write_line(match switchover.other_fence {
                 Some(id) => format!("The source stays fenced for cluster {id:x}; the destination is still its standby"),
                 None => "The source accepts writes, and the destination is still its standby".to_string(),
             });
@@ -65,10 +68,16 @@ impl SwitchoverArgs {
         if switchover.is_finished {
             return terminal::write_line("The switchover is already finished: the destination is open");
         }
-        match switchover.fence_kind {
-            FenceKind::None if !self.writers_stopped => return Err(Failure::error(NO_FENCE)),
-            FenceKind::Alarm => terminal::write_line(ALARM_NOTE)?,
-            FenceKind::None | FenceKind::Fence => {}
+        let options = SwitchoverOptions {
+            bump,
+            limit,
+            are_writers_stopped: self.writers_stopped,
+            waits_for_source_stop: self.wait_for_source_stop,
+            allows_empty: self.allow_empty,
+        };
+        switchover.check(&options).await?;
+        if switchover.fence_kind == FenceKind::Alarm {
+            terminal::write_line(ALARM_NOTE)?;
         }
         if !self.yes {
             let (from, to) = (
@@ -78,9 +87,7 @@ impl SwitchoverArgs {
             let keys = describe(&switchover.prefixes);
             terminal::confirm(&format!("Move the writes to {keys} from {from} to {to}?")).await?;
         }
-        // The source goes on with its other keys, so clients of the prefixes see its revision rise until they move.
-        let bump = if switchover.prefixes.is_empty() { 0 } else { bump };
-        switch(&switchover, bump, limit).await
+        switch(&switchover, &options).await
     }
 
     fn limit(&self) -> Result<Duration> {
@@ -91,22 +98,24 @@ impl SwitchoverArgs {
     }
 }
 
-async fn switch(switchover: &Switchover<'_>, bump: i64, limit: Duration) -> Result {
-    let may_be_fenced = Cell::new(switchover.is_fenced);
+async fn switch(switchover: &Switchover<'_>, options: &SwitchoverOptions) -> Result {
     let report = |step| {
         let line = match step {
             SwitchoverStep::CatchingUp => "Comparing the keys and catching up".to_string(),
             SwitchoverStep::Verified { hashed_revision } => {
-                may_be_fenced.set(true);
                 let hashed = hashed_revision.map(|revision| format!(", and so is HashKV at revision {revision}"));
                 format!("The keys are equal{}", hashed.unwrap_or_default())
             }
             SwitchoverStep::Fenced { revision } => format!("The source's writes end at revision {revision}"),
+            SwitchoverStep::AwaitingSourceStop => format!(
+                "Stop every member of the source within {} s, and keep them stopped; the destination then opens",
+                options.limit.as_secs()
+            ),
         };
         // A closed pipe must not stop a switchover between the fence and its end.
         let _ = terminal::write_line(line);
     };
-    let error = match switchover.run(bump, limit, report).await {
+    let error = match switchover.run(options, report).await {
         Ok(outcome) => {
             let (revision, pause) = (outcome.revision, outcome.pause.as_secs_f64());
             return terminal::write_line(format!(
@@ -115,13 +124,9 @@ async fn switch(switchover: &Switchover<'_>, bump: i64, limit: Duration) -> Resu
         }
         Err(error) => Failure::from(error).message,
     };
-    if !may_be_fenced.get() {
-        return Err(Failure::error(format!(
-            "{error}; this switchover has not fenced the source"
-        )));
-    }
-    Err(Failure::error(match switchover.undo(limit).await {
-        Ok(()) => format!("{error}; the switchover was undone, and its fence removed"),
+    Err(Failure::error(match switchover.roll_back(options.limit).await {
+        Ok(false) => format!("{error}; this switchover has not fenced the source"),
+        Ok(true) => format!("{error}; the switchover was undone, and its fence removed"),
         Err(cause) => format!(
             "{error}; undoing it failed too ({cause}), so the source may be fenced; run this command again, with or \
              without --undo"
