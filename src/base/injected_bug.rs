@@ -26,6 +26,22 @@ pub use is_injected;
 pub enum ServerBug {
     /// Linearizable reads skip ReadIndex.
     StaleReads,
+    /// A leader counts learners and removed members toward the quorum of a read.
+    CountsNonVoters,
+    /// A leader responds to a follower's read before it has committed an entry of its term.
+    ReadsBeforeFirstCommit,
+    /// A leader counts the requester of a read while a membership change is pending.
+    ReadsDuringConfChange,
+    /// A follower's ReadIndex request also counts for the requests that the leader has queued before it.
+    VouchesForOtherReads,
+    /// A leader's heartbeats carry the context of a follower's ReadIndex request, which may be repeated.
+    ReusesReadContext,
+    /// A member that has lost entries sends ReadIndex requests.
+    ReadsWithLostLog,
+    /// The response to a ReadIndex round also confirms the rounds that began after it.
+    ConfirmsLaterRounds,
+    /// A leader appends conditional proposals whatever their condition.
+    IgnoresCondition,
     /// Raft messages are sent before the state that they depend on is persisted.
     SendsBeforePersist,
     /// A follower that finds the leader's process gone starts an election without a pre-vote.
