@@ -13,6 +13,8 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// The first and the longest delay between dials or probes of an endpoint, and between attempts to resume a stream.
 pub const RECONNECT_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The shortest interval between two warnings about the same cause of a TLS failure.
+pub const TLS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most logins that one call may make. Concurrent changes to users or roles can invalidate each new token.
 pub const LOGINS_PER_CALL: u32 = 5;

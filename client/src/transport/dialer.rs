@@ -1,14 +1,19 @@
 //! Opens HTTP/2 connections over TCP or Unix sockets, with or without TLS.
 
 use super::body::RequestBody;
+use super::describe_error;
 use super::endpoint::{Address, Endpoint};
+use super::first_read::{FirstRead, ObservedSocket};
 use super::tls::{TlsContext, TlsOptions, TlsTarget};
 use crate::Result;
-use crate::limits::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::limits::{CONNECTION_WINDOW, STREAM_WINDOW, TLS_WARNING_INTERVAL};
 use http::uri::{Authority, Scheme};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use std::{io, time::Duration};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::{net::TcpStream, task::JoinHandle};
 
@@ -34,11 +39,14 @@ pub(super) struct Connection {
     pub sender: http2::SendRequest<RequestBody>,
     pub scheme: Scheme,
     pub authority: Authority,
+    first_read: Arc<OnceLock<FirstRead>>,
 }
 
 pub(crate) struct Dialer {
     options: DialOptions,
     tls: TlsContext,
+    /// When each cause of a TLS failure was last logged.
+    warned_at: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 impl Dialer {
@@ -46,6 +54,7 @@ impl Dialer {
         Self {
             options,
             tls: TlsContext::default(),
+            warned_at: Mutex::default(),
         }
     }
 
@@ -78,6 +87,43 @@ impl Dialer {
         }
     }
 
+    /// Describes a failed dial. Retries do not cure a failure of TLS, so that is logged too.
+    pub(super) fn explain_error(&self, target: &DialTarget, error: &io::Error) -> String {
+        let problem = describe_error(error);
+        let Some(cause) = target.tls.as_ref().and_then(|tls| tls.cause(error)) else {
+            let is_closed = matches!(
+                error.kind(),
+                io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+            );
+            return if is_closed {
+                explain_closure(target, &problem)
+            } else {
+                problem
+            };
+        };
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at
+            .get(cause)
+            .is_none_or(|time| time.elapsed() >= TLS_WARNING_INTERVAL)
+        {
+            warned_at.insert(cause, Instant::now());
+            let endpoint = &target.endpoint.text;
+            tracing::warn!(%endpoint, cause, %error, "TLS handshake failed; retrying");
+        }
+        format!("{cause}: {problem}")
+    }
+
+    /// Describes the failure of a connection's first call, which reported `problem`.
+    pub(super) fn explain_refusal(&self, target: &DialTarget, connection: &Connection, problem: String) -> String {
+        match connection.first_read.get() {
+            Some(FirstRead::TlsAlert) => "the server expects TLS; use https:// and its CA certificate".to_string(),
+            Some(FirstRead::Http1) => "the server responds with HTTP/1, so this is not its port for gRPC".to_string(),
+            Some(FirstRead::Closed) => explain_closure(target, &problem),
+            Some(FirstRead::Failed(error)) => self.explain_error(target, error),
+            Some(FirstRead::OtherData) | None => problem,
+        }
+    }
+
     async fn secure<S>(&self, socket: S, target: &DialTarget) -> io::Result<(Connection, JoinHandle<()>)>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -86,6 +132,11 @@ impl Dialer {
         let (scheme, socket): (_, Box<dyn Socket>) = match &target.tls {
             Some(tls) => (Scheme::HTTPS, Box::new(tls.connect(socket).await?)),
             None => (Scheme::HTTP, Box::new(socket)),
+        };
+        let first_read = Arc::new(OnceLock::new());
+        let socket = ObservedSocket {
+            socket,
+            first_read: first_read.clone(),
         };
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
@@ -111,10 +162,21 @@ impl Dialer {
                 sender,
                 scheme,
                 authority,
+                first_read,
             },
             closed,
         ))
     }
+}
+
+/// etcd closes a connection without an alert if only one side uses TLS, or if a CRL lists the client. So does a proxy
+/// without a backend, so the cause is not certain.
+fn explain_closure(target: &DialTarget, problem: &str) -> String {
+    let advice = match target.tls {
+        Some(_) => "check that the server uses TLS on this port, and has not revoked the client's certificate",
+        None => "if the server expects TLS, use https:// and its CA certificate",
+    };
+    format!("closed before any response ({problem}); {advice}")
 }
 
 /// Erases the socket's type, so that the HTTP/2 stack is compiled once instead of four times.

@@ -5,7 +5,10 @@ mod body;
 mod dialer;
 mod endpoint;
 mod exchange;
+mod first_read;
 mod monitor;
+#[cfg(feature = "tls")]
+mod pem_source;
 mod slot;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;

@@ -6,7 +6,7 @@
 
 use super::dialer::{Connection, Dialer};
 use super::slot::{EndpointHandle, EndpointHealth, Slot};
-use super::{AttemptFailure, Exchange, describe_error};
+use super::{AttemptFailure, Exchange};
 use crate::limits::{PROBE_TIMEOUT, RECONNECT_DELAYS};
 use crate::{Code, Reason, backoff::Backoff};
 use bytes::Bytes;
@@ -61,10 +61,13 @@ impl HealthMonitor {
     /// Connects, and waits for a first response. The kernel accepts connections for a paused process, and a TLS 1.3
     /// server rejects a client certificate after the handshake; a write sent there would have an unknown outcome.
     async fn connect(&self) -> Result<(Arc<Connection>, EndpointHealth, JoinHandle<()>), String> {
-        let dialed = self.dialer.dial(&self.handle.target).await;
-        let (connection, closed) = dialed.map_err(|error| describe_error(&error))?;
+        let target = &self.handle.target;
+        let dialed = self.dialer.dial(target).await;
+        let (connection, closed) = dialed.map_err(|error| self.dialer.explain_error(target, &error))?;
         let connection = Arc::new(connection);
-        let health = probe(&connection).await?;
+        let health = probe(&connection)
+            .await
+            .map_err(|problem| self.dialer.explain_refusal(target, &connection, problem))?;
         Ok((connection, health, closed))
     }
 

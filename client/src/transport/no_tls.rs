@@ -22,6 +22,10 @@ impl TlsContext {
 pub(super) enum TlsTarget {}
 
 impl TlsTarget {
+    pub fn cause(&self, _: &std::io::Error) -> Option<&'static str> {
+        match *self {}
+    }
+
     pub async fn connect<S>(&self, _: S) -> std::io::Result<S> {
         match *self {}
     }

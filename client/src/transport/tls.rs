@@ -1,6 +1,7 @@
 //! TLS options, and the rustls configuration that is built from them.
 
 use super::endpoint::Endpoint;
+use super::pem_source::{PemSource, ReadFile};
 use crate::{Error, Result};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -8,28 +9,26 @@ use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use std::sync::{Arc, OnceLock};
+use rustls::{AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// How the client verifies servers, and how it identifies itself. See [`crate::ClientBuilder::tls`].
 ///
-/// ```no_run
-/// # fn main() -> std::io::Result<()> {
-/// use std::fs::read;
-///
+/// ```
 /// let tls = ringd_client::TlsOptions::new()
-///     .ca_pem(read("ca.crt")?)
-///     .identity_pem(read("client.crt")?, read("client.key")?);
-/// # Ok(()) }
+///     .ca_file("ca.crt")
+///     .identity_files("client.crt", "client.key");
 /// ```
 #[derive(Clone, Default)]
 #[must_use]
 pub struct TlsOptions {
-    authorities: Vec<Vec<u8>>,
-    identity: Option<(Vec<u8>, Vec<u8>)>,
+    authorities: Vec<PemSource>,
+    identity: Option<[PemSource; 2]>,
+    read_file: Option<ReadFile>,
     server_name: Option<String>,
     skips_verification: bool,
 }
@@ -42,13 +41,32 @@ impl TlsOptions {
 
     /// Trusts the CAs in this PEM text instead of the system's. Further calls add more.
     pub fn ca_pem(mut self, certificates: impl Into<Vec<u8>>) -> Self {
-        self.authorities.push(certificates.into());
+        self.authorities.push(PemSource::from_text(certificates));
         self
     }
 
     /// Presents this certificate chain for mTLS. The key can be PKCS#8, PKCS#1 or SEC1, and must not be encrypted.
     pub fn identity_pem(mut self, chain: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
-        self.identity = Some((chain.into(), key.into()));
+        self.identity = Some([PemSource::from_text(chain), PemSource::from_text(key)]);
+        self
+    }
+
+    /// Like [`Self::ca_pem`], with a file that is read again for each new connection.
+    pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.authorities.push(PemSource::from_file(path));
+        self
+    }
+
+    /// Like [`Self::identity_pem`], with files that are read again for each new connection, so that a renewed
+    /// certificate needs no restart. While the files are missing or invalid, their previous content is used.
+    pub fn identity_files(mut self, chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.identity = Some([PemSource::from_file(chain), PemSource::from_file(key)]);
+        self
+    }
+
+    /// Reads the files with this function, which may block and returns PEM, for example to decrypt or convert them.
+    pub fn read_files_with(mut self, read: fn(&Path) -> io::Result<Vec<u8>>) -> Self {
+        self.read_file = Some(read);
         self
     }
 
@@ -66,7 +84,24 @@ impl TlsOptions {
 
     /// The rustls configuration, for other connections to the same servers, such as to their `/metrics` endpoint.
     pub fn rustls_config(&self) -> Result<ClientConfig> {
-        self.build().map(Arc::unwrap_or_clone)
+        self.refreshed()?.build().map(Arc::unwrap_or_clone)
+    }
+
+    fn sources(&self) -> impl Iterator<Item = &PemSource> {
+        self.authorities.iter().chain(self.identity.iter().flatten())
+    }
+
+    /// A copy with the present content of the files.
+    fn refreshed(&self) -> Result<Self> {
+        let mut options = self.clone();
+        for source in options
+            .authorities
+            .iter_mut()
+            .chain(options.identity.iter_mut().flatten())
+        {
+            source.refresh(self.read_file)?;
+        }
+        Ok(options)
     }
 
     fn build(&self) -> Result<Arc<ClientConfig>> {
@@ -86,7 +121,7 @@ impl TlsOptions {
             }));
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
-            Some((chain, key)) => {
+            Some([chain, key]) => {
                 let identity = SingleCertAndKey::from(identity(chain, key, &provider)?);
                 builder.with_client_cert_resolver(Arc::new(identity))
             }
@@ -126,28 +161,111 @@ impl fmt::Debug for TlsOptions {
 
 /// The TLS configuration that all endpoints share. It is built on first use, because loading the system's CAs is slow.
 #[derive(Default)]
-pub(super) struct TlsContext(OnceLock<Result<Arc<ClientConfig>>>);
+pub(super) struct TlsContext(OnceLock<Result<Arc<Mutex<LoadedConfig>>>>);
 
 impl TlsContext {
     pub fn target(&self, options: Option<&TlsOptions>, endpoint: &Endpoint) -> Result<TlsTarget> {
         let default = TlsOptions::new();
         let options = options.unwrap_or(&default);
-        let connector = self.0.get_or_init(|| options.build()).clone()?.into();
+        let loaded = self.0.get_or_init(|| LoadedConfig::new(options)).clone()?;
         let name = options.server_name.as_ref().unwrap_or(&endpoint.server_name);
         let subject = format!("endpoint {:?}: TLS server name {name:?}", endpoint.text);
         let name = ServerName::try_from(name.clone()).map_err(invalid(&subject))?;
-        Ok(TlsTarget { connector, name })
+        Ok(TlsTarget {
+            loaded,
+            name,
+            has_files: options.sources().any(|source| source.file.is_some()),
+            has_identity: options.identity.is_some(),
+        })
+    }
+}
+
+/// The last valid content of the files, and the configuration that was built from it.
+struct LoadedConfig {
+    options: TlsOptions,
+    config: Arc<ClientConfig>,
+    /// Why the last reload failed, so that each failure is logged once.
+    problem: Option<String>,
+}
+
+impl LoadedConfig {
+    fn new(options: &TlsOptions) -> Result<Arc<Mutex<Self>>> {
+        let options = options.refreshed()?;
+        Ok(Arc::new(Mutex::new(Self {
+            config: options.build()?,
+            options,
+            problem: None,
+        })))
+    }
+
+    fn current(&mut self) -> Arc<ClientConfig> {
+        let problem = self.reload().err().map(|error| error.to_string());
+        if let Some(error) = problem.as_deref().filter(|_| problem != self.problem) {
+            tracing::warn!(
+                error,
+                "failed to reload certificate or key files; keeping the previous ones"
+            );
+        }
+        self.problem = problem;
+        self.config.clone()
+    }
+
+    /// A new configuration has no TLS sessions, whose resumption would present the old certificate.
+    fn reload(&mut self) -> Result<()> {
+        let options = self.options.refreshed()?;
+        if !options.sources().eq(self.options.sources()) {
+            self.config = options.build()?;
+            self.options = options;
+            tracing::info!("reloaded certificate and key files");
+        }
+        Ok(())
     }
 }
 
 pub(super) struct TlsTarget {
-    connector: TlsConnector,
+    loaded: Arc<Mutex<LoadedConfig>>,
     name: ServerName<'static>,
+    has_files: bool,
+    has_identity: bool,
 }
 
 impl TlsTarget {
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(&self, socket: S) -> io::Result<TlsStream<S>> {
-        self.connector.connect(self.name.clone(), socket).await
+        let loaded = self.loaded.clone();
+        let current = move || loaded.lock().unwrap_or_else(PoisonError::into_inner).current();
+        let config = if self.has_files {
+            tokio::task::spawn_blocking(current).await?
+        } else {
+            current()
+        };
+        TlsConnector::from(config).connect(self.name.clone(), socket).await
+    }
+
+    /// What an error of TLS means for the operator.
+    pub fn cause(&self, error: &io::Error) -> Option<&'static str> {
+        use AlertDescription::{InternalError, NoApplicationProtocol, ProtocolVersion, UnrecognisedName};
+        use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
+        Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+            InvalidMessage(_) => "the server does not use TLS on this port",
+            InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+                "no trusted CA certificate has signed the server's certificate"
+            }
+            InvalidCertificate(_) => "the server's certificate is invalid",
+            AlertReceived(InternalError | NoApplicationProtocol | ProtocolVersion | UnrecognisedName) => return None,
+            // With TLS 1.2, this alert stands for both.
+            AlertReceived(AlertDescription::HandshakeFailure) => {
+                "the server requires a client certificate that it trusts, or another cipher suite"
+            }
+            AlertReceived(_) if !self.has_identity => "the server requires a client certificate",
+            AlertReceived(AlertDescription::CertificateExpired) => {
+                "the client certificate has expired or is not valid yet"
+            }
+            AlertReceived(AlertDescription::UnknownCA) => "the server does not trust the client certificate's issuer",
+            AlertReceived(_) => {
+                "the server refuses the client certificate; check its validity period, issuer and names"
+            }
+            _ => return None,
+        })
     }
 }
 
@@ -155,12 +273,8 @@ fn invalid<E: fmt::Display>(subject: &str) -> impl Fn(E) -> Error {
     move |error| Error::Config(format!("{subject}: {error}"))
 }
 
-fn without_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
-}
-
-fn certificates(pem: &[u8], subject: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_bom(pem)).collect();
+fn certificates(pem: &PemSource, subject: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem.text()).collect();
     let certificates = parsed.map_err(invalid(subject))?;
     if certificates.is_empty() {
         return Err(invalid(subject)("no certificate in PEM format was found"));
@@ -170,10 +284,10 @@ fn certificates(pem: &[u8], subject: &str) -> Result<Vec<CertificateDer<'static>
 
 /// Loads the client's certificate chain and key. Judging the certificate is left to the server: rustls's own check that
 /// the two match rejects whatever webpki cannot parse, such as the X.509 v1 certificates of `openssl x509 -req`.
-fn identity(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey> {
+fn identity(chain: &PemSource, key: &PemSource, provider: &CryptoProvider) -> Result<CertifiedKey> {
     const SUBJECT: &str = "client certificate and key";
     let chain = certificates(chain, "client certificate")?;
-    let key = PrivateKeyDer::from_pem_slice(without_bom(key))
+    let key = PrivateKeyDer::from_pem_slice(&key.text())
         .map_err(invalid("client key (expected an unencrypted private key in PEM)"))?;
     let key = provider.key_provider.load_private_key(key).map_err(invalid(SUBJECT))?;
     // A certificate of any version contains the DER encoding of its public key.

@@ -5,9 +5,11 @@ use super::failure::{Failure, Result, exit};
 use super::{go, terminal};
 use clap::ArgAction;
 use ringd_client::{Client, ClientBuilder, Error, TlsOptions};
+use ringd_config::input;
 use ringd_runtime::reactor::lookup::dns::Resolver;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
@@ -189,23 +191,26 @@ impl TlsFlags {
         if is_unset && !self.is_required && !self.skips_verification {
             return Ok(None);
         }
-        let mut options = TlsOptions::new().insecure_skip_verify(self.skips_verification);
+        let mut options = TlsOptions::new()
+            .read_files_with(read_pem)
+            .insecure_skip_verify(self.skips_verification);
         if cert.is_empty() != key.is_empty() {
             let message = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
             return Err(Failure::bad_arguments(message));
         }
         if !cert.is_empty() {
-            let (cert, key) = (read_file(cert)?, read_file(key)?);
-            for (name, content) in [("certificate", &cert), ("key", &key)] {
-                if !String::from_utf8_lossy(content).contains("-----BEGIN ") {
+            for (name, content) in [("certificate", read_file(cert)?), ("key", read_file(key)?)] {
+                if input::Pem::parse(&content).blocks.is_empty() {
                     let message = format!("tls: failed to find any PEM data in {name} input");
                     return Err(Failure::bad_arguments(message));
                 }
             }
-            options = options.identity_pem(cert, key);
+            options = options.identity_files(cert, key);
         }
         if !cacert.is_empty() {
-            options = options.ca_pem(read_file(cacert)?);
+            // An unreadable file gets etcdctl's error.
+            read_file(cacert)?;
+            options = options.ca_file(cacert);
         }
         if !self.server_name.is_empty() {
             options = options.server_name(self.server_name.clone());
@@ -215,12 +220,19 @@ impl TlsFlags {
 }
 
 fn read_file(path: &str) -> Result<Vec<u8>> {
-    read_repeatably(path).map_err(|error| Failure::bad_arguments(format!("open {path}: {}", go::os_error(&error))))
+    read_repeatably(Path::new(path))
+        .map_err(|error| Failure::bad_arguments(format!("open {path}: {}", go::os_error(&error))))
+}
+
+fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    input::pem(&read_repeatably(path)?)
+        .map(String::into_bytes)
+        .map_err(io::Error::other)
 }
 
 /// Reads a file, and remembers the content of a pipe such as `<(…)`, which can be read only once. A command may
 /// connect several times, and several flags may name the same pipe.
-fn read_repeatably(path: &str) -> io::Result<Vec<u8>> {
+fn read_repeatably(path: &Path) -> io::Result<Vec<u8>> {
     /// The contents by device and inode.
     static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
     let metadata = fs::metadata(path)?;

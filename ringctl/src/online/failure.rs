@@ -24,6 +24,12 @@ pub mod exit {
 pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
+/// The flags behind the files that the client library's errors name.
+const TLS_REMEDIES: [(&str, &str); 2] = [
+    ("CA certificate", "check --cacert"),
+    ("client certificate", "check --cert and --key"),
+];
+
 #[derive(Debug)]
 pub struct Failure {
     pub code: u8,
@@ -98,7 +104,11 @@ pub fn describe(error: Error) -> String {
         };
     };
     let is_timeout = status.code() == Code::DeadlineExceeded && error.reason().is_none();
-    let cause = [("error", status.message())];
+    let mut cause = vec![("error", status.message())];
+    let remedy = TLS_REMEDIES
+        .iter()
+        .find(|(subject, _)| status.message().contains(subject));
+    cause.extend(remedy.map(|(_, remedy)| ("remedy", *remedy)));
     if matches!(error, Error::OutcomeUnknown(_)) {
         log::warn("request failed, but it may have been applied", &cause);
     } else if is_timeout {
