@@ -36,6 +36,8 @@ pub struct Cursor {
     nesting: usize,
     /// The key returned last, against which the next key's order is checked.
     last: Vec<u8>,
+    /// Leaves whose keys all precede this one are not read.
+    skipped_before: Vec<u8>,
 }
 
 impl Cursor {
@@ -46,7 +48,13 @@ impl Cursor {
             start: Some(bucket.root.clone()),
             nesting: bucket.nesting,
             last: Vec::new(),
+            skipped_before: Vec::new(),
         }
+    }
+
+    /// Skips the leaves before the one that would hold `key`. Smaller keys of that leaf are still returned.
+    pub fn skip_leaves_before(&mut self, key: &[u8]) {
+        self.skipped_before = key.to_vec();
     }
 
     /// The next element, or `None` at the end. The cursor is unusable after an error.
@@ -93,6 +101,9 @@ impl Cursor {
                 return Ok(true);
             }
             let (id, lower, upper) = level.child(&self.layout, source)?;
+            if upper.as_ref().is_some_and(|upper| *upper <= self.skipped_before) {
+                continue;
+            }
             if depth == DEPTH_MAX {
                 return Err(level.page.corrupt(&self.layout, 0, "the tree is too deep"));
             }
