@@ -2,10 +2,11 @@
 
 #![deny(unsafe_code, clippy::unwrap_used)]
 
+use ringd::config::log::{LogConfig, LogLevel, LogOutput};
 use ringd::config::{self, Config, ConfigError, parse};
 use ringd::log_core::core::FatalError;
 use ringd::reactor::allocator::MiMalloc;
-use ringd::server::{ServerError, logging};
+use ringd::server::{ServerError, config_check, logging};
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -18,14 +19,48 @@ const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     abort_on_panic();
-    let config = match configure() {
-        Ok(Some(config)) => config,
-        Ok(None) => return ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&format!("ringd: {error}\nRun ringd --help for the flags."));
-            return ExitCode::from(USAGE);
+    run_action().unwrap_or_else(|error| {
+        print_error(&format!("ringd: {error}\nRun ringd --help for the flags."));
+        ExitCode::from(USAGE)
+    })
+}
+
+fn run_action() -> Result<ExitCode, ConfigError> {
+    match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
+        parse::CommandLineAction::Help => print!("{}", config::help()),
+        parse::CommandLineAction::Version => print!("{}", config::version()),
+        parse::CommandLineAction::Check(raw) => return Ok(check(&Config::from_raw(raw)?)),
+        parse::CommandLineAction::Start(raw) => return Ok(serve(&Config::from_raw(raw)?)),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn check(config: &Config) -> ExitCode {
+    // The configured outputs may be files. Opening standard error cannot fail.
+    let _ = logging::start(&LogConfig {
+        level: LogLevel::Warn,
+        is_json: false,
+        outputs: vec![LogOutput::Stderr],
+        rotation: None,
+    });
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    let problems = config_check::problems(config);
+    for problem in &problems {
+        print_error(&format!("ringd: {problem}"));
+    }
+    match problems.first() {
+        Some(problem) if problem.is_usage_error() => ExitCode::from(USAGE),
+        Some(_) => ExitCode::FAILURE,
+        None => {
+            let _ = writeln!(io::stdout(), "The configuration is valid.");
+            ExitCode::SUCCESS
         }
-    };
+    }
+}
+
+fn serve(config: &Config) -> ExitCode {
     if let Err(error) = logging::start(&config.log) {
         print_error(&format!("ringd: {error}"));
         return ExitCode::FAILURE;
@@ -33,7 +68,7 @@ fn main() -> ExitCode {
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    match ringd::server::run(&config) {
+    match ringd::server::run(config) {
         Ok(()) => {
             tracing::info!("stopped");
             ExitCode::SUCCESS
@@ -81,14 +116,4 @@ fn abort_on_panic() {
         default_hook(panic);
         std::process::abort();
     }));
-}
-
-/// Reads the configuration. Returns `None` after printing the help or the version.
-fn configure() -> Result<Option<Config>, ConfigError> {
-    match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
-        parse::CommandLineAction::Help => print!("{}", config::help()),
-        parse::CommandLineAction::Version => print!("{}", config::version()),
-        parse::CommandLineAction::Start(raw) => return Config::from_raw(raw).map(Some),
-    }
-    Ok(None)
 }

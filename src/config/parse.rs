@@ -17,6 +17,8 @@ use std::path::Path;
 pub enum CommandLineAction {
     /// Start a member with this configuration.
     Start(RawConfig),
+    /// Validate this configuration and exit.
+    Check(RawConfig),
     /// Print the help and exit.
     Help,
     /// Print the version and exit.
@@ -37,6 +39,7 @@ pub fn read(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<CommandLineAction, ConfigError> {
     let mut raw = RawConfig::default();
+    let mut action: fn(RawConfig) -> CommandLineAction = CommandLineAction::Start;
     let mut arguments = arguments.into_iter().map(Into::into);
     while let Some(argument) = arguments.next() {
         if argument == "--" {
@@ -49,9 +52,13 @@ pub fn read(
         match name.as_str() {
             "h" | "help" => return Ok(CommandLineAction::Help),
             "version" => {
-                let value = inline.map_or(Ok(true), |value| values::boolean(&value.to_string_lossy()));
-                if value.map_err(|problem| ConfigError::new(format!("--version: {problem}")))? {
+                if is_switched_on(&name, inline)? {
                     return Ok(CommandLineAction::Version);
+                }
+            }
+            "check-config" => {
+                if is_switched_on(&name, inline)? {
+                    action = CommandLineAction::Check;
                 }
             }
             _ => apply_flag(&mut raw, &name, inline, || arguments.next())?,
@@ -68,11 +75,17 @@ pub fn read(
         checks::finish(&mut raw)?;
         let mut from_file = super::file::read(Path::new(&file))?;
         from_file.warnings.extend(overridden(&raw, &environment, &from_file));
-        return Ok(CommandLineAction::Start(from_file));
+        return Ok(action(from_file));
     }
     variables(&mut raw, environment);
     checks::finish(&mut raw)?;
-    Ok(CommandLineAction::Start(raw))
+    Ok(action(raw))
+}
+
+/// The value of a boolean flag that selects an action, and so has no variable and no key in the config file.
+fn is_switched_on(name: &str, inline: Option<OsString>) -> Result<bool, ConfigError> {
+    let value = inline.map_or(Ok(true), |value| values::boolean(&value.to_string_lossy()));
+    value.map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
 }
 
 /// Splits an argument into the flag name and the value after `=`, if any.

@@ -9,6 +9,7 @@ mod audit_refusals;
 mod blocking;
 mod bootstrap;
 mod compression;
+pub mod config_check;
 mod cores;
 mod discovery;
 mod etcd_directory;
@@ -89,7 +90,7 @@ pub enum ServerError {
         /// The listen address, and why binding it failed.
         source: BindError,
     },
-    /// The data or WAL directory is locked or unusable.
+    /// The data directory, the WAL directory or the path of a log is locked or unusable.
     #[error("--{flag}: {path}: {problem}")]
     Directory {
         /// The name of the command-line flag that gave the directory.

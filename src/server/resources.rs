@@ -11,6 +11,7 @@ use ringd_runtime::reactor::accept::ConnectionPlacement;
 use ringd_runtime::reactor::socket::{BindError, ListenAddress, ListenOptions};
 use std::fs::{File, TryLockError};
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Instant;
@@ -88,6 +89,37 @@ fn socket_specs(config: &Config) -> Vec<ListenSocketSpec<'_>> {
     specs
 }
 
+fn resolve(flag: &'static str, address: &NetAddress) -> Result<ListenAddress, ServerError> {
+    match address {
+        NetAddress::Unix(path) => Ok(ListenAddress::Unix(path.clone())),
+        NetAddress::Tcp { host, port } => bind_address(host, *port)
+            .map(ListenAddress::Tcp)
+            .map_err(|problem| ServerError::Listen { flag, problem }),
+    }
+}
+
+/// Checks that the listen addresses resolve and do not overlap, without binding them.
+pub fn check_listen_addresses(config: &Config) -> Result<(), ServerError> {
+    let mut earlier: Vec<(&str, SocketAddr)> = Vec::new();
+    for ListenSocketSpec { flag, address, .. } in socket_specs(config) {
+        let ListenAddress::Tcp(address) = resolve(flag, address)? else {
+            continue;
+        };
+        let overlaps = |other: &SocketAddr| {
+            let has_wildcard = other.ip().is_unspecified() || address.ip().is_unspecified();
+            *other == address || has_wildcard && other.port() == address.port() && other.is_ipv4() == address.is_ipv4()
+        };
+        if let Some((other, _)) = earlier.iter().find(|(_, other)| overlaps(other)) {
+            let problem = format!("{address} is also used by --{other}");
+            return Err(ServerError::Listen { flag, problem });
+        }
+        if address.port() != 0 && !config.reuse_port {
+            earlier.push((flag, address));
+        }
+    }
+    Ok(())
+}
+
 /// Binds all listen addresses.
 pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, ConnectionPlacement)>, ServerError> {
     let options = ListenOptions {
@@ -102,12 +134,7 @@ pub fn listen(config: &Config) -> Result<Vec<(ListenSocket, ConnectionPlacement)
             ListenerRole::Peer => ConnectionPlacement::FirstCore,
             ListenerRole::Client | ListenerRole::Metrics => ConnectionPlacement::AnyCore,
         };
-        let address = match address {
-            NetAddress::Unix(path) => ListenAddress::Unix(path.clone()),
-            NetAddress::Tcp { host, port } => bind_address(host, *port)
-                .map(ListenAddress::Tcp)
-                .map_err(|problem| ServerError::Listen { flag, problem })?,
-        };
+        let address = resolve(flag, address)?;
         let is_in_use = |error: &BindError| matches!(error, BindError::InUse(_));
         let socket = retry_while_in_use(flag, || ListenSocket::bind(&address, options), is_in_use);
         let socket = socket.map_err(|source| ServerError::Bind { flag, source })?;

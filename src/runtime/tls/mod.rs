@@ -21,6 +21,7 @@ mod reload;
 mod resumption;
 mod security;
 mod sni;
+mod validity;
 mod verifier;
 
 pub use certificate::{common_name, serial_numbers};
@@ -31,6 +32,7 @@ pub use rejection::handshake_error;
 pub use reload::ReloadableFileValue;
 pub use security::{Acceptor, TlsContext};
 pub use sni::{HANDSHAKE_RECORD, is_partial_hello, mask_invalid_sni};
+pub use validity::check_validity;
 
 #[cfg(test)]
 mod tests;

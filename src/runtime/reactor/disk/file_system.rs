@@ -7,10 +7,12 @@ use crate::limits::PREFETCH_BYTES;
 use crate::reactor::Doorbell;
 use ringd_base::io::disk::Disk;
 use ringd_base::io::file_system::{FileLock, FileStatus, FileSystem};
+use std::ffi::CString;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
@@ -24,6 +26,22 @@ impl OsFileSystem {
         let status = path.ancestors().find_map(|directory| volume_status(directory).ok());
         let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));
         bytes.filter(|&bytes| bytes > 0).unwrap_or(u64::MAX)
+    }
+
+    /// Checks, without writing, that this process may write to `path`, or create it with its missing parents.
+    pub fn check_writable(&self, path: &Path) -> io::Result<()> {
+        for ancestor in std::path::absolute(path)?.ancestors() {
+            let name = CString::new(ancestor.as_os_str().as_bytes())?;
+            // SAFETY: `name` is a C string that outlives the call.
+            if unsafe { libc::access(name.as_ptr(), libc::W_OK) } == 0 {
+                break;
+            }
+            let error = io::Error::last_os_error();
+            if error.kind() != io::ErrorKind::NotFound {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,97 @@
+//! `--check-config`: the checks of a startup that need no socket and write no file, so they can run beside a member.
+
+use super::resources::check_listen_addresses;
+use super::security::TlsContexts;
+use super::{ServerError, requested_driver, system};
+use crate::api::auth::jwt;
+use ringd_config::Config;
+use ringd_config::cluster::{Discovery, has_log};
+use ringd_config::log::LogOutput;
+use ringd_engine::budget::MemoryBudget;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_runtime::reactor::lookup::retry_unresolved;
+use ringd_runtime::reactor::roles::{AvailableCpus, assign};
+use ringd_runtime::reactor::start::choose;
+use ringd_runtime::tls::{TlsContext, check_validity};
+
+/// Returns the problems of a configuration that has been parsed, and logs its warnings.
+pub fn problems(config: &Config) -> Vec<ServerError> {
+    let results = [
+        check_resources(config),
+        check_certificates(config),
+        jwt::open(&config.auth.tokens).map(drop).map_err(ServerError::from),
+        check_listen_addresses(config),
+        check_paths(config),
+        check_bootstrap(config),
+    ];
+    results.into_iter().filter_map(Result::err).collect()
+}
+
+fn check_resources(config: &Config) -> Result<(), ServerError> {
+    if let Some(warning) = MemoryBudget::warning(config) {
+        tracing::warn!("{warning}");
+    }
+    let mut available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
+    if !config.cpus.is_empty() {
+        available = available.restrict(&config.cpus)?;
+    }
+    let cores = (config.cores > 0).then_some(config.cores);
+    let roles = assign(cores, &available, MemoryBudget::of(config).total)?;
+    choose(requested_driver(config.io_driver), roles.serve.len())?;
+    Ok(())
+}
+
+fn check_certificates(config: &Config) -> Result<(), ServerError> {
+    // Loading a self-signed certificate would generate it.
+    let mut config = config.clone();
+    config.client_tls.generated = None;
+    config.peer_tls.generated = None;
+    TlsContexts::open(&config)?;
+    check_validity(&config.client_tls)?;
+    if !config.peer_tls.is_optional {
+        check_validity(&config.peer_tls)?;
+    }
+    Ok(())
+}
+
+fn check_paths(config: &Config) -> Result<(), ServerError> {
+    let mut paths = vec![("data-dir", &config.data_directory), ("wal-dir", &config.wal_directory)];
+    paths.extend(config.diagnostics.audit.iter().map(|audit| ("audit-log", &audit.path)));
+    for output in &config.log.outputs {
+        if let LogOutput::File(path) = output {
+            paths.push(("log-outputs", path));
+        }
+    }
+    for (flag, path) in paths {
+        let is_directory = flag.ends_with("-dir");
+        let problem = match OsFileSystem.check_writable(path) {
+            Err(error) => format!("this user cannot write there: {error}"),
+            Ok(()) if !path.exists() || path.is_dir() == is_directory => continue,
+            Ok(()) if is_directory => "it is not a directory".to_string(),
+            Ok(()) => "it is a directory".to_string(),
+        };
+        let path = path.clone();
+        return Err(ServerError::Directory { flag, path, problem });
+    }
+    Ok(())
+}
+
+/// Checks what only a member without a WAL uses.
+fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
+    if has_log(&config.wal_directory) {
+        return Ok(());
+    }
+    tracing::warn!(
+        "wal-dir" = %config.wal_directory.display(),
+        "found no WAL; this member would bootstrap or join a cluster"
+    );
+    let cluster = &config.initial_cluster;
+    match &config.discovery {
+        Some(Discovery::DiscoveryService(registry)) => drop(TlsContext::open(&registry.tls)?),
+        None if !cluster.exists => {
+            retry_unresolved(|resolve| cluster.check_addresses(&config.name, &config.advertise_peer_urls, resolve))?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
