@@ -389,6 +389,7 @@ mod tests {
             permissions: None,
             marker: None,
             role: Default::default(),
+            promoted_at: 0,
             revision: 2,
             compact_revision: -1,
             applied_index: 1,

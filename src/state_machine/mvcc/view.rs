@@ -18,6 +18,9 @@ pub struct View {
     pub marker: Option<Revision>,
     /// Whether the cluster is open, a standby or fenced.
     pub role: ClusterRole,
+    /// The revision at which the cluster was promoted, if this member has applied that since it loaded its state; or 0.
+    /// No watch continues across it, because its client may have seen writes that this cluster lacks.
+    pub promoted_at: i64,
     /// Raft index of the last entry applied.
     pub applied_index: u64,
     /// Raft term of this member when the view was published.

@@ -133,6 +133,7 @@ impl State {
         }
         let scheduled = self.compaction.schedule(self.revision, self.revision);
         debug_assert!(scheduled.is_ok(), "the bumped revision is above the compact revision");
+        self.promoted_at = self.revision;
         self.standby.set_source(None);
         Ok(())
     }

@@ -80,6 +80,8 @@ pub struct State {
     marker: Option<Revision>,
     /// Whether the marker was set since the last checkpoint.
     is_marker_new: bool,
+    /// See [`View::promoted_at`].
+    promoted_at: i64,
     applied_index: u64,
     applied_term: u64,
     compaction: Compaction,
@@ -264,6 +266,7 @@ impl State {
             compact_revision: self.compaction.compact_revision(),
             marker: self.marker,
             role: self.standby.role(),
+            promoted_at: self.promoted_at,
             applied_index: self.applied_index,
             term,
             sole_voter,

@@ -78,9 +78,9 @@ impl WatchHub {
         let mut batch = std::mem::replace(&mut self.synced, WatchEventBatch::new(0, self.bounds));
         let is_idle = loop {
             // Discard a batch gathered before the in-memory event window was reset: the page store may lack its
-            // compacted records.
-            let is_overtaken =
-                batch.stage() != EventBatchStage::Sending && batch.first() < context.view.window.first_main();
+            // compacted records. The compaction of a promotion must end the synced watches too.
+            let oldest = context.view.window.first_main().max(context.view.promoted_at);
+            let is_overtaken = batch.stage() != EventBatchStage::Sending && batch.first() < oldest;
             if batch.is_fresh() || is_overtaken {
                 if batch.first() > revision {
                     break true;
@@ -116,8 +116,8 @@ impl WatchHub {
         is_idle
     }
 
-    /// Turns the synced watches into an unsynced group, when a snapshot install moved the in-memory event window past
-    /// their next revision.
+    /// Turns the synced watches into an unsynced group, when a snapshot install or a promotion has moved the history
+    /// past their next revision.
     fn unsync_all(&mut self) {
         let next = self.groups[SYNCED].next;
         let set = std::mem::replace(&mut self.groups[SYNCED].set, WatchSet::new());

@@ -118,6 +118,7 @@ impl TestStore {
             permissions: None,
             marker: None,
             role: Default::default(),
+            promoted_at: 0,
             revision: self.revision,
             compact_revision: self.compact_revision,
             applied_index: 0,
