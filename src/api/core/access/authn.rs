@@ -306,7 +306,7 @@ impl<'a> CallAuth<'a> {
         let token = credentials
             .token
             .as_ref()
-            .filter(|_| credentials.verified.get().is_none())?;
+            .filter(|_| credentials.verified.get().is_none() && !credentials.are_logins_applied.get())?;
         let pinned = self.index.pin();
         let view = pinned.view();
         let index = token_index(token).filter(|index| *index >= view.applied_index)?;

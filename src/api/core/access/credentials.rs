@@ -2,7 +2,7 @@
 
 use crate::limits::auth::CREDENTIAL_CACHE_ENTRIES;
 use ringd_state_machine::auth::User;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,6 +16,8 @@ pub(in crate::api::core) struct Credentials {
     /// The result of the token's first successful verification.
     pub verified: OnceCell<VerifiedUser>,
     pub pinned: Option<UserAtCallStart>,
+    /// Whether this member has applied every login that was committed before the token was presented.
+    pub are_logins_applied: Cell<bool>,
 }
 
 impl Credentials {

@@ -2,7 +2,7 @@
 //!
 //! * A member serves no client until it has caught up after startup (safety rule 30).
 //! * A client may log in on one member and continue on another. A simple token ends with the index of the log entry
-//!   before its login.
+//!   before its login. The token of another cluster may name any index, so a ReadIndex round ends the wait too.
 
 use crate::api::core::call::caller::Caller;
 use crate::api::method::Method;
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(in crate::api::core) enum Awaited {
     /// The member has caught up after startup.
     Readiness,
-    /// The member has applied the entry after this index.
+    /// The member has applied the entry after this index, or all that were committed.
     Login(u64),
 }
 

@@ -6,6 +6,7 @@ use crate::api::core::ApiCore;
 use crate::api::core::access::admission::CallAdmission;
 use crate::api::core::access::credentials::Credentials;
 use crate::api::core::access::delayed::{Awaited, DelayedRequest};
+use crate::api::core::log::submit::read_index;
 use crate::api::core::observers::observe::RefusedCall;
 use crate::api::core::observers::request_prefix::{first_key, has_keys};
 use crate::api::core::observers::spans::SpanContext;
@@ -404,7 +405,7 @@ impl ApiCore {
                 .delayed
                 .push(Awaited::Login(index), net.now(), caller, method, &message)
         {
-            return;
+            return self.confirm_logins(caller);
         }
         if self.observers.auditor.is_some() {
             self.observe_dispatch(caller, method);
@@ -426,6 +427,20 @@ impl ApiCore {
         self.fail_if(net, caller, result);
     }
 
+    /// Resumes a call that waits for its token's login once a ReadIndex round shows that none is outstanding.
+    #[cold]
+    fn confirm_logins(&mut self, caller: Caller) {
+        let credentials = self.calls.get(caller).map(|state| state.credentials.clone());
+        let Some((connections, credentials)) = self.connections().zip(credentials) else {
+            return;
+        };
+        serve::spawn(async move {
+            if read_index(&connections).await.is_ok() && !credentials.are_logins_applied.replace(true) {
+                connections.with(|core, net| core.resume_delayed(net));
+            }
+        });
+    }
+
     /// Dispatches the delayed requests that can be served now, and fails those that have waited too long.
     pub(in crate::api) fn resume_delayed(&mut self, net: &mut Net) {
         self.admission.update_states();
@@ -434,9 +449,9 @@ impl ApiCore {
         }
         let (now, timeout) = (net.now(), self.settings.request_timeout);
         let applied_index = self.reads.index.pin().view().applied_index;
-        let can_serve = |admission: &CallAdmission, request: &DelayedRequest| match request.awaited {
+        let can_serve = |admission: &CallAdmission, state: &CallState, request: &DelayedRequest| match request.awaited {
             Awaited::Readiness => admission.permit(request.method, now) != Permit::Delayed,
-            Awaited::Login(index) => index < applied_index,
+            Awaited::Login(index) => index < applied_index || state.credentials.are_logins_applied.get(),
         };
         let due = self.delayed.take_if(|request| {
             let Some(state) = self.calls.get(request.caller) else {
@@ -444,17 +459,17 @@ impl ApiCore {
             };
             let waited = now.saturating_sub(request.since);
             let may_redirect = state.is_go_client && request.awaited == Awaited::Readiness;
-            can_serve(&self.admission, request)
+            can_serve(&self.admission, state, request)
                 || waited >= timeout
                 || may_redirect && self.admission.should_redirect(request.method, waited)
         });
         for request in due {
             let caller = request.caller;
-            if self.calls.get(caller).is_none() {
+            let Some(state) = self.calls.get(caller) else {
                 continue;
-            }
+            };
             match request.awaited {
-                _ if can_serve(&self.admission, &request) => self.resume(net, request),
+                _ if can_serve(&self.admission, state, &request) => self.resume(net, request),
                 Awaited::Readiness => self.fail(net, caller, &self.not_ready(caller)),
                 Awaited::Login(_) => self.fail(net, caller, &error::auth(AuthError::InvalidToken)),
             }

@@ -137,6 +137,7 @@ impl CallMover for ApiCore {
             wants_leader: moved.wants_leader,
             span_context: moved.span_context,
             credentials: Rc::new(Credentials {
+                are_logins_applied: false.into(),
                 token: moved.token,
                 common_name: moved.common_name.map(Rc::from),
                 verified: moved.verified,
