@@ -220,8 +220,10 @@ impl LogCore {
 
     fn renew_confirmed(&mut self, waiter: Waiter, id: i64, now: Duration) {
         if self.state.standby().freezes_lease(id, self.state.lessor()) {
-            // The lease lives in another cluster, so it must be neither renewed nor reported as ended (safety rule 49).
-            let (Waiter { core, token }, ttl_s, renewer) = (waiter, None, None);
+            // The lease lives in another cluster (safety rule 49). If only a prefix has moved, it is reported as ended:
+            // an error or a delay would also stop the renewals of the other leases on the client's stream.
+            let ttl_s = self.state.standby().role().allows(Operation::Write).then_some(0);
+            let (Waiter { core, token }, renewer) = (waiter, None);
             return self.replies.send(core, Reply::Renewed { token, ttl_s, renewer });
         }
         let (lessor, replies) = (self.state.lessor_mut(), &mut self.replies);
