@@ -86,7 +86,7 @@ impl Leases {
             };
             proposals.add_leader_only(request, now);
         }
-        let due = state.lessor_mut().due_checkpoints(now, LEASE_CHECKPOINTS_PER_ITERATION);
+        let due = state.due_lease_checkpoints(now, LEASE_CHECKPOINTS_PER_ITERATION);
         if !due.is_empty() {
             proposals.add_leader_only(checkpoints(due), now);
         }

@@ -215,6 +215,18 @@ impl State {
         expired
     }
 
+    /// Returns at most `max` lease checkpoints for the leader to propose. That of a frozen lease is cleared, because
+    /// its holder renews it in another cluster.
+    pub fn due_lease_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(i64, i64)> {
+        let mut due = self.lessor.due_checkpoints(now, max);
+        for (id, remaining_s) in &mut due {
+            if self.standby.freezes_lease(*id, &self.lessor) {
+                *remaining_s = 0;
+            }
+        }
+        due
+    }
+
     fn set_marker(&mut self, marker: Revision) {
         (self.marker, self.is_marker_new) = (Some(marker), true);
     }

@@ -57,6 +57,8 @@ pub struct Lessor {
     takeover: Option<NewLeaderLeaseRefresh>,
     expiries: LeaseDeadlineHeap,
     checkpoints: LeaseDeadlineHeap,
+    /// Leases whose checkpoint the leader must clear, because they have got their full TTL again.
+    outdated_checkpoints: Vec<i64>,
     /// Leases that the next page store checkpoint has to write or delete.
     changed: BTreeSet<i64>,
 }
@@ -404,6 +406,14 @@ impl Lessor {
             (lease.expiry, lease.wake_at) = (Some(expiry), Some(retry_at));
             self.expiries.push(retry_at, id);
         }
+        for (id, lease) in &mut self.leases {
+            if lease.remaining_ttl_s > 0 && lease.expiry.is_none() {
+                let expiry = now.saturating_add(Duration::from_secs(lease.ttl_s.max(0) as u64));
+                (lease.expiry, lease.wake_at) = (Some(expiry), Some(expiry));
+                self.expiries.push(expiry, *id);
+                self.outdated_checkpoints.push(*id);
+            }
+        }
     }
 
     /// Assigns expiries to the next batch of leases after this member became leader.
@@ -440,6 +450,7 @@ impl Lessor {
         self.takeover = None;
         self.expiries.clear();
         self.checkpoints.clear();
+        self.outdated_checkpoints.clear();
         for lease in self.leases.values_mut() {
             lease.delegation = None;
             (lease.expiry, lease.wake_at, lease.checkpoint_at) = (None, None, None);
@@ -493,7 +504,8 @@ impl Lessor {
 
     /// Returns at most `max` leases that are due for a lease checkpoint, each with its remaining TTL in seconds.
     pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(i64, i64)> {
-        let mut due = Vec::new();
+        let later = self.outdated_checkpoints.len().saturating_sub(max);
+        let mut due = Vec::from_iter(self.outdated_checkpoints.drain(later..).map(|id| (id, 0)));
         for _ in 0..LEASE_TIMER_BUDGET {
             if due.len() == max {
                 break;
