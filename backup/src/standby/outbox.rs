@@ -40,6 +40,8 @@ pub struct OutboxState {
     pub revision: i64,
     pub digest: u32,
     applied_revision: i64,
+    /// The highest compact revision that the source has reported.
+    compact_revision: i64,
     /// Moments of the source, each with its revision, that the destination has not reached.
     moments: VecDeque<(Instant, i64)>,
 }
@@ -116,6 +118,7 @@ impl Outbox {
         self.update(|state| {
             state.digest = changes.records.iter().fold(state.digest, digest_with);
             state.revision = state.revision.max(changes.revision);
+            state.compact_revision = state.compact_revision.max(changes.compact_revision);
             state.items.push_back((changes.encode_to_vec().into(), state.revision));
             state.waiting_bytes += length;
             state.queued_items += 1;
@@ -130,6 +133,25 @@ impl Outbox {
             state.moments.truncate(OUTBOX_MOMENTS - 1);
             state.moments.push_back((instant, revision));
         });
+    }
+
+    pub fn note_compaction(&self, revision: i64) {
+        let state = &mut *self.state.borrow_mut();
+        state.compact_revision = state.compact_revision.max(revision);
+    }
+
+    /// A batch's changes, with the source's last compaction if the batch reaches its revision. Compactions are polled,
+    /// and so are queued behind the puts for which they made space.
+    pub fn with_compaction(&self, batch: &Batch) -> Bytes {
+        let compact_revision = self.state().compact_revision;
+        if batch.items == 0 || compact_revision > batch.revision {
+            return batch.changes.clone();
+        }
+        let compaction = ReplicatedChanges {
+            compact_revision,
+            ..Default::default()
+        };
+        [&batch.changes[..], &compaction.encode_to_vec()[..]].concat().into()
     }
 
     /// Takes the next batch. Unless `is_urgent`, it waits for enough to fill one.

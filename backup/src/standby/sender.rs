@@ -22,6 +22,8 @@ pub struct Sender<'a> {
     /// The number of the last acknowledged batch, and the batches after it.
     acknowledged: u64,
     batches: VecDeque<Batch>,
+    /// The number of the last batch for which the destination had no space.
+    refused: u64,
 }
 
 impl<'a> Sender<'a> {
@@ -31,6 +33,7 @@ impl<'a> Sender<'a> {
             epoch,
             acknowledged: 0,
             batches: VecDeque::new(),
+            refused: 0,
         }
     }
 
@@ -51,6 +54,7 @@ impl<'a> Sender<'a> {
             };
             match (error.reason(), error.code()) {
                 (Some(Reason::StandbyEpochChanged), _) => return Error::Displaced,
+                (Some(Reason::NoSpace), _) => self.refused = self.acknowledged + 1,
                 (None, Code::InvalidArgument) => return Error::Diverged(format!("the destination reports: {error}")),
                 _ => {}
             }
@@ -95,10 +99,16 @@ impl<'a> Sender<'a> {
             (self.batches).push_back(self.outbox.take_batch(in_flight < SMALL_BATCHES_IN_FLIGHT)?);
         }
         let batch = &self.batches[in_flight];
+        let sequence = self.acknowledged + 1 + in_flight as u64;
+        let changes = if sequence == self.refused {
+            self.outbox.with_compaction(batch)
+        } else {
+            batch.changes.clone()
+        };
         Some(StandbyAppendRequest {
             epoch: self.epoch,
-            sequence: self.acknowledged + 1 + in_flight as u64,
-            changes: batch.changes.clone(),
+            sequence,
+            changes,
             is_partial: batch.items == 0,
             is_pipelined: in_flight > 0,
         })

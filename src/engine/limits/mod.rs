@@ -28,6 +28,11 @@ pub const QUOTA_METRICS_REUSE: Duration = Duration::from_micros(10);
 
 /// The longest changes in one batch, unless `--max-request-bytes` allows less.
 pub const STANDBY_BATCH_BYTES: usize = 1 << 20;
+/// A member of a standby cluster proposes puts until its index has this much of its share of the memory budget. A
+/// source with the same budget exceeds the share by the writes that were in flight.
+pub const STANDBY_INDEX_REFUSAL_PERCENT: usize = 112;
+/// It raises NOSPACE if it applies puts from this much on, which a member with a larger budget has proposed.
+pub const STANDBY_INDEX_ALARM_PERCENT: usize = 140;
 
 // Limits of raft message batching, with etcd's values.
 

@@ -29,6 +29,7 @@ impl<C: Connection> Replicator<'_, C> {
                 .await?;
             let status = member.status(compact_revision).await?;
             compact_revision = status.compact_revision;
+            self.outbox.note_compaction(compact_revision);
             self.outbox.note_moment(started, status.revision);
             sleep_until(started + STANDBY_POLL_INTERVAL).await;
         }

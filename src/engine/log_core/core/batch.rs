@@ -180,7 +180,7 @@ impl LogCore {
         }
         let quota_bytes = quota::entry_bytes(&request);
         if quota_bytes > 0 && !self.replica.node().is_sole_voter() {
-            self.space.begin_write(quota_bytes, &self.state);
+            self.space.begin_write(&request, quota_bytes, &self.state);
         }
         if let Some(alarm) = &request.alarm {
             let (is_own, member_id) = (self.proposals.is_internal_id(id), self.member_id());

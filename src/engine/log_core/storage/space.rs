@@ -1,9 +1,14 @@
 //! Space accounting for the disk, the backend quota and the index's memory: refuses writes when one runs out, manages
 //! the NOSPACE alarm, and tells checkpoints when to reclaim space.
+//!
+//! A standby cluster must apply all that its source has accepted, or it never gets to the deletions and the compaction
+//! that cure a full source. So it ignores the backend quota, and refuses batches without the alarm, under which apply
+//! would refuse those too.
 
 use super::checkpoint::{CheckpointScheduler, StorageSpaceShortage};
 use crate::limits::{CHECKPOINT_QUOTA_MARGIN, LEASE_BYTES};
 use crate::limits::{KEPT_TOMBSTONES_INDEX_MARGIN, UNBLOCKING_PUT_BYTES_MAX};
+use crate::limits::{STANDBY_INDEX_ALARM_PERCENT, STANDBY_INDEX_REFUSAL_PERCENT};
 use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
 use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
@@ -91,6 +96,9 @@ impl StorageSpaceTracker {
         checkpoints: &CheckpointScheduler,
         now: Duration,
     ) -> WriteSpaceVerdict {
+        if state.standby().has_source() {
+            return self.admit_in_standby(payload, wal, state);
+        }
         if (wal.no_space() || self.pages_are_full) && !unblocks_compaction(quota_bytes, state) {
             return WriteSpaceVerdict::Refused;
         }
@@ -108,11 +116,31 @@ impl StorageSpaceTracker {
         self.conclude(lacks, state, checkpoints, now)
     }
 
+    fn admit_in_standby(&self, payload: &Bytes, wal: &wal::Writer, state: &State) -> WriteSpaceVerdict {
+        let is_full = wal.no_space() || self.pages_are_full || self.index_reaches(STANDBY_INDEX_REFUSAL_PERCENT, state);
+        let mut request = InternalRaftRequest::default();
+        if !is_full || decode_entry(payload, &mut request).is_ok() && state.is_shrinking_batch(&request) {
+            WriteSpaceVerdict::Accepted
+        } else {
+            WriteSpaceVerdict::Refused
+        }
+    }
+
+    /// Whether the index takes at least `percent` of its share of the memory budget.
+    fn index_reaches(&self, percent: usize, state: &State) -> bool {
+        charged_index_bytes(state, &self.memory) / percent >= self.memory.index_max / 100
+    }
+
     /// Notes that apply begins an entry which costs at most `quota_bytes`.
-    pub fn begin_write(&mut self, quota_bytes: usize, state: &State) {
+    pub fn begin_write(&mut self, request: &InternalRaftRequest, quota_bytes: usize, state: &State) {
+        let was_index_full = if state.standby().has_source() {
+            self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state) && !state.is_shrinking_batch(request)
+        } else {
+            self.is_index_full(state) && !unblocks_compaction(quota_bytes, state)
+        };
         self.applying = Some(AppliedWrite {
             previous_revision: state.readable().revision,
-            was_index_full: self.is_index_full(state) && !unblocks_compaction(quota_bytes, state),
+            was_index_full,
         });
     }
 
@@ -151,7 +179,7 @@ impl StorageSpaceTracker {
         state: &State,
         checkpoints: &CheckpointScheduler,
     ) -> Option<SpaceShortage> {
-        match self.quota_bytes {
+        match self.quota_bytes.filter(|_| !state.standby().has_source()) {
             Some(quota) if size(state, checkpoints) + bytes as u64 >= quota => Some(SpaceShortage::Quota),
             _ => is_index_full.then_some(SpaceShortage::Index),
         }
@@ -236,7 +264,7 @@ impl StorageSpaceTracker {
     }
 
     /// Returns the request that disarms this member's NOSPACE once there is space again, with a margin. An alarm that
-    /// was raised manually stays.
+    /// was raised manually or before the startup stays, except in a standby cluster.
     pub fn disarm(
         &mut self,
         member_id: u64,
@@ -244,7 +272,8 @@ impl StorageSpaceTracker {
         checkpoints: &CheckpointScheduler,
         now: Duration,
     ) -> Option<InternalRaftRequest> {
-        if !self.was_exhausted || self.alarm_proposed.is_some_and(|until| until > now) {
+        let is_standby = state.standby().has_source();
+        if !(self.was_exhausted || is_standby) || self.alarm_proposed.is_some_and(|until| until > now) {
             return None;
         }
         let index_max = self.memory.index_max;
@@ -252,10 +281,15 @@ impl StorageSpaceTracker {
             .quota_bytes
             .is_none_or(|quota| size(state, checkpoints) < quota - quota / CHECKPOINT_QUOTA_MARGIN)
             && charged_index_bytes(state, &self.memory) < index_max - index_max / CHECKPOINT_QUOTA_MARGIN as usize;
-        if !has_space || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
+        let can_follow = is_standby && !self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state);
+        if !(has_space || can_follow) || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
             return None;
         }
-        tracing::info!("database is below the backend quota again; disarming the NOSPACE alarm");
+        if has_space {
+            tracing::info!("database is below the backend quota again; disarming the NOSPACE alarm");
+        } else {
+            tracing::info!("a standby cluster follows its source beyond the quota; disarming the NOSPACE alarm");
+        }
         self.alarm_proposed = Some(now + self.alarm_timeout);
         Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
     }

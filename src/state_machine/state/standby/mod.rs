@@ -112,6 +112,12 @@ impl StandbyTracker {
         }
     }
 
+    /// Whether this is a standby cluster.
+    #[inline]
+    pub fn has_source(&self) -> bool {
+        self.state.source.is_some()
+    }
+
     /// Whether any key is fenced.
     pub fn has_fence(&self) -> bool {
         !self.state.fences.is_empty()
