@@ -12,7 +12,7 @@ use crate::{Error, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringd_client::Code;
 use ringd_client::proto::admin::{AccountsExportRequest, ReplicatedChanges};
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep_until};
 
@@ -51,7 +51,8 @@ impl<C: Connection> Replicator<'_, C> {
                 .await;
             let known = self.leases.borrow().ids();
             let alive = HashSet::from_iter(member.leases().await?);
-            let ttls = self.look_up_leases(member, &alive).await?;
+            let due = self.leases.borrow_mut().take_due(&alive, self.initial.prefixes.is_empty());
+            let ttls = look_up_leases(member, due).await?;
             // A lease ends after its keys are deleted, and a compaction follows its revision.
             let last = member.status(first.status.compact_revision).await?;
             self.outbox.wait_until(|state| state.revision >= last.revision).await;
@@ -66,18 +67,37 @@ impl<C: Connection> Replicator<'_, C> {
             compact_revision = last.compact_revision;
             self.queued_round.set(round);
             self.outbox.changed.notify_waiters();
-            if self.wanted_round.get() <= round {
-                let _ = tokio::time::timeout_at(first.started + POLL_INTERVAL, self.round_wanted.notified()).await;
-            }
+            self.follow_named_leases(member, round, first.started + POLL_INTERVAL).await?;
         }
     }
 
-    async fn look_up_leases(&self, member: &dyn Member, alive: &HashSet<i64>) -> Result<Vec<(i64, i64)>> {
-        let needs_ttl = |id: &i64| self.leases.borrow().needs_ttl(*id, self.initial.prefixes.is_empty());
-        let ids = Vec::from_iter(alive.iter().copied().filter(needs_ttl));
-        let look_up = async |id: i64| member.granted_ttl(id).await.map(|ttl| (id, ttl));
-        let lookups = stream::iter(ids).map(look_up).buffer_unordered(LEASE_LOOKUPS_REMOTE);
-        lookups.try_collect().await
+    /// Until the round after `round` is wanted or due: sends the TTLs of the leases that records name, so that they
+    /// reach the destination just after their keys.
+    async fn follow_named_leases(&self, member: &dyn Member, round: u64, due: Instant) -> Result<()> {
+        let mut next_lookup = Instant::now();
+        while self.wanted_round.get() <= round {
+            let named = async move {
+                sleep_until(next_lookup).await;
+                self.outbox.wait_until(|_| self.leases.borrow().has_named()).await;
+            };
+            tokio::select! {
+                biased;
+                () = sleep_until(due) => break,
+                () = self.round_wanted.notified() => break,
+                () = named => {}
+            }
+            next_lookup = Instant::now() + STANDBY_POLL_INTERVAL;
+            let ids = self.leases.borrow_mut().take_named();
+            let ttls = look_up_leases(member, ids).await?;
+            let changes = ReplicatedChanges {
+                leases: self.leases.borrow_mut().set_ttls(ttls),
+                ..Default::default()
+            };
+            if !changes.leases.is_empty() {
+                self.outbox.push(&changes)?;
+            }
+        }
+        Ok(())
     }
 
     /// Queues the member's users and roles. etcd returns the password hashes only in a snapshot.
@@ -94,4 +114,10 @@ impl<C: Connection> Replicator<'_, C> {
             ..Default::default()
         })
     }
+}
+
+async fn look_up_leases(member: &dyn Member, ids: BTreeSet<i64>) -> Result<Vec<(i64, i64)>> {
+    let look_up = async |id: i64| member.granted_ttl(id).await.map(|ttl| (id, ttl));
+    let lookups = stream::iter(ids).map(look_up).buffer_unordered(LEASE_LOOKUPS_REMOTE);
+    lookups.try_collect().await
 }

@@ -85,6 +85,8 @@ impl<C: Connection> Replicator<'_, C> {
         }
         let (mut leases, mut ttls) = (self.leases.borrow_mut(), metadata.leases);
         let (known, alive) = (leases.ids(), HashSet::from_iter(ttls.iter().map(|(id, _)| *id)));
+        // The snapshot has the TTLs of the leases that its records name.
+        leases.take_named();
         ttls.retain(|(id, _)| leases.needs_ttl(*id, prefixes.is_empty()));
         self.outbox.push(&ReplicatedChanges {
             revision: history.revision.max(reached),
