@@ -85,6 +85,8 @@ pub const COPY_CHUNK_BYTES: usize = 4 << 20;
 pub const LEASE_LOOKUPS_REMOTE: usize = 128;
 /// The number of leases whose TTL the replicator looks up again in each poll, although no record has named them.
 pub const LEASE_RECHECKS: usize = 32;
+/// How often the destination's fences and quotas are compared with those of a source that has not changed them.
+pub const RULES_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the source's revision is read for the lag, and a spare replicator reads the destination's progress.
 pub const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub const STANDBY_CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use crate::run::connection::Connection;
 use crate::{Error, Result};
 use bytes::Bytes;
 use ringd_client::proto::admin::{
-    Fence, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
+    Fence, MemberLimit, StandbyChangeRequest, StandbyChangeResponse, StandbyState, StandbyStatusRequest,
 };
 use ringd_client::proto::{AuthStatusRequest, RangeRequest};
 use ringd_client::{Client, Code, Reason};
@@ -29,6 +29,9 @@ pub struct RoleStatus {
     /// Whether a member runs etcd or an older ringd.
     pub is_mixed: bool,
     pub max_batch_bytes: usize,
+    /// The limits of the member that responded, and why it has no space for a put, if so. 0.2.0 reports neither.
+    pub limits: Vec<MemberLimit>,
+    pub shortage: String,
 }
 
 impl RoleStatus {
@@ -49,6 +52,8 @@ impl RoleStatus {
             state: response.state.unwrap_or_default(),
             is_mixed: !response.unsupported_members.is_empty(),
             max_batch_bytes: usize::try_from(response.max_batch_bytes).unwrap_or(usize::MAX),
+            limits: response.limits,
+            shortage: response.shortage,
         }))
     }
 

@@ -280,6 +280,7 @@ impl<'a, C: Connection> Switchover<'a, C> {
         report(SwitchoverStep::CatchingUp);
         replicator.sync().await;
         let hashed_revision = self.compare_hashes(replicator).await?;
+        persist(options.limit, async || self.check_space().await).await?;
         report(SwitchoverStep::Verified { hashed_revision });
         replicator.sync().await;
         let fenced_at = Instant::now();
@@ -341,11 +342,22 @@ impl<'a, C: Connection> Switchover<'a, C> {
                 "the destination has a {} alarm, and applies nothing",
                 alarm.alarm().as_str_name()
             ))),
-            None => Ok(()),
+            None => self.check_space().await,
         }
     }
 
-    /// The destination has no fences, so it must not take over keys that have moved to a third cluster.
+    /// A standby cluster follows its source beyond its own limits, without an alarm.
+    async fn check_space(&self) -> Result<()> {
+        match &RoleStatus::read(&self.clusters.destination).await?.shortage[..] {
+            "" => Ok(()),
+            cause => Err(Error::Refused(format!(
+                "the destination would refuse puts with NOSPACE, because {cause}; raise that limit, or compact the \
+                 source while `ringctl replicate` runs"
+            ))),
+        }
+    }
+
+    /// The destination must not take over keys that have moved to a third cluster: 0.2.0 does not copy their fence.
     fn check_fences(&self, source: &RoleStatus) -> Result<()> {
         let mut others = source.state.fences.iter().filter(|fence| !self.is_own_fence(fence));
         match others.find(|fence| overlap(&fence.prefixes, &self.prefixes)) {
@@ -353,8 +365,8 @@ impl<'a, C: Connection> Switchover<'a, C> {
                 Err(self.already_fenced(fence.destination_id))
             }
             Some(fence) => Err(Error::Refused(format!(
-                "some of these keys are already fenced for cluster {:x}, and the destination would accept writes to \
-                 them too; once no client uses them here, remove that fence with `ringctl promote --prefix`",
+                "some of these keys are already fenced for cluster {:x}, so they cannot move to the \
+                 destination too; once no client uses them here, remove that fence with `ringctl promote --prefix`",
                 fence.destination_id
             ))),
             None => Ok(()),

@@ -130,6 +130,7 @@ macro_rules! untranslated {
 }
 
 untranslated! {
+    QuotaSetRequest QuotaSetResponse QuotaDeleteRequest QuotaDeleteResponse QuotaListRequest QuotaListResponse
     StandbyStatusRequest StandbyStatusResponse StandbyChangeRequest StandbyChangeResponse
     StandbyAppendRequest StandbyAppendResponse AccountsExportRequest AccountsExportResponse
     CompactionRequest CompactionResponse UnlockResponse ProclaimResponse ResignResponse

@@ -79,6 +79,9 @@ requests! {
         "RoleRevokePermission": AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse, write;
     }
     "ringdpb.Admin" {
+        "QuotaSet": admin::QuotaSetRequest => admin::QuotaSetResponse, write;
+        "QuotaDelete": admin::QuotaDeleteRequest => admin::QuotaDeleteResponse, write;
+        "QuotaList": admin::QuotaListRequest => admin::QuotaListResponse, read;
         "StandbyStatus": admin::StandbyStatusRequest => admin::StandbyStatusResponse, read;
         "StandbyChange": admin::StandbyChangeRequest => admin::StandbyChangeResponse, write;
         // Retried like a read, because a repeated batch has no effect.

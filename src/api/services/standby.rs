@@ -8,8 +8,8 @@ use ringd_engine::limits::STANDBY_BATCH_BYTES;
 use ringd_engine::log_core::mailbox::messages::StandbyReport;
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::ringdpb::{
-    AccountsExportRequest, AccountsExportResponse, StandbyAppendRequest, StandbyAppendResponse, StandbyChangeRequest,
-    StandbyChangeResponse, StandbyStatusRequest, StandbyStatusResponse,
+    AccountsExportRequest, AccountsExportResponse, MemberLimit, StandbyAppendRequest, StandbyAppendResponse,
+    StandbyChangeRequest, StandbyChangeResponse, StandbyStatusRequest, StandbyStatusResponse,
 };
 use ringd_rpc::grpc::Status;
 use ringd_runtime::reactor::serve;
@@ -33,11 +33,23 @@ pub(super) async fn status(cx: &Context, _: StandbyStatusRequest) -> Result<Stan
     let report = report(cx, false).await?;
     let max_request_bytes = cx.settings(|settings| settings.max_request_bytes);
     let fitting = max_request_bytes.saturating_sub(STANDBY_BATCH_OVERHEAD_BYTES);
+    let max_txn_operations = cx.settings(|settings| settings.max_txn_operations);
+    let limit = |flag: &str, value: Option<u64>| MemberLimit {
+        flag: flag.to_string(),
+        value: value.unwrap_or(u64::MAX),
+    };
     Ok(StandbyStatusResponse {
         header: Some(cx.header()),
         state: Some(report.state),
         unsupported_members: report.unsupported,
         max_batch_bytes: fitting.min(STANDBY_BATCH_BYTES) as u64,
+        limits: vec![
+            limit("--quota-backend-bytes", report.space.quota_bytes),
+            limit("--memory-budget", report.space.index_bytes_max),
+            limit("--max-request-bytes", Some(max_request_bytes as u64)),
+            limit("--max-txn-ops", Some(max_txn_operations as u64)),
+        ],
+        shortage: report.space.lacks.map_or("", |lacks| lacks.cause()).to_string(),
     })
 }
 
@@ -55,7 +67,11 @@ pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Resul
     if let Some(id) = report.unsupported.first().filter(|_| report.state.epoch == 0) {
         return Err(error::status(&StandbyError::Unsupported(*id).into()));
     }
-    let entry = standby::change_entry(Some(request), report.supporters);
+    let supporters = match request.copied_fences {
+        Some(_) => report.fence_copiers,
+        None => report.supporters,
+    };
+    let entry = standby::change_entry(Some(request), supporters);
     match cx.propose_confirmed(entry, 0).await? {
         (header, ApplyResponse::Standby { epoch }) => Ok(StandbyChangeResponse {
             header: Some(header),

@@ -34,6 +34,14 @@ impl State {
             if change.epoch != self.standby.state().epoch {
                 return Err(StandbyError::Epoch.into());
             }
+            if let (Action::Unspecified, Some(copied)) = (change.action(), &change.copied_fences) {
+                // A member without the feature refuses this entry in any case, as an unknown action.
+                if let Some(id) = self.members.first_outside(&standby.supporters) {
+                    return Err(StandbyError::CannotCopyFences(id).into());
+                }
+                self.standby.copy_fences(&copied.fences, index)?;
+                return Ok(None);
+            }
             // Once the state is in use, such a member is kept out of the cluster instead.
             if let Some(id) = (self.members.first_outside(&standby.supporters)).filter(|_| !self.standby.is_active()) {
                 return Err(StandbyError::Unconfirmed(id).into());

@@ -15,6 +15,9 @@ pub enum ClusterFeature {
     Deltas,
     /// Standby clusters and fences. Like the quotas, they do not depend on this being on.
     Standby,
+    /// A standby cluster copies the fences of its source. A member without this can enforce them, but not apply the
+    /// entry that copies them.
+    CopiedFences,
 }
 
 /// A cluster feature that stored state depends on, so that a member without it is kept out while it is in use.
@@ -39,7 +42,13 @@ impl From<StoredFeature> for ClusterFeature {
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 4] = [Self::Failover, Self::Quotas, Self::Deltas, Self::Standby];
+    pub const ALL: [ClusterFeature; 5] = [
+        Self::Failover,
+        Self::Quotas,
+        Self::Deltas,
+        Self::Standby,
+        Self::CopiedFences,
+    ];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
     pub fn name(self) -> &'static str {
@@ -48,6 +57,7 @@ impl ClusterFeature {
             ClusterFeature::Quotas => "quotas",
             ClusterFeature::Deltas => "deltas",
             ClusterFeature::Standby => "standby-cluster",
+            ClusterFeature::CopiedFences => "copied-fences",
         }
     }
 }
@@ -114,11 +124,11 @@ mod tests {
     fn json_lists_names_and_ignores_those_of_later_releases() {
         assert_eq!(
             serde_json::to_string(&FeatureSet::ALL).unwrap(),
-            r#"["failover","quotas","deltas","standby-cluster"]"#
+            r#"["failover","quotas","deltas","standby-cluster","copied-fences"]"#
         );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
         assert_eq!(
-            read(r#"["quotas","later","deltas","standby-cluster","failover"]"#),
+            read(r#"["quotas","later","deltas","copied-fences","standby-cluster","failover"]"#),
             FeatureSet::ALL
         );
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);

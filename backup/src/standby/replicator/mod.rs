@@ -2,6 +2,7 @@
 
 mod events;
 mod polls;
+mod rules;
 mod start;
 
 use super::clusters::{Clusters, RoleStatus, change, check_new_standby, explain_destination, identify, is_denied};
@@ -52,6 +53,7 @@ pub struct Replicator<'a, C> {
     is_copying: Cell<bool>,
     copy_compact_revision: Cell<i64>,
     leases: RefCell<LeaseTracker>,
+    rules: RefCell<rules::RulesTracker>,
     /// The numbers of the last round of polls that has begun, that has been queued, and that is waited for.
     begun_round: Cell<u64>,
     queued_round: Cell<u64>,
@@ -125,6 +127,7 @@ impl<'a, C: Connection> Replicator<'a, C> {
             copy_compact_revision: initial.copy_compact_revision.into(),
             initial,
             leases: RefCell::default(),
+            rules: RefCell::default(),
             begun_round: Cell::new(0),
             queued_round: Cell::new(0),
             wanted_round: Cell::new(0),
@@ -211,6 +214,7 @@ impl<'a, C: Connection> Replicator<'a, C> {
                 error = closed(&mut *idle) => return Err(error.into()),
                 result = self.prepare(&member) => result?,
             };
+            self.copy_rules(&client).await?;
             // A copy needs the member no more, and might not be resumable if it were interrupted.
             if let Some(database) = snapshot {
                 self.copy(database).await?;

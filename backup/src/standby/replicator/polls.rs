@@ -35,7 +35,7 @@ impl<C: Connection> Replicator<'_, C> {
         }
     }
 
-    /// Polls for what a watch does not show: users, leases and compactions.
+    /// Polls for what a watch does not show: users, fences, quotas, leases and compactions.
     pub(super) async fn poll_repeatedly(&self, member: &dyn Member, client: &C) -> Result<Infallible, Interruption> {
         let (mut auth, mut compact_revision) = (None, 0);
         loop {
@@ -46,12 +46,16 @@ impl<C: Connection> Replicator<'_, C> {
                 self.copy_accounts(member, client, first.auth).await?;
                 auth = Some(first.auth);
             }
+            self.copy_rules(client).await?;
             self.outbox
                 .wait_until(|state| state.revision >= first.status.revision)
                 .await;
             let known = self.leases.borrow().ids();
             let alive = HashSet::from_iter(member.leases().await?);
-            let due = self.leases.borrow_mut().take_due(&alive, self.initial.prefixes.is_empty());
+            let due = self
+                .leases
+                .borrow_mut()
+                .take_due(&alive, self.initial.prefixes.is_empty());
             let ttls = look_up_leases(member, due).await?;
             // A lease ends after its keys are deleted, and a compaction follows its revision.
             let last = member.status(first.status.compact_revision).await?;
@@ -67,7 +71,8 @@ impl<C: Connection> Replicator<'_, C> {
             compact_revision = last.compact_revision;
             self.queued_round.set(round);
             self.outbox.changed.notify_waiters();
-            self.follow_named_leases(member, round, first.started + POLL_INTERVAL).await?;
+            self.follow_named_leases(member, round, first.started + POLL_INTERVAL)
+                .await?;
         }
     }
 

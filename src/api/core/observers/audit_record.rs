@@ -276,6 +276,7 @@ pub(super) fn administrative_fields(method: Method, message: &Bytes) -> Option<A
 
 fn standby_fields(method: Method, message: &Bytes) -> Option<AuditFields> {
     use AuditLogFieldValue::{Id, Number, Word};
+    use ringdpb::standby_change_request::Action;
     let number = |number: u64| Number(number.try_into().unwrap_or(i64::MAX));
     if method == Method::StandbyAppend {
         let append: ringdpb::StandbyAppendRequest = decoded(message)?;
@@ -286,6 +287,17 @@ fn standby_fields(method: Method, message: &Bytes) -> Option<AuditFields> {
         ]);
     }
     let change: ringdpb::StandbyChangeRequest = decoded(message)?;
+    if let Some(copied) = change
+        .copied_fences
+        .as_ref()
+        .filter(|_| change.action() == Action::Unspecified)
+    {
+        let prefixes = Vec::from_iter(copied.fences.iter().flat_map(|fence| fence.prefixes.clone()));
+        return Some(vec![
+            ("action", Word("COPY_FENCES")),
+            ("prefixes", text(prefixes.join(&b','))),
+        ]);
+    }
     let mut fields = vec![
         ("action", Word(change.action().as_str_name())),
         ("cluster", Id(change.cluster_id)),

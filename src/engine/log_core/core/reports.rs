@@ -5,7 +5,7 @@ use crate::limits::{QUOTA_METRICS_PREFIXES_MAX, QUOTA_METRICS_REUSE};
 use crate::log_core::mailbox::messages::{QuotaQuery, QuotaReport, StandbyReport};
 use crate::log_core::mailbox::scrub::ScrubTargets;
 use ringd_proto::ringdpb::QuotaStatus;
-use ringd_state_machine::state::features::StoredFeature;
+use ringd_state_machine::state::features::{ClusterFeature, StoredFeature};
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
@@ -55,6 +55,8 @@ impl LogCore {
         StandbyReport {
             state: self.state.standby().state().clone(),
             supporters: self.support().supporters(StoredFeature::Standby),
+            fence_copiers: self.support().supporters(ClusterFeature::CopiedFences),
+            space: self.space.report(&self.state, &self.checkpoints),
             unsupported: self.support().members_without(StoredFeature::Standby),
             accounts: with_accounts.then(|| self.state.accounts().export()),
         }

@@ -3,7 +3,7 @@
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one thread are
 //! handled in order, but replies may arrive in any order.
 
-use super::profile::{MembershipStatus, Profile};
+use super::profile::{MembershipStatus, Profile, SpaceReport};
 use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::LogCoreCounters;
@@ -440,6 +440,9 @@ pub struct StandbyReport {
     pub state: StandbyState,
     /// The members that are known to support standby clusters.
     pub supporters: Vec<u64>,
+    /// Those of them that can copy a source's fences.
+    pub fence_copiers: Vec<u64>,
+    pub space: SpaceReport,
     /// The members that run etcd or an older ringd.
     pub unsupported: Vec<u64>,
     /// The users and roles, if they were requested.

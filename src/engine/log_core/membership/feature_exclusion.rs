@@ -63,10 +63,15 @@ impl<'a> SupportFacts<'a> {
         StoredFeature::ALL.into_iter().any(excludes)
     }
 
-    /// The last index up to which a member would apply entries wrongly, because of features that are no longer in use.
+    /// The last index up to which a member would apply entries wrongly, because of features that are no longer in use,
+    /// or of copied fences.
     fn last_unreadable_index(&self, id: u64) -> u64 {
         let lacking = (StoredFeature::ALL.into_iter()).filter(|feature| !self.is_supported_by(id, *feature));
-        lacking.map(|feature| self.state.ended_at(feature)).max().unwrap_or(0)
+        let lacks_copies = self.features.supports(id, ClusterFeature::Standby) == Some(true)
+            && self.features.supports(id, ClusterFeature::CopiedFences) == Some(false);
+        let copied_until = lacks_copies.then(|| self.state.standby().fences_copied_until());
+        let ends = lacking.map(|feature| self.state.ended_at(feature));
+        ends.chain(copied_until).max().unwrap_or(0)
     }
 
     /// Removes from raft's outgoing messages whatever their receivers would apply wrongly. Returns the entry that a
@@ -107,9 +112,10 @@ impl<'a> SupportFacts<'a> {
     ///
     /// A switchover must be possible while a member is down, so for standby clusters it suffices that the log has the
     /// feature on. A member that returns with an older program is then kept out.
-    pub fn supporters(&self, feature: StoredFeature) -> Vec<u64> {
-        let (own, name) = (self.own_id, ClusterFeature::from(feature));
-        let is_on = feature == StoredFeature::Standby && self.features.usable(self.state.members()).contains(name);
+    pub fn supporters(&self, feature: impl Into<ClusterFeature>) -> Vec<u64> {
+        let own = self.own_id;
+        let name: ClusterFeature = feature.into();
+        let is_on = name != ClusterFeature::Quotas && self.features.usable(self.state.members()).contains(name);
         let supports = |id: &u64| match *id == own {
             true => self.features.has(name),
             false => is_on || self.features.supports(*id, name) == Some(true) && self.connected.is_connected(*id),

@@ -32,6 +32,8 @@ pub enum StandbyError {
     Unsupported(u64),
     #[error("member {0:x} is not connected, so it may not know standby clusters; start or remove it first")]
     Unconfirmed(u64),
+    #[error("member {0:x} is not connected, or runs a ringd that cannot copy fences; start, upgrade or remove it")]
+    CannotCopyFences(u64),
     #[error("invalid standby request: {0}")]
     Invalid(&'static str),
 }

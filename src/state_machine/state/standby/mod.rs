@@ -168,6 +168,30 @@ impl StandbyTracker {
         Ok(())
     }
 
+    /// Gives a standby cluster the fences of its source's prefixes, by the entry at `index`.
+    pub(super) fn copy_fences(&mut self, fences: &[Fence], index: u64) -> Result<(), StandbyError> {
+        if !self.has_source() {
+            return Err(StandbyError::NotStandby);
+        }
+        let mut copy = StandbyTracker::default();
+        for fence in fences {
+            let prefixes = normalize_prefixes(&fence.prefixes)?;
+            if prefixes.is_empty() {
+                return Err(StandbyError::Invalid("only fences of prefixes are copied"));
+            }
+            copy.set_fence(Fence { prefixes, ..*fence })?;
+        }
+        self.state.fences = copy.state.fences;
+        self.state.fences_copied_at = index;
+        self.has_changed = true;
+        Ok(())
+    }
+
+    /// An index after which no entry has copied fences.
+    pub fn fences_copied_until(&self) -> u64 {
+        self.state.fences_copied_at.max(self.ended_at)
+    }
+
     pub(super) fn remove_fence(&mut self, destination_id: u64) {
         self.state.fences.retain(|fence| fence.destination_id != destination_id);
     }
@@ -177,6 +201,7 @@ impl StandbyTracker {
         let is_active = self.state.source.is_some() || !self.state.fences.is_empty();
         if self.is_active() && !is_active {
             self.ended_at = index;
+            self.state.fences_copied_at = 0;
         }
         self.has_changed |= self.is_active() || is_active;
         self.state.epoch = if is_active { index } else { 0 };

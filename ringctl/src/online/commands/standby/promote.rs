@@ -5,6 +5,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
+use ringd_client::proto::AlarmMember;
 use ringd_client::{Bytes, Client};
 use std::ffi::OsString;
 
@@ -51,11 +52,13 @@ impl Promote {
             );
             terminal::confirm(&question).await?;
         }
+        let alarms = client.maintenance().alarms().await?.alarms;
         let last = standby::promote(&client, status.state.epoch, bump).await?;
         terminal::write_line(format!(
             "The cluster is open. Its last revision was {last}; it continues at {}, where it is compacted",
             last + bump
-        ))
+        ))?;
+        report_refusals(&status, &alarms)
     }
 
     async fn unfence(&self, client: &Client, status: &RoleStatus, prefixes: &[Bytes]) -> Result {
@@ -79,4 +82,20 @@ impl Promote {
         standby::unfence(client, status.state.epoch, fence.destination_id).await?;
         terminal::write_line(format!("The cluster accepts writes to {keys} again"))
     }
+}
+
+/// Prints which writes a promoted cluster still refuses.
+fn report_refusals(status: &RoleStatus, alarms: &[AlarmMember]) -> Result {
+    for fence in status.state.fences.iter().filter(|fence| !fence.prefixes.is_empty()) {
+        let keys = describe(&fence.prefixes);
+        terminal::write_line(format!(
+            "It refuses writes to {keys}, which have moved to another cluster"
+        ))?;
+    }
+    let cause = match alarms.first() {
+        Some(alarm) => format!("it has a {} alarm; see `alarm list`", alarm.alarm().as_str_name()),
+        None if status.shortage.is_empty() => return Ok(()),
+        None => status.shortage.clone(),
+    };
+    terminal::write_line(format!("Warning: it refuses puts, because {cause}"))
 }
