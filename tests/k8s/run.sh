@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the storage tests that k8s.io/apiserver exports against ringd, with and without the watch cache, and the tests in
-# bench/, schema/ and recovery/. Arguments go to `go test`, such as `-run Watch`.
+# bench/, schema/, standby/ and recovery/. Arguments go to `go test`, such as `-run Watch`.
 # RINGD_BINARY names the server to test, which may be etcd, and RINGCTL_BINARY names ringctl; by default debug builds are
 # made. The tests in recovery/ run only if KUBERNETES_BINARIES names a directory with a control plane's programs.
 set -euo pipefail

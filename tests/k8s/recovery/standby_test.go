@@ -6,8 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -29,53 +27,6 @@ const (
 	podTemplate = `{"metadata": {"name": "pod-%d"}, "spec": {"containers": [{"name": "main", "image": "none"}]}}`
 	writePause  = 50 * time.Millisecond
 )
-
-// loadBalancer forwards connections to one address, which can be changed.
-type loadBalancer struct {
-	net.Listener
-	mutex       sync.Mutex
-	target      string
-	connections []net.Conn
-}
-
-func startLoadBalancer(t *testing.T, target string) *loadBalancer {
-	listener, err := net.Listen("tcp", cluster.FreeAddresses(t, 1)[0])
-	require.NoError(t, err)
-	b := &loadBalancer{Listener: listener, target: target}
-	t.Cleanup(func() { _ = listener.Close() })
-	go func() {
-		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
-			b.forward(client)
-		}
-	}()
-	return b
-}
-
-func (b *loadBalancer) forward(client net.Conn) {
-	b.mutex.Lock()
-	defer b.mutex.Unlock()
-	server, err := net.Dial("tcp", b.target)
-	if err != nil {
-		_ = client.Close()
-		return
-	}
-	b.connections = append(b.connections, client, server)
-	relay := func(to, from net.Conn) {
-		_, _ = io.Copy(to, from)
-		_ = to.Close()
-	}
-	go relay(client, server)
-	go relay(server, client)
-}
-
-func (b *loadBalancer) redirect(target string) {
-	b.mutex.Lock()
-	defer b.mutex.Unlock()
-	for _, connection := range b.connections {
-		_ = connection.Close()
-	}
-	b.target, b.connections = target, nil
-}
 
 // podClient creates pods, and follows them as an informer does.
 type podClient struct {
@@ -242,7 +193,7 @@ func moveTo(p *controlPlane, source, destination string, flags ...string) {
 func TestControlPlaneMovesItsStoreAndThenItsPods(t *testing.T) {
 	p := newControlPlane(t)
 	second, third := cluster.Start(t, 1)[0], cluster.Start(t, 1)[0]
-	balancer := startLoadBalancer(t, p.endpoint)
+	balancer := cluster.StartLoadBalancer(t, p.endpoint)
 	servers := "--etcd-servers=http://" + balancer.Addr().String()
 	apiserver := p.startAPIServer(servers)
 	p.waitUntil("the namespace exists", func() bool { return p.succeeds("create", "serviceaccount", "default") })
@@ -250,7 +201,7 @@ func TestControlPlaneMovesItsStoreAndThenItsPods(t *testing.T) {
 	lists := client.awaitProgress()
 
 	moveTo(p, p.endpoint, second.Address)
-	balancer.redirect(second.Address)
+	balancer.Redirect(second.Address)
 	require.Equal(t, lists, client.awaitProgress(), "the client had to list again")
 
 	moveTo(p, second.Address, third.Address, "--prefix=/registry/pods/")

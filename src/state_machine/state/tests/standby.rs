@@ -8,6 +8,7 @@ use crate::limits::standby::{STANDBY_NUMBER_MAX, STANDBY_UNKNOWN_LEASE_TTL_S};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::state::StateError;
+use crate::state::lease::{Lessor, LessorConfig};
 use crate::state::members;
 use crate::state::standby::{self, StandbyError, covers, normalize_prefixes};
 use crate::state_table::ClusterRole;
@@ -21,8 +22,8 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_proto::ringdpb::standby_change_request::Action;
 use ringd_proto::ringdpb::{
-    AccountSet, ReplicatedChanges, ReplicatedLease, ReplicatedRecord, StandbyAppendRequest, StandbyChangeRequest,
-    StandbySource,
+    AccountSet, Fence, FenceList, ReplicatedChanges, ReplicatedLease, ReplicatedRecord, StandbyAppendRequest,
+    StandbyChangeRequest, StandbySource,
 };
 use std::time::Duration;
 
@@ -218,6 +219,56 @@ fn rule_49_fence_of_a_prefix_covers_its_keys_and_their_leases_only() {
     member.change(request(Action::Unfence, &[])).unwrap();
     member.put(put("b/", "")).unwrap();
     assert_eq!(member.put(put("c", "")), refused(StandbyError::Fenced));
+}
+
+#[test]
+fn only_a_standby_whose_members_all_can_copies_fences_and_only_those_of_prefixes() {
+    let copy = |prefixes: &[&'static str]| {
+        let fences = vec![Fence {
+            prefixes: request(Action::Fence, prefixes).prefixes,
+            ..Default::default()
+        }];
+        StandbyChangeRequest {
+            copied_fences: Some(FenceList { fences }),
+            ..Default::default()
+        }
+    };
+    assert_eq!(Member::new().change(copy(&["a"])), refused(StandbyError::NotStandby));
+    let mut member = Member::standby_of(&[]);
+    let epoch = member.state.standby().state().epoch;
+    member.change(copy(&["a"])).unwrap();
+    let copied = member.state.standby().state().clone();
+    assert_eq!(
+        (copied.epoch, copied.fences_copied_at),
+        (epoch, member.state.applied_index())
+    );
+    member.checkpoint_and_restart();
+    assert!(member.change(copy(&[])).is_err() && member.change(copy(&[""])).is_err());
+    member.state.members_mut().add(members::Member {
+        id: 7,
+        ..Default::default()
+    });
+    assert_eq!(member.change(copy(&["b"])), refused(StandbyError::CannotCopyFences(7)));
+    assert_eq!(*member.state.standby().state(), copied);
+}
+
+#[test]
+fn rule_49_time_left_of_a_frozen_lease_is_not_checkpointed() {
+    let mut member = Member::new();
+    let interval = Duration::from_secs(300);
+    *member.state.lessor_mut() = Lessor::new(LessorConfig {
+        checkpoint_interval: Some(interval),
+        ..Default::default()
+    });
+    member.state.lessor_mut().promote(Duration::ZERO, Duration::ZERO);
+    for (key, lease) in [("moved", 1), ("stays", 2)] {
+        member.grant(lease, 1000).unwrap();
+        member.put(leased(key, lease)).unwrap();
+    }
+    member.change(request(Action::Fence, &["moved"])).unwrap();
+    let mut due = member.state.due_lease_checkpoints(interval, 10);
+    due.sort_unstable();
+    assert_eq!(due, [(1, 0), (2, 700)]);
 }
 
 #[test]
