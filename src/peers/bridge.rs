@@ -4,6 +4,7 @@ mod key_versions;
 mod native;
 mod repair;
 
+use super::settled::SettledIndex;
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
 use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND, SNAPSHOT_CACHE_BYTES};
@@ -15,6 +16,7 @@ use crate::peers::transport::{
 use key_versions::KeyVersionClient;
 use native::NativeSnapshots;
 use raft::eraftpb::Message;
+use ringd_engine::consensus::node::quiet::Confirmation;
 use ringd_engine::limits::{SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT};
 use ringd_engine::peer_protocol::messages::{
     SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent,
@@ -38,6 +40,7 @@ pub struct TransportMailboxEnds {
     pub events: Sender<TransportEvent, 1>,
     /// Receives commands from the log core.
     pub commands: Receiver<TransportCommand, 1>,
+    pub settled: SettledIndex,
 }
 
 /// The running peer transport and its link to the log core.
@@ -53,6 +56,9 @@ pub struct RaftTransportBridge {
 /// Delivers transport events to the log core, and tracks the snapshot being received.
 struct LogCoreLink {
     events: RefCell<Sender<TransportEvent, 1>>,
+    settled: SettledIndex,
+    /// Whether a queued raft message needs the log core to wake up.
+    needs_wakeup: Cell<bool>,
     /// Events for the log core that must not be dropped and did not fit into its queue. At most a few per peer.
     backlog: RefCell<VecDeque<TransportEvent>>,
     /// The directory for received snapshots.
@@ -188,7 +194,19 @@ struct LogCoreSink(Rc<LogCoreLink>, Rc<NativeSnapshots>);
 
 impl PeerMessageSink for LogCoreSink {
     fn step(&self, message: Message) -> bool {
-        self.0.try_send(TransportEvent::Message(Box::new(message)))
+        let (link, confirmation) = (&self.0, Confirmation::of(&message));
+        let event = TransportEvent::Message(Box::new(message));
+        let is_queued = link.flush_backlog() && link.events.borrow_mut().push(PEER_LANE, event).is_ok();
+        if !is_queued || !confirmation.is_some_and(|queued| link.settled.lets_wait(queued)) {
+            link.needs_wakeup.set(true);
+        }
+        is_queued
+    }
+
+    fn flush(&self) {
+        if self.0.needs_wakeup.take() {
+            self.0.events.borrow_mut().ring();
+        }
     }
 
     fn progress_hints(&self, from: u64, message: ProgressHintMessage) {
@@ -251,6 +269,8 @@ impl RaftTransportBridge {
     ) -> RaftTransportBridge {
         let link = Rc::new(LogCoreLink {
             events: RefCell::new(mailboxes.events),
+            settled: mailboxes.settled,
+            needs_wakeup: Cell::new(false),
             backlog: RefCell::default(),
             directory: page_file.parent().unwrap_or(Path::new(".")).to_path_buf(),
             compression,

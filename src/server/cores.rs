@@ -133,10 +133,12 @@ fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTranspor
         events,
         commands: command_sender,
         backlog: Vec::new(),
+        settled: Default::default(),
     };
     let mailboxes = TransportMailboxEnds {
         events: event_sender,
         commands,
+        settled: port.settled.clone(),
     };
     (port, mailboxes)
 }

@@ -13,6 +13,7 @@ use crate::limits::{
     LOG_REQUESTS_PER_ITERATION, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG,
     SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
 };
+use crate::peers::settled::SettledIndex;
 use ringd_base::io::disk::{Disk, DiskError};
 use ringd_base::memory::Pool;
 use ringd_engine::consensus::replica::Identity;
@@ -66,6 +67,7 @@ pub struct PeerTransportMailboxes {
     pub commands: Sender<TransportCommand, 1>,
     /// Commands that did not fit in the mailbox and must not be dropped. At most a few of each kind.
     pub backlog: Vec<TransportCommand>,
+    pub settled: SettledIndex,
 }
 
 /// All message queues of the log core.
@@ -328,11 +330,15 @@ fn serve(
     let mut last_checkpoint: Option<Duration> = None;
     // After a write burst, checkpoint the changes that it left in memory, then return the freed memory to the OS.
     let (mut bursts, mut needs_trim, mut stored_at) = (WorkBurstEndDetector::new(BURST_BYTES), false, None);
+    let mut postponed_tick: Option<Duration> = None;
     loop {
         reactor.begin_iteration();
         activity.iterations.add(1);
         let now = began.elapsed();
         let was_stopping = shutdown.is_in_progress();
+        if postponed_tick.take().is_some_and(|due| due <= now) {
+            core.iterate(reactor.disk(), now)?;
+        }
         // Raft messages have priority (safety rule 18).
         let mut busy = handle_peer_events(core, &mut ports.peers, now);
         busy |= handle_requests(core, &mut ports.cores, now);
@@ -350,6 +356,8 @@ fn serve(
         if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
             shutdown.transfer_done.store(true, Ordering::Release);
         }
+        // A transfer that has just begun has a message to send.
+        busy |= was_stopping && core.node().transferee().is_some() && core.node().has_batch();
         if shutdown.stop.load(Ordering::Acquire) {
             let since = *last_checkpoint.get_or_insert(now);
             if core.finish_shutdown() || now > since + SHUTDOWN_LOG {
@@ -370,7 +378,9 @@ fn serve(
                     (needs_trim, stored_at) = (false, None);
                 }
             }
-            let mut until = core.deadline().saturating_sub(began.elapsed());
+            let deadline = core.latest_deadline();
+            postponed_tick = Some(core.deadline()).filter(|due| *due < deadline);
+            let mut until = deadline.saturating_sub(began.elapsed());
             if was_stopping {
                 until = until.min(SHUTDOWN_TRANSFER_POLL_INTERVAL);
             }
@@ -412,6 +422,8 @@ fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now
 /// Sends the log core's output to the peer transport. If its queue is full, raft messages are dropped, which raft
 /// tolerates, and so are progress hints. Other commands, such as membership updates, are retried.
 fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
+    // Before the transport wakes up, since it may read the other follower's response at once.
+    port.settled.set(core.node().settled_index());
     let mut dropped = Vec::new();
     let waiting = std::mem::take(&mut port.backlog);
     for command in waiting.into_iter().chain(core.take_to_peers()) {

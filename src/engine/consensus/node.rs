@@ -12,6 +12,7 @@ mod catch_up;
 mod conf_changes;
 mod elections;
 mod lost_log;
+pub mod quiet;
 mod slow_votes;
 mod stalled_disk;
 pub mod status;
@@ -120,6 +121,8 @@ pub struct Node {
     is_disk_stalled: bool,
     /// The receiver, term and index of the last acknowledgement that had to wait for the WAL and has no receipt.
     held_acknowledgement: Option<(u64, u64, u64)>,
+    /// The term and index of the last acknowledgement that raft has made.
+    acknowledged: (u64, u64),
     /// A `MsgTimeoutNow` that raft refused because a membership change was not applied, and the last index at that
     /// time.
     refused_transfer: Option<(Message, u64)>,
@@ -168,6 +171,7 @@ impl Node {
             uses_failover: false,
             is_disk_stalled: false,
             held_acknowledgement: None,
+            acknowledged: (0, 0),
             refused_transfer: None,
             election_ticks: options.election_ticks,
             unfit: Vec::new(),
@@ -272,6 +276,7 @@ impl Node {
             return;
         }
         match message.get_msg_type() {
+            MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgTimeoutNow => self.step_timeout_now(message),
             MessageType::MsgRequestPreVote if self.uses_failover => self.step_pre_vote(message),
             _ if stalled_disk::is_receipt(&message) => self.on_receipt(message),

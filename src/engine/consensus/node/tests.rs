@@ -203,3 +203,79 @@ fn forwarded_conf_changes_are_proposed_one_at_a_time() {
         assert_eq!(entry.get_entry_type(), EntryType::EntryConfChange);
     }
 }
+
+#[test]
+fn commit_index_alone_gets_no_response_unless_it_is_repeated() {
+    let mut node = node(&[7, 8, 9]);
+    let mut responses_to = |index, entries, commit| {
+        node.step(Message {
+            log_term: index,
+            entries,
+            commit,
+            ..response(MessageType::MsgAppend, index)
+        });
+        drain(&mut node);
+        Vec::from_iter(node.take_messages().iter().map(|message| message.index))
+    };
+    let entry = Entry {
+        index: 1,
+        term: 1,
+        ..Default::default()
+    };
+    assert_eq!(responses_to(0, vec![entry], 0), [1]);
+    assert!(responses_to(1, vec![], 1).is_empty());
+    assert_eq!(responses_to(1, vec![], 1), [1], "the first response may be lost");
+    assert_eq!(node.commit_index(), 1);
+}
+
+#[test]
+fn leader_is_settled_only_while_no_response_is_awaited() {
+    let mut node = node(&[7, 8, 9]);
+    let settled_after = |node: &mut Node, kind, from, index| {
+        node.step(Message {
+            from,
+            ..response(kind, index)
+        });
+        drain(node);
+        node.settled_index()
+    };
+    let acknowledgement = MessageType::MsgAppendResponse;
+    node.campaign().unwrap();
+    drain(&mut node);
+    assert_eq!(
+        settled_after(&mut node, MessageType::MsgRequestVoteResponse, 8, 0),
+        None
+    );
+    assert_eq!(settled_after(&mut node, acknowledgement, 8, 1), None, "9 is probed");
+    assert_eq!(settled_after(&mut node, acknowledgement, 9, 1), Some(1));
+    node.propose(vec!["a".into()]);
+    drain(&mut node);
+    assert_eq!(node.settled_index(), None);
+    assert_eq!(settled_after(&mut node, acknowledgement, 8, 2), Some(2));
+    node.transfer_leader(9);
+    assert_eq!(node.settled_index(), None, "the transfer waits for 9");
+}
+
+#[test]
+fn response_with_news_cannot_wait() {
+    let can_wait = |message: &Message| super::quiet::Confirmation::of(message).is_some_and(|it| it.can_wait(5));
+    let heartbeat = |index, context: &'static str| Message {
+        context: context.into(),
+        ..response(MessageType::MsgHeartbeatResponse, index)
+    };
+    let append = |index, reject| Message {
+        reject,
+        ..response(MessageType::MsgAppendResponse, index)
+    };
+    assert!(can_wait(&heartbeat(0, "")));
+    assert!(can_wait(&append(5, false)));
+    for news in [
+        heartbeat(0, "read"),
+        heartbeat(5, ""),
+        append(5, true),
+        append(4, false),
+        append(0, false),
+    ] {
+        assert!(!can_wait(&news), "{news:?}");
+    }
+}

@@ -478,6 +478,17 @@ impl LogCore {
 
     /// When `iterate` must run next if no input arrives.
     pub fn deadline(&self) -> Duration {
+        self.deadline_with_tick_at(self.ticker.next())
+    }
+
+    /// Like [`Self::deadline`], but a follower's tick may wait for the wakeup of the next heartbeat. If it does, call
+    /// `iterate` before passing on that heartbeat, or the tick would shorten the election timeout.
+    pub fn latest_deadline(&self) -> Duration {
+        let may_wait = self.replica.node_ref().has_just_heard_leader();
+        self.deadline_with_tick_at(self.ticker.next() + u32::from(may_wait) * self.ticker.interval())
+    }
+
+    fn deadline_with_tick_at(&self, tick: Duration) -> Duration {
         if self.snapshot_install.is_in_progress() {
             // The peer transport wakes this thread when the snapshot installation advances.
             return self.ticker.next() + SNAPSHOT_ACCEPT_TIMEOUT;
@@ -500,7 +511,7 @@ impl LogCore {
         ]
         .into_iter()
         .flatten()
-        .fold(self.ticker.next(), Duration::min)
+        .fold(tick, Duration::min)
     }
 
     /// Whether the running checkpoint should finish as soon as possible.
@@ -562,7 +573,7 @@ impl LogCore {
         self.replica.wal().set_batch_buffer(buffer);
     }
 
-    /// The raft node, for simulations.
+    /// The raft node.
     pub fn node(&mut self) -> &mut Node {
         self.replica.node()
     }

@@ -64,6 +64,8 @@ pub trait PeerMessageSink {
     /// Delivers a message that passed [`validate::stateless`](super::validate::stateless). Returns false if it was
     /// dropped.
     fn step(&self, message: Message) -> bool;
+    /// Follows the `step`s of the messages that arrived together.
+    fn flush(&self) {}
     /// Delivers a peer's progress hints, or its subscription to them. They may be dropped.
     fn progress_hints(&self, _from: u64, _message: ProgressHintMessage) {}
     /// Messages to a peer were lost (raft's `report_unreachable`).

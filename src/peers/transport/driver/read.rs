@@ -145,17 +145,9 @@ async fn decode(
     while let Some(bytes) = exchange.body().await? {
         peer.counters().received_bytes.add(bytes.len() as u64);
         decoder.receive(bytes);
-        while let Some(item) = decoder.next_item()? {
-            match item {
-                PeerStreamMessage::Heartbeat => {}
-                PeerStreamMessage::Message(message) => deliver(peer, *message),
-                PeerStreamMessage::ProgressHints(message) => peer.inner.sink.progress_hints(peer.id, message),
-                PeerStreamMessage::Unknown(number) => {
-                    let reason = wire::WireError::MessageType(number);
-                    drop_message(peer, &reason);
-                }
-            }
-        }
+        let delivered = deliver_all(peer, &mut decoder);
+        peer.inner.sink.flush();
+        delivered?;
         if peer.is_stopped() {
             return Ok(());
         }
@@ -165,6 +157,21 @@ async fn decode(
     } else {
         Err(PeerStreamReadError::Truncated)
     }
+}
+
+fn deliver_all(peer: &Peer, decoder: &mut PeerStreamDecoder) -> Result<(), CodecError> {
+    while let Some(item) = decoder.next_item()? {
+        match item {
+            PeerStreamMessage::Heartbeat => {}
+            PeerStreamMessage::Message(message) => deliver(peer, *message),
+            PeerStreamMessage::ProgressHints(message) => peer.inner.sink.progress_hints(peer.id, message),
+            PeerStreamMessage::Unknown(number) => {
+                let reason = wire::WireError::MessageType(number);
+                drop_message(peer, &reason);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Validates a raft message from the peer and passes it on to raft through the `Sink`.

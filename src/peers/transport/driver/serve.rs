@@ -236,7 +236,9 @@ fn process(inner: &TransportState, request: &Request, message: Message) -> Short
     if let Err(refusal) = validate_message(inner, request, &message) {
         return refusal;
     }
-    if !inner.sink.step(message) {
+    let is_delivered = inner.sink.step(message);
+    inner.sink.flush();
+    if !is_delivered {
         return refuse(
             ShortHttpResponse::error(500, "error processing raft message"),
             &"receiving buffer is full",
