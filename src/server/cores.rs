@@ -346,15 +346,18 @@ impl ServeCoreStartupInputs {
         if let Some(moves) = self.moves {
             serve::spawn(moves.serve(connections.clone()));
         }
-        let done = Rc::new(Notify::new());
-        serve::spawn(run_timers(connections.clone(), done.clone()));
+        let leader_changed = Rc::new(Notify::new());
+        serve::spawn(run_timers(connections.clone()));
         serve::spawn(api::core::forward_corruption(connections.clone()));
         let waiter = DoorbellWaiter::new(&self.doorbell);
         let peers = self.peers.map(|(local, mailboxes)| {
             let peers = RaftTransportBridge::start(local, counters, mailboxes, &self.page_file, self.compression);
             connections.with(|core, _| api::hash::compaction::enable(core));
             connections.with(|core, _| api::read::preload::spawn(core));
-            serve::spawn(api::peers::versions::monitor(connections.clone()));
+            serve::spawn(api::peers::versions::monitor(
+                connections.clone(),
+                leader_changed.clone(),
+            ));
             if let Some(hold) = version_hold {
                 let marker = self.page_file.with_file_name(ringd_engine::conversion::IMPORTED_FILE);
                 serve::spawn(api::peers::version_hold::run(connections.clone(), hold, marker));
@@ -369,7 +372,7 @@ impl ServeCoreStartupInputs {
             peers
         });
         let replies = (self.replies, waiter);
-        dispatch_replies(&connections, replies, peers, &self.stop, &self.serving).await;
+        dispatch_replies(&connections, replies, peers, &leader_changed, &self.stop, &self.serving).await;
         connections.with(|core, _| core.close_audit_log());
     }
 }
@@ -402,12 +405,14 @@ fn start_corruption_checks(
 }
 
 /// Periodically runs watch timers and times out expired requests.
-async fn run_timers(connections: net::Connections<ApiCore>, _done: Rc<Notify>) {
+async fn run_timers(connections: net::Connections<ApiCore>) {
     loop {
         let until_tick =
             connections.with(|core, net| core.next_watch_tick().map(|tick| tick.saturating_sub(net.now())));
-        let sleep = until_tick.unwrap_or(ringd_runtime::limits::NET_TICK);
-        serve::sleep(sleep.clamp(Duration::from_millis(5), ringd_runtime::limits::NET_TICK)).await;
+        let until_tick = until_tick.unwrap_or(Duration::MAX).max(Duration::from_millis(5));
+        // Counted anew after an early tick, since a longer gap would look like a stall (`STALE_INPUT_AGE`).
+        let mut periodic = serve::Periodic::new(ringd_runtime::limits::NET_TICK);
+        serve::timeout(until_tick, periodic.tick()).await;
         if connections.with(|core, net| {
             core.watch_tick(net.now());
             core.expire_requests(net);
@@ -426,14 +431,18 @@ async fn dispatch_replies(
     connections: &net::Connections<ApiCore>,
     (mut replies, mut waiter): (Receiver<Reply, 3>, DoorbellWaiter),
     mut peers: Option<RaftTransportBridge>,
+    leader_changed: &Notify,
     stop: &AtomicBool,
     serving: &AtomicUsize,
 ) {
-    let (mut stopping, mut is_closed) = (false, false);
+    let (mut stopping, mut is_closed, mut leader) = (false, false, 0);
     loop {
         connections.with(|core, net| {
             while let Some(reply) = replies.pop() {
                 api::reply(core, net, reply);
+            }
+            if std::mem::replace(&mut leader, core.leader()) != leader {
+                leader_changed.notify();
             }
         });
         if let Some(peers) = &mut peers {

@@ -294,6 +294,11 @@ impl ApiCore {
         self.watches.next_tick()
     }
 
+    /// The leader's ID; 0 if unknown.
+    pub fn leader(&self) -> u64 {
+        self.settings.raft_status.leader()
+    }
+
     /// Runs the timer of the watches if it is due.
     pub fn watch_tick(&mut self, now: Duration) {
         self.watches.tick(now);

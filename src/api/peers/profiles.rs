@@ -95,8 +95,9 @@ pub async fn monitor(connections: Connections<ApiCore>) {
     let raft_status = connections.with(|core, _| core.settings.raft_status.clone());
     // Each member is polled by a task of its own, so that an unresponsive one does not delay the others.
     let in_flight = Rc::new(RefCell::new(BTreeSet::new()));
+    let mut periodic = serve::Periodic::new(PROFILE_POLL_INTERVAL);
     while !cx.is_stopping() {
-        serve::sleep(PROFILE_POLL_INTERVAL).await;
+        periodic.tick().await;
         if !raft_status.take_profile_request() {
             continue;
         }

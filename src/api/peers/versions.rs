@@ -12,7 +12,7 @@ use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::members::{Member, parse_version};
 use ringd_state_machine::state::version::{self, MinorVersion};
 use serde::Deserialize;
-use std::time::Instant;
+use std::rc::Rc;
 
 /// A peer's `/version` response, reduced to the fields that are used.
 #[derive(Deserialize)]
@@ -29,21 +29,21 @@ impl VersionResponse {
     }
 }
 
-/// Runs the cluster version monitor until shutdown. Checks immediately when this member becomes the leader.
-pub async fn monitor(connections: Connections<ApiCore>) {
+/// Runs the cluster version monitor until shutdown. A new leader checks as soon as it is established.
+pub async fn monitor(connections: Connections<ApiCore>, leader_changed: Rc<serve::Notify>) {
     let cx = PeerTaskContext::new(&connections);
-    let mut due = None;
+    let mut is_due = true;
     let mut problem = None;
     loop {
+        if !is_due {
+            serve::timeout(VERSION_MONITOR_INTERVAL, leader_changed.notified()).await;
+        }
         serve::sleep(VERSION_MONITOR_POLL_INTERVAL).await;
         if cx.is_stopping() {
             return;
         }
-        if !cx.is_leader() {
-            due = None;
-            continue;
-        }
-        if due.is_some_and(|due| Instant::now() < due) {
+        is_due = cx.is_leader();
+        if !is_due {
             continue;
         }
         let Some(status) = cx.status().await.filter(|status| status.is_established_leader) else {
@@ -71,7 +71,7 @@ pub async fn monitor(connections: Connections<ApiCore>) {
                 problem = Some(error);
             }
         }
-        due = Some(Instant::now() + VERSION_MONITOR_INTERVAL);
+        is_due = false;
     }
 }
 

@@ -66,8 +66,9 @@ impl NativeSnapshots {
         });
         let weak = Rc::downgrade(&native);
         serve::spawn(async move {
+            let mut periodic = serve::Periodic::new(EXPIRY_INTERVAL);
             loop {
-                serve::sleep(EXPIRY_INTERVAL).await;
+                periodic.tick().await;
                 let Some(native) = weak.upgrade() else { return };
                 native.expire().await;
             }

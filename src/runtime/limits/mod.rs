@@ -49,6 +49,8 @@ pub const READS_PER_THREAD: usize = 2;
 pub const SERVE_ROUNDS: usize = 8;
 /// Interval of the timer that detects a stall of a serve core's event loop.
 pub const SERVE_HEARTBEAT: Duration = Duration::from_millis(250);
+/// How early a periodic task may run to share another wakeup: a little more than raft's default heartbeat interval.
+pub const PERIODIC_SLACK: Duration = Duration::from_millis(110);
 /// Size of a serve core's receive buffer, and so the maximum size of one socket read.
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.

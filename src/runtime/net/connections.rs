@@ -337,8 +337,9 @@ async fn tls_handshake<H: RequestHandler>(
 
 /// Checks timeouts every `NET_TICK`, until the connections are dropped.
 async fn run_timer<H: RequestHandler>(shared: Weak<SharedConnectionState<H>>) {
+    let mut periodic = serve::Periodic::new(NET_TICK);
     loop {
-        serve::sleep(NET_TICK).await;
+        periodic.tick().await;
         let Some(shared) = shared.upgrade() else { return };
         Connections { shared }.drive(|driver| {
             driver.on_timer();

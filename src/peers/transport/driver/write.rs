@@ -103,6 +103,11 @@ async fn write_messages(
         _ => PeerStreamEncoder::Message,
     };
     let mut out = Vec::new();
+    // Peers send nothing after the request, so a completed read means that the connection was closed. Both waits
+    // outlive the messages, which would otherwise each cancel and renew them.
+    let stream = served.stream.clone();
+    let mut closed = std::pin::pin!(stream.receive());
+    let mut heartbeat = serve::Periodic::new(STREAM_HEARTBEAT);
     while peer.stream_number[channel as usize].get() == number && !peer.is_stopped() {
         let mut sent = 0;
         while out.len() < STREAM_WRITE_BYTES
@@ -129,12 +134,10 @@ async fn write_messages(
             out.append(hints);
         }
         if out.is_empty() {
-            let waiting = serve::either(wake.notified(), served.stream.receive());
-            match serve::timeout(STREAM_HEARTBEAT, waiting).await {
-                Some(Either::Left(())) => continue,
-                // Peers send nothing after the request, so a completed read means that the connection was closed.
-                Some(Either::Right(_)) => return Ok(()),
-                None => encoder.heartbeat(&mut out),
+            match serve::either(wake.notified(), serve::either(closed.as_mut(), heartbeat.tick())).await {
+                Either::Left(()) => continue,
+                Either::Right(Either::Left(_)) => return Ok(()),
+                Either::Right(Either::Right(_)) => encoder.heartbeat(&mut out),
             }
         }
         served.send_part(&out).await?;

@@ -108,10 +108,9 @@ where
 
 /// Detects stalls: if a periodic timer fires late, a task or the OS has blocked this thread.
 async fn watch_for_stalls(name: String) {
+    let mut heartbeat = super::Periodic::new(SERVE_HEARTBEAT);
     loop {
-        let began = Instant::now();
-        super::sleep(SERVE_HEARTBEAT).await;
-        let late = began.elapsed().saturating_sub(SERVE_HEARTBEAT);
+        let late = heartbeat.tick().await;
         stall::report(late, &format_args!("an event loop iteration of {name}"));
     }
 }

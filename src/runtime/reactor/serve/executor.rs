@@ -8,8 +8,8 @@ use super::blocking::BlockingThreadPool;
 use super::operations::IoOperationTable;
 use super::tasks::{AsyncTaskTable, TaskRunQueueKind};
 use super::timers::Timers;
-use crate::limits::SERVE_ROUNDS;
 use crate::limits::flow::{ITERATION_INPUT_TIME, LONG_TASK_PART};
+use crate::limits::{PERIODIC_SLACK, SERVE_ROUNDS};
 use crate::reactor::activity::ThreadActivity;
 use crate::reactor::{Doorbell, start};
 use ringd_flow::{BackgroundBudget, Flow};
@@ -28,6 +28,8 @@ thread_local! {
 pub(super) struct AsyncTaskExecutor {
     pub tasks: Rc<AsyncTaskTable>,
     pub timers: Timers,
+    /// Timers that end a sleep only [`PERIODIC_SLACK`] after they have expired.
+    pub slack_timers: Timers,
     pub operations: IoOperationTable,
     pub pool: BlockingThreadPool,
     pub activity: ThreadActivity,
@@ -59,6 +61,7 @@ impl AsyncTaskExecutor {
         Ok(AsyncTaskExecutor {
             tasks: AsyncTaskTable::new(doorbell),
             timers: Timers::default(),
+            slack_timers: Timers::default(),
             operations,
             pool: BlockingThreadPool::new(name),
             activity: ThreadActivity::of_this_thread(),
@@ -119,13 +122,21 @@ impl AsyncTaskExecutor {
             // Find messages sent before the sleep was announced. Later messages wake this thread.
             self.poll_mailboxes();
             self.run_due();
-            sleep = self.is_idle().then(|| self.timers.next(Instant::now()));
+            sleep = self.is_idle().then(|| self.time_to_sleep());
         }
         self.operations.enter(sleep);
         if arms {
             self.operations.awake();
         }
-        self.timers.fire(Instant::now());
+        let now = Instant::now();
+        self.timers.fire(now);
+        self.slack_timers.fire(now);
+    }
+
+    fn time_to_sleep(&self) -> Option<Duration> {
+        let now = Instant::now();
+        let with_slack = self.slack_timers.next(now - PERIODIC_SLACK);
+        self.timers.next(now).into_iter().chain(with_slack).min()
     }
 
     fn poll_mailboxes(&self) {

@@ -16,6 +16,7 @@ mod handshake;
 mod notify;
 mod operations;
 mod peer_address;
+mod periodic;
 mod race;
 mod session;
 mod sockets;
@@ -31,6 +32,7 @@ pub use self::either::{Either, either};
 pub use self::files::{PageFile, PageFileReader, report_corruption};
 pub use self::handshake::{accept_tls, connect_tls, watch_revocations};
 pub use self::notify::Notify;
+pub use self::periodic::Periodic;
 pub use self::stream::{DetachedSocket, SocketStream};
 pub use self::waits::{run_blocking, run_heavy, run_long};
 

@@ -580,3 +580,19 @@ fn next_iteration_polls_sockets_without_sleeping(driver: IoBackendKind) {
     });
     assert_eq!(received.as_deref(), Some(&b"get"[..]));
 }
+
+#[test]
+fn periodic_task_ends_a_sleep_and_keeps_its_mean_interval() {
+    use crate::limits::PERIODIC_SLACK;
+    let core = ServeCore::start(options(IoBackendKind::Epoll, "periodic"), || async {
+        let (began, interval) = (Instant::now(), 2 * PERIODIC_SLACK);
+        let mut periodic = Periodic::new(interval);
+        periodic.tick().await;
+        for ticks in 2..=4 {
+            // Frequent wakeups, each of which cancels the wait.
+            while timeout(Duration::from_millis(2), periodic.tick()).await.is_none() {}
+            assert!(began.elapsed() >= ticks * interval - PERIODIC_SLACK);
+        }
+    });
+    assert!(core.unwrap().join(BOUND));
+}

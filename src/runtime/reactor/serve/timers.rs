@@ -16,7 +16,9 @@ impl Timers {
     /// Wakes `waiter` at `until` and returns the timer's number. Passing that number again replaces the waker.
     pub fn wait(&self, until: Instant, number: Option<u64>, waiter: &Waker) -> u64 {
         let number = number.unwrap_or_else(|| self.numbers.replace(self.numbers.get() + 1));
-        self.waiting.borrow_mut().insert((until, number), waiter.clone());
+        let mut waiting = self.waiting.borrow_mut();
+        let stored = waiting.entry((until, number)).or_insert_with(|| waiter.clone());
+        stored.clone_from(waiter);
         number
     }
 

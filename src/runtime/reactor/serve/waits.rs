@@ -3,6 +3,8 @@
 use super::blocking::{BlockingThreadPool, BlockingWorkerThread};
 use super::driver::IoRequest;
 use super::executor;
+use super::timers::Timers;
+use crate::limits::PERIODIC_SLACK;
 use crate::reactor::disk::OpenFile;
 use crate::reactor::readers::FileReadRequest;
 use ringd_base::io::buffer::{ALIGNMENT, AlignedBuffer};
@@ -19,6 +21,7 @@ use std::time::{Duration, Instant};
 pub(super) struct Sleep {
     until: Instant,
     number: Option<u64>,
+    has_slack: bool,
 }
 
 impl Sleep {
@@ -26,7 +29,28 @@ impl Sleep {
     pub fn new(duration: Duration) -> Sleep {
         let now = Instant::now();
         let until = now.checked_add(duration).unwrap_or(now + FOREVER);
-        Sleep { until, number: None }
+        Sleep {
+            until,
+            number: None,
+            has_slack: false,
+        }
+    }
+
+    /// Completes at `due`, or at the thread's first wakeup in the [`PERIODIC_SLACK`] before.
+    pub fn with_slack(due: Instant) -> Sleep {
+        Sleep {
+            until: due - PERIODIC_SLACK,
+            number: None,
+            has_slack: true,
+        }
+    }
+
+    fn timers<'a>(&self, core: &'a executor::AsyncTaskExecutor) -> &'a Timers {
+        if self.has_slack {
+            &core.slack_timers
+        } else {
+            &core.timers
+        }
     }
 }
 
@@ -40,7 +64,7 @@ impl Future for Sleep {
         if Instant::now() >= self.until {
             return Poll::Ready(());
         }
-        self.number = executor::with(|core| Some(core.timers.wait(self.until, self.number, context.waker())));
+        self.number = executor::with(|core| Some(self.timers(core).wait(self.until, self.number, context.waker())));
         Poll::Pending
     }
 }
@@ -48,7 +72,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            executor::try_with(|core| core.timers.cancel(self.until, number));
+            executor::try_with(|core| self.timers(core).cancel(self.until, number));
         }
     }
 }
