@@ -45,10 +45,10 @@ def cluster(
 
 
 @contextlib.contextmanager
-def delayed(proxy: pathlib.Path, listen: int, target: int | None) -> Iterator[None]:
+def delayed(proxy: pathlib.Path, listen: int, target: int | None, round_trip: int = ROUND_TRIP_US) -> Iterator[None]:
     """Runs `delay_proxy` between two ports, on the load generator's core."""
     command = ["taskset", "-c", place_of_load(1, os.cpu_count())[0], str(proxy)]
-    command += [f"127.0.0.1:{listen}", f"127.0.0.1:{target}", str(ROUND_TRIP_US // 2)]
+    command += [f"127.0.0.1:{listen}", f"127.0.0.1:{target}", str(round_trip // 2)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
             if not (process.stdout and process.stdout.readline()):

@@ -26,7 +26,7 @@ import sys
 import time
 
 from . import apiserver, everyday, grpc, leader_faults, neighbours, network, objects, publish, replica, report
-from . import footprint, scenarios, standby_cluster, tables
+from . import footprint, scenarios, standby_cluster, tables, zones
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
@@ -61,6 +61,7 @@ def parse():
     epilog += f"\n{replica.NAME}: the leader's CPU with watchers on it and on a read-only replica; runs only alone"
     epilog += f"\n{standby_cluster.NAME}: the lag of a standby cluster, and a switchover's pause; runs only alone"
     epilog += f"\n{footprint.NAME}: memory and disk after fixed work, and the CPU cost of many cores; runs only alone"
+    epilog += f"\n{zones.NAME}: round trips, wakeups and the CPU time of three members; runs only alone"
     epilog += "\nsweeps: " + ", ".join(f"{each.name}-sweep" for each in scenarios.SWEEPS)
     parser = argparse.ArgumentParser(
         prog="scripts/bench compare",
@@ -110,11 +111,11 @@ def parse():
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
-    names |= {*ALONE, footprint.NAME, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
+    names |= {*ALONE, *publish.OWN_REGIONS, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
     names |= everyday.NAMES | neighbours.NAMES
     if arguments.no_etcd and (arguments.etcd or not set(arguments.only or [""]) <= everyday.NAMES | neighbours.NAMES):
         parser.error("--no-etcd needs --only with workloads of everyday or neighbours, and excludes --etcd")
-    for name in {*ALONE, footprint.NAME}.intersection(arguments.only):
+    for name in {*ALONE, *publish.OWN_REGIONS}.intersection(arguments.only):
         if len(arguments.only) > 1 or arguments.tls:
             parser.error(f"--only {name} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
@@ -162,7 +163,7 @@ def build_apiserver_bench(arguments, settings):
     if arguments.apiserver_bench:
         return arguments.apiserver_bench.resolve()
     is_used = apiserver.selected(settings.only) or objects.CLOUD in objects.selected(settings.only, settings.form)
-    is_named = (apiserver.NAMES | leader_faults.NAMES) & set(settings.only)
+    is_named = (apiserver.NAMES | leader_faults.NAMES | {zones.NAME}) & set(settings.only)
     if not is_named and (not is_used or arguments.quick):
         return None
     if not shutil.which("go"):
@@ -284,17 +285,21 @@ def compare_kubernetes(comparison, apiserver_bench):
     comparison.progress.began = time.monotonic()
 
 
-def compare_footprint(
+def compare_own_region(
     arguments: argparse.Namespace, ringd: pathlib.Path, etcd: pathlib.Path, loader: pathlib.Path, work: pathlib.Path
 ) -> int:
-    settings = settings_of(arguments)
+    settings, (name,) = settings_of(arguments), arguments.only
+    go_bench = build_apiserver_bench(arguments, settings)
     with TemporaryDirectory(work) as directory:
         results = about(settings, arguments, directory, None)
     programs = {OURS: ringd, f"etcd {probe('etcd', etcd, work, loader)}": etcd}
-    results["found"] = footprint.Footprint(settings, programs, loader, work).run()
-    path = results_folder(footprint.NAME, arguments.output) / "results.json"
+    if name == zones.NAME:
+        results["found"] = zones.Zones(settings, programs, loader, work, go_bench.with_name("steady-client")).run()
+    else:
+        results["found"] = footprint.Footprint(settings, programs, loader, work).run()
+    path = results_folder(name, arguments.output) / "results.json"
     path.write_text(json.dumps(results))
-    print(f"{footprint.markdown(results['found'])}\n\nresults: {path}")
+    print(f"{publish.OWN_REGIONS[name].markdown(results['found'])}\n\nresults: {path}")
     return 0
 
 
@@ -308,8 +313,8 @@ def compare(arguments):
         with TemporaryDirectory(work) as directory:
             return ALONE[name].run(arguments, ringd, loader, directory)
     others = references(arguments)
-    if footprint.NAME in arguments.only:
-        return compare_footprint(arguments, ringd, others[-1], loader, work)
+    if publish.OWN_REGIONS.keys() & arguments.only:
+        return compare_own_region(arguments, ringd, others[-1], loader, work)
     apiserver_bench = build_apiserver_bench(arguments, settings)
     output = results_folder("compare", arguments.output)
     (output / "hdr").mkdir(exist_ok=True)

@@ -21,6 +21,7 @@ from . import (
     stages,
     summary,
     tables,
+    zones,
 )
 from .figures import OURS, OURS_ON_EPOLL, Json
 from .machine import ROOT, TARGET, Failure
@@ -38,6 +39,8 @@ OWN_TABLES = {
     "scripts/growth": "One, ten and thirty million keys",
     "scripts/stages": "CPU by stage",
 }
+# The scenarios that run alone, and have a region of PERF.md to themselves.
+OWN_REGIONS = {footprint.NAME: footprint, zones.NAME: zones}
 # The other scripts whose results it shows, by their folder in target/.
 OTHER_SCRIPTS = ("cross-check", "overload", "backup", "growth", "stages")
 # A load generator's own clock may show a little less than the seconds that it was given.
@@ -160,10 +163,10 @@ def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str
     }
     refusals = [f"refused: {line}" for each in (main, *variants.values()) for line in each.refusals]
     perf, readme, measurements = root / "PERF.md", root / "README.md", root / "docs/measurements.md"
-    own_region = footprint_region(target, refusals)
+    own_region = {name: text for name in OWN_REGIONS if (text := region_of(name, target, refusals))}
     if own_region and not main.parts:
         perf.write_text(replaced(perf.read_text(), **own_region))
-        return [*refusals, f"published: {footprint.NAME}"]
+        return [*refusals, f"published: {', '.join(own_region)}"]
     if not main.parts:
         problem = f"{target / 'compare'} has no results that can be published: run scripts/compare.sh first"
         raise Failure("\n".join([problem, *refusals]))
@@ -187,18 +190,18 @@ def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str
     return [*refusals, f"published: {', '.join([*main.parts, *own_region])}"]
 
 
-def footprint_region(target: pathlib.Path, refusals: list[str]) -> dict[str, str]:
+def region_of(name: str, target: pathlib.Path, refusals: list[str]) -> str | None:
     """The region of the newest run at full size, if there is one. It names its own machine and number of rounds."""
-    for results in reversed(stored_results(target / footprint.NAME)):
+    for results in reversed(stored_results(target / name)):
         found = results["found"]
         is_reduced = found["scale"] < 1 or results["settings"]["seconds"] < figures.SECONDS_MIN
         if refusal := run_refusal(results) or is_reduced and "reduced by --keys or --seconds":
             refusals.append(f"refused: {time_of(results)} `{results['settings']['command']}`: {refusal}")
             continue
         machine = "\n".join(f"* {line}" for line in tables.hardware_lines(results))
-        command = tables.markdown_table(COMMAND_HEADINGS, [run_row(results, footprint.extent(found))])
-        return {footprint.NAME: "\n\n".join([machine, command, footprint.markdown(found)])}
-    return {}
+        command = tables.markdown_table(COMMAND_HEADINGS, [run_row(results, OWN_REGIONS[name].extent(found))])
+        return "\n\n".join([machine, command, OWN_REGIONS[name].markdown(found)])
+    return None
 
 
 def replaced(text: str, **regions: str) -> str:

@@ -82,6 +82,7 @@ pub fn percentiles(latency_ns: &Histogram<u64>) -> Value {
     json!({
         "calls": latency_ns.len(),
         "p50_us": latency_ns.value_at_quantile(0.5) as f64 / 1e3,
+        "p90_us": latency_ns.value_at_quantile(0.9) as f64 / 1e3,
         "p99_us": latency_ns.value_at_quantile(0.99) as f64 / 1e3,
         "max_us": latency_ns.max() as f64 / 1e3,
     })
