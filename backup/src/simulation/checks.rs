@@ -37,6 +37,16 @@ pub enum Check {
     Age,
     /// Without faults the backup catches up, keeps its timeline, and removes what has expired.
     Liveness,
+    /// At most one cluster accepts the writes of a key.
+    OneWriter,
+    /// The cluster that accepts a write has all acknowledged ones.
+    Writes,
+    /// A lock is not granted while another client's lease on it is valid.
+    Lock,
+    /// A watch that moves to the open cluster gets each event once.
+    Watch,
+    /// The open cluster accepts the current password, and no token of an earlier one.
+    Token,
 }
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! A seeded simulation of `backup run` and of restores.
+//! A seeded simulation of `backup run` and of restores. [`standby`] has that of replicators and switchovers.
 //!
 //! The real tasks run on tokio's paused clock, against a model of a cluster and a target in memory. A seed chooses the
 //! faults: kills, partitions, restored and emptied clusters, failing snapshots, a failing target and clock steps. The
@@ -7,6 +7,7 @@
 mod checks;
 mod driver;
 mod member;
+mod standby;
 mod storage;
 mod world;
 
