@@ -30,6 +30,9 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// A failure that persists is logged again at this interval, because its cause may have changed.
 pub const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// A step logs its progress after this time, and then at intervals that double up to the second.
+pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub const TARGET_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a failed full backup doubles up to this, because each attempt loads a member.
 pub const FULL_RETRY_DELAY_MAX: Duration = Duration::from_secs(300);

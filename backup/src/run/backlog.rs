@@ -5,6 +5,7 @@
 
 use super::cluster::Member;
 use super::journal::{Change, Interruption, Journal};
+use super::progress::logged;
 use super::session::BackupUploadSession;
 use crate::format::digest::KeysDigest;
 use crate::limits::{BACKLOG_BYTES, STALL_TIMEOUT};
@@ -57,7 +58,7 @@ impl Backlog {
         };
         tokio::select! {
             biased;
-            result = work => result,
+            result = logged("reading the keys", async |_| work.await) => result,
             never = collect => never,
         }
     }

@@ -1,5 +1,6 @@
 //! Takes a full backup and adds it to the current backup timeline.
 
+use super::progress::{StepProgress, logged};
 use super::session::{BackupUploadSession, BackupUploadState, BaseFullBackup, SealedPosition};
 use super::snapshot::Snapshot;
 use crate::format::FullBackupMetadata;
@@ -46,8 +47,9 @@ pub async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result<BaseFu
         time: taken.time,
     };
     let path = name.path(&session.timeline);
+    let attempt = async |progress: &StepProgress| upload(session, &path, &snapshot, &metadata, progress).await;
     let bytes = context
-        .retry(async || upload(session, &path, &snapshot, &metadata).await)
+        .retry(async || logged("storing a full backup", &attempt).await)
         .await?;
     context.metrics.written_bytes.add(bytes as i64);
     context.metrics.full_backups.add(1);
@@ -82,6 +84,7 @@ async fn upload(
     path: &str,
     snapshot: &Snapshot,
     metadata: &FullBackupMetadata,
+    progress: &StepProgress,
 ) -> Result<usize> {
     let context = session.context;
     let mut upload = context.target.upload(path).await?;
@@ -92,7 +95,9 @@ async fn upload(
         drop(payload);
         let bytes = encoder.take();
         size += bytes.len();
+        let rows_read = rest.rows_read;
         (next, upload) = tokio::try_join!(rest.next(), upload.append(bytes))?;
+        progress.set(rows_read, snapshot.row_count);
     }
     let end = encoder.finish();
     size += end.len();

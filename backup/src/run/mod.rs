@@ -20,6 +20,7 @@ pub(crate) mod grpc;
 pub(crate) mod journal;
 mod leases;
 pub(crate) mod metrics;
+pub(crate) mod progress;
 pub(crate) mod proof;
 pub(crate) mod reader;
 mod retention;

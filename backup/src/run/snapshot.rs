@@ -1,6 +1,7 @@
 //! A copy of the cluster's database, and its conversion to the blocks of a full backup.
 
 use super::cluster::{Database, Rows};
+use super::progress::logged;
 use crate::format::hexadecimal;
 use crate::format::record::{BackupBlockBuilder, BackupRecord};
 use crate::limits::BLOCK_BYTES;
@@ -16,11 +17,13 @@ pub struct Snapshot {
     pub compact_revision: i64,
     /// The digest of the users and roles. It includes the password hashes, which no other RPC returns.
     pub users: String,
+    pub row_count: u64,
 }
 
 /// The blocks of a full backup that are still to be encoded.
 pub struct Blocks {
     rows: Rows,
+    pub rows_read: u64,
     recipients: Recipients,
 }
 
@@ -31,13 +34,16 @@ pub fn invalid(cause: impl std::fmt::Display) -> Error {
 impl Snapshot {
     pub async fn open(database: Arc<dyn Database>, recipients: &Recipients) -> Result<Snapshot> {
         let recipients = recipients.clone();
-        blocking(move || Snapshot::summarize(database, recipients)).await
+        let summary = blocking(move || Snapshot::summarize(database, recipients));
+        logged("reading the snapshot", async |_| summary.await).await
     }
 
     fn summarize(database: Arc<dyn Database>, recipients: Recipients) -> Result<Snapshot> {
         let (mut revision, mut compact_revision, mut users) = (1, 0, recipients.keyed_hash());
         let main = |bytes: &[u8]| Revision::from_bytes(bytes).map(|(revision, _)| revision.main);
+        let mut row_count = 0;
         for row in database.rows()? {
+            row_count += 1;
             let row = row?;
             match (&row.bucket[..], &row.key[..]) {
                 (names::KEY, key) => revision = main(key).ok_or_else(|| invalid("a record's key is not a revision"))?,
@@ -58,6 +64,7 @@ impl Snapshot {
             recipients,
             revision: revision.max(compact_revision),
             compact_revision,
+            row_count,
             users: hexadecimal(&users.finish().as_ref()[..16]),
         })
     }
@@ -67,6 +74,7 @@ impl Snapshot {
         let database = self.database.clone();
         Ok(Blocks {
             rows: blocking(move || database.rows()).await?,
+            rows_read: 0,
             recipients: self.recipients.clone(),
         })
     }
@@ -80,6 +88,7 @@ impl Blocks {
             while block.size() < BLOCK_BYTES
                 && let Some(row) = self.rows.next()
             {
+                self.rows_read += 1;
                 block.push(BackupRecord::Row(row?));
             }
             Ok((block.size() > 0).then(|| (block.seal(&self.recipients), self)))

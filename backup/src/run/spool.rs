@@ -4,6 +4,7 @@
 //! soon as possible, however slow the target is.
 
 use super::cluster::{Database, Download, Rows};
+use super::progress::logged;
 use super::snapshot::invalid;
 use crate::format::record::BucketRow;
 use crate::limits::{STALL_TIMEOUT, TRANSFER_BYTES};
@@ -39,13 +40,20 @@ fn spool_error(directory: &Path, error: &std::io::Error) -> Error {
 /// Requests a snapshot, and returns when its first bytes have arrived, which is after the member took it.
 pub async fn start_download(client: Client, directory: PathBuf) -> Result<Download> {
     let mut spool = (create(&directory)?, Context::new(&SHA256));
-    let mut chunks = client.maintenance().snapshot().await?;
     let mut buffer = Vec::new();
-    let mut is_complete = !read_chunk(&mut chunks, &mut buffer).await?;
-    Ok(Box::pin(async move {
+    let begin = logged("waiting for a member to take a snapshot", async |_| {
+        let mut chunks = client.maintenance().snapshot().await?;
+        read_chunk(&mut chunks, &mut buffer)
+            .await
+            .map(|remaining| (chunks, remaining))
+    });
+    let (mut chunks, mut remaining) = begin.await?;
+    let total = remaining.unwrap_or(0).saturating_add(buffer.len() as u64);
+    Ok(Box::pin(logged("downloading a snapshot", async move |progress| {
         let _connection = client;
         loop {
-            if is_complete || buffer.len() >= TRANSFER_BYTES {
+            progress.set(total.saturating_sub(remaining.unwrap_or(0)), total);
+            if remaining.is_none() || buffer.len() >= TRANSFER_BYTES {
                 // The snapshot stream ends with its SHA-256, so keep the last bytes buffered instead of hashing them.
                 let tail = buffer.split_off(buffer.len().saturating_sub(SHA256_OUTPUT_LEN));
                 let pages = std::mem::replace(&mut buffer, tail);
@@ -55,30 +63,30 @@ pub async fn start_download(client: Client, directory: PathBuf) -> Result<Downlo
                 });
                 spool = written.await.map_err(|error| spool_error(&directory, &error))?;
             }
-            if is_complete {
+            if remaining.is_none() {
                 break;
             }
-            is_complete = !read_chunk(&mut chunks, &mut buffer).await?;
+            remaining = read_chunk(&mut chunks, &mut buffer).await?;
         }
         let (file, hash) = spool;
         match hash.finish().as_ref() == buffer {
             true => Ok(Arc::new(SpooledDatabase(file)) as Arc<dyn Database>),
             false => Err(invalid("its SHA-256 does not match")),
         }
-    }))
+    })))
 }
 
-/// Appends the stream's next bytes to `buffer`. Returns false at the end of the stream.
-async fn read_chunk(chunks: &mut ResponseStream<SnapshotResponse>, buffer: &mut Vec<u8>) -> Result<bool> {
+/// Appends the stream's next bytes to `buffer`. Returns the number of bytes to come, or `None` at the stream's end.
+async fn read_chunk(chunks: &mut ResponseStream<SnapshotResponse>, buffer: &mut Vec<u8>) -> Result<Option<u64>> {
     loop {
         let stalled = |_| Error::Cluster("the snapshot stream is stalled".to_string());
         let chunk = tokio::time::timeout(STALL_TIMEOUT, chunks.next()).await;
         let Some(chunk) = chunk.map_err(stalled)?.transpose()? else {
-            return Ok(false);
+            return Ok(None);
         };
         if !chunk.blob.is_empty() {
             buffer.extend_from_slice(&chunk.blob);
-            return Ok(true);
+            return Ok(Some(chunk.remaining_bytes));
         }
     }
 }

@@ -4,6 +4,7 @@ use super::outbox::digest_with;
 use crate::format::record::BucketRow;
 use crate::limits::COPY_CHUNK_BYTES;
 use crate::run::cluster::{Database, Rows};
+use crate::run::progress::StepProgress;
 use crate::run::snapshot::invalid;
 use crate::{Result, blocking};
 use bytes::Bytes;
@@ -35,6 +36,8 @@ pub struct SnapshotHistory {
     /// The last record of each key up to the compact revision. The source may not have removed all the others yet.
     kept: HashMap<Box<[u8]>, Revision>,
     marker: Option<Revision>,
+    row_count: u64,
+    rows_read: u64,
     /// The snapshot's revision.
     pub revision: i64,
 }
@@ -95,6 +98,8 @@ impl SnapshotHistory {
                 compact_revision,
                 kept: HashMap::new(),
                 marker: None,
+                row_count: 0,
+                rows_read: 0,
                 revision: compact_revision.max(1),
             };
             database.rows()?.try_for_each(|row| history.survey(&row?))?;
@@ -103,7 +108,12 @@ impl SnapshotHistory {
         .await
     }
 
+    pub fn report(&self, progress: &StepProgress) {
+        progress.set(self.rows_read, self.row_count);
+    }
+
     fn survey(&mut self, row: &BucketRow) -> Result<()> {
+        self.row_count += 1;
         if row.bucket != names::KEY {
             return Ok(());
         }
@@ -144,6 +154,7 @@ impl SnapshotHistory {
             .next_if(|row| changes.revision == 0 || !row.as_ref().is_ok_and(|row| is_later(row, changes.revision)))
         {
             let row = row?;
+            self.rows_read += 1;
             if row.bucket != names::KEY {
                 continue;
             }

@@ -15,6 +15,7 @@ use crate::limits::{CALL_TIMEOUT, POLL_INTERVAL, RECONNECT_DELAY, SOURCE_DENIALS
 use crate::run::cluster::Member;
 use crate::run::connection::Connection;
 use crate::run::journal::Interruption;
+use crate::run::progress::logged;
 use crate::run::reader::closed;
 use crate::run::session::FailureLog;
 use crate::{Error, Result};
@@ -215,9 +216,19 @@ impl<'a, C: Connection> Replicator<'a, C> {
                 result = self.prepare(&member) => result?,
             };
             self.copy_rules(&client).await?;
+            let is_copy = snapshot.is_some();
+            let report = async {
+                if is_copy {
+                    self.report_queued_copy().await;
+                }
+                std::future::pending().await
+            };
             // A copy needs the member no more, and might not be resumable if it were interrupted.
             if let Some(database) = snapshot {
-                self.copy(database).await?;
+                logged("copying the snapshot to the destination", async |progress| {
+                    self.copy(database, progress).await
+                })
+                .await?;
             }
             info!(
                 endpoint,
@@ -228,6 +239,7 @@ impl<'a, C: Connection> Replicator<'a, C> {
             tokio::select! {
                 biased;
                 error = closed(&mut *idle) => Err(error.into()),
+                never = report => never,
                 result = self.measure_lag(&member) => result,
                 result = self.poll_repeatedly(&member, &client) => result,
                 result = self.receive(&member) => result,

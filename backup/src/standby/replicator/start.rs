@@ -7,6 +7,7 @@ use crate::run::backlog::Backlog;
 use crate::run::cluster::{Database, Member};
 use crate::run::connection::Connection;
 use crate::run::journal::{Interruption, check_poll};
+use crate::run::progress::{StepProgress, logged};
 use crate::run::proof::{check_history, compare_keys};
 use crate::run::reader::poll;
 use crate::standby::clusters::identify;
@@ -50,7 +51,22 @@ impl<C: Connection> Replicator<'_, C> {
         Ok(None)
     }
 
-    pub(super) async fn copy(&self, database: Arc<dyn Database>) -> Result<(), Interruption> {
+    /// Logs while the destination applies the end of the copy, which the outbox still holds.
+    pub(super) async fn report_queued_copy(&self) {
+        let revision = self.revision();
+        let metrics = &self.outbox.metrics;
+        let total = metrics.sent_bytes.get() + metrics.queued_bytes.get();
+        logged("waiting for the destination to apply the copy", async |progress| {
+            while metrics.revision.get() < revision {
+                progress.set(metrics.sent_bytes.get() as u64, total as u64);
+                self.outbox.changed.notified().await;
+            }
+        })
+        .await;
+        info!(revision, "the initial copy is complete");
+    }
+
+    pub(super) async fn copy(&self, database: Arc<dyn Database>, progress: &StepProgress) -> Result<(), Interruption> {
         let (reached, prefixes) = (self.revision(), &self.initial.prefixes);
         let metadata = SnapshotMetadata::read(&database).await?;
         let (compact_revision, began_with) = (metadata.compact_revision, self.copy_compact_revision.get());
@@ -74,6 +90,7 @@ impl<C: Connection> Replicator<'_, C> {
         })?;
         self.copy_compact_revision.set(compact_revision);
         loop {
+            history.report(progress);
             let revisions;
             (revisions, history) = history.next().await?;
             if revisions.is_empty() {

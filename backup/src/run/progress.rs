@@ -1,0 +1,36 @@
+//! Logs the progress of a long step. The backup and the replicator are services, so a bar would rarely be seen, and
+//! would be torn by their other lines.
+
+use crate::limits::{PROGRESS_DELAY, PROGRESS_INTERVAL};
+use std::cell::Cell;
+use std::pin::pin;
+use tokio::time::{Instant, timeout};
+use tracing::info;
+
+/// The percentage of a step that is done, once that is known.
+#[derive(Default)]
+pub struct StepProgress(Cell<Option<u64>>);
+
+impl StepProgress {
+    pub fn set(&self, done: u64, total: u64) {
+        self.0.set(done.saturating_mul(100).checked_div(total));
+    }
+}
+
+/// Runs `work`, and logs `step` for as long as that takes, also while it is stalled.
+pub async fn logged<T>(step: &'static str, work: impl AsyncFnOnce(&StepProgress) -> T) -> T {
+    let (progress, started) = (StepProgress::default(), Instant::now());
+    let mut work = pin!(work(&progress));
+    let mut interval = PROGRESS_DELAY;
+    loop {
+        if let Ok(result) = timeout(interval, &mut work).await {
+            return result;
+        }
+        info!(
+            percent = progress.0.get(),
+            seconds = started.elapsed().as_secs(),
+            "{step}"
+        );
+        interval = PROGRESS_INTERVAL.min(2 * interval);
+    }
+}
