@@ -5,6 +5,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use ringd_backup::standby::Clusters;
 use ringd_client::Bytes;
+use ringd_config::input::{PrefixPattern, prefix_list};
 use ringd_proto::keys::printable;
 use ringd_state_machine::limits::standby::STANDBY_NUMBER_MAX;
 use ringd_state_machine::state::standby::normalize_prefixes;
@@ -64,8 +65,31 @@ impl DestinationFlags {
 
 /// The values of `--prefix`, as a cluster stores them.
 pub fn prefixes(values: &[OsString]) -> Result<Vec<Bytes>> {
-    let prefixes = Vec::from_iter(values.iter().map(|prefix| Bytes::from(prefix.clone().into_vec())));
+    let items = values.iter().flat_map(split_prefixes);
+    let prefixes = items.map(|item| plain_prefix(&item)).collect::<Result<Vec<_>>>()?;
     normalize_prefixes(&prefixes).map_err(|error| Failure::bad_arguments(format!("--prefix: {error}")))
+}
+
+/// A value that escapes a separator is one prefix. One without items stays, as an empty prefix, which is refused.
+fn split_prefixes(value: &OsString) -> Vec<Vec<u8>> {
+    let Some(text) = value.to_str() else {
+        return vec![value.clone().into_vec()];
+    };
+    let unescaped = text.replace("\\,", ",").replace("\\;", ";").replace("\\ ", " ");
+    match prefix_list(text) {
+        _ if unescaped != text => vec![unescaped.into_bytes()],
+        items if items.is_empty() => vec![Vec::new()],
+        items => items.into_iter().map(String::into_bytes).collect(),
+    }
+}
+
+fn plain_prefix(item: &[u8]) -> Result<Bytes> {
+    PrefixPattern::new(item).literal().map(Bytes::copy_from_slice).ok_or_else(|| {
+        Failure::bad_arguments(format!(
+            "invalid --prefix \"{}\": a fence cannot have a * in the middle; name each prefix, or write \\* for a star",
+            printable(item)
+        ))
+    })
 }
 
 /// Fails if `--prefix` is given and differs from the prefixes of the standby cluster.

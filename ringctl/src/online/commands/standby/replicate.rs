@@ -13,7 +13,7 @@ use tracing_subscriber::filter::LevelFilter;
 pub struct Replicate {
     #[command(flatten)]
     destination: DestinationFlags,
-    /// Copy only the keys with this prefix; can be repeated
+    /// Copy only the keys with these prefixes, separated by commas; can be repeated
     #[arg(long)]
     prefix: Vec<OsString>,
     /// IP:PORT on which to serve /metrics
