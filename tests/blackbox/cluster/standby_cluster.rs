@@ -1,12 +1,14 @@
 //! Standby clusters: `ringctl replicate`, `switchover` and `promote`, with ringd and etcd as the source.
 
 mod faults;
+mod followers;
 mod harness;
 mod members;
 mod prefixes;
 mod promoted;
 mod refusals;
 mod replicate;
+mod source_stop;
 mod space;
 mod states;
 mod switchover;

@@ -77,3 +77,28 @@ fn prefix_of_etcd_moves_only_if_the_operator_has_stopped_its_writers() {
         (None, None)
     );
 }
+
+#[test]
+fn prefixes_as_people_write_them_move_or_are_refused() {
+    let ((source, first), twin) = (pair(Program::Ringd), start(Program::Ringd, "destination", &[]));
+    for key in ["/a,*/1", "/events/1", "/other", "/pods/1"] {
+        put(&source, key, "");
+    }
+    let flags = "--prefix=/pods/*,/events/";
+    drop(Replicator::synced(&source, &first, flags));
+    assert_succeeds(switchover(&source, &first, &format!("--yes {flags}")));
+    assert_eq!(contents(&first), ["/events/1=", "/pods/1="]);
+
+    Replicator::start(&source, &twin, "--prefix=/*/1").assert_exits(128, "* in the middle");
+    Replicator::start(&source, &twin, "--prefix=,").assert_exits(128, "1 to 512 bytes");
+    Replicator::start(&source, &twin, "--prefix=other").assert_exits(1, r#"has some under "/other""#);
+    let replicator = Replicator::synced(&source, &twin, r"--prefix=/a\,\*/ --prefix=/typo/");
+    assert!(replicator.log().contains("no key under a prefix"));
+    assert_fails(switchover(&source, &twin, "--yes"), &[r#"no key under "/typo/""#]);
+    assert_succeeds(switchover(&source, &twin, "--yes --allow-empty"));
+    assert_eq!(contents(&twin), ["/a,*/1="]);
+    // The second fence must not replace the first, although their destinations have one cluster ID.
+    for key in ["/a,*/1", "/events/1", "/pods/1", "/typo/1"] {
+        assert_eq!(refusal(&source, key), Some(Reason::Fenced), "{key}");
+    }
+}

@@ -89,3 +89,28 @@ fn replicator_exits_when_the_source_refuses_its_credentials() {
     }
     replicator.assert_exits(1, "refuses the credentials");
 }
+
+#[test]
+fn rule_51_fence_tells_apart_standbys_with_one_cluster_id() {
+    for (program, flags) in [
+        (Program::Ringd, ""),
+        (Program::Ringd, "--prefix=k"),
+        (Program::Reference, ""),
+    ] {
+        let ((source, first), twin) = (pair(program), start(Program::Ringd, "destination", &[]));
+        assert_eq!(cluster_id(&first), cluster_id(&twin));
+        put(&source, "key", "");
+        drop([&first, &twin].map(|standby| Replicator::synced(&source, standby, flags)));
+        assert_succeeds(switchover(&source, &first, "--yes"));
+        assert_fails(
+            switchover(&source, &twin, "--yes"),
+            &["another standby with the destination's cluster ID"],
+        );
+        let report = assert_succeeds(switchover(&source, &twin, "--undo")).out;
+        assert!(report.contains("stays fenced"), "{report}");
+        assert_eq!(
+            [&source, &first, &twin].map(|server| refusal(server, "key").is_none()),
+            [false, true, false]
+        );
+    }
+}

@@ -134,7 +134,7 @@ fn etcd_is_fenced_by_an_alarm_that_survives_its_restart() {
         assert_succeeds(switchover(&source, &destination, "--undo"));
         assert_eq!(refusal(&source, "after the undo"), None);
 
-        let report = assert_succeeds(switchover(&source, &destination, "--yes")).out;
+        let report = assert_succeeds(switchover(&source, &destination, "--yes --writers-stopped")).out;
         assert!(
             report.contains("CORRUPT alarm") && report.contains("so is HashKV"),
             "{report}"

@@ -1,0 +1,126 @@
+//! What replicators and backups do and report around a switchover, and during a long copy.
+
+use super::harness::*;
+use crate::support::server::{Program, Server};
+use crate::support::{incompressible, wait};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+const FENCED: &str = "the source is fenced";
+
+#[test]
+fn age_and_lag_grow_while_the_source_is_fenced_for_another_cluster() {
+    for program in [Program::Ringd, Program::Reference] {
+        let ((source, first), second) = (pair(program), start(Program::Ringd, "destination", &[]));
+        put(&source, "key", "");
+        drop(Replicator::synced(&source, &first, ""));
+        let mut replicator = Replicator::synced(&source, &second, "");
+        let backup = BackupFixture::of(&source, &[]);
+        assert_succeeds(switchover(&source, &first, "--yes"));
+        let fenced_at = Instant::now();
+        backup.wait_for_log(FENCED);
+        wait::until("the warning", || replicator.log().contains(FENCED));
+        // Further polls must not advance either.
+        thread::sleep(Duration::from_secs(2));
+        let least = fenced_at.elapsed().as_secs_f64();
+        assert!(backup.metric("age_seconds") >= least && replicator.metric("lag_seconds") >= least);
+
+        drop(replicator);
+        let mut restarted = Replicator::start(&source, &second, "");
+        wait::until("the gauge", || restarted.metric("source_fenced") == 1.0);
+        assert_eq!(restarted.metric("lag_seconds"), f64::INFINITY);
+        if program == Program::Ringd {
+            let id = format!("{:x}", state(&source).fences[0].destination_id);
+            assert!(backup.log().contains(&id) && restarted.log().contains(&id));
+        } else {
+            control(&source, "alarm disarm");
+            restarted.wait_for_present();
+            backup.wait_for_now();
+        }
+    }
+}
+
+#[test]
+fn backup_reports_a_prefix_that_has_moved_and_stays_current_for_the_rest() {
+    let (source, destination) = pair(Program::Ringd);
+    put(&source, "/pods/1", "");
+    drop(Replicator::synced(&source, &destination, "--prefix=/pods/"));
+    let backup = BackupFixture::of(&source, &[]);
+    assert_eq!(backup.metric("source_fenced"), 0.0);
+    assert_succeeds(switchover(&source, &destination, "--yes"));
+    backup.wait_for_metric("source_fenced", 1.0);
+    backup.wait_for_log("/pods/");
+    let since = Instant::now();
+    wait::until("a later moment", || {
+        since.elapsed().as_secs_f64() > backup.metric("age_seconds")
+    });
+}
+
+#[test]
+fn replicator_does_not_wait_for_an_undo_to_stay_silent() {
+    let (source, destination) = pair(Program::Ringd);
+    let mut replicator = Replicator::synced(&source, &destination, "");
+    assert_succeeds(switchover(&source, &destination, "--undo"));
+    put(&source, "key", "");
+    replicator.wait_for_present();
+    assert!(
+        replicator
+            .log()
+            .contains("a switchover has failed or was undone; taking over")
+    );
+}
+
+/// Relays connections to `server`, at 200 KB/s while `is_slow` is set. Returns its address.
+fn relay(server: &Server, is_slow: &Arc<AtomicBool>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, target, is_slow) = (listener.local_addr().unwrap(), server.address(), is_slow.clone());
+    let forward = move |mut from: TcpStream, mut to: TcpStream| {
+        let is_slow = is_slow.clone();
+        thread::spawn(move || {
+            let mut buffer = [0; 4096];
+            while let Ok(length @ 1..) = from.read(&mut buffer)
+                && to.write_all(&buffer[..length]).is_ok()
+            {
+                if is_slow.load(Relaxed) {
+                    thread::sleep(Duration::from_micros(5 * length as u64));
+                }
+            }
+            to.shutdown(Shutdown::Both)
+        });
+    };
+    thread::spawn(move || {
+        while let Ok((client, _)) = listener.accept()
+            && let Ok(member) = TcpStream::connect(&target)
+        {
+            forward(client.try_clone().unwrap(), member.try_clone().unwrap());
+            forward(member, client);
+        }
+    });
+    address.to_string()
+}
+
+#[test]
+fn slow_initial_copy_and_full_backup_log_their_progress() {
+    let (source, destination) = pair(Program::Ringd);
+    for number in 0..50 {
+        put(&source, "key", incompressible(number, 100_000));
+    }
+    let [is_source_slow, is_destination_slow] = [(); 2].map(|()| Arc::new(AtomicBool::new(true)));
+    let from = relay(&source, &is_source_slow);
+    let mut replicator = Replicator::between(&from, &relay(&destination, &is_destination_slow), "");
+    let mut backup = BackupFixture::new();
+    backup.start(&from, &[]);
+    backup.wait_for_log("downloading a snapshot percent=");
+    wait::until("the download", || {
+        replicator.log().contains("downloading a snapshot percent=")
+    });
+    is_source_slow.store(false, Relaxed);
+    wait::until("the copy", || replicator.log().contains("to apply the copy percent="));
+    is_destination_slow.store(false, Relaxed);
+    replicator.wait_for_present();
+    backup.wait_for_log("stored a full backup");
+}
