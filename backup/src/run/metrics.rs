@@ -3,7 +3,7 @@
 use super::fences::FenceMonitor;
 use crate::limits::{METRICS_CONNECTIONS, METRICS_REQUEST_BYTES, METRICS_TIMEOUT, TARGET_RETRY_DELAY};
 use crate::{Error, Result};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -130,7 +130,13 @@ pub fn render_metric(prefix: &str, (name, value, help): (&str, String, &str)) ->
 
 /// Serves what `render` returns as `/metrics`, in the background.
 pub async fn serve(address: SocketAddr, render: impl Fn() -> String + Clone + Send + 'static) -> Result<()> {
-    let listener = TcpListener::bind(address).await;
+    let listener = match TcpListener::bind(address).await {
+        // `[::]` is every address of the machine, also of one whose kernel has no IPv6.
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != std::io::ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
+    };
     let listener = listener.map_err(|error| Error::Config(format!("failed to listen on {address}: {error}")))?;
     let permits = Arc::new(Semaphore::new(METRICS_CONNECTIONS));
     tokio::spawn(async move {
