@@ -21,6 +21,9 @@ pub struct Restore {
     /// Restore although users or roles changed after the last full backup before that moment
     #[arg(long)]
     allow_stale_users: bool,
+    /// Do nothing if this path exists, such as a member's WAL; for init containers
+    #[arg(long)]
+    skip_if_exists: Option<PathBuf>,
     #[command(flatten)]
     point: RestorePointFlags,
 }
@@ -33,6 +36,13 @@ impl Restore {
             .ok_or_else(|| Failure::bad_arguments("--output is required"))?;
         if output.as_os_str() == "-" {
             return Err(Failure::bad_arguments("--output must be a file, not standard output"));
+        }
+        if let Some(path) = self.skip_if_exists.as_ref().filter(|path| path.exists()) {
+            return terminal::write_line(if invocation.is_json()? {
+                json!({"skipped": true}).to_string()
+            } else {
+                format!("Restored nothing, because {} exists", path.display())
+            });
         }
         let (is_json, point, source) = (invocation.is_json()?, self.point.parse()?, self.point.source(url)?);
         let stale_users = match self.allow_stale_users {
