@@ -132,6 +132,40 @@ async fn download_that_takes_longer_than_the_stall_timeout_succeeds() {
     assert_eq!(bucket.read("a", None).await.unwrap().len(), 64);
 }
 
+/// Completes an upload of `parts` on a server that sends `spaces` slowly, and then its result or nothing more.
+async fn complete_upload(parts: usize, spaces: usize, stalls: bool) -> object_store::Result<()> {
+    const RESULT: &str = "<CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>";
+    let bucket = bucket(move |connection, length| {
+        connection.read_exact(&mut vec![0; length])?;
+        respond_with_headers(connection, 200, spaces + RESULT.len())?;
+        (0..spaces).try_for_each(|_| connection.get_mut().write_all(b" ").map(|()| sleep(STALL / 16)))?;
+        if stalls {
+            return io::copy(connection, &mut io::sink()).map(drop);
+        }
+        connection.get_mut().write_all(RESULT.as_bytes())
+    });
+    let content_id = "0".repeat(32);
+    let parts = vec![PartId { content_id }; parts];
+    let path = bucket.path("a");
+    bucket
+        .store
+        .complete_multipart(&path, &"id".to_string(), parts)
+        .await
+        .map(drop)
+}
+
+#[tokio::test]
+async fn completion_of_an_upload_times_out_only_when_the_spaces_stop() {
+    let (small, large, stalled) = tokio::join!(
+        complete_upload(1, 64, false),
+        complete_upload(1000, 64, false),
+        complete_upload(1000, 2, true),
+    );
+    small.unwrap();
+    large.unwrap();
+    assert!(stalled.unwrap_err().to_string().contains("the upload stalled"));
+}
+
 #[tokio::test]
 async fn server_that_never_responds_fails_each_kind_of_request() {
     let bucket = bucket(|connection, _| io::copy(connection, &mut io::sink()).map(drop));

@@ -71,7 +71,7 @@ impl HttpService for Transport {
         let is_listing = parameters.any(|parameter| parameter == "list-type=2");
         let token = request.headers().get("x-amz-security-token").cloned();
         let response = match request.body().content_length() > S3_SMALL_REQUEST_BYTES {
-            true => self.upload(request).await?,
+            true => self.receive_body(self.upload(request).await?).await?,
             false => self.with_read_timeout.execute(request).await?,
         };
         match (response.status().is_success(), token) {
@@ -90,6 +90,18 @@ impl HttpService for Transport {
 }
 
 impl Transport {
+    /// Times each piece of the body separately: while S3 completes a multipart upload, it sends spaces for minutes.
+    async fn receive_body(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+        let (parts, mut body) = response.into_parts();
+        let mut bytes = Vec::new();
+        let limit = self.stall_timeout;
+        while let Some(frame) = timeout(limit, body.frame()).await.map_err(|_| stalled(limit))? {
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        Ok(HttpResponse::from_parts(parts, Bytes::from(bytes).into()))
+    }
+
+    /// Sends a large request, and waits for the headers of its response.
     async fn upload(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
         let (sender, released) = oneshot::channel();
@@ -98,12 +110,7 @@ impl Transport {
             _released: sender,
         });
         let request = HttpRequest::from_parts(parts, PutPayload::from(body).into());
-        let mut exchange = std::pin::pin!(async {
-            let (parts, body) = self.for_uploads.execute(request).await?.into_parts();
-            let body = timeout(self.stall_timeout, body.bytes()).await;
-            let body = body.map_err(|_| stalled(self.stall_timeout))??;
-            Ok(HttpResponse::from_parts(parts, body.into()))
-        });
+        let mut exchange = std::pin::pin!(self.for_uploads.execute(request));
         tokio::select! {
             response = &mut exchange => return response,
             _ = released => {}
