@@ -2,11 +2,16 @@
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::fs;
+use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 /// Operations that finish sooner show no bar.
 const SHOW_AFTER: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
+const BAR: &str = "{msg} {wide_bar} {percent:>3} %, {eta} left";
 
 /// A progress bar on standard error, if that is a terminal. It is cleared on drop.
 pub struct Progress {
@@ -18,7 +23,7 @@ pub struct Progress {
 impl Progress {
     /// Creates a progress bar for an operation on `bytes` bytes.
     pub fn of(label: &'static str, bytes: u64) -> Progress {
-        let style = ProgressStyle::with_template("{msg} {wide_bar} {percent:>3} %, {eta} left");
+        let style = ProgressStyle::with_template(BAR);
         let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
         Progress {
             bar: bar.with_style(style.expect("a template")).with_message(label),
@@ -68,6 +73,70 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+/// Like [`Progress`], for an operation that can wait long between its reports. A thread draws it meanwhile, so nothing
+/// else may be printed until it is dropped.
+pub struct Activity {
+    bar: ProgressBar,
+    /// Dropping the sender stops the thread.
+    drawer: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Activity {
+    /// Shows only the elapsed time.
+    pub fn timed(label: &str) -> Activity {
+        Activity::start(label, "{msg} {spinner} {elapsed}")
+    }
+
+    /// Shows the number that [`Self::count_key`] has reached.
+    pub fn keys(label: &str) -> Activity {
+        Activity::start(label, "{msg} {spinner} {pos} keys, {elapsed}")
+    }
+
+    /// Shows the last [`Self::report`] as a bar.
+    pub fn fraction(label: &str) -> Activity {
+        Activity::start(label, BAR)
+    }
+
+    fn start(label: &str, template: &str) -> Activity {
+        let style = ProgressStyle::with_template(template).expect("a template");
+        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
+        let bar = bar.with_style(style).with_message(label.to_string());
+        let (stop, stopped) = mpsc::channel::<()>();
+        let drawn = bar.clone();
+        let draw = move || {
+            let lasts = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+            if lasts(SHOW_AFTER) {
+                drawn.set_draw_target(ProgressDrawTarget::stderr());
+            }
+            while lasts(REDRAW_INTERVAL) {
+                drawn.tick();
+            }
+        };
+        let thread = io::stderr().is_terminal().then(|| thread::Builder::new().spawn(draw));
+        let drawer = thread.and_then(Result::ok).map(|thread| (stop, thread));
+        Activity { bar, drawer }
+    }
+
+    pub fn count_key(&self) {
+        self.bar.inc(1);
+    }
+
+    pub fn report(&self, done: u64, total: u64) {
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+    }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.drawer.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
         self.bar.finish_and_clear();
     }
 }

@@ -179,7 +179,8 @@ impl<'a> BackupFileReader<'a> {
         Ok(payload)
     }
 
-    fn remaining(&self) -> u64 {
+    /// The bytes of the object that have not been decoded yet.
+    pub fn remaining(&self) -> u64 {
         self.size - self.offset + self.buffer.len() as u64
     }
 

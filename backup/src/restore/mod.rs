@@ -101,7 +101,12 @@ impl SourceBackup {
     }
 
     /// Returns the selected keys and their values as they were at the requested revision or time.
-    pub async fn restore_keys(&self, point: RestorePoint, keys: &KeySelection) -> Result<(RestoreOutcome, Listing)> {
+    pub async fn restore_keys(
+        &self,
+        point: RestorePoint,
+        keys: &KeySelection,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<(RestoreOutcome, Listing)> {
         let list = async |plan: &RestorePlan| {
             let mut listing = Listing::new();
             let visit = |item: ReplayedBackupItem<'_>| {
@@ -118,7 +123,8 @@ impl SourceBackup {
                 }
                 Ok(())
             };
-            replay(self, plan, &|_| {}, visit).await?;
+            let size = plan.size();
+            replay(self, plan, &|bytes| progress(bytes, size), visit).await?;
             Ok(listing)
         };
         self.with_plan(point, list).await

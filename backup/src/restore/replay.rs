@@ -51,7 +51,7 @@ pub(crate) async fn replay(
     progress: &dyn Fn(u64),
     mut visit: impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
 ) -> Result<()> {
-    replay_full(source, plan, &mut visit).await?;
+    replay_full(source, plan, progress, &mut visit).await?;
     let timeline = &plan.summary.timeline;
     let read = |segment: &ListedBackupFile<_>| read_segment(&source.target, timeline, *segment, &source.identities);
     let mut contents = stream::iter(&plan.segments).map(read).buffered(PREFETCH_SEGMENTS);
@@ -99,12 +99,14 @@ pub(crate) async fn replay(
 async fn replay_full(
     source: &SourceBackup,
     plan: &RestorePlan,
+    progress: &dyn Fn(u64),
     visit: &mut impl FnMut(ReplayedBackupItem<'_>) -> Result<()>,
 ) -> Result<()> {
     let path = plan.full.name.path(&plan.summary.timeline);
     let (mut reader, IgnoredAny) = BackupFileReader::open(&source.target, &path, plan.full.size).await?;
     let mut last = None;
     while let Some(block) = reader.next_block(&source.identities).await? {
+        progress(plan.full.size - reader.remaining());
         for record in &block {
             match record {
                 BackupRecord::Row(row) if row.bucket == names::KEY => {

@@ -38,10 +38,18 @@ impl ValueWithLease {
     }
 }
 
-/// Reads keys from the cluster's history.
-pub async fn read_revision(client: &Client, keys: &KeySelection, revision: i64) -> Result<Listing> {
+/// Reads keys from the cluster's history. `progress` is called for each key.
+pub async fn read_revision(
+    client: &Client,
+    keys: &KeySelection,
+    revision: i64,
+    progress: &dyn Fn(),
+) -> Result<Listing> {
     let mut listing = Listing::new();
-    let insert = |pair: &KeyValue| drop(listing.insert(Bytes::copy_from_slice(&pair.key), ValueWithLease::of(pair)));
+    let insert = |pair: &KeyValue| {
+        progress();
+        listing.insert(Bytes::copy_from_slice(&pair.key), ValueWithLease::of(pair));
+    };
     match keys.scan(client, revision, insert).await {
         Ok(_) => Ok(listing),
         Err(error) if error.reason() == Some(Reason::Compacted) => Err(Error::NotRestorable(format!(
@@ -52,9 +60,10 @@ pub async fn read_revision(client: &Client, keys: &KeySelection, revision: i64) 
 }
 
 impl CurrentKeys {
-    pub async fn read(client: &Client, selection: &KeySelection) -> Result<CurrentKeys> {
+    pub async fn read(client: &Client, selection: &KeySelection, progress: &dyn Fn()) -> Result<CurrentKeys> {
         let mut keys = BTreeMap::new();
         let insert = |pair: &KeyValue| {
+            progress();
             let current = CurrentValue {
                 value: Bytes::copy_from_slice(&pair.value),
                 lease: pair.lease,

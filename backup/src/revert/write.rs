@@ -58,10 +58,12 @@ impl<'a> RevertWriter<'a> {
         })
     }
 
-    /// Applies `changes` in their order, in batches that are each one transaction and thus one revision.
-    pub async fn write(&mut self, changes: &[KeyChange], outcome: &mut RevertOutcome) -> Result<()> {
+    /// Applies `changes` in their order, in batches that are each one transaction and thus one revision. `progress`
+    /// gets the number of changes that are done, and of all.
+    pub async fn write(&mut self, changes: &[KeyChange], outcome: &mut RevertOutcome, progress: &dyn Fn(u64, u64)) -> Result<()> {
         let (mut rest, mut keys_max, mut attempts) = (changes, self.operations_max, 1);
         while let Some(first) = rest.first() {
+            progress((changes.len() - rest.len()) as u64, changes.len() as u64);
             self.find_deletions(&first.key).await?;
             while let Some(change) = rest.first().filter(|change| self.was_deleted(change)) {
                 outcome.conflicts.push(change.key.clone());

@@ -1,11 +1,12 @@
 //! `defrag` of a directory that is still etcd's: replaces its database with a copy that has no free pages.
 
 use super::output;
+use crate::progress::Activity;
 use ringd_state_machine::limits::EXPORT_CHUNK_BYTES;
 use ringd_storage::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use std::error::Error;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
@@ -55,7 +56,8 @@ fn replace(path: &Path, temporary: &Path) -> Result<(u64, u64), Box<dyn Error>> 
         fchown(&new, Some(metadata.uid()), Some(metadata.gid()))?;
     }
     new.set_permissions(metadata.permissions())?;
-    let length = copy(&layout, &mut old, &mut new)?;
+    let progress = Activity::fraction("rewriting pages");
+    let length = copy(&layout, &mut old, &mut new, &progress)?;
     new.sync_all()?;
     new.lock()?;
     fs::rename(temporary, path)?;
@@ -67,7 +69,7 @@ fn replace(path: &Path, temporary: &Path) -> Result<(u64, u64), Box<dyn Error>> 
     Ok((metadata.len(), length))
 }
 
-fn copy(layout: &bbolt::File, old: &mut File, new: &mut File) -> Result<u64, Box<dyn Error>> {
+fn copy(layout: &bbolt::File, old: &mut File, new: &mut File, progress: &Activity) -> Result<u64, Box<dyn Error>> {
     let mut sizing = FileSizingPass::new();
     for_each(layout, old, |item| match item {
         DatabaseItem::Bucket(name) => Ok(sizing.bucket(name)?),
@@ -82,6 +84,7 @@ fn copy(layout: &bbolt::File, old: &mut File, new: &mut File) -> Result<u64, Box
         }
         if writer.ready() >= EXPORT_CHUNK_BYTES {
             new.write_all(&writer.take())?;
+            progress.report(new.stream_position()?, length);
         }
         Ok(())
     })?;

@@ -7,6 +7,7 @@ mod encryption;
 mod faults;
 pub mod harness;
 mod history;
+mod progress;
 mod replaced;
 mod revert;
 mod s3;

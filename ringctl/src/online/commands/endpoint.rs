@@ -7,6 +7,7 @@ use crate::online::print::{EndpointHash, EndpointHealth, EndpointStatus, Printer
 use crate::online::roles::MemberRaftRoles;
 use crate::online::{go, terminal};
 use crate::program::Program;
+use crate::progress::Activity;
 use ringd_client::proto::{
     AlarmRequest, AlarmType, DefragmentRequest, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
 };
@@ -64,7 +65,10 @@ impl Defrag {
         for endpoint in select_endpoints(&connector, self.cluster).await? {
             let client = connector.to(&endpoint).connect().await?;
             let started = Instant::now();
+            let is_ringctl = invocation.program == Program::Ringctl;
+            let progress = is_ringctl.then(|| Activity::timed(&format!("defragmenting {}", endpoint.escape_debug())));
             let response = client.call(DefragmentRequest {}).await;
+            drop(progress);
             let took = go::format_duration(started.elapsed());
             match response.map_err(describe) {
                 Ok(_) => terminal::write_line(format!("Finished defragmenting etcd member[{endpoint}]. took {took}"))?,

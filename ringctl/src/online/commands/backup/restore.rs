@@ -4,14 +4,10 @@ use super::{RestorePointFlags, print_warnings};
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::invocation::Invocation;
 use crate::online::terminal::{self, StopSignals};
-use crate::progress::Progress;
+use crate::progress::Activity;
 use ringd_backup::restore::StaleUsers;
 use serde_json::json;
-use std::cell::RefCell;
 use std::path::PathBuf;
-
-/// The progress bar has this many steps instead of bytes, because the size of a restore is not known at its start.
-const PROGRESS_STEPS: u64 = 1000;
 
 #[derive(clap::Args)]
 pub struct Restore {
@@ -49,8 +45,8 @@ impl Restore {
             true => StaleUsers::Warn,
             false => StaleUsers::Refuse,
         };
-        let progress = RefCell::new(Progress::of("restoring", PROGRESS_STEPS));
-        let report = |done: u64, total: u64| progress.borrow_mut().set_position(done * PROGRESS_STEPS / total.max(1));
+        let progress = Activity::fraction("restoring");
+        let report = |done, total| progress.report(done, total);
         let mut signals = StopSignals::install()?;
         // On a signal, `select!` drops the restore future, which removes its partial file.
         let restored = tokio::select! {

@@ -4,6 +4,7 @@ use super::past::Past;
 use crate::kubernetes::object::Metadata;
 use crate::kubernetes::recovery::Namespace;
 use crate::online::failure::{Failure, Result};
+use crate::progress::Activity;
 use ringd_backup::history::{self, HistoryEntry, HistoryExtent, HistorySummary};
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::{KeySelection, Timestamp};
@@ -83,6 +84,7 @@ async fn is_deleted_again(client: &Client, namespace: &Namespace, in_backup: &De
 }
 
 async fn read_deletions(past: &Past, key: &KeySelection) -> Result<(Deletions, HistorySummary)> {
+    let _progress = Activity::timed("searching for the deletion");
     let read = async |extent| -> Result<_> {
         let mut deletions = Deletions::default();
         let visit = &mut |entry: HistoryEntry<'_>| deletions.visit(entry);

@@ -1,12 +1,13 @@
 //! `revert --prefix` and `--key`: makes the selected keys equal to an earlier state, whatever their values mean.
 
-use super::past::Past;
+use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};
 use crate::kubernetes::object::Metadata;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
+use crate::progress::Activity;
 use ringd_backup::KeySelection;
-use ringd_backup::revert::{CurrentKeys, LeasePolicy, RevertOutcome, RevertPlan, RevertWriter};
+use ringd_backup::revert::{LeasePolicy, RevertOutcome, RevertPlan, RevertWriter};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -27,7 +28,7 @@ pub async fn run(
     };
     let selection: KeySelection = parts().map(|(_, part)| part).collect();
     let (revision, earlier) = past.read(&selection).await?;
-    let current = CurrentKeys::read(&past.client, &selection).await?;
+    let current = read_current(&past.client, &selection).await?;
     let mut notes = Vec::new();
     for (name, part) in parts() {
         if !earlier.keys().chain(current.keys.keys()).any(|key| part.contains(key)) {
@@ -39,12 +40,14 @@ pub async fn run(
             notes.push(format!("No {note}"));
         }
     }
+    let progress = Activity::timed("planning");
     let plan = RevertPlan::new(&past.client, &selection, (&earlier, &current), leases).await?;
     let mut objects = (plan.changes.iter()).filter_map(|change| Metadata::read(&change.wanted.as_ref()?.value));
     if objects.any(|object| !object.owners.is_empty()) {
         let note = "Kubernetes' controllers can delete or replace these objects; --namespace takes them into account";
         notes.push(note.to_string());
     }
+    drop(progress);
     let shown = PlanReport {
         subject: parts().map(|(name, _)| name).collect::<Vec<_>>().join(", "),
         current_revision: current.revision,
@@ -60,7 +63,8 @@ pub async fn run(
     let mut outcome = RevertOutcome::default();
     let written = async {
         let mut writer = RevertWriter::open(&past.client, &selection, current.revision).await?;
-        writer.write(&plan.changes, &mut outcome).await
+        let progress = Activity::fraction("writing");
+        writer.write(&plan.changes, &mut outcome, &|done, total| progress.report(done, total)).await
     };
     let failure = written.await.err();
     let mut problems = report::print_outcome(&outcome, plan.changes.len(), current.revision)?;

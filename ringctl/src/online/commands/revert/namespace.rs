@@ -2,7 +2,7 @@
 //! selects the objects, and `kubernetes::stages` explains their order.
 
 use super::deletion;
-use super::past::Past;
+use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};
 use crate::kubernetes::cluster_scoped;
 use crate::kubernetes::object::Metadata;
@@ -10,6 +10,7 @@ use crate::kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryP
 use crate::kubernetes::stages::{ObjectChange, Stage};
 use crate::online::failure::{Failure, Result};
 use crate::online::{go, terminal};
+use crate::progress::Activity;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::{
     CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter, SkipReason,
@@ -107,7 +108,8 @@ impl NamespaceRevert {
 
     async fn plan(&self, earlier: &Earlier) -> Result<Plan> {
         let (client, namespace) = (&self.past.client, &self.namespace);
-        let current = CurrentKeys::read(client, &namespace.keys_with_context()).await?;
+        let current = read_current(client, &namespace.keys_with_context()).await?;
+        let _progress = Activity::timed("planning");
         let states = (&earlier.keys, &current);
         if namespace.phase(&current) != Some(NamespacePhase::Active)
             && let Some(owner) = namespace.lost_owner(states)
@@ -197,10 +199,10 @@ impl NamespaceRevert {
         terminal::write_line("Stopping the deletion")?;
         self.delete_namespace_key(earlier).await?;
         let (client, keys) = (&self.past.client, self.namespace.keys());
-        let mut before = CurrentKeys::read(client, &keys).await?;
+        let mut before = read_current(client, &keys).await?;
         for _ in 0..ATTEMPTS_MAX {
             sleep(self.stage_pause.saturating_mul(QUIET_PAUSES)).await;
-            let after = CurrentKeys::read(client, &keys).await?;
+            let after = read_current(client, &keys).await?;
             if after.keys == before.keys {
                 return Ok(());
             }
@@ -264,12 +266,17 @@ impl NamespaceRevert {
         for (number, stage) in (1..).zip(stages) {
             let size: usize = stage.iter().map(Vec::len).sum();
             terminal::write_line(format!("Stage {number} of {count}, keys: {size}"))?;
+            let bar = Activity::fraction("writing");
+            let mut before = 0;
             for group in stage {
-                progress.write(&mut writer, group).await?;
+                let length = group.len() as u64;
+                progress.write(&mut writer, group, &|done, _| bar.report(before + done, size as u64)).await?;
+                before += length;
             }
+            drop(bar);
             sleep(self.stage_pause).await;
         }
-        let current = CurrentKeys::read(client, &keys).await?;
+        let current = read_current(client, &keys).await?;
         let is_deleted = |object: &&ObjectChange| {
             let now = current
                 .keys
@@ -287,10 +294,10 @@ impl NamespaceRevert {
 }
 
 impl Progress {
-    async fn write(&mut self, writer: &mut RevertWriter<'_>, mut group: Vec<ObjectChange>) -> Result {
+    async fn write(&mut self, writer: &mut RevertWriter<'_>, mut group: Vec<ObjectChange>, report: &dyn Fn(u64, u64)) -> Result {
         self.orphans.extend(remove_orphans(&mut group, &mut self.gone));
         let changes: Vec<KeyChange> = group.iter().map(|object| object.change.clone()).collect();
-        writer.write(&changes, &mut self.outcome).await?;
+        writer.write(&changes, &mut self.outcome, report).await?;
         let rejected = self.outcome.rejected.iter().map(|(key, _)| key);
         let failed: HashSet<&Bytes> = self.outcome.conflicts.iter().chain(rejected).collect();
         for object in group {

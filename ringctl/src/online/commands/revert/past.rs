@@ -1,10 +1,11 @@
-//! Reads the earlier state that a revert goes back to.
+//! Reads the earlier state that a revert goes back to, and the current one.
 
 use crate::online::commands::backup::print_warnings;
 use crate::online::failure::{Failure, Result};
+use crate::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
-use ringd_backup::revert::{self, Listing};
+use ringd_backup::revert::{self, CurrentKeys, Listing};
 use ringd_client::Client;
 use ringd_client::proto::StatusRequest;
 
@@ -18,15 +19,26 @@ pub struct Past {
 impl Past {
     /// Returns the moment's revision, and the keys at that revision.
     pub async fn read(&self, keys: &KeySelection) -> Result<(i64, Listing)> {
+        let (revision, listing, restored) = self.read_without_warnings(keys).await?;
+        if let Some(restored) = restored {
+            print_warnings(&restored);
+            self.check_cluster(&restored).await?;
+        }
+        Ok((revision, listing))
+    }
+
+    pub async fn read_without_warnings(&self, keys: &KeySelection) -> Result<(i64, Listing, Option<RestoreOutcome>)> {
         match (&self.backup, self.point) {
             (Some(backup), point) => {
-                let (restored, listing) = backup.restore_keys(point, keys).await?;
-                print_warnings(&restored);
-                self.check_cluster(&restored).await?;
-                Ok((restored.revision, listing))
+                let progress = Activity::fraction("reading the backup");
+                let report = |done, total| progress.report(done, total);
+                let (restored, listing) = backup.restore_keys(point, keys, &report).await?;
+                Ok((restored.revision, listing, Some(restored)))
             }
             (None, RestorePoint::Revision(revision)) => {
-                Ok((revision, revert::read_revision(&self.client, keys, revision).await?))
+                let progress = Activity::keys("reading the earlier state");
+                let listing = revert::read_revision(&self.client, keys, revision, &|| progress.count_key()).await?;
+                Ok((revision, listing, None))
             }
             (None, _) => Err(Failure::bad_arguments("--to-revision or --from is required")),
         }
@@ -46,4 +58,10 @@ impl Past {
         }
         Ok(())
     }
+}
+
+pub async fn read_current(client: &Client, keys: &KeySelection) -> Result<CurrentKeys> {
+    let progress = Activity::keys("reading the current state");
+    let current = CurrentKeys::read(client, keys, &|| progress.count_key()).await?;
+    Ok(current)
 }
