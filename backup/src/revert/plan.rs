@@ -81,6 +81,15 @@ impl RevertPlan {
         }
         Ok(plan)
     }
+
+    /// The changes in an order that fits any quota which both states fit: deletes, shrinking values, then the rest.
+    pub fn into_writes(mut self, current: &CurrentKeys) -> Vec<KeyChange> {
+        self.changes.sort_by_cached_key(|change| {
+            let length = current.keys.get(&change.key).map(|now| now.value.len());
+            change.wanted.as_ref().map(|wanted| Some(wanted.value.len()) > length)
+        });
+        self.changes
+    }
 }
 
 async fn ended_leases(client: &Client, leases: HashSet<i64>) -> Result<HashSet<i64>> {

@@ -24,7 +24,7 @@ pub struct RevertOutcome {
     pub applied: usize,
     /// The keys that are left as they are, because they were written after the revert was planned.
     pub conflicts: Vec<Bytes>,
-    /// The keys that the cluster rejected, each with the cause: its value is too large, or its lease has just ended.
+    /// The keys that the cluster rejected, each with the cause: a size limit, a quota, or a lease that has ended.
     pub rejected: Vec<(Bytes, String)>,
 }
 
@@ -60,7 +60,12 @@ impl<'a> RevertWriter<'a> {
 
     /// Applies `changes` in their order, in batches that are each one transaction and thus one revision. `progress`
     /// gets the number of changes that are done, and of all.
-    pub async fn write(&mut self, changes: &[KeyChange], outcome: &mut RevertOutcome, progress: &dyn Fn(u64, u64)) -> Result<()> {
+    pub async fn write(
+        &mut self,
+        changes: &[KeyChange],
+        outcome: &mut RevertOutcome,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<()> {
         let (mut rest, mut keys_max, mut attempts) = (changes, self.operations_max, 1);
         while let Some(first) = rest.first() {
             progress((changes.len() - rest.len()) as u64, changes.len() as u64);
@@ -136,14 +141,12 @@ impl<'a> RevertWriter<'a> {
     }
 }
 
-/// Whether the error is caused by particular keys (too large, or lease not found), so that the transaction may succeed
-/// without them.
+/// Whether the error is caused by particular keys, so that the transaction may succeed without them.
 fn is_caused_by_a_key(error: &ClientError) -> bool {
-    // gRPC's own size limits have no error code of their own.
-    let exceeds_grpc_limit = error
-        .status()
-        .is_some_and(|status| status.message().contains("larger than max"));
-    exceeds_grpc_limit || matches!(error.reason(), Some(Reason::RequestTooLarge | Reason::LeaseNotFound))
+    // Neither gRPC's size limits nor quotas by prefix have an error code of their own.
+    let message = error.status().map_or("", |status| status.message());
+    let exceeds_limit = message.contains("larger than max") || message.contains("would exceed its quota");
+    exceeds_limit || matches!(error.reason(), Some(Reason::RequestTooLarge | Reason::LeaseNotFound))
 }
 
 fn conditional_write(change: &KeyChange) -> TxnRequest {

@@ -10,7 +10,7 @@ use super::harness::*;
 use crate::support::cli::ringctl_path;
 use crate::support::cluster::CommandOutput;
 use crate::support::server::{Program, Server};
-use ringd_client::proto::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest};
+use ringd_client::proto::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
@@ -172,6 +172,37 @@ fn key_that_the_cluster_rejects_is_named_and_the_others_are_reverted() {
         assert_fails(result, &["rejected: 3"]);
         assert_eq!(contents(&server), ["/app/a=1", "/app/z=1"]);
     }
+}
+
+#[test]
+fn revert_under_a_full_quota_frees_space_first() {
+    let server = Server::subject(&[]);
+    let fill = |prefix: &str, length: usize| {
+        for hundred in 0..3 {
+            let puts =
+                (0..100).map(|number| PutRequest::new(format!("{prefix}{hundred}{number:02}"), "v".repeat(length)));
+            call(&server, puts.fold(TxnRequest::new(), |request, put| request.then(put)));
+        }
+    };
+    fill("/app/keys/a", 1);
+    fill("/app/bytes/a", 3000);
+    fill("/app/bytes/z", 1);
+    let goal = format!("--to-revision={}", put(&server, "/other", ""));
+    let expected = contents(&server);
+    delete(&server, "/app/");
+    fill("/app/keys/z", 1);
+    fill("/app/bytes/z", 3000);
+    printed(&server, "quota set /app/keys/ --keys 300");
+    printed(&server, "quota set /app/bytes/ --bytes 1MB");
+    assert_succeeds(revert(&server, &[&goal, "--yes"]));
+    assert!(contents(&server) == expected);
+
+    delete(&server, "/app/keys/");
+    printed(&server, "quota set /app/keys/ --keys 298");
+    let result = revert(&server, &[&goal, "--yes"]);
+    assert_contains(&result.out, &["its quota of 298 keys", "Reverted 298 of 300"]);
+    assert!(!result.error.contains("again"), "{result:?}");
+    assert_fails(result, &["rejected: 2"]);
 }
 
 #[test]

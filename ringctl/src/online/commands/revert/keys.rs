@@ -7,7 +7,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::progress::Activity;
 use ringd_backup::KeySelection;
-use ringd_backup::revert::{LeasePolicy, RevertOutcome, RevertPlan, RevertWriter};
+use ringd_backup::revert::{KeyChange, LeasePolicy, RevertOutcome, RevertPlan, RevertWriter};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -60,14 +60,18 @@ pub async fn run(
     if !reporter.propose(&shown).await? {
         return Ok(());
     }
+    write(past, &selection, &plan.into_writes(&current), (revision, current.revision)).await
+}
+
+async fn write(past: &Past, selection: &KeySelection, changes: &[KeyChange], (revision, planned_at): (i64, i64)) -> Result {
     let mut outcome = RevertOutcome::default();
     let written = async {
-        let mut writer = RevertWriter::open(&past.client, &selection, current.revision).await?;
+        let mut writer = RevertWriter::open(&past.client, selection, planned_at).await?;
         let progress = Activity::fraction("writing");
-        writer.write(&plan.changes, &mut outcome, &|done, total| progress.report(done, total)).await
+        writer.write(changes, &mut outcome, &|done, total| progress.report(done, total)).await
     };
     let failure = written.await.err();
-    let mut problems = report::print_outcome(&outcome, plan.changes.len(), current.revision)?;
+    let mut problems = report::print_outcome(&outcome, changes.len(), planned_at)?;
     problems.extend(failure.map(|error| report::interruption(error.into(), revision)));
     report::conclude(&problems)
 }
