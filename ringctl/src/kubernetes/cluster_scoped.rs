@@ -1,5 +1,6 @@
 //! Finds what lies outside a namespace but matters to its recovery. None of it is written.
 
+use super::encoding::Encoding;
 use super::keys::SERVICES;
 use super::object::{Metadata, items};
 use super::recovery::{Namespace, NamespacePhase, RecoveryPlan};
@@ -41,6 +42,9 @@ pub fn affected(
                 _ if is_bound_volume(&object, &namespace.name) => Some(describe_volume(&object, now)),
                 // The apiserver allocates a restored Service's addresses again.
                 _ if object["kind"] == "IPAddress" => None,
+                _ if stores_elsewhere(namespace, &object, earlier) => {
+                    Some("an aggregated apiserver; objects that it stores elsewhere are not restored".to_string())
+                }
                 Some(_) if is_owned && is_terminating => {
                     Some("may be deleted with its owner when the deletion is stopped".to_string())
                 }
@@ -49,9 +53,36 @@ pub fn affected(
                 _ => None,
             };
             notes.extend(note.map(|note| (key.clone(), note)));
+        } else if now != Some(&stored.value) && Encoding::of(&stored.value) != Encoding::Foreign {
+            let is_volume = namespace
+                .registry
+                .parse(key)
+                .is_some_and(|key| key.resource == "persistentvolumes");
+            if now.is_none() || is_volume {
+                let note = "cannot be read, and was changed or deleted; it may belong to the namespace";
+                notes.insert(key.clone(), note.to_string());
+            }
         }
     }
+    for object in plan.objects().filter(|object| object.metadata.is_none()) {
+        let note = match namespace.registry.parse(&object.change.key).map(|key| key.resource) {
+            Some(SERVICES) => "cannot be read; another Service may have its addresses now",
+            Some("namespaces") => {
+                "cannot be read; Kubernetes deletes it again if it was terminating or its owner is gone"
+            }
+            _ => continue,
+        };
+        notes.insert(object.change.key.clone(), note.to_string());
+    }
     notes
+}
+
+/// Whether `object` registers an aggregated apiserver of which no key is known. Those for metrics store nothing.
+fn stores_elsewhere(namespace: &Namespace, object: &Value, earlier: &Listing) -> bool {
+    let group = text(&object["spec"]["group"]);
+    let prefix = format!("{}{group}/", namespace.registry.prefix());
+    let is_aggregated = object["kind"] == "APIService" && !object["spec"]["service"].is_null();
+    is_aggregated && !group.ends_with("metrics.k8s.io") && !earlier.keys().any(|key| key.starts_with(prefix.as_bytes()))
 }
 
 fn decode(value: &[u8]) -> Option<Value> {

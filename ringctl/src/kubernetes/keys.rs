@@ -2,9 +2,11 @@
 //!
 //! Below its `--etcd-prefix`, a key is `RESOURCE/NAME` or `RESOURCE/NAMESPACE/NAME`. The resource is one level, except
 //! that custom resources are `GROUP/PLURAL`, with a dot in the group, and that Services and Endpoints are
-//! `services/specs` and `services/endpoints`. No name contains a slash.
+//! `services/specs` and `services/endpoints`. No name contains a slash. An aggregated apiserver that shares the store
+//! has by convention the prefix `/registry/GROUP`, which makes its resources `GROUP/GROUP/PLURAL`.
 
 pub const DEFAULT_ETCD_PREFIX: &str = "/registry";
+pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 pub const SERVICES: &str = "services/specs";
 
 /// The apiserver's `--etcd-prefix`, with one slash at each end.
@@ -14,6 +16,8 @@ pub struct Registry(String);
 pub struct ObjectKey<'a> {
     pub resource: &'a str,
     pub namespace: Option<&'a str>,
+    /// Has a slash only if the key follows none of the known layouts.
+    pub name: &'a str,
 }
 
 impl Registry {
@@ -32,22 +36,35 @@ impl Registry {
         format!("{}namespaces/{name}", self.0)
     }
 
-    /// The key of the CustomResourceDefinition of a resource; `None` for a built-in resource.
+    /// The key of the CustomResourceDefinition of a resource; `None` for a built-in or aggregated resource.
     pub fn definition_key(&self, resource: &str) -> Option<String> {
-        let (group, plural) = resource.split_once('/').filter(|(group, _)| group.contains('.'))?;
-        let definitions = "apiextensions.k8s.io/customresourcedefinitions";
-        Some(format!("{}{definitions}/{plural}.{group}", self.0))
+        let (group, plural) = resource
+            .split_once('/')
+            .filter(|(group, plural)| group.contains('.') && !plural.contains('/'))?;
+        Some(format!("{}{DEFINITIONS}/{plural}.{group}", self.0))
+    }
+
+    /// The key of the APIService that exists while an `apiVersion` is served.
+    pub fn api_service_key(&self, api_version: &str) -> String {
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        format!("{}apiregistration.k8s.io/apiservices/{version}.{group}", self.0)
     }
 
     pub fn parse<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = str::from_utf8(key).ok()?.strip_prefix(&self.0)?;
         let (first, mut rest) = path.split_once('/')?;
         if first.contains('.') || first == "services" {
-            rest = rest.split_once('/')?.1;
+            let second;
+            (second, rest) = rest.split_once('/')?;
+            // No plural has a dot.
+            if second.contains('.') {
+                rest = rest.split_once('/')?.1;
+            }
         }
         Some(ObjectKey {
             resource: &path[..path.len() - rest.len() - 1],
             namespace: rest.split_once('/').map(|(namespace, _)| namespace),
+            name: rest.split_once('/').map_or(rest, |(_, name)| name),
         })
     }
 }

@@ -3,8 +3,9 @@
 
 mod cbor;
 pub mod cluster_scoped;
+pub mod encoding;
 pub mod keys;
-mod limits;
+pub mod limits;
 pub mod object;
 mod protobuf;
 pub mod recovery;

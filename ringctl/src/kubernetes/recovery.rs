@@ -40,6 +40,9 @@ pub enum Omission {
     /// The same object exists, and is not being deleted.
     Live,
     Regenerated,
+    Undecodable,
+    /// The key names the namespace, but in none of the known layouts.
+    UnknownLayout,
 }
 
 pub struct RecoveryPlan {
@@ -62,6 +65,10 @@ impl Omission {
             Omission::OwnersGone => "its owners are deleted or replaced",
             Omission::Live => "it exists, and keeps its current state",
             Omission::Regenerated => "its controller is running, and replaces it",
+            Omission::Undecodable => "the apiserver may be unable to decode it",
+            Omission::UnknownLayout => {
+                "it may be another apiserver's object of this namespace; `revert --key` restores it"
+            }
         }
     }
 
@@ -82,6 +89,14 @@ impl Namespace {
         parsed.is_some_and(|parsed| parsed.namespace == Some(&self.name)) || key == self.key().as_bytes()
     }
 
+    /// Whether `key` has an unknown layout, and the namespace's name as one of its levels.
+    fn may_contain(&self, key: &[u8]) -> bool {
+        let Some(parsed) = self.registry.parse(key) else {
+            return false;
+        };
+        !self.contains(key) && parsed.name.rsplit('/').skip(1).any(|level| level == self.name)
+    }
+
     /// The Namespace and its objects.
     pub fn keys(&self) -> KeySelection {
         let namespace = self.clone();
@@ -92,9 +107,10 @@ impl Namespace {
     pub fn keys_with_context(&self) -> KeySelection {
         let namespace = self.clone();
         KeySelection::filtered(self.registry.prefix(), move |key| {
-            namespace.registry.parse(key).is_some_and(|parsed| {
-                parsed.namespace.is_none_or(|name| name == namespace.name) || parsed.resource == SERVICES
-            })
+            namespace.may_contain(key)
+                || namespace.registry.parse(key).is_some_and(|parsed| {
+                    parsed.namespace.is_none_or(|name| name == namespace.name) || parsed.resource == SERVICES
+                })
         })
     }
 
@@ -138,6 +154,7 @@ impl RecoveryPlan {
         changes: Vec<KeyChange>,
         (earlier, current): (&Listing, &CurrentKeys),
         rolls_back: bool,
+        is_undecodable: impl Fn(&Bytes) -> bool,
     ) -> RecoveryPlan {
         let (mut objects, mut omitted) = (Vec::new(), Vec::new());
         for change in changes {
@@ -146,6 +163,7 @@ impl RecoveryPlan {
             let existing = current.keys.get(&change.key).map(|pair| Metadata::read(&pair.value));
             match existing.and_then(|existing| refusal(metadata.as_ref(), existing, rolls_back)) {
                 Some(omission) => omitted.push((change.key, omission)),
+                None if is_undecodable(&change.key) => omitted.push((change.key, Omission::Undecodable)),
                 None => objects.push(ObjectChange {
                     change,
                     metadata,
@@ -174,6 +192,10 @@ impl RecoveryPlan {
         gone.retain(|uid| !existing.contains(uid) && !written.contains(uid));
         let orphans = remove_orphans(&mut objects, &mut gone);
         omitted.extend(orphans.into_iter().map(|key| (key, Omission::OwnersGone)));
+        let missing = earlier
+            .keys()
+            .filter(|key| namespace.may_contain(key) && !current.keys.contains_key(*key));
+        omitted.extend(missing.map(|key| (key.clone(), Omission::UnknownLayout)));
         omitted.sort_by(|a, b| a.0.cmp(&b.0));
         let stages = stages::arrange(objects, namespace.key().as_bytes());
         RecoveryPlan { stages, omitted }

@@ -83,6 +83,13 @@ fn describe_encryption(rest: &[u8]) -> String {
     }
 }
 
+/// The ID of the external key of a value that KMS v2 has encrypted. That key rotates under one provider name.
+pub fn kms_key_id(bytes: &[u8]) -> Option<String> {
+    let named = bytes.strip_prefix(ENCRYPTED_PREFIX)?.strip_prefix(b"kms:v2:")?;
+    let encrypted_object = named.splitn(2, |byte| *byte == b':').nth(1)?;
+    Some(printable(WireMessage::parse(encrypted_object).ok()?.bytes(2).ok()?))
+}
+
 fn decode_envelope(envelope: &[u8]) -> Result<StoredValue, DecodeError> {
     let envelope = WireMessage::parse(envelope)?;
     let (type_meta, raw) = (WireMessage::parse(envelope.bytes(1)?)?, envelope.bytes(2)?);

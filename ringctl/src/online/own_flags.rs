@@ -28,7 +28,6 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("history", "identity", &["from"]),
     ("history", "timeline", &["from"]),
     ("replicate", "dest-password", &["dest-user"]),
-    ("revert", "etcd-prefix", &["namespace"]),
     ("revert", "identity", &["from"]),
     ("revert", "stage-pause", &["namespace"]),
     ("revert", "timeline", &["from"]),

@@ -36,6 +36,7 @@ func startWithApplications(t *testing.T, namespaces ...string) *controlPlane {
 	p := startControlPlane(t)
 	p.kubectl(readTestdata(t, "widgets.yaml"), "create", "--filename=-")
 	p.waitUntil("widgets are served", func() bool { return p.succeeds("get", "widgets") })
+	p.createSecret("kube-system")
 	p.startControllers()
 	for _, namespace := range namespaces {
 		p.deploy(namespace)

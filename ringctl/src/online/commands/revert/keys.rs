@@ -1,20 +1,25 @@
-//! `revert --prefix` and `--key`: makes the selected keys equal to an earlier state, whatever their values mean.
+//! `revert --prefix` and `--key`: makes the selected keys equal to an earlier state.
 
 use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};
+use super::undecodable::{self, DecodingCheck, Doubts};
+use crate::kubernetes::keys::Registry;
 use crate::kubernetes::object::Metadata;
+use crate::kubernetes::recovery::Omission;
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::progress::Activity;
 use ringd_backup::KeySelection;
-use ringd_backup::revert::{KeyChange, LeasePolicy, RevertOutcome, RevertPlan, RevertWriter};
+use ringd_backup::revert::{CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
+/// With `checked`, objects that the apiserver of that registry may be unable to decode are left out.
 pub async fn run(
     past: &Past,
     (prefixes, keys): (&[OsString], &[OsString]),
     leases: LeasePolicy,
+    checked: Option<Registry>,
     reporter: Reporter,
 ) -> Result {
     let parts = || {
@@ -29,8 +34,63 @@ pub async fn run(
     let selection: KeySelection = parts().map(|(_, part)| part).collect();
     let (revision, earlier) = past.read(&selection).await?;
     let current = read_current(&past.client, &selection).await?;
+    let mut notes = check_matches(parts(), (&earlier, &current), revision)?;
+    let progress = Activity::timed("planning");
+    let mut plan = RevertPlan::new(&past.client, &selection, (&earlier, &current), leases).await?;
+    let mut objects = (plan.changes.iter()).filter_map(|change| Metadata::read(&change.wanted.as_ref()?.value));
+    if objects.any(|object| !object.owners.is_empty()) {
+        let note = "Kubernetes' controllers can delete or replace these objects; --namespace takes them into account";
+        notes.push(note.to_string());
+    }
+    drop(progress);
+    let mut doubts = Doubts::new();
+    if let Some(registry) = &checked {
+        let check = DecodingCheck {
+            past,
+            registry,
+            reverted: &selection,
+            read: &selection,
+            earlier: &earlier,
+            revision,
+            expects_objects: false,
+        };
+        doubts = check
+            .run(plan.changes.iter().map(|change| &change.key).collect())
+            .await?;
+    }
+    plan.changes.retain(|change| !doubts.contains_key(&change.key));
+    notes.extend(undecodable::notes(doubts.values()));
+    let shown = PlanReport {
+        subject: parts().map(|(name, _)| name).collect::<Vec<_>>().join(", "),
+        current_revision: current.revision,
+        earlier_revision: revision,
+        changes: plan.changes.iter().collect(),
+        skipped: &plan.skipped,
+        notes,
+        omitted: doubts
+            .keys()
+            .map(|key| (key, Omission::Undecodable.describe()))
+            .collect(),
+    };
+    let mut problems = Vec::new();
+    if reporter.propose(&shown).await? {
+        let revisions = (revision, current.revision);
+        problems = write(past, &selection, &plan.into_writes(&current), revisions).await?;
+    }
+    if !doubts.is_empty() && !reporter.is_dry_run {
+        problems.push(format!("objects that were not restored: {}", doubts.len()));
+    }
+    report::conclude(&problems)
+}
+
+/// Returns a note for each named part of the selection that matches no key.
+fn check_matches(
+    parts: impl Iterator<Item = (String, KeySelection)>,
+    (earlier, current): (&Listing, &CurrentKeys),
+    revision: i64,
+) -> Result<Vec<String>> {
     let mut notes = Vec::new();
-    for (name, part) in parts() {
+    for (name, part) in parts {
         if !earlier.keys().chain(current.keys.keys()).any(|key| part.contains(key)) {
             let note = format!("key matches {name}, at revision {revision} or now");
             // An empty prefix is ordinary, but a key or pattern that matches nothing is mistyped.
@@ -40,38 +100,26 @@ pub async fn run(
             notes.push(format!("No {note}"));
         }
     }
-    let progress = Activity::timed("planning");
-    let plan = RevertPlan::new(&past.client, &selection, (&earlier, &current), leases).await?;
-    let mut objects = (plan.changes.iter()).filter_map(|change| Metadata::read(&change.wanted.as_ref()?.value));
-    if objects.any(|object| !object.owners.is_empty()) {
-        let note = "Kubernetes' controllers can delete or replace these objects; --namespace takes them into account";
-        notes.push(note.to_string());
-    }
-    drop(progress);
-    let shown = PlanReport {
-        subject: parts().map(|(name, _)| name).collect::<Vec<_>>().join(", "),
-        current_revision: current.revision,
-        earlier_revision: revision,
-        changes: plan.changes.iter().collect(),
-        skipped: &plan.skipped,
-        notes,
-        ..PlanReport::default()
-    };
-    if !reporter.propose(&shown).await? {
-        return Ok(());
-    }
-    write(past, &selection, &plan.into_writes(&current), (revision, current.revision)).await
+    Ok(notes)
 }
 
-async fn write(past: &Past, selection: &KeySelection, changes: &[KeyChange], (revision, planned_at): (i64, i64)) -> Result {
+/// Returns the problems.
+async fn write(
+    past: &Past,
+    selection: &KeySelection,
+    changes: &[KeyChange],
+    (revision, planned_at): (i64, i64),
+) -> Result<Vec<String>> {
     let mut outcome = RevertOutcome::default();
     let written = async {
         let mut writer = RevertWriter::open(&past.client, selection, planned_at).await?;
         let progress = Activity::fraction("writing");
-        writer.write(changes, &mut outcome, &|done, total| progress.report(done, total)).await
+        writer
+            .write(changes, &mut outcome, &|done, total| progress.report(done, total))
+            .await
     };
     let failure = written.await.err();
     let mut problems = report::print_outcome(&outcome, changes.len(), planned_at)?;
     problems.extend(failure.map(|error| report::interruption(error.into(), revision)));
-    report::conclude(&problems)
+    Ok(problems)
 }

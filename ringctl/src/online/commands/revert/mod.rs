@@ -1,13 +1,14 @@
 //! `revert`: puts keys back to an earlier state, after showing the changes.
 //!
 //! `keys` reverts prefixes and exact keys, and `namespace` brings back a namespace of Kubernetes. Both read the earlier
-//! state through `past`, and print through `report`.
+//! state through `past`, leave out what `undecodable` finds, and print through `report`.
 
 mod deletion;
 mod keys;
 mod namespace;
 mod past;
 mod report;
+mod undecodable;
 
 use super::backup::RestorePointFlags;
 use crate::kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
@@ -35,7 +36,7 @@ pub struct Revert {
     /// Bring back this Kubernetes namespace, by default as it was when its deletion began
     #[arg(short, long)]
     namespace: Option<String>,
-    /// kube-apiserver's flag of this name, for --namespace
+    /// kube-apiserver's flag of this name
     #[arg(long, default_value = DEFAULT_ETCD_PREFIX)]
     etcd_prefix: String,
     /// Time that Kubernetes' controllers get to see each stage of --namespace
@@ -52,6 +53,9 @@ pub struct Revert {
     /// Restore keys whose lease has ended, without a lease
     #[arg(long)]
     detach_expired: bool,
+    /// Also write Kubernetes objects whose encryption key or version the apiserver may no longer have
+    #[arg(long)]
+    allow_undecodable: bool,
     /// List all changes, and make none; with -w yaml, print the values too
     #[arg(long)]
     dry_run: bool,
@@ -81,12 +85,14 @@ impl Revert {
         };
         let past = Past { client, backup, point };
         let Some(namespace) = namespace else {
-            return keys::run(&past, (&self.prefix, &self.exact_key), leases, reporter).await;
+            let checked = (!self.allow_undecodable).then(|| Registry::new(&self.etcd_prefix));
+            return keys::run(&past, (&self.prefix, &self.exact_key), leases, checked, reporter).await;
         };
         let revert = NamespaceRevert {
             namespace,
             past,
             leases,
+            allows_undecodable: self.allow_undecodable,
             stage_pause: self.stage_pause,
             reporter,
         };

@@ -4,6 +4,7 @@
 use super::deletion;
 use super::past::{Past, read_current};
 use super::report::{self, PlanReport, Reporter};
+use super::undecodable::{self, DecodingCheck, Doubts};
 use crate::kubernetes::cluster_scoped;
 use crate::kubernetes::object::Metadata;
 use crate::kubernetes::recovery::{Namespace, NamespacePhase, Omission, RecoveryPlan, remove_orphans};
@@ -32,6 +33,7 @@ pub struct NamespaceRevert {
     pub namespace: Namespace,
     pub past: Past,
     pub leases: LeasePolicy,
+    pub allows_undecodable: bool,
     pub stage_pause: Duration,
     pub reporter: Reporter,
 }
@@ -40,6 +42,7 @@ pub struct NamespaceRevert {
 struct Earlier {
     revision: i64,
     keys: Listing,
+    doubts: Doubts,
     /// Whether the operator chose the moment, and so wants the objects that exist to go back too.
     rolls_back: bool,
 }
@@ -97,6 +100,7 @@ impl NamespaceRevert {
             ),
             Some(_) => {
                 return Ok(Earlier {
+                    doubts: self.find_doubts(&keys, revision).await?,
                     revision,
                     keys,
                     rolls_back,
@@ -104,6 +108,25 @@ impl NamespaceRevert {
             }
         };
         Err(Failure::error(format!("namespace {name} {problem}")))
+    }
+
+    /// Checks the objects that still exist too, because a deletion in progress may yet remove them.
+    async fn find_doubts(&self, earlier: &Listing, revision: i64) -> Result<Doubts> {
+        if self.allows_undecodable {
+            return Ok(Doubts::new());
+        }
+        let check = DecodingCheck {
+            past: &self.past,
+            registry: &self.namespace.registry,
+            reverted: &self.namespace.keys(),
+            read: &self.namespace.keys_with_context(),
+            earlier,
+            revision,
+            expects_objects: true,
+        };
+        check
+            .run(earlier.keys().filter(|key| self.namespace.contains(key)).collect())
+            .await
     }
 
     async fn plan(&self, earlier: &Earlier) -> Result<Plan> {
@@ -125,7 +148,18 @@ impl NamespaceRevert {
         let RevertPlan { changes, mut skipped } =
             RevertPlan::new(client, &namespace.keys(), states, self.leases).await?;
         skipped.retain(|(key, _)| earlier.keys.contains_key(key));
-        let recovery = RecoveryPlan::new(namespace, changes, states, earlier.rolls_back);
+        let recovery = RecoveryPlan::new(namespace, changes, states, earlier.rolls_back, |key| {
+            earlier.doubts.contains_key(key)
+        });
+        if recovery
+            .omitted
+            .contains(&(namespace.key().into(), Omission::Undecodable))
+        {
+            let notes = undecodable::notes(earlier.doubts.values()).join(". ");
+            return Err(Failure::error(format!(
+                "the Namespace itself cannot be restored. {notes}"
+            )));
+        }
         let is_replaced = recovery.omitted.contains(&(namespace.key().into(), Omission::OtherUid));
         if is_replaced && namespace.phase(&current) == Some(NamespacePhase::Terminating) {
             return Err(self.replaced());
@@ -150,6 +184,14 @@ impl NamespaceRevert {
             .iter()
             .map(|(key, note)| format!("check  {}: {note}", go::quote(key)));
         let mut notes: Vec<String> = affected.collect();
+        let doubted = plan
+            .recovery
+            .omitted
+            .iter()
+            .filter(|(_, omission)| *omission == Omission::Undecodable);
+        notes.extend(undecodable::notes(
+            doubted.filter_map(|(key, _)| earlier.doubts.get(key)),
+        ));
         // In a long plan, the lines of these objects are not shown.
         if let count @ 1.. = plan.recovery.count_losses() {
             notes.push(format!("Objects that cannot be restored: {count}"));
@@ -270,7 +312,9 @@ impl NamespaceRevert {
             let mut before = 0;
             for group in stage {
                 let length = group.len() as u64;
-                progress.write(&mut writer, group, &|done, _| bar.report(before + done, size as u64)).await?;
+                progress
+                    .write(&mut writer, group, &|done, _| bar.report(before + done, size as u64))
+                    .await?;
                 before += length;
             }
             drop(bar);
@@ -294,7 +338,12 @@ impl NamespaceRevert {
 }
 
 impl Progress {
-    async fn write(&mut self, writer: &mut RevertWriter<'_>, mut group: Vec<ObjectChange>, report: &dyn Fn(u64, u64)) -> Result {
+    async fn write(
+        &mut self,
+        writer: &mut RevertWriter<'_>,
+        mut group: Vec<ObjectChange>,
+        report: &dyn Fn(u64, u64),
+    ) -> Result {
         self.orphans.extend(remove_orphans(&mut group, &mut self.gone));
         let changes: Vec<KeyChange> = group.iter().map(|object| object.change.clone()).collect();
         writer.write(&changes, &mut self.outcome, report).await?;

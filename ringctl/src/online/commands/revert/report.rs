@@ -17,7 +17,6 @@ pub struct Reporter {
     pub is_confirmed: bool,
 }
 
-#[derive(Default)]
 pub struct PlanReport<'a> {
     /// Names the selected keys.
     pub subject: String,

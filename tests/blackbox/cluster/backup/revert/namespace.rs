@@ -1,5 +1,7 @@
 //! `revert --namespace` on objects that the tests write. `tests/k8s/recovery` has the runs with real controllers.
 
+mod undecodable;
+
 use super::*;
 use crate::support::wait;
 use serde_json::{Value, json};
@@ -7,6 +9,8 @@ use serde_json::{Value, json};
 const NAMESPACE: &str = "namespaces/shop";
 const REVERT: &str = "revert --namespace shop --stage-pause 1ms --yes";
 const ENCRYPTED: &str = "secrets/shop/password";
+/// A Secret of another namespace, which shows that the apiserver still has the key.
+const WITNESS: &str = "/registry/secrets/kube-system/token=k8s:enc:aescbc:v1:key:witness";
 /// The key below `/registry/`, the kind and the owner's UID of each object. Its own UID is its key.
 const OBJECTS: [(&str, &str, Option<&str>); 9] = [
     (NAMESPACE, "Namespace", None),
@@ -47,6 +51,8 @@ fn find(server: &Server, path: &str) -> Option<(i64, Value)> {
 
 /// Creates the namespace, and returns the last revision.
 fn create(server: &Server) -> i64 {
+    let (key, value) = WITNESS.split_once('=').unwrap();
+    put(server, key, value);
     for (path, kind, owner) in OBJECTS {
         store(server, path, &object(kind, path, owner));
     }
@@ -301,7 +307,7 @@ fn backup_that_ends_before_the_last_deletion_does_not_undo_an_earlier_one() {
         }
         let result = run(&server, &format!("{REVERT} --from {}", backup.url));
         assert_fails(result, &["ends before its last deletion"]);
-        assert_eq!(contents(&server), ["/z="]);
+        assert_eq!(contents(&server), [WITNESS, "/z="]);
     }
 }
 
@@ -324,7 +330,7 @@ fn namespace_whose_owner_is_deleted_waits_for_that_owner() {
         remove(&server, TENANT);
 
         assert_fails(run(&server, REVERT), &["its owner, Tenant \"team\", is deleted"]);
-        assert!(contents(&server).is_empty());
+        assert_eq!(contents(&server), [WITNESS]);
         printed(
             &server,
             &format!("revert --key /registry/{TENANT} --to-revision {goal} --yes"),
@@ -370,4 +376,39 @@ fn job_that_has_completed_since_is_not_rolled_back() {
     store(&server, "jobs/shop/migration", &job);
     printed(&server, &format!("{REVERT} --to-revision {goal}"));
     assert_eq!(find(&server, "jobs/shop/migration").unwrap().1, job);
+}
+
+#[test]
+fn objects_of_aggregated_apiservers_are_restored_or_reported() {
+    let server = Server::subject(&[]);
+    create(&server);
+    let paths = [
+        "wardle.io/wardle.io/flunders/shop/a",
+        "wardle.io/wardle.io/flunders/other/a",
+        "wardle.io/wardle.io/shop/cluster-scoped",
+        "sample/sample.io/things/shop/a",
+    ];
+    for path in paths {
+        store(&server, path, &object("Flunder", path, None));
+    }
+    let mut service = object("APIService", "service", None);
+    service["spec"] = json!({"group": "far.io", "service": {"name": "far"}});
+    store(&server, "apiregistration.k8s.io/apiservices/v1.far.io", &service);
+    put(&server, "/registry/persistentvolumes/v", "k8s:enc:aescbc:v1:key:volume");
+    delete_namespace(&server);
+    paths.iter().for_each(|path| remove(&server, path));
+    remove(&server, "persistentvolumes/v");
+
+    let result = run(&server, REVERT);
+    assert_eq!(
+        paths.map(|path| find(&server, path).is_some()),
+        [true, false, false, false]
+    );
+    let notes = [
+        "things/shop/a\": it may be another",
+        "far.io\": an aggregated",
+        "volumes/v\": cannot be read",
+    ];
+    assert_contains(&result.out, &notes);
+    assert_fails(result, &["not restored: 1"]);
 }

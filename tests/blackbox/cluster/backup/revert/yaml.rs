@@ -146,7 +146,10 @@ fn history_and_revert_warn_of_values_that_kubectl_would_skip() {
     let server = Server::subject(&[]);
     put(&server, "/a", "k8s:enc:aescbc:v1:key:ciphertext");
     delete(&server, "/a");
-    for line in ["history /a", "revert --key /a --to-revision=2 --dry-run"] {
+    for line in [
+        "history /a",
+        "revert --key /a --to-revision=2 --dry-run --allow-undecodable",
+    ] {
         let result = assert_succeeds(run(&server, &format!("{line} -w yaml")));
         assert_contains(&result.error, &["cannot be shown in full: 1"]);
     }
