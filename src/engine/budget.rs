@@ -104,10 +104,8 @@ impl MemoryBudget {
 /// The compression options of a tool that builds a page file. The server will hold all its dictionaries in memory, so
 /// they get their share of `ETCD_MEMORY_BUDGET`, or else of this machine's default budget.
 pub fn offline_compression(is_enabled: bool) -> Result<CompressionOptions, ConfigError> {
-    let variable = std::env::var("ETCD_MEMORY_BUDGET").ok().filter(|text| !text.is_empty());
-    let total = config::memory_budget(variable.as_deref().unwrap_or("0"));
     let share = |total| MemoryBudget::new(total, 0).dictionaries;
-    let dictionary_bytes = match total.map_err(|error| ConfigError::new(format!("ETCD_MEMORY_BUDGET: {error}")))? {
+    let dictionary_bytes = match total_of_environment()? {
         0 => share(default_total()).max(DICTIONARIES_BYTES),
         total => share(total),
     };
@@ -115,6 +113,18 @@ pub fn offline_compression(is_enabled: bool) -> Result<CompressionOptions, Confi
         is_enabled,
         dictionary_bytes,
     })
+}
+
+/// The budget of a server that starts with this process's environment and limits.
+pub fn offline_budget() -> Result<MemoryBudget, ConfigError> {
+    let total = Some(total_of_environment()?).filter(|total| *total > 0);
+    Ok(MemoryBudget::new(total.unwrap_or_else(default_total), 0))
+}
+
+fn total_of_environment() -> Result<u64, ConfigError> {
+    let variable = std::env::var("ETCD_MEMORY_BUDGET").ok().filter(|text| !text.is_empty());
+    let total = config::memory_budget(variable.as_deref().unwrap_or("0"));
+    total.map_err(|error| ConfigError::new(format!("ETCD_MEMORY_BUDGET: {error}")))
 }
 
 fn default_total() -> u64 {

@@ -2,14 +2,17 @@
 
 use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
+use super::{forecast, output};
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::{input, values};
-use ringd_engine::budget::offline_compression;
+use ringd_engine::budget::{offline_budget, offline_compression};
 use ringd_engine::conversion::{
-    self, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary, SnapAndWalDirs,
+    self, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,
+    SnapAndWalDirs,
 };
 use ringd_engine::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
+use ringd_engine::log_core::boot::directory::{PAGE_FILE, snap_directory};
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use std::error::Error;
@@ -24,6 +27,12 @@ pub struct ImportArguments {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     value_compression: bool,
+    /// Report whether the import will succeed and what it needs, and change nothing; etcd may be running
+    #[arg(long)]
+    dry_run: bool,
+    /// The member's flag of this name, for --dry-run; 0 is the default, 2 GiB
+    #[arg(long, requires = "dry_run", allow_negative_numbers = true, value_name = "BYTES", value_parser = quota_bytes)]
+    quota_backend_bytes: Option<i64>,
 }
 
 #[derive(clap::Args)]
@@ -52,20 +61,13 @@ fn etcd_version(text: &str) -> Result<MinorVersion, String> {
 }
 
 pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    if arguments.dry_run {
+        return dry_run(arguments);
+    }
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
     if !directories.needs_import()? {
-        if !directory.page_file.exists() {
-            let database = directories.database();
-            let problem = format!(
-                "{data}: not etcd's data directory: found neither its database, {}, nor a WAL of etcd in {}",
-                database.display(),
-                directory.wal.display()
-            );
-            return Err(problem.into());
-        }
-        stderr_line!("{data} is ringd's data directory; nothing to import");
-        return Ok(());
+        return report_nothing_to_import(&arguments.directory, &directories);
     }
     let options = EtcdImportOptions {
         compression: offline_compression(arguments.value_compression)?,
@@ -77,6 +79,56 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
         EtcdImportOutcome::Imported(summary) => report(&format!("imported {data}"), "etcd", &summary),
         EtcdImportOutcome::Empty => stderr_line!("{data}: removed etcd's database, which was empty and had no WAL"),
     }
+    Ok(())
+}
+
+/// Takes no lock, which would keep a server from starting.
+fn dry_run(arguments: &ImportArguments) -> Result<(), Box<dyn Error>> {
+    let flags = &arguments.directory;
+    for path in [&flags.data_dir].into_iter().chain(&flags.wal_dir) {
+        let path = path.clone();
+        std::fs::metadata(&path).map_err(|source| DirectoryError::Unreadable { path, source })?;
+    }
+    let directories = SnapAndWalDirs::new(OsFileSystem, &flags.data_dir, &flags.wal());
+    let compression = offline_compression(arguments.value_compression)?;
+    let outcome = conversion::dry_run(&directories, compression, &mut progress_bar("checking"))?;
+    let text = match outcome {
+        DryRunOutcome::Nothing => return report_nothing_to_import(flags, &directories),
+        DryRunOutcome::Empty => "etcd's database is empty and has no WAL; the import will remove it.\n".to_string(),
+        DryRunOutcome::Completes => "A conversion was interrupted; the import will first complete it.\n".to_string(),
+        DryRunOutcome::Imports(found) => {
+            let quota = effective_quota(arguments.quota_backend_bytes.unwrap_or(0));
+            forecast::describe(&found, &offline_budget()?, quota)
+        }
+    };
+    for directory in [snap_directory(&flags.data_dir), flags.wal()] {
+        let writable = OsFileSystem.check_writable(&directory);
+        let remedy = "run this as the member's user, with the member's mounts";
+        writable.map_err(|error| {
+            format!(
+                "{}: an import cannot write there: {error}; {remedy}",
+                directory.display()
+            )
+        })?;
+    }
+    output::print(&text)
+}
+
+/// Fails unless the directory, which has no files of etcd, is ringd's.
+fn report_nothing_to_import(
+    flags: &directory::DataDirFlags,
+    directories: &SnapAndWalDirs,
+) -> Result<(), Box<dyn Error>> {
+    let data = flags.data_dir.display();
+    if !snap_directory(&flags.data_dir).join(PAGE_FILE).exists() {
+        let problem = format!(
+            "{data}: not etcd's data directory: found neither its database, {}, nor a WAL of etcd in {}",
+            directories.database().display(),
+            flags.wal().display()
+        );
+        return Err(problem.into());
+    }
+    stderr_line!("{data} is ringd's data directory; nothing to import");
     Ok(())
 }
 
@@ -103,12 +155,17 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
     Ok(())
 }
 
+/// A negative `--quota-backend-bytes` disables the quota.
+fn effective_quota(flag: i64) -> Option<u64> {
+    match u64::try_from(flag).ok()? {
+        0 => Some(ETCD_QUOTA_BYTES_DEFAULT),
+        quota => Some(quota),
+    }
+}
+
 /// etcd does not compress values, so data that fitted ringd's quota can exceed the same quota in etcd.
 fn quota_warning(summary: &ImportExportSummary, flag: i64) -> Option<String> {
-    let quota = match u64::try_from(flag).ok()? {
-        0 => ETCD_QUOTA_BYTES_DEFAULT,
-        quota => quota,
-    };
+    let quota = effective_quota(flag)?;
     summary.is_near_quota(quota).then(|| {
         format!(
             "etcd's database has {} bytes, which is near or above a quota of {quota}; etcd needs a \

@@ -86,6 +86,12 @@ pub struct DataDirFlags {
     pub wal_dir: Option<PathBuf>,
 }
 
+impl DataDirFlags {
+    pub fn wal(&self) -> PathBuf {
+        self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("member/wal"))
+    }
+}
+
 /// A locked data directory. No server can start on it until this is dropped.
 pub struct LockedDataDirectory {
     pub data: PathBuf,
@@ -147,7 +153,7 @@ impl LockedDataDirectory {
         let data = &flags.data_dir;
         let page_file = data.join("member/snap").join(PAGE_FILE);
         let mut locks = vec![lock(data, mode, timeout)?];
-        let wal = flags.wal_dir.clone().unwrap_or_else(|| data.join("member/wal"));
+        let wal = flags.wal();
         if !wal.starts_with(data) {
             locks.push(lock(&wal, mode, timeout)?);
         }

@@ -13,6 +13,7 @@ mod directory;
 mod disk;
 mod dump_db;
 mod dump_logs;
+mod forecast;
 mod hashkv;
 mod log;
 mod output;

@@ -25,11 +25,33 @@ pub struct SnapAndWalDirs {
     pub(super) wal: PathBuf,
 }
 
+/// The disk space that a conversion needs on the volume of a directory.
+#[derive(Clone, Debug)]
+pub struct VolumeSpace {
+    pub directory: PathBuf,
+    pub needed: u64,
+    pub available: u64,
+}
+
+impl VolumeSpace {
+    pub(super) fn check(&self) -> Result<(), ConversionError> {
+        if self.needed <= self.available {
+            return Ok(());
+        }
+        Err(ConversionError::NoSpace {
+            directory: self.directory.clone(),
+            needed: self.needed,
+            available: self.available,
+        })
+    }
+}
+
 impl SnapAndWalDirs {
     pub fn new(system: impl FileSystem + 'static, data_directory: &Path, wal_directory: &Path) -> SnapAndWalDirs {
         SnapAndWalDirs {
             files: Files {
                 system: Arc::new(system),
+                is_live: false,
             },
             data: data_directory.to_path_buf(),
             snap: data_directory.join("member").join("snap"),
@@ -90,25 +112,37 @@ impl SnapAndWalDirs {
     /// Fails unless there is space for a database and for a WAL of these sizes. The latter includes the segment that
     /// the server preallocates when it starts.
     pub(super) fn check_space(&self, database_bytes: u64, wal_bytes: u64) -> Result<(), ConversionError> {
-        let measure = |directory: &Path| {
-            let available = self.files.system.available_bytes(directory);
+        self.space([database_bytes, wal_bytes], [0, 0])?
+            .iter()
+            .try_for_each(VolumeSpace::check)
+    }
+
+    /// The space on each volume, given the bytes that are needed and that will be freed in the two directories.
+    pub(super) fn space(&self, needed: [u64; 2], freed: [u64; 2]) -> Result<Vec<VolumeSpace>, ConversionError> {
+        let measure = |index: usize| {
+            let directory = self.both()[index];
+            // A dry run does not create a lost `member/snap`.
+            let existing = directory
+                .ancestors()
+                .find(|path| self.files.exists(path).unwrap_or(true));
+            let existing = existing.unwrap_or(directory);
+            let available = self.files.system.available_bytes(existing);
             let available = available.map_err(failed("measure the free space of", directory))?;
-            Ok::<_, ConversionError>((self.files.status(directory)?.device, available))
+            let space = VolumeSpace {
+                directory: directory.to_path_buf(),
+                needed: needed[index],
+                available: available.saturating_add(freed[index]),
+            };
+            Ok::<_, ConversionError>((self.files.status(existing)?.device, space))
         };
-        let ((snap_device, snap_available), (wal_device, wal_available)) = (measure(&self.snap)?, measure(&self.wal)?);
-        let snap_bytes = database_bytes + SPACE_MARGIN_BYTES + if snap_device == wal_device { wal_bytes } else { 0 };
-        for (directory, needed, available) in [
-            (&self.snap, snap_bytes, snap_available),
-            (&self.wal, wal_bytes, wal_available),
-        ] {
-            if needed > available {
-                return Err(ConversionError::NoSpace {
-                    directory: directory.clone(),
-                    needed,
-                    available,
-                });
-            }
+        let (snap_device, mut snap) = measure(0)?;
+        let (wal_device, wal) = measure(1)?;
+        snap.needed += SPACE_MARGIN_BYTES;
+        if snap_device != wal_device {
+            return Ok(vec![snap, wal]);
         }
-        Ok(())
+        snap.needed += wal.needed;
+        snap.available = snap.available.saturating_add(freed[1]);
+        Ok(vec![snap])
     }
 }

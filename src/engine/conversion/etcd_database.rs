@@ -1,12 +1,14 @@
 //! Read-only access to etcd's database file.
 
 use super::error::{ConversionError, invalid};
-use super::files::{Files, unless_absent};
+use super::files::{FileReader, Files, unless_absent};
+use crate::limits::conversion::LIVE_SCAN_ATTEMPTS;
 use ringd_state_machine::state::backend::{EtcdDbImportError, Row, names};
 use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::version::MinorVersion;
 use ringd_storage::bbolt::{self, Bucket, FileByteSource, ValueOrBucket};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// A database, with the bucket entries that describe the member. Each pass opens the file, so threads can share it.
@@ -41,8 +43,40 @@ impl EtcdDatabaseMetadata {
     }
 }
 
+/// Reads the pages of one commit. Once a running etcd has made the next, it may reuse them, and a reused page can look
+/// valid. So a read then fails.
+struct CommitReader {
+    file: FileReader,
+    /// `None` if etcd is stopped.
+    transaction: Option<u64>,
+}
+
+impl FileByteSource for CommitReader {
+    fn length(&self) -> u64 {
+        self.file.length()
+    }
+
+    fn read_at(&mut self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.file.read_at(offset, into)?;
+        if let Some(transaction) = self.transaction
+            && !bbolt::File::open(&mut self.file, "").is_ok_and(|newest| newest.transaction() == transaction)
+        {
+            return Err(io::Error::other(
+                "etcd keeps changing the file; try again under less load",
+            ));
+        }
+        Ok(())
+    }
+}
+
 impl EtcdDatabase {
     pub fn open(files: &Files, path: &Path) -> Result<EtcdDatabase, ConversionError> {
+        let mut database = EtcdDatabase::open_buckets(files, path)?;
+        database.state = database.read_state()?;
+        Ok(database)
+    }
+
+    fn open_buckets(files: &Files, path: &Path) -> Result<EtcdDatabase, ConversionError> {
         let mut database = EtcdDatabase {
             path: path.to_path_buf(),
             files: files.clone(),
@@ -54,6 +88,8 @@ impl EtcdDatabase {
             return Ok(database);
         };
         let layout = bbolt::File::open(&mut file, &path.display().to_string())?;
+        let transaction = files.is_live.then(|| layout.transaction());
+        let mut file = CommitReader { file, transaction };
         let (mut cursor, mut buckets) = (layout.cursor(&layout.root()), BTreeMap::new());
         let mut has_other_buckets = false;
         while let Some(element) = cursor.next(&mut file)? {
@@ -72,7 +108,6 @@ impl EtcdDatabase {
         }
         database.layout = Some(layout);
         database.buckets = buckets;
-        database.state = database.read_state()?;
         Ok(database)
     }
 
@@ -82,20 +117,50 @@ impl EtcdDatabase {
     }
 
     /// Calls `visit` for each key-value pair of a bucket, in key order. A missing bucket is empty.
+    ///
+    /// Beside a running etcd, the scan continues in each newer commit, after the last pair that `visit` has accepted.
     pub fn for_each(
         &self,
         bucket: &[u8],
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ConversionError>,
     ) -> Result<(), ConversionError> {
+        let mut last = Vec::new();
+        let mut result = self.scan_after(bucket, &mut last, &mut visit);
+        let mut attempts = 1;
+        while result.is_err() && self.files.is_live && attempts < LIVE_SCAN_ATTEMPTS {
+            let failed_at = last.clone();
+            let newest = EtcdDatabase::open_buckets(&self.files, &self.path);
+            result = newest.and_then(|newest| newest.scan_after(bucket, &mut last, &mut visit));
+            attempts = if last == failed_at { attempts + 1 } else { 1 };
+        }
+        result
+    }
+
+    fn scan_after(
+        &self,
+        bucket: &[u8],
+        last: &mut Vec<u8>,
+        visit: &mut impl FnMut(&[u8], &[u8]) -> Result<(), ConversionError>,
+    ) -> Result<(), ConversionError> {
         let Some(mut cursor) = self.cursor(bucket) else {
             return Ok(());
         };
-        let mut source = self.files.open(&self.path)?;
+        cursor.skip_leaves_before(last);
+        let mut source = CommitReader {
+            file: self.files.open(&self.path)?,
+            transaction: self
+                .layout
+                .as_ref()
+                .filter(|_| self.files.is_live)
+                .map(bbolt::File::transaction),
+        };
         while let Some(element) = cursor.next(&mut source)? {
             match element.content {
+                _ if element.key <= last.as_slice() => continue,
                 ValueOrBucket::Value(value) => visit(element.key, value)?,
                 ValueOrBucket::Bucket(_) => return Err(self.bad_pair(bucket, element.key, "a nested bucket")),
             }
+            element.key.clone_into(last);
         }
         Ok(())
     }

@@ -15,6 +15,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(super) struct Files {
     pub system: Arc<dyn FileSystem>,
+    /// Whether etcd is running, so that its files change while a dry run reads them.
+    pub is_live: bool,
 }
 
 pub(super) fn is_absent(error: &io::Error) -> bool {

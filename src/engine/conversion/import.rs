@@ -26,6 +26,9 @@ use ringd_storage::wal::{SegmentName, Snapshot};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
+/// The names of the empty segment that etcd keeps ready.
+pub(super) const PREALLOCATED_SEGMENTS: [&str; 2] = ["0.tmp", "1.tmp"];
+
 /// The parameters of an import.
 #[derive(Clone, Copy, Debug)]
 pub struct EtcdImportOptions<'a> {
@@ -60,7 +63,10 @@ pub fn import(
     checks::wait_for_unlocked_wal(directories, options.lock_timeout)?;
     let segments = directories.segments()?;
     if segments.is_empty() {
-        return remove_empty_database(directories).map(|()| EtcdImportOutcome::Empty);
+        check_empty_database(directories)?;
+        directories.files.remove(&directories.database())?;
+        directories.files.sync_directory(&directories.snap)?;
+        return Ok(EtcdImportOutcome::Empty);
     }
     release_preallocated_segment(directories)?;
     let before = file_versions(directories)?;
@@ -123,7 +129,7 @@ fn release_preallocated_segment(directories: &SnapAndWalDirs) -> Result<(), Conv
     {
         return Ok(());
     }
-    for path in ["0.tmp", "1.tmp"].map(|name| directories.wal.join(name)) {
+    for path in PREALLOCATED_SEGMENTS.map(|name| directories.wal.join(name)) {
         if directories.files.exists(&path)? {
             directories.files.remove(&path)?;
         }
@@ -165,7 +171,7 @@ fn file_versions(directories: &SnapAndWalDirs) -> Result<Vec<FileVersion>, Conve
 }
 
 /// etcd creates its database before it contacts its peers, so a failed bootstrap leaves an empty one.
-fn remove_empty_database(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
+pub(super) fn check_empty_database(directories: &SnapAndWalDirs) -> Result<(), ConversionError> {
     let path = directories.database();
     if !EtcdDatabase::open(&directories.files, &path)?.is_empty()? {
         let problem = format!(
@@ -175,25 +181,24 @@ fn remove_empty_database(directories: &SnapAndWalDirs) -> Result<(), ConversionE
         );
         return Err(invalid(&path, problem));
     }
-    directories.files.remove(&path)?;
-    directories.files.sync_directory(&directories.snap)
+    Ok(())
 }
 
 /// The validated state of an etcd member.
-struct EtcdMember {
-    database: EtcdDatabase,
+pub(super) struct EtcdMember {
+    pub database: EtcdDatabase,
     membership: Membership,
-    log: RaftLog,
-    version: MinorVersion,
+    pub log: RaftLog,
+    pub version: MinorVersion,
     segments: Vec<SegmentName>,
     /// The offset at which the records of the last WAL segment end.
     wal_end: u64,
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl EtcdMember {
     /// Reads the etcd member's state except for its keys, without changing any file.
-    fn read(directories: &SnapAndWalDirs, segments: &[SegmentName]) -> Result<EtcdMember, ConversionError> {
+    pub fn read(directories: &SnapAndWalDirs, segments: &[SegmentName]) -> Result<EtcdMember, ConversionError> {
         let (database, mut wal) = open(directories, segments)?;
         checks::check_accounts(&database)?;
         let state = &database.state;
@@ -247,6 +252,27 @@ impl EtcdMember {
         checks::check_wal_owner(directories, &members, self.log.identity.node_id, configured)
     }
 
+    /// The disk space for the new WAL.
+    pub fn wal_bytes(&self) -> u64 {
+        self.log.entry_bytes() + self.wal_end + 2 * WAL_CAPACITY_STEP_BYTES
+    }
+
+    pub fn inputs(&self, compression: CompressionOptions) -> EtcdImportInputs<'_> {
+        EtcdImportInputs {
+            database: &self.database,
+            membership: &self.membership,
+            log: &self.log,
+            compression,
+        }
+    }
+
+    pub fn warn_of_skipped(&mut self, rows: &[String]) {
+        if !rows.is_empty() {
+            self.warnings
+                .push(format!("skipped unknown database rows: {}", rows.join(", ")));
+        }
+    }
+
     fn convert(
         mut self,
         directories: &SnapAndWalDirs,
@@ -255,16 +281,11 @@ impl EtcdMember {
         verify: impl FnOnce() -> Result<FileLock, ConversionError>,
     ) -> Result<ImportExportSummary, ConversionError> {
         // Measuring the database's contents takes time, so do it only if an estimate from its length does not fit.
-        let wal_bytes = self.log.entry_bytes() + self.wal_end + 2 * WAL_CAPACITY_STEP_BYTES;
+        let wal_bytes = self.wal_bytes();
         if directories.check_space(2 * self.database.length(), wal_bytes).is_err() {
             directories.check_space(page_file::measure(&self.database)?, wal_bytes)?;
         }
-        let source = EtcdImportInputs {
-            database: &self.database,
-            membership: &self.membership,
-            log: &self.log,
-            compression,
-        };
+        let source = self.inputs(compression);
         let build = |staging: &SnapAndWalDirs| {
             self.log
                 .write(staging, &self.segments, self.wal_end, WAL_CAPACITY_STEP_BYTES)?;
@@ -273,10 +294,7 @@ impl EtcdMember {
             Ok((imported, staging.files.status(&staging.snap.join(PAGE_FILE))?.length))
         };
         let ((imported, database_bytes), saved) = convert(directories, ImportOrExport::Import, build, verify)?;
-        if !imported.skipped.is_empty() {
-            let skipped = imported.skipped.join(", ");
-            self.warnings.push(format!("skipped unknown database rows: {skipped}"));
-        }
+        self.warn_of_skipped(&imported.skipped);
         Ok(ImportExportSummary {
             identity: self.log.identity,
             revision: imported.fields.revision,
@@ -314,13 +332,15 @@ fn warnings(
     continuation: &WalAfterAppliedIndex,
 ) -> Result<Vec<String>, ConversionError> {
     let mut warnings = Vec::new();
-    if wal.end.torn_bytes > 0 {
+    // A running etcd is usually in the middle of a write.
+    let is_stopped = !directories.files.is_live;
+    if is_stopped && wal.end.torn_bytes > 0 {
         let (bytes, offset) = (wal.end.torn_bytes, wal.end.offset);
         warnings.push(format!(
             "ignored a torn write of {bytes} bytes at offset {offset} of the last WAL segment"
         ));
     }
-    if continuation.is_database_ahead {
+    if is_stopped && continuation.is_database_ahead {
         warnings.push(format!(
             "the database holds entry {}, which etcd had not yet written to its WAL; the log continues from there",
             database.state.index

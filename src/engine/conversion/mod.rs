@@ -10,6 +10,7 @@
 
 mod checks;
 mod directories;
+mod dry_run;
 mod error;
 mod etcd_database;
 mod etcd_wal;
@@ -21,13 +22,16 @@ mod membership_log;
 mod origin;
 mod page_file;
 mod raft_log;
+mod rehearsal;
 mod snapshot_file;
 mod switch;
 
 pub use checks::{ConfiguredMember, check_stray_database};
-pub use directories::{Progress, SnapAndWalDirs};
+pub use directories::{Progress, SnapAndWalDirs, VolumeSpace};
+pub use dry_run::{DryRunOutcome, ImportForecast, SpaceForExport, dry_run};
 pub use error::ConversionError;
 pub use export::{check_exported, export};
 pub use import::{EtcdImportOptions, EtcdImportOutcome, import};
 pub use origin::{IMPORTED_FILE, imported_from};
+pub use rehearsal::StoreEstimate;
 pub use switch::{ImportExportRecovery, ImportExportSummary, recover};

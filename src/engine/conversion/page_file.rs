@@ -14,6 +14,7 @@ use crate::limits::conversion::{CHUNK_BYTES, CHUNKS_QUEUED};
 use crate::log_core::boot::directory::{PAGE_FILE, make_guard};
 use crate::log_core::boot::encode_membership;
 use raft::eraftpb::ConfState;
+use ringd_base::io::disk::Disk;
 use ringd_state_machine::state::backend::{EtcdDbImportSummary, KeyBucketDecoder, PageFileBuilder, Row, names};
 use ringd_state_machine::state::members::Member;
 use ringd_storage::limits::pages::{EXTENT_PACK_BYTES, OPERATIONS, PAGE_BYTES};
@@ -36,14 +37,20 @@ pub(super) fn measure(database: &EtcdDatabase) -> Result<u64, ConversionError> {
     let mut bytes = 0;
     for bucket in names::BUCKETS {
         database.for_each(bucket, |key, value| {
-            bytes += match key.len() + value.len() {
-                length if length > EXTENT_PACK_BYTES / 2 => length.next_multiple_of(PAGE_BYTES),
-                length => length + length / 4,
-            } as u64;
+            bytes += stored_bytes(key, value);
             Ok(())
         })?;
     }
     Ok(bytes)
+}
+
+/// One pair's part of [`measure`].
+pub(super) fn stored_bytes(key: &[u8], value: &[u8]) -> u64 {
+    let bytes = match key.len() + value.len() {
+        length if length > EXTENT_PACK_BYTES / 2 => length.next_multiple_of(PAGE_BYTES),
+        length => length + length / 4,
+    };
+    bytes as u64
 }
 
 impl EtcdImportInputs<'_> {
@@ -112,6 +119,22 @@ impl EtcdImportInputs<'_> {
     ) -> Result<EtcdDbImportSummary, ConversionError> {
         let disk = self.database.files.system.concurrent_disk();
         let disk = &mut disk.map_err(failed("set up the disk for", directory))?;
+        let mut builder = self.begin(disk, directory)?;
+        builder.survey(|visit| {
+            self.database.for_each(names::KEY, |_, value| {
+                visit(value);
+                Ok(())
+            })
+        })?;
+        builder.put_records(disk, Box::new(chunks.into_iter().flatten()))?;
+        builder.end_records(decoder.recv().map_err(|_| ConversionError::Interrupted)?);
+        let summary = builder.finish(disk)?;
+        make_guard(disk, directory)?;
+        Ok(summary)
+    }
+
+    /// Creates the page file in `directory`, and adds everything but the records.
+    pub fn begin(&self, disk: &mut dyn Disk, directory: &Path) -> Result<PageFileBuilder, ConversionError> {
         let options = Options {
             compression: self.compression,
             // The import reserves no disk space; the server allocates its reserve later.
@@ -138,17 +161,7 @@ impl EtcdImportInputs<'_> {
         for bucket in names::BUCKETS.into_iter().filter(|bucket| *bucket != names::KEY) {
             (self.database).for_each(bucket, |key, value| Ok(builder.put(disk, bucket, key, value)?))?;
         }
-        builder.survey(|visit| {
-            self.database.for_each(names::KEY, |_, value| {
-                visit(value);
-                Ok(())
-            })
-        })?;
-        builder.put_records(disk, Box::new(chunks.into_iter().flatten()))?;
-        builder.end_records(decoder.recv().map_err(|_| ConversionError::Interrupted)?);
-        let summary = builder.finish(disk)?;
-        make_guard(disk, directory)?;
-        Ok(summary)
+        Ok(builder)
     }
 
     fn encoded_membership(&self) -> bytes::Bytes {

@@ -114,6 +114,17 @@ fn phase(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<Phas
     })
 }
 
+/// Whether [`recover`] would complete an import or export, and not merely discard its files. Changes nothing.
+pub(super) fn awaits_completion(directories: &SnapAndWalDirs) -> Result<bool, ConversionError> {
+    let staging = directories.below(CONVERSION_DIRECTORY);
+    match read_plan(&staging)? {
+        Some(plan) if phase(directories, plan.direction)? == Phase::Committed => {
+            check_staged_wal(&staging, &plan).map(|()| true)
+        }
+        _ => Ok(false),
+    }
+}
+
 /// Completes or undoes an interrupted import or export.
 pub fn recover(directories: &SnapAndWalDirs) -> Result<ImportExportRecovery, ConversionError> {
     if !directories.has_interrupted_conversion() {
@@ -234,13 +245,7 @@ fn commit(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), C
 fn complete(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
     let files = &directories.files;
     let (staging, saved) = (directories.below(CONVERSION_DIRECTORY), directories.below(&plan.saved));
-    if !files.exists(&staging.wal)? {
-        let problem = format!(
-            "the files of an interrupted import or export are missing; set --wal-dir to the directory that it used, {}",
-            plan.wal_directory
-        );
-        return Err(invalid(&staging.wal, problem));
-    }
+    check_staged_wal(&staging, plan)?;
     // A file may already have moved, before a crash.
     let move_files = |from: &Path, to: &Path, names: &[String]| {
         let rename = |name| unless_absent(files.rename(&from.join(name), &to.join(name))).map(drop);
@@ -267,6 +272,17 @@ fn complete(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(),
         sync_all(&all)?;
     }
     remove_staging(&staging)
+}
+
+fn check_staged_wal(staging: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {
+    if !staging.files.exists(&staging.wal)? {
+        let problem = format!(
+            "the files of an interrupted import or export are missing; set --wal-dir to the directory that it used, {}",
+            plan.wal_directory
+        );
+        return Err(invalid(&staging.wal, problem));
+    }
+    Ok(())
 }
 
 fn read_plan(staging: &SnapAndWalDirs) -> Result<Option<DataFileSwapPlan>, ConversionError> {

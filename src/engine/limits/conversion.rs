@@ -24,3 +24,9 @@ pub const EXPORT_CACHE_BYTES: usize = 16 << 20;
 pub const EXPORT_STEP_RECORDS: usize = 4096;
 /// Delay between attempts to lock etcd's database.
 pub const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a dry run reads the member's state from the files of a running etcd, before it reports an error.
+pub const LIVE_READ_ATTEMPTS: usize = 5;
+/// How often a scan of a running etcd's database fails at the same key, before it reports the error.
+pub const LIVE_SCAN_ATTEMPTS: usize = 200;
+/// Bytes of records from which a dry run builds a page file in memory, to measure its size and the time.
+pub const DRY_RUN_SAMPLE_BYTES: u64 = 16 << 20;

@@ -2,7 +2,8 @@
 
 use crate::support::cluster::Cluster;
 use crate::support::conversion::{
-    LAZY_COMMITS, RootUserConnection, describe, expect_keys, expect_same, export, kill_under_load, populate, ringctl,
+    LAZY_COMMITS, RootUserConnection, describe, expect_keys, expect_same, export, import, kill_under_load, populate,
+    ringctl, switch_to_ringd,
 };
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
@@ -109,7 +110,7 @@ fn check_member_converts_both_ways(program: Program) {
         let raise_alarm = async |root: &RootUserConnection| root.set_alarm(AlarmAction::Activate).await;
         kill_under_load(&mut cluster.members[2], "/etcd", raise_alarm).await
     });
-    cluster.members[2].set_program(Program::Ringd);
+    switch_to_ringd(&mut cluster.members[2]);
     expect_rejoins(&mut cluster, 2, 1, &keys);
 
     keys.extend(block_on(async {
@@ -125,15 +126,15 @@ fn check_member_converts_both_ways(program: Program) {
     let term = format!("term {}, vote {:x}", status.raft_term, status.leader);
     let member = &mut cluster.members[leader];
     member.kill();
-    ProcessOutput::of(ringctl(member, &["import"])).expect(0, &["imported"]);
+    import(member, &[]).expect(0, &["imported"]);
     export(member, program);
-    ProcessOutput::of(ringctl(member, &["import"])).expect(0, &["imported"]);
+    import(member, &[]).expect(0, &["imported"]);
     let log = ProcessOutput::of(ringctl(member, &["dump-logs"]));
     log.expect(0, &[&term, "/uncommitted"]);
     let index = log.output.lines().find(|line| line.contains("/uncommitted"));
     let index = index.and_then(|line| line.split('\t').next()).expect("an index");
     assert!(!log.output.contains(&format!("committed up to {index}\n")));
-    member.set_program(Program::Ringd);
+    switch_to_ringd(member);
     // With another member killed, the quorum needs the member whose etcd data ringd has imported.
     let (running, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[stopped].kill();
@@ -190,9 +191,9 @@ fn check_snapshot_ahead_of_the_database(program: Program) {
     let received = format!("{}.snap.db", index.expect("a snapshot file"));
     let new_database = fs::read(snap.join("db")).expect("a database");
     fs::write(snap.join("db"), old_database).expect("a database");
-    ProcessOutput::of(ringctl(&cluster.members[2], &["import"])).expect(1, &[&format!("{received} is missing")]);
+    import(&cluster.members[2], &[]).expect(1, &[&format!("{received} is missing")]);
     fs::write(snap.join(received), new_database).expect("a database");
-    cluster.members[2].set_program(Program::Ringd);
+    switch_to_ringd(&mut cluster.members[2]);
     cluster.members[2].restart();
     block_on(cluster.settle());
     let [found, wanted] = [2, 0].map(|member| block_on(etcd::all_at(&cluster.members[member], &[5, 200, 0])));
@@ -202,7 +203,7 @@ fn check_snapshot_ahead_of_the_database(program: Program) {
     // The other members are lost.
     cluster.members.iter_mut().for_each(Server::kill);
     let survivor = &mut cluster.members[1];
-    survivor.set_program(Program::Ringd);
+    switch_to_ringd(survivor);
     survivor.set_overrides(&["--force-new-cluster".to_string()]);
     survivor.restart();
     expect_same(&block_on(etcd::all_at(survivor, &[5, 200, 0])), &wanted);

@@ -1,5 +1,6 @@
 //! Import and export of a single member's data directory, with the real etcd binaries on the other side.
 
+mod dry_run;
 mod kills;
 mod lost_database;
 mod membership_histories;
@@ -9,7 +10,7 @@ mod restored;
 mod round_trips;
 
 use crate::ringctl::{save, text};
-use crate::support::conversion::LAZY_COMMITS;
+use crate::support::conversion::{LAZY_COMMITS, switch_to_ringd};
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{InitialCluster, Program, Server, tool};
 use crate::support::{block_on, etcd};
@@ -82,7 +83,10 @@ fn restored_by_etcdutl(program: Program, etcdutl: &str) -> Server {
 
 /// Starts `program` on a stopped server's directory.
 fn restart_as(server: &mut Server, program: Program) {
-    server.set_program(program);
+    match program {
+        Program::Ringd => switch_to_ringd(server),
+        _ => server.set_program(program),
+    }
     server.restart();
 }
 

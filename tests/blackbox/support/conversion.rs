@@ -8,6 +8,7 @@ use super::{block_on, cli::ringctl_path, etcd, incompressible, wait};
 use prost::Message;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::etcdserverpb as pb;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -25,6 +26,47 @@ pub fn ringctl(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(ringctl_path());
     command.args(arguments).arg("--data-dir").arg(server.data_directory());
     command
+}
+
+/// The path, length and modification time of everything below `path`.
+fn file_versions(path: &Path) -> BTreeSet<String> {
+    let version = fs::metadata(path).map(|found| (found.len(), found.modified().ok()));
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let below = entries.flat_map(|entry| file_versions(&entry.path()));
+    below.chain([format!("{} {version:?}", path.display())]).collect()
+}
+
+/// Runs `import --dry-run` on a stopped member's directory, and asserts that it changes nothing.
+pub fn dry_run(server: &Server, flags: &[&str]) -> ProcessOutput {
+    let before = file_versions(&server.data_directory());
+    let predicted = ProcessOutput::of(ringctl(server, &[&["import", "--dry-run"][..], flags].concat()));
+    assert_eq!(file_versions(&server.data_directory()), before);
+    predicted
+}
+
+/// Runs `ringctl import`, and asserts that a dry run has predicted its error, or its warnings, member and revision.
+pub fn import(server: &Server, flags: &[&str]) -> ProcessOutput {
+    let predicted = dry_run(server, flags);
+    let real = ProcessOutput::of(ringctl(server, &[&["import"][..], flags].concat()));
+    let mut expected = Vec::new();
+    for line in real.output.lines() {
+        if line.starts_with("Error: ") || line.starts_with("Warning: ") || line.ends_with("nothing to import") {
+            expected.push(line);
+        } else if let Some((_, summary)) = line.split_once(": member ") {
+            expected.extend(summary.split([',', ';']).take(2));
+        }
+    }
+    predicted.expect(real.code.expect("an exit code"), &expected);
+    real
+}
+
+/// Makes ringd the program that starts next, and asserts that a dry run expects its import to succeed.
+pub fn switch_to_ringd(server: &mut Server) {
+    let command = server.command(Program::Ringd);
+    let flags = command.get_args().filter_map(|flag| flag.to_str());
+    let wal_flag = Vec::from_iter(flags.filter(|flag| flag.starts_with("--wal-dir=")));
+    dry_run(server, &wal_flag).expect(0, &[]);
+    server.set_program(Program::Ringd);
 }
 
 /// The `--etcd-version` of a program.

@@ -4,7 +4,7 @@ use super::refused::expect_import_fails;
 use super::{FIRST_SEGMENT, count_keys, member_path, put_keys, restart_as, restored_by_etcdutl};
 use crate::data_directory::contents;
 use crate::support::block_on;
-use crate::support::conversion::{describe, expect_same, export, populate, ringctl, version_of};
+use crate::support::conversion::{describe, expect_same, export, import, populate, version_of};
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
 use ringd::conversion::imported_from;
@@ -69,7 +69,7 @@ fn complete_wal_of_ringd_is_not_imported() {
     fs::remove_dir_all(member_path(&server, "snap")).expect("the directory is removed");
     let before = contents(&server.data_directory());
     ProcessOutput::of(server.command(Program::Ringd)).expect(1, &["db.ringd is missing"]);
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(1, &["not etcd's data directory"]);
+    import(&server, &[]).expect(1, &["not etcd's data directory"]);
     assert_eq!(contents(&server.data_directory()), before);
 }
 
@@ -91,7 +91,7 @@ fn lost_database_is_refused_if_the_wal_lacks_its_beginning() {
     put_keys(&server, 0..5, 100);
     server.stop();
     fs::remove_file(member_path(&server, "snap/db")).expect("the database is removed");
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["rebuilt from the WAL"]);
+    import(&server, &[]).expect(0, &["rebuilt from the WAL"]);
     restart_as(&mut server, Program::Ringd);
     assert_eq!(count_keys(&server), 5);
     server.stop();

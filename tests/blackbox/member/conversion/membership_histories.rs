@@ -5,6 +5,7 @@
 //! history needs no quorum, and can use an ID twice, as two requests with the same URL in the same second do.
 
 use super::{FIRST_SEGMENT, member_path};
+use crate::support::conversion::dry_run;
 use crate::support::conversion::{LAZY_COMMITS, copy_over};
 use crate::support::server::{Program, Server};
 use crate::support::{number_from_environment, wait};
@@ -243,14 +244,17 @@ fn check_history(origin: &Server, history: &History) -> bool {
         server.kill();
     }
     let learners = raft_learners(&server);
+    let predicted = dry_run(&server, &[]);
     server.set_program(Program::Ringd);
     server.set_arguments(&Vec::from_iter(limit.as_deref()));
     server.spawn().expect("ringd starts");
     let Some(found) = wait_for_members(&mut server, last_id) else {
         // Only etcd 3.5.1 lists an updated learner as a voter, which ringd cannot represent.
         assert!(program == Program::Etcd351 && server.log().contains("lists it as a voter after `member update`"));
+        predicted.expect(1, &["lists it as a voter after `member update`"]);
         return false;
     };
+    predicted.expect(0, &[]);
     assert_eq!(found, wanted);
     let found_learners = found.iter().filter(|(_, (_, is_learner))| *is_learner);
     assert_eq!(Vec::from_iter(found_learners.map(|(id, _)| *id)), learners);

@@ -70,6 +70,9 @@ impl Simulation {
                 lock_timeout: Default::default(),
                 member: None,
             };
+            let changes = self.machine().crash_points.len();
+            conversion::dry_run(&directories, options.compression, progress).expect("a dry run");
+            assert_eq!(self.machine().crash_points.len(), changes);
             conversion::import(&directories, options, progress).expect("an import");
         } else {
             // Reading from a copy of the disk discards the writes.

@@ -3,7 +3,7 @@
 use super::{FIRST_SEGMENT, count_keys, killed_etcd, member_path, put_keys, restart_as};
 use crate::data_directory::contents;
 use crate::ringctl::text;
-use crate::support::conversion::{copy_over, ringctl};
+use crate::support::conversion::{copy_over, dry_run, import, ringctl};
 use crate::support::exited::ProcessOutput;
 use crate::support::mount::MountedFileSystem;
 use crate::support::server::{InitialCluster, Program, Server, tool};
@@ -23,7 +23,7 @@ use std::time::Duration;
 pub fn expect_import_fails(server: &Server, expected: &[&str]) {
     let before = contents(&server.data_directory());
     ProcessOutput::of(server.command(Program::Ringd)).expect(1, expected);
-    ProcessOutput::of(ringctl(server, &["import"])).expect(1, expected);
+    import(server, &[]).expect(1, expected);
     assert_eq!(contents(&server.data_directory()), before);
 }
 
@@ -88,6 +88,7 @@ fn import_fits_a_volume_that_barely_holds_etcd() {
     put_keys(&server, 0..5, 100);
     // This leaves etcd's preallocated segment.
     server.kill();
+    dry_run(&server, &[]).expect(0, &["Way back:  closed until", "but see the warnings"]);
     restart_as(&mut server, Program::Ringd);
     put_keys(&server, 5..10, 100);
     assert_eq!(count_keys(&server), 10);
@@ -113,7 +114,7 @@ fn wal_of_another_cluster_is_refused() {
 #[test]
 fn corrupt_ringd_files_are_not_exported() {
     let server = killed_etcd(Program::Reference, &[]);
-    ProcessOutput::of(ringctl(&server, &["import", "--value-compression=false"])).expect(0, &[]);
+    import(&server, &["--value-compression=false"]).expect(0, &[]);
     let pages = member_path(&server, "snap/db.ringd");
     let segment = member_path(&server, "wal").join(FIRST_SEGMENT);
     for (path, offset) in [(&pages, 500_000), (&segment, 500)] {
@@ -209,6 +210,10 @@ fn too_little_disk_space_is_refused_before_anything_is_written() {
             .and_then(|found| found.modified())
             .ok()
     };
+    let run = |command: &[&str]| match command {
+        ["import"] => import(&server, &[]),
+        _ => ProcessOutput::of(ringctl(&server, command)),
+    };
     let ballast = mount.path().join("ballast");
     for (command, done, ballast_bytes) in [
         (&["import"][..], "imported", 400_000_000),
@@ -216,10 +221,10 @@ fn too_little_disk_space_is_refused_before_anything_is_written() {
     ] {
         fs::write(&ballast, vec![1; ballast_bytes]).expect("space for the ballast");
         let before = modified();
-        ProcessOutput::of(ringctl(&server, command)).expect(1, &["not enough disk space", "MiB are available"]);
+        run(command).expect(1, &["not enough disk space", "MiB are available"]);
         assert_eq!(modified(), before);
         fs::remove_file(&ballast).expect("the ballast is removed");
-        ProcessOutput::of(ringctl(&server, command)).expect(0, &[done]);
+        run(command).expect(0, &[done]);
     }
 }
 
@@ -243,7 +248,7 @@ fn wal_of_another_member_is_refused() {
     own.set_arguments(&[&flag]);
     let locked = [".wal is locked by another process", "--wal-dir"];
     ProcessOutput::of(own.command(Program::Ringd)).expect(1, &locked);
-    ProcessOutput::of(ringctl(&own, &["import", "--timeout=100ms", &flag])).expect(1, &locked);
+    import(&own, &["--timeout=100ms", &flag]).expect(1, &locked);
 
     other.kill();
     let both = || [&own, &other].map(|server| contents(&server.data_directory()));

@@ -7,8 +7,8 @@ use super::{
 use crate::data_directory::contents;
 use crate::ringctl::text;
 use crate::support::conversion::{
-    LAZY_COMMITS, RootUserConnection, copy_over, describe, expect_keys, expect_same, export, kill_under_load, populate,
-    ringctl, version_of,
+    LAZY_COMMITS, RootUserConnection, copy_over, describe, expect_keys, expect_same, export, import, kill_under_load,
+    populate, ringctl, switch_to_ringd, version_of,
 };
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, Server};
@@ -40,7 +40,7 @@ fn check_round_trip(program: Program) {
     });
     let (wanted, before) = (describe_copy(&server, program), contents(&server.data_directory()));
     assert!(wanted.iter().any(|line| line.contains("Nospace")));
-    server.set_program(Program::Ringd);
+    switch_to_ringd(&mut server);
     server.spawn().expect("ringd starts");
     let found = describe(&server);
     expect_same(&found, &wanted);
@@ -71,10 +71,10 @@ fn check_round_trip(program: Program) {
 
     // A second import must include etcd's new writes, and not reuse the files of the first import.
     keys.extend(block_on(kill_under_load(&mut server, "/again", async |_| {})));
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["imported", "saved-3-etcd"]);
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["nothing to import"]);
+    import(&server, &[]).expect(0, &["imported", "saved-3-etcd"]);
+    import(&server, &[]).expect(0, &["nothing to import"]);
     ProcessOutput::of(ringctl(&server, &["verify"])).expect(0, &["sound"]);
-    server.set_program(Program::Ringd);
+    switch_to_ringd(&mut server);
     server.spawn().expect("ringd starts");
     expect_keys(&describe(&server), &keys);
 }
@@ -140,10 +140,10 @@ fn unapplied_entries_in_two_segments_convert_both_ways() {
     };
     let before = segments(&server);
     assert_eq!(before.len(), 2);
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["revision 1 and"]);
+    import(&server, &[]).expect(0, &["revision 1 and"]);
     assert_eq!(segments(&server), before);
     export(&mut server, Program::Reference);
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["revision 1 and"]);
+    import(&server, &[]).expect(0, &["revision 1 and"]);
     restart_as(&mut server, Program::Ringd);
     assert_eq!(count_keys(&server), 50);
     assert!(server.stop().success());
@@ -174,8 +174,8 @@ fn separate_wal_directory_and_linked_snap_directory_keep_owner_and_mode() {
         let found = [snap.join("db"), snap.join(name), wal.join(FIRST_SEGMENT)].map(ownership);
         assert_eq!(found, [wanted; 3]);
     };
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(1, &["member/wal holds no WAL", "--wal-dir"]);
-    ProcessOutput::of(ringctl(&server, &["import", &flag])).expect(0, &[text(&wal.join("saved-1-etcd"))]);
+    import(&server, &[]).expect(1, &["member/wal holds no WAL", "--wal-dir"]);
+    import(&server, &[&flag]).expect(0, &[text(&wal.join("saved-1-etcd"))]);
     expect_ownership("db.ringd");
     restart_as(&mut server, Program::Ringd);
     put_keys(&server, 20..30, 100);
@@ -250,7 +250,7 @@ fn torn_write_at_the_end_of_the_wal_is_dropped() {
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("records");
     bytes[end - 50_000..=end].fill(0);
     fs::write(&path, bytes).expect("the segment");
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &["Warning: ignored a torn write"]);
+    import(&server, &[]).expect(0, &["Warning: ignored a torn write"]);
     restart_as(&mut server, Program::Ringd);
     assert_eq!(count_keys(&server), 20);
 }
@@ -266,6 +266,7 @@ fn empty_database_of_a_failed_join_does_not_block_bootstrap() {
     join.args(["--initial-cluster-state=existing", "--initial-cluster", &members]);
     ProcessOutput::of(join).expect(1, &["cannot fetch cluster info"]);
     assert!(member_path(&server, "snap/db").exists());
+    switch_to_ringd(&mut server);
     server.restart();
     put_keys(&server, 0..1, 100);
 }
@@ -296,7 +297,7 @@ fn export_far_below_the_quota_does_not_warn() {
 #[test]
 fn both_conversions_warn_of_the_quota() {
     let mut server = killed_etcd(Program::Reference, &[]);
-    ProcessOutput::of(ringctl(&server, &["import"])).expect(0, &[]);
+    import(&server, &[]).expect(0, &[]);
     let export = ["export", "--etcd-version=3.7", "--quota-backend-bytes=1000000"];
     let exported = ProcessOutput::of(ringctl(&server, &export));
     let length = fs::metadata(member_path(&server, "snap/db")).expect("a database").len();
@@ -308,7 +309,7 @@ fn both_conversions_warn_of_the_quota() {
         ],
     );
 
-    server.set_program(Program::Ringd);
+    switch_to_ringd(&mut server);
     server.set_arguments(&["--value-compression=false", "--quota-backend-bytes=1000000"]);
     server.spawn().expect("ringd starts");
     let warning = "the imported database is near or above the quota";

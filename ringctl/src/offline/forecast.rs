@@ -1,0 +1,72 @@
+//! The report of `import --dry-run`.
+
+use ringd_config::limits::MEMORY_BUDGET_MIN;
+use ringd_engine::budget::MemoryBudget;
+use ringd_engine::conversion::{ImportForecast, SpaceForExport};
+
+/// `docs/sizing.md` recommends a memory budget of this many times the index.
+const BUDGET_PER_INDEX_BYTE: u64 = 3;
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
+}
+
+pub fn describe(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> String {
+    let ImportForecast {
+        identity,
+        store,
+        entries,
+        ..
+    } = forecast;
+    let version = forecast.version.short();
+    let state = if forecast.is_running { "running" } else { "stopped" };
+    let mut lines = vec![
+        format!("Member:    {:x} of cluster {:x}", identity.node_id, identity.cluster_id),
+        format!("Version:   etcd {version}, {state}"),
+        format!(
+            "Data:      {} keys at revision {} and {entries} later WAL entries",
+            store.keys, store.revision
+        ),
+    ];
+    for volume in &forecast.volumes {
+        let [needed, available] = [volume.needed, volume.available].map(mebibytes);
+        lines.push(format!(
+            "Space:     needs {needed} of {available} in {}",
+            volume.directory.display()
+        ));
+    }
+    let used = store.page_file_bytes + store.index_bytes;
+    let limit = quota.map_or("no limit".to_string(), mebibytes);
+    let advised = (BUDGET_PER_INDEX_BYTE * store.index_bytes).max(MEMORY_BUDGET_MIN);
+    let [index, advised, total] = [store.index_bytes, advised, budget.total].map(mebibytes);
+    let pause = forecast.pause.as_secs() + 1;
+    let way_back = match forecast.export {
+        SpaceForExport::Enough => "open".to_string(),
+        SpaceForExport::WithoutSavedFiles => "open once the saved files are deleted".to_string(),
+        SpaceForExport::Lacks(bytes) => format!("closed until {} more are free", mebibytes(bytes)),
+    };
+    lines.extend([
+        format!("Quota:     about {} of {limit}", mebibytes(used)),
+        format!("Memory:    {index} of index; needs a budget of {advised}, and has {total}"),
+        format!("Pause:     about {pause} s, after etcd has stopped"),
+        format!("Way back:  {way_back}; ringctl export --etcd-version {version}"),
+    ]);
+    let mut warnings = forecast.warnings.clone();
+    if quota.is_some_and(|quota| used >= quota - quota / 10) {
+        warnings.push("the data is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE".to_string());
+    }
+    warnings.extend(budget.log_core.index_overflow(store.index_bytes as usize));
+    if let SpaceForExport::Lacks(_) = forecast.export {
+        warnings.push("there is too little disk space to switch back".to_string());
+    }
+    lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
+    let reservation = if warnings.is_empty() {
+        ""
+    } else {
+        ", but see the warnings"
+    };
+    format!(
+        "{}\nThe import will succeed{reservation}. Nothing was changed.\n",
+        lines.join("\n")
+    )
+}

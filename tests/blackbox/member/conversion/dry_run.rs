@@ -1,0 +1,52 @@
+//! `import --dry-run` beside a running etcd. The other tests compare it with their imports, in `support::conversion`.
+
+use super::{count_keys, member_path, put_keys};
+use crate::support::conversion::{dry_run, import, ringctl, version_of};
+use crate::support::exited::ProcessOutput;
+use crate::support::server::{Program, Server};
+use ringd::conversion::{self, DryRunOutcome, SnapAndWalDirs};
+use ringd::pages::CompressionOptions;
+use ringd::reactor::disk::OsFileSystem;
+use std::ops::ControlFlow;
+
+#[test]
+fn running_etcd_of_each_version_gets_a_forecast() {
+    for program in [Program::Etcd351, Program::Etcd36, Program::Reference] {
+        let mut server = Server::start(program, &[]);
+        put_keys(&server, 0..20, 1000);
+        let version = format!("etcd {}, running", version_of(program));
+        let expected = [
+            &*version,
+            "Space: ",
+            "Memory: ",
+            "Pause: ",
+            "Way back:  open",
+            "will succeed.",
+        ];
+        ProcessOutput::of(ringctl(&server, &["import", "--dry-run"])).expect(0, &expected);
+        assert_eq!(count_keys(&server), 20);
+        server.stop();
+        dry_run(&server, &["--quota-backend-bytes=8KiB"]).expect(0, &["20 keys", "above the quota"]);
+        import(&server, &[]).expect(0, &["imported"]);
+    }
+}
+
+#[test]
+fn scan_misses_no_key_when_etcd_reuses_the_pages_ahead_of_it() {
+    let server = Server::start(Program::Reference, &["--backend-batch-limit=1", "--unsafe-no-fsync"]);
+    put_keys(&server, 0..100, 1000);
+    let directories = SnapAndWalDirs::new(OsFileSystem, &server.data_directory(), &member_path(&server, "wal"));
+    let mut has_written = false;
+    let outcome = conversion::dry_run(&directories, CompressionOptions::enabled(true), &mut |_, _| {
+        if !std::mem::replace(&mut has_written, true) {
+            put_keys(&server, 0..100, 1000);
+            server.compact(200);
+            put_keys(&server, 100..200, 1000);
+        }
+        ControlFlow::Continue(())
+    });
+    let Ok(DryRunOutcome::Imports(forecast)) = outcome else {
+        panic!("{outcome:?}");
+    };
+    assert!(forecast.store.keys >= 199, "{forecast:?}");
+}
