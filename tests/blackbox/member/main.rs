@@ -6,6 +6,7 @@ mod support;
 
 mod auto_compaction;
 mod bad_disk;
+mod check_config;
 mod compression;
 mod connections;
 mod conversion;

@@ -1,0 +1,81 @@
+//! `ringd --check-config` finds what a startup would, without binding or writing anything.
+
+use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
+use crate::support::exited::ProcessOutput;
+use crate::support::server::{Program, Server};
+use rcgen::{CertificateParams, date_time_ymd};
+use std::fs;
+
+fn check(server: &Server, flags: &[&str]) -> ProcessOutput {
+    let mut command = server.command(Program::Ringd);
+    command.arg("--check-config").args(flags);
+    ProcessOutput::of(command)
+}
+
+#[test]
+fn check_runs_beside_the_member_and_creates_no_file() {
+    let server = Server::start(Program::Ringd, &[]);
+    check(&server, &[]).expect(0, &["is valid"]);
+    let directory = tempfile::tempdir().expect("a directory");
+    let in_directory = |flag| format!("--{flag}={}/{flag}", directory.path().display());
+    let mut flags = ["data-dir", "wal-dir", "log-outputs", "audit-log"]
+        .map(in_directory)
+        .to_vec();
+    flags.push(format!("--listen-client-urls=https://{}", server.address()));
+    flags.push("--auto-tls".to_string());
+    check(&server, &as_args(&flags)).expect(0, &["is valid", "found no WAL"]);
+    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
+}
+
+#[test]
+fn invalid_flags_variables_and_config_files_are_named() {
+    let server = Server::prepare(Program::Ringd, &[]);
+    check(&server, &["--enable-v3"]).expect(2, &["--enable-v3"]);
+    let taken = format!("--listen-metrics-urls=http://{}", server.peer_address());
+    check(&server, &[&taken]).expect(1, &["is also used by --listen-metrics-urls"]);
+    let mut command = server.command(Program::Ringd);
+    command.arg("--check-config").env("ETCD_MAX_TXN_OPS", "many");
+    ProcessOutput::of(command).expect(2, &["many"]);
+
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let path = file.path().display();
+    let common = format!(
+        "data-dir: {}\nlisten-client-urls: http://{1}\nadvertise-client-urls: http://{1}\nlisten-peer-urls: {2}\n",
+        server.data_directory().display(),
+        server.address(),
+        server.peer_url()
+    );
+    for (line, code, expected) in [
+        ("nmae: a", 0, "nmae"),
+        ("max-txn-ops: many", 2, "max-txn-ops"),
+        (&*format!("wal-dir: {path}"), 1, "not a directory"),
+    ] {
+        fs::write(file.path(), format!("{common}{line}")).expect("a file");
+        check(&server, &[&format!("--config-file={path}")]).expect(code, &[expected]);
+    }
+}
+
+#[test]
+fn mismatched_expired_and_missing_certificates_are_named() {
+    let authority = CertificateAuthority::new("ca");
+    let identity = authority.certify("server");
+    let files = TlsFiles::of(&authority, &identity);
+    let mut expired = CertificateParams::default();
+    expired.not_after = date_time_ymd(2001, 1, 1);
+    let expired = expired.self_signed(&identity.key).expect("a certificate").pem();
+    for flags in [files.for_clients(), files.for_peers()] {
+        let server = Server::prepare(Program::Ringd, &as_args(&flags));
+        check(&server, &[]).expect(0, &["is valid"]);
+        for (name, content, cause) in [
+            ("server.crt", &*authority.pem(), "no certificate matches"),
+            ("server.crt", &*expired, "has expired"),
+            ("ca.crt", &*expired, "no CA is valid"),
+            ("server.key", "", "key-file"),
+        ] {
+            let valid = fs::read(files.path(name)).expect("a file");
+            files.write(name, content);
+            check(&server, &[]).expect(1, &[name, cause]);
+            files.write(name, valid);
+        }
+    }
+}
