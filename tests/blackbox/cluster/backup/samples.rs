@@ -3,9 +3,11 @@
 //! The samples are never regenerated. Two have the same history, with a user, a lease, a compaction and a restart of
 //! the backup: `early` was written by commit 0d3650a, and has no digests; in `periods`, the clock was a day ahead at
 //! revision 4. `frozen` is from 0d3650a too, and its clock was a day ahead for one second before revision 3.
+//! `digests` has that same history, from commit 54ea0ee1, and a file of its `snapshot save`.
 
 use super::harness::*;
 use crate::support::server::{Program, Server};
+use std::fs;
 use std::process::Command;
 
 fn copy_of(sample: &str) -> BackupFixture {
@@ -38,6 +40,36 @@ fn samples_restore_and_are_continued() {
         assert_eq!(control(&server, "user list"), "ann\n");
         assert_eq!(continue_with(&mut backup, &server), [(2, 7)], "{sample}");
         assert_same_history(&server, &backup.serve(Program::Ringd, &[]), 7);
+    }
+}
+
+/// The current version is exempt, because the other tests restore what it writes.
+#[test]
+fn backups_of_every_released_version_restore_to_ringd_and_etcd() {
+    let samples = [("0.1.0", "early"), ("0.2.0", "digests")];
+    let changelog = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../CHANGELOG.md")).unwrap();
+    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
+    for version in headings.filter(|heading| heading.starts_with(char::is_numeric)) {
+        let has_sample = samples.iter().any(|(sampled, _)| *sampled == version);
+        assert!(
+            has_sample || version == env!("CARGO_PKG_VERSION"),
+            "{version} has no sample"
+        );
+    }
+    for program in [Program::Ringd, Program::Reference] {
+        let check = |server: &Server| {
+            assert_eq!(contents(server), ["a=4", "leased=3"]);
+            assert_eq!(control(server, "user list"), "ann\n");
+            assert!(control(server, "lease list").starts_with("found 1 leases"));
+        };
+        for (_, sample) in samples {
+            check(&copy_of(sample).serve(program, &[]));
+        }
+        let backup = copy_of("digests");
+        fs::copy(backup.path("target/snapshot.db"), backup.path("restored.db")).unwrap();
+        let mut server = Server::prepare(program, &[]);
+        backup.restore_into(&mut server);
+        check(&server);
     }
 }
 
