@@ -128,9 +128,12 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
             Ok(renewed) => return lease::renewed_by_log_core(core, net, caller, (nth, id), renewed),
             Err(reason) => Err((Waiter::KeepAlive { caller, nth, id }, reason)),
         },
-        Waiter::Reads { reads } => match rpc::response::<ReadIndex>(reply) {
-            Ok(()) => return read_index_completed(core, net, reads),
-            Err(reason) => Err((Waiter::Reads { reads }, reason)),
+        Waiter::Reads { round } => match rpc::response::<ReadIndex>(reply) {
+            Ok(()) => {
+                let reads = core.read_index_completed(net, round);
+                return serve_reads(core, net, reads);
+            }
+            Err(reason) => Err((Waiter::Reads { round }, reason)),
         },
         Waiter::Task { .. } => Ok(()),
     };
@@ -139,9 +142,8 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
     }
 }
 
-/// Starts the next ReadIndex round, and serves the reads of the one that has completed.
-fn read_index_completed(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRead>) {
-    core.read_index_completed(net);
+/// Serves the reads of a ReadIndex round that has completed.
+fn serve_reads(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRead>) {
     let mut ranges = Vec::new();
     for read in reads {
         match read {

@@ -13,6 +13,7 @@ mod conf_changes;
 mod elections;
 mod lost_log;
 pub mod quiet;
+mod reads;
 mod slow_votes;
 mod stalled_disk;
 pub mod status;
@@ -109,6 +110,8 @@ pub struct Node {
     /// Messages that are ready to send.
     outgoing: Vec<Message>,
     read_indexes: Vec<ReadIndex>,
+    /// How many ReadIndex requests of peers this member has passed to raft as the leader.
+    queued_peer_reads: u64,
     /// On a leader: forwarded membership changes that wait for the pending one to be applied.
     deferred_changes: VecDeque<Message>,
     /// Term and vote as of the last batch that `next_batch` returned.
@@ -164,6 +167,7 @@ impl Node {
             applied: options.applied,
             outgoing: Vec::new(),
             read_indexes: Vec::new(),
+            queued_peer_reads: 0,
             deferred_changes: VecDeque::new(),
             voted,
             voted_in: 0,
@@ -280,6 +284,8 @@ impl Node {
             MessageType::MsgTimeoutNow => self.step_timeout_now(message),
             MessageType::MsgRequestPreVote if self.uses_failover => self.step_pre_vote(message),
             _ if stalled_disk::is_receipt(&message) => self.on_receipt(message),
+            MessageType::MsgReadIndex if self.is_leader() => self.step_read_request(message),
+            MessageType::MsgHeartbeatResponse if !message.context.is_empty() => self.step_read_acknowledgement(message),
             // An error only means that raft ignored the message, which the sender detects by itself.
             _ => drop(self.raw.step(message)),
         }
@@ -353,13 +359,6 @@ impl Node {
     /// Sends a message that raft need not know of, and that depends on no durable state.
     pub fn send(&mut self, message: Message) {
         self.outgoing.push(message);
-    }
-
-    /// Starts a ReadIndex request. `context` must never have been used by any member: a late response to the first use
-    /// would confirm the second. Without a leader, or before a new leader has committed an entry, raft silently drops
-    /// the request; retry with another context (safety rule 15).
-    pub fn read_index(&mut self, context: Bytes) {
-        self.raw.read_index(context.to_vec());
     }
 
     /// The read indexes confirmed since the last call.
@@ -437,6 +436,7 @@ impl Node {
         let term_is_persisted = self.voted_in < oldest;
         let mut messages = ready.take_messages();
         messages.extend(ready.take_persisted_messages());
+        messages.retain_mut(reads::restore_context);
         messages
             .iter_mut()
             .for_each(|message| self.fix_append_prev_index(message));

@@ -67,8 +67,12 @@ pub const RAFT_UNAPPLIED_BYTES_MAX: usize = 128 << 20;
 pub const LOG_WRITE_SLOW: Duration = Duration::from_secs(1);
 /// An unconfirmed ReadIndex request is retried after this many ticks.
 pub const RAFT_READ_RETRY_TICKS: u32 = 5;
-/// Attempts of one ReadIndex round whose responses are still accepted. Responses to older attempts are ignored.
-pub const RAFT_READ_CONTEXTS: usize = 16;
+/// The most ReadIndex rounds that one core has in flight. A retry beyond that replaces the oldest.
+pub const READ_ROUNDS_MAX: usize = 32;
+/// How many ReadIndex rounds a core starts in the time that one takes.
+pub const READ_ROUNDS_PER_ROUND_TRIP: u32 = 16;
+/// The least time between the starts of overlapping ReadIndex rounds. Rounds overlap only if they take twice as long.
+pub const READ_ROUND_SPACING_MIN: Duration = Duration::from_millis(2);
 /// Minimum interval between log lines about rejected peer messages.
 pub const RAFT_REFUSAL_REPORT: Duration = Duration::from_secs(10);
 /// A member concludes that it has lost its log after this many consecutive heartbeats refer to entries beyond its end.

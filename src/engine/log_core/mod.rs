@@ -23,4 +23,5 @@ mod storage;
 
 pub use apply::loader::stored_bytes;
 pub use membership::autopilot::AutopilotAction;
+pub use replication::read_pacer::ReadPacer;
 pub use storage::repair::RepairAllowance;

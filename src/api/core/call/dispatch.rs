@@ -352,6 +352,7 @@ impl RequestHandler for ApiCore {
             self.log.post(Request::Subscribe(subscription));
         }
         self.send_hints();
+        self.start_read_index(net);
         self.send_proposals(net);
         self.log.flush();
         self.resume_writers(net);

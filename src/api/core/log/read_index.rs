@@ -1,19 +1,26 @@
 //! Batches linearizable reads into ReadIndex rounds (see `log_core::replication::read_index`).
 //!
 //! With several voters, a read must wait until the published view contains everything that was committed before
-//! the read arrived. Each serve core has one round in flight, covering the reads that were queued when it started;
-//! later reads wait for the next. Raft thus sees a few requests per round, however many reads there are.
+//! the read arrived. A round covers the reads that were queued when it started, at the end of a loop iteration; later
+//! reads wait for the next. Raft thus sees a few requests per round trip, however many reads there are.
 
-use super::waiter::PendingRead;
+use super::waiter::{PendingRead, ReadRound};
 use crate::limits::API_WAITING;
+use ringd_engine::log_core::ReadPacer;
 use ringd_flow::limits::API_WAITING_BYTES;
+use std::time::Duration;
 
 /// The linearizable reads that wait for the next ReadIndex round.
 #[derive(Default)]
 pub(in crate::api::core) struct ReadIndexQueue {
     reads: Vec<PendingRead>,
     bytes: usize,
-    is_round_in_flight: bool,
+    rounds_in_flight: usize,
+    reads_in_flight: usize,
+    bytes_in_flight: usize,
+    pacer: ReadPacer,
+    /// Whether a task sleeps until the next round may start.
+    pub has_timer: bool,
 }
 
 impl ReadIndexQueue {
@@ -27,16 +34,68 @@ impl ReadIndexQueue {
         self.reads.push(read);
     }
 
-    /// Takes the reads for a new ReadIndex round, unless one is in flight or none are queued.
-    pub fn start_round(&mut self) -> Option<Vec<PendingRead>> {
-        if self.is_round_in_flight || self.reads.is_empty() {
+    /// When the next round may start; `None` if no read is queued, or a round must end first. All rounds in flight
+    /// together have the bounds of the queue.
+    pub fn next_start(&self) -> Option<Duration> {
+        let fits = self.reads_in_flight + self.reads.len() <= API_WAITING
+            && self.bytes_in_flight + self.bytes <= API_WAITING_BYTES;
+        if self.reads.is_empty() || !fits {
             return None;
         }
-        (self.is_round_in_flight, self.bytes) = (true, 0);
-        Some(std::mem::take(&mut self.reads))
+        self.pacer.next_start(self.rounds_in_flight)
     }
 
-    pub fn finish_round(&mut self) {
-        self.is_round_in_flight = false;
+    /// Takes the queued reads for a new ReadIndex round.
+    pub fn start_round(&mut self, now: Duration) -> ReadRound {
+        self.pacer.started(now);
+        self.rounds_in_flight += 1;
+        self.reads_in_flight += self.reads.len();
+        self.bytes_in_flight += self.bytes;
+        ReadRound {
+            reads: std::mem::take(&mut self.reads),
+            bytes: std::mem::take(&mut self.bytes),
+            started_at: now,
+        }
+    }
+
+    /// Ends a round and returns its reads. `confirmed_at` is `None` if it has failed.
+    pub fn finish_round(&mut self, round: ReadRound, confirmed_at: Option<Duration>) -> Vec<PendingRead> {
+        if let Some(now) = confirmed_at {
+            self.pacer.confirmed(round.started_at, now);
+        }
+        self.rounds_in_flight -= 1;
+        self.reads_in_flight -= round.reads.len();
+        self.bytes_in_flight -= round.bytes;
+        round.reads
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::core::log::waiter::Oneshot;
+
+    /// A queue with one round in flight since time zero, whose earlier rounds took these milliseconds.
+    fn busy_after(rounds_ms: [u64; 3], bytes: usize) -> ReadIndexQueue {
+        let mut queue = ReadIndexQueue::default();
+        for time in rounds_ms {
+            let round = queue.start_round(Duration::ZERO);
+            queue.finish_round(round, Some(Duration::from_millis(time)));
+        }
+        queue.push(PendingRead::Task { result: Oneshot::new() }, bytes);
+        assert_eq!(queue.next_start(), Some(Duration::ZERO));
+        queue.start_round(Duration::ZERO);
+        queue.push(PendingRead::Task { result: Oneshot::new() }, bytes);
+        queue
+    }
+
+    #[test]
+    fn rounds_overlap_only_if_all_recent_ones_were_long_and_their_reads_fit() {
+        assert_eq!(
+            busy_after([80, 900, 90], 1).next_start(),
+            Some(Duration::from_millis(5))
+        );
+        assert_eq!(busy_after([1, 900, 90], 1).next_start(), None);
+        assert_eq!(busy_after([80, 900, 90], API_WAITING_BYTES).next_start(), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Submits queries to the log core on behalf of calls and tasks, and fails requests that are rejected or time out.
 
-use super::waiter::{Oneshot, PendingRead, TaskRequestKind, Waiter};
+use super::waiter::{Oneshot, PendingRead, ReadRound, TaskRequestKind, Waiter};
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
 use crate::api::error;
@@ -9,6 +9,7 @@ use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest};
 use ringd_flow::Flow;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::{Connections, Net};
+use ringd_runtime::reactor::serve;
 
 /// Sends a query to the log core and waits for the reply.
 pub async fn query<Q: LogCoreRequest>(connections: &Connections<ApiCore>, question: Q) -> Result<Q::Response, Status> {
@@ -69,19 +70,31 @@ impl ApiCore {
             return self.fail_read(net, read, &error::dropped(RequestDropReason::TooManyRequests));
         }
         self.log.read_index.push(read, bytes);
-        self.start_read_index(net);
     }
 
-    fn start_read_index(&mut self, net: &mut Net) {
-        if let Some(reads) = self.log.read_index.start_round() {
-            self.send_request(net, Waiter::Reads { reads }, |token| Request::ReadIndex { token });
+    /// Starts a ReadIndex round for the queued reads, now or when it is due. Called at the end of each loop iteration.
+    pub(in crate::api::core) fn start_read_index(&mut self, net: &mut Net) {
+        let Some(due) = self.log.read_index.next_start() else {
+            return;
+        };
+        let wait = due.saturating_sub(net.now());
+        if wait.is_zero() {
+            let round = self.log.read_index.start_round(net.now());
+            self.send_request(net, Waiter::Reads { round }, |token| Request::ReadIndex { token });
+        } else if !self.log.read_index.has_timer
+            && let Some(connections) = self.connections()
+        {
+            self.log.read_index.has_timer = true;
+            serve::spawn(async move {
+                serve::sleep(wait).await;
+                connections.with(|core, _| core.log.read_index.has_timer = false);
+            });
         }
     }
 
-    /// Ends the ReadIndex round in flight, and starts the next if reads are queued.
-    pub(in crate::api) fn read_index_completed(&mut self, net: &mut Net) {
-        self.log.read_index.finish_round();
-        self.start_read_index(net);
+    /// Ends a ReadIndex round that has succeeded, and returns its reads.
+    pub(in crate::api) fn read_index_completed(&mut self, net: &Net, round: ReadRound) -> Vec<PendingRead> {
+        self.log.read_index.finish_round(round, Some(net.now()))
     }
 
     /// Finds the waiter for a reply from the log core. `None` if the request has timed out, or if the reply was
@@ -109,8 +122,8 @@ impl ApiCore {
     pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
         match waiter {
             Waiter::Write { caller, .. } | Waiter::KeepAlive { caller, .. } => self.fail(net, caller, status),
-            Waiter::Reads { reads } => {
-                self.read_index_completed(net);
+            Waiter::Reads { round } => {
+                let reads = self.log.read_index.finish_round(round, None);
                 reads.into_iter().for_each(|read| self.fail_read(net, read, status));
             }
             Waiter::Task { result, .. } => result.complete(Err(status.clone())),

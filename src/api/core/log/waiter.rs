@@ -9,6 +9,7 @@ use ringd_rpc::grpc::Status;
 use ringd_runtime::reactor::serve::Notify;
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The recipient of a reply from the log core.
 pub(in crate::api) enum Waiter {
@@ -16,8 +17,8 @@ pub(in crate::api) enum Waiter {
     Write { caller: Caller, payload: WriteRequest },
     /// Keep-alive number `nth` of a stream, for the lease `id`.
     KeepAlive { caller: Caller, nth: u64, id: i64 },
-    /// The reads of one ReadIndex round, in order of arrival.
-    Reads { reads: Vec<PendingRead> },
+    /// The reads of one ReadIndex round.
+    Reads { round: ReadRound },
     /// An async task that waits for the result of a query or proposal.
     Task {
         result: Rc<Oneshot<Reply>>,
@@ -59,6 +60,14 @@ impl Waiter {
             _ => true,
         }
     }
+}
+
+/// A serve core's ReadIndex round in flight.
+pub(in crate::api) struct ReadRound {
+    /// In order of arrival.
+    pub(super) reads: Vec<PendingRead>,
+    pub(super) bytes: usize,
+    pub(super) started_at: Duration,
 }
 
 /// A linearizable read that waits for ReadIndex.

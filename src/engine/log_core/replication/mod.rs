@@ -14,6 +14,7 @@ pub mod outgoing;
 pub mod progress_hints;
 pub mod proposals;
 pub mod read_index;
+pub mod read_pacer;
 pub mod self_repair;
 pub mod snapshot_install;
 pub mod ticker;

@@ -1,25 +1,26 @@
 //! ReadIndex for linearizable reads, batched into rounds.
 //!
 //! A round asks raft for the commit index, confirmed by a quorum, on behalf of all requests waiting when it starts.
-//! Requests that arrive meanwhile join the next round. Replies are sent once a view that contains the index is
-//! published.
+//! Requests that arrive meanwhile join the next round, which may overlap it (`read_pacer`). Replies are sent once a
+//! view that contains the index is published.
 //!
-//! Every request to raft uses a fresh context: raft-rs matches responses by context, so a late response to a reused one
-//! would confirm the wrong round. raft silently drops ReadIndex requests when there is no leader or a new leader has
-//! committed nothing yet (safety rule 15), so an overdue round is resent with another context. A response to any of its
-//! contexts confirms it; otherwise reads would starve on a network slower than the retry interval. If the leader
-//! changes, the round restarts.
+//! Every round uses a fresh context: raft-rs matches responses by context, so a late response to a reused one would
+//! confirm the wrong round. A response confirms its round and all earlier ones, but no later one (safety rule 58). So
+//! the retry of a round that raft has silently dropped (safety rule 15) is just another round, and reads do not starve
+//! on a network slower than the retry interval. If the leader changes, the rounds restart as one.
 //!
 //! The same rounds confirm leadership for lease renewals and lease expiry (safety rule 20). A follower's first round
 //! after startup gives the index that it must reach before it serves clients (safety rule 30).
 
-use crate::consensus::node::Node;
-use crate::limits::{RAFT_READ_CONTEXTS, RAFT_READ_RETRY_TICKS};
+use super::read_pacer::ReadPacer;
+use crate::consensus::node::{Node, ReadIndex};
+use crate::limits::{RAFT_READ_RETRY_TICKS, READ_ROUNDS_MAX};
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use bytes::{BufMut, Bytes, BytesMut};
+use ringd_base::injected_bug::is_injected;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -46,24 +47,9 @@ type TimedWaiter = (Duration, ReadWaiter);
 
 /// A ReadIndex round that a quorum has not confirmed yet.
 struct ReadIndexRound {
-    /// The ReadIndex contexts sent to raft, each with its send time.
-    contexts: Vec<(Bytes, Duration)>,
+    context: Bytes,
+    sent_at: Duration,
     waiting: Vec<TimedWaiter>,
-    /// The leader and term when the ReadIndex round started.
-    leader_and_term: (u64, u64),
-}
-
-impl ReadIndexRound {
-    /// When the ReadIndex round was last sent to raft.
-    fn sent_at(&self) -> Duration {
-        self.contexts.last().map_or(Duration::ZERO, |(_, at)| *at)
-    }
-
-    /// When `context` was sent, if it belongs to this ReadIndex round.
-    fn sent_with(&self, context: &[u8]) -> Option<Duration> {
-        let sent = self.contexts.iter().find(|(found, _)| found == context);
-        sent.map(|(_, at)| *at)
-    }
 }
 
 /// The queued, in-flight and confirmed ReadIndex rounds.
@@ -74,7 +60,11 @@ pub struct ReadIndexRounds {
     /// How long a request waits before it times out.
     timeout: Duration,
     waiting: Vec<TimedWaiter>,
-    round: Option<ReadIndexRound>,
+    /// The rounds in flight, oldest first.
+    rounds: VecDeque<ReadIndexRound>,
+    /// The leader and term when they started.
+    leader_and_term: (u64, u64),
+    pacer: ReadPacer,
     /// Confirmed ReadIndex rounds, each waiting for a view that contains its read index.
     confirmed: VecDeque<(u64, Vec<TimedWaiter>)>,
     /// When the last confirmed ReadIndex request was sent: this member still led `confirmed_term` after that time.
@@ -96,7 +86,9 @@ impl ReadIndexRounds {
             retry: RAFT_READ_RETRY_TICKS * options.tick,
             timeout: options.proposal_timeout(),
             waiting: Vec::new(),
-            round: None,
+            rounds: VecDeque::new(),
+            leader_and_term: (0, 0),
+            pacer: ReadPacer::default(),
             confirmed: VecDeque::new(),
             confirmed_at: Duration::ZERO,
             confirmed_term: 0,
@@ -118,17 +110,17 @@ impl ReadIndexRounds {
 
     /// Whether a ReadIndex round is in flight or requested.
     pub fn is_in_flight(&self) -> bool {
-        self.wanted || self.round.is_some()
+        self.wanted || !self.rounds.is_empty()
     }
 
     /// Takes the waiters of all ReadIndex rounds.
     pub fn take_waiters(&mut self) -> Vec<Waiter> {
-        let round = self.round.take().map(|round| round.waiting);
+        let rounds = self.rounds.drain(..).map(|round| round.waiting);
         let confirmed = std::mem::take(&mut self.confirmed)
             .into_iter()
             .map(|(_, waiting)| waiting);
         let waiting = std::mem::take(&mut self.waiting);
-        let all = round.into_iter().chain(confirmed).chain([waiting]).flatten();
+        let all = rounds.chain(confirmed).chain([waiting]).flatten();
         all.map(|(_, waiter)| waiter.waiter()).collect()
     }
 
@@ -145,61 +137,68 @@ impl ReadIndexRounds {
     pub fn submit(&mut self, node: &mut Node, applied_term: u64, counters: &mut LogCoreCounters, now: Duration) {
         let (is_leader, term) = (node.is_leader(), node.term());
         let leader_and_term = (node.leader(), term);
+        let has_changed = std::mem::replace(&mut self.leader_and_term, leader_and_term) != leader_and_term;
         for read_index in node.take_read_indexes() {
-            let Some(sent_at) = self
-                .round
-                .as_ref()
-                .and_then(|round| round.sent_with(&read_index.context))
-            else {
-                continue;
-            };
-            let round = self.round.take().expect("a round is in flight");
-            if is_leader && round.leader_and_term == leader_and_term {
+            let sent_at = self.confirm(&read_index, now);
+            if let Some(sent_at) = sent_at.filter(|_| is_leader && !has_changed) {
                 (self.confirmed_at, self.confirmed_term) = (sent_at, term);
             }
-            self.first_index.get_or_insert(read_index.index);
-            self.confirmed.push_back((read_index.index, round.waiting));
         }
         if is_leader && applied_term == term {
             // This member was elected after startup, and has applied everything that earlier leaders committed.
             self.first_index.get_or_insert(node.commit_index());
         }
         let is_starting = self.first_index.is_none();
-        let is_overdue = |round: &ReadIndexRound| now >= round.sent_at() + self.retry;
-        let is_abandoned = |round: &mut ReadIndexRound| {
-            round.leader_and_term != leader_and_term || (round.waiting.is_empty() && !is_starting && is_overdue(round))
-        };
-        if let Some(mut round) = self.round.take_if(is_abandoned) {
-            counters.reads_failed += u64::from(round.leader_and_term != leader_and_term && !is_starting);
-            round.waiting.append(&mut self.waiting);
-            self.waiting = round.waiting;
-        }
-        // The leader would drop a request that arrives before it has committed an entry of its term.
-        let needed = !self.waiting.is_empty() || (self.wanted && is_leader) || (is_starting && applied_term == term);
-        // A leader confirms nothing before it has committed an entry of its own term.
+        // A leader drops requests until it has committed an entry of its own term.
         let can_send = if is_leader {
             applied_term == term
         } else {
-            leader_and_term.0 != 0 && node.term_at(node.commit_index()) == Some(term)
+            node.leader() != 0 && node.has_committed_in_term()
         };
-        let is_due = self.round.as_ref().map_or(needed, is_overdue);
-        if !is_due || !can_send {
-            return;
+        if let Some(newest) = self.rounds.back() {
+            let is_overdue = now >= newest.sent_at + self.retry;
+            let is_useless = is_overdue && !is_starting && self.rounds.iter().all(|round| round.waiting.is_empty());
+            if has_changed || is_useless || !can_send {
+                counters.reads_failed += u64::from(has_changed && !is_starting);
+                let earlier = self.rounds.drain(..).flat_map(|round| round.waiting);
+                self.waiting.splice(..0, earlier);
+            }
+        }
+        let needed = !self.waiting.is_empty() || (self.wanted && is_leader) || (is_starting && applied_term == term);
+        if can_send && self.deadline().map_or(needed, |due| due <= now) {
+            self.start_round(node, now);
+        }
+    }
+
+    /// Confirms the round of a response and those before it. Returns when it was sent, if it was still in flight.
+    fn confirm(&mut self, response: &ReadIndex, now: Duration) -> Option<Duration> {
+        let mut last = (self.rounds.iter()).position(|round| round.context == response.context)?;
+        let sent_at = self.rounds[last].sent_at;
+        if is_injected!(ConfirmsLaterRounds) {
+            last = self.rounds.len() - 1;
+        }
+        self.pacer.confirmed(sent_at, now);
+        self.first_index.get_or_insert(response.index);
+        let rounds = self.rounds.drain(..=last);
+        self.confirmed
+            .extend(rounds.map(|round| (response.index, round.waiting)));
+        Some(sent_at)
+    }
+
+    fn start_round(&mut self, node: &mut Node, now: Duration) {
+        if self.rounds.len() == READ_ROUNDS_MAX
+            && let Some(oldest) = self.rounds.pop_front()
+        {
+            self.rounds[0].waiting.splice(..0, oldest.waiting);
         }
         let context = self.context();
-        if let Some(round) = &mut self.round {
-            if round.contexts.len() == RAFT_READ_CONTEXTS {
-                round.contexts.remove(0);
-            }
-            round.contexts.push((context.clone(), now));
-        } else {
-            self.wanted = false;
-            self.round = Some(ReadIndexRound {
-                contexts: vec![(context.clone(), now)],
-                waiting: std::mem::take(&mut self.waiting),
-                leader_and_term,
-            });
-        }
+        self.wanted = false;
+        self.pacer.started(now);
+        self.rounds.push_back(ReadIndexRound {
+            context: context.clone(),
+            sent_at: now,
+            waiting: std::mem::take(&mut self.waiting),
+        });
         node.read_index(context);
     }
 
@@ -208,7 +207,7 @@ impl ReadIndexRounds {
         let timeout = self.timeout;
         let is_expired = |(since, _): &mut TimedWaiter| *since + timeout <= now;
         let mut expired: Vec<TimedWaiter> = self.waiting.extract_if(.., is_expired).collect();
-        if let Some(round) = &mut self.round {
+        for round in &mut self.rounds {
             expired.extend(round.waiting.extract_if(.., is_expired));
         }
         counters.reads_timed_out += u64::from(!expired.is_empty());
@@ -241,8 +240,10 @@ impl ReadIndexRounds {
         Some(waiting.into_iter().map(|(_, waiter)| waiter))
     }
 
-    /// When the in-flight ReadIndex round is resent.
+    /// While rounds are in flight: when the next one starts, as their retry or for the requests that wait.
     pub fn deadline(&self) -> Option<Duration> {
-        Some(self.round.as_ref()?.sent_at() + self.retry)
+        let retry_at = self.rounds.back()?.sent_at + self.retry;
+        let paced = (self.pacer.next_start(self.rounds.len())).filter(|_| !self.waiting.is_empty());
+        Some(paced.map_or(retry_at, |at| at.min(retry_at)))
     }
 }
