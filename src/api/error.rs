@@ -126,7 +126,13 @@ pub fn dropped(reason: RequestDropReason) -> Status {
         RequestDropReason::TooManyRequests => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
         RequestDropReason::NoSpace => status(&StateError::NoSpace),
         RequestDropReason::Stopping => stopped(),
+        RequestDropReason::Unconfirmed => unconfirmed(),
     }
+}
+
+/// A conditional proposal was refused. The call tries again, so no client gets this status.
+pub fn unconfirmed() -> Status {
+    Status::new(Code::Unavailable, "etcdserver: this member may lag behind the cluster")
 }
 
 /// The request timed out.

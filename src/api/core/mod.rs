@@ -16,6 +16,7 @@ pub mod reads;
 mod watch;
 
 pub use access::authn::{KeyReadingRequest, all_readable};
+pub(super) use access::confirm::ViewBasis;
 pub use call::caller::Caller;
 pub use call::context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption, unary};
 pub(super) use call::table::RequestState;

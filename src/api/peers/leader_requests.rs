@@ -189,6 +189,7 @@ async fn promote(
         id: connections.with(|core, _| core.log.next_request_id()),
         change: MemberChange::Promote(member),
         reachable: None,
+        based_on: None,
     };
     let mut result = query(connections, change.clone()).await?;
     if result == Err(MemberChangeError::NotLeader) {

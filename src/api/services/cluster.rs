@@ -1,6 +1,7 @@
 //! The Cluster service and `Maintenance.MoveLeader`: membership changes and leadership transfer.
 
-use crate::api::core::Context;
+use crate::api::core::{Context, ViewBasis};
+use crate::api::error;
 use crate::api::method::Method;
 use crate::api::peers::forward::ForwardedRequest;
 use crate::api::peers::profiles;
@@ -78,32 +79,41 @@ fn header(cx: &Context) -> Option<ResponseHeader> {
 /// Changes the membership and returns the new member list.
 async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>, Status> {
     let counts_members = matches!(change, MemberChange::Add(_) | MemberChange::Remove(_));
-    let (id, is_multi_voter) = cx
-        .connections
-        .with(|core, _| (core.log.next_request_id(), core.reads.is_multi_voter()));
+    let is_multi_voter = cx.connections.with(|core, _| core.reads.is_multi_voter());
     let reachable = match counts_members && is_multi_voter {
         true => Some(reachable_members(&PeerTaskContext::with_timeout(&cx.connections, MEMBER_PROBE_TIMEOUT)).await),
         false => None,
     };
-    let promoted = match change {
-        MemberChange::Promote(id) => Some(id),
-        _ => None,
-    };
-    // A change that lacks a quorum gets its own error at once, rather than the timeout of a ReadIndex round.
-    let check = rpc::CheckMemberChange {
-        change: change.clone(),
-        reachable: reachable.clone(),
-    };
-    match cx.query(check).await? {
-        Ok(()) | Err(MemberChangeError::NotLeader) => cx.confirm_permission().await?,
+    let check = rpc::CheckMemberChange { change, reachable };
+    // A change that lacks a quorum gets its own error at once, rather than a timeout.
+    match cx.query(check.clone()).await? {
+        Ok(()) | Err(MemberChangeError::NotLeader) => {}
         Err(error) => return Err(member_error_status(error)),
     }
-    let request = rpc::ChangeMembers { id, change, reachable };
+    cx.with_permission(async |basis| propose_change(cx, basis, check.clone()).await)
+        .await
+}
+
+async fn propose_change(
+    cx: &Context,
+    basis: ViewBasis,
+    checked: rpc::CheckMemberChange,
+) -> Result<Vec<MemberMessage>, Status> {
+    let request = rpc::ChangeMembers {
+        id: cx.connections.with(|core, _| core.log.next_request_id()),
+        change: checked.change,
+        reachable: checked.reachable,
+        based_on: basis.index(),
+    };
     let mut result = cx.change_members(request.clone()).await?;
-    if let (Err(MemberChangeError::NotLeader), Some(id)) = (&result, promoted) {
+    if let (Err(MemberChangeError::NotLeader), MemberChange::Promote(id)) = (&result, &request.change) {
+        // The HTTP request that forwards a promotion carries no condition.
+        if request.based_on.is_some() {
+            return Err(error::unconfirmed());
+        }
         let token = cx.auth(|auth| auth.token());
         result = ForwardedRequest::begin(&cx.connections)?
-            .promote(&request, id, token)
+            .promote(&request, *id, token)
             .await?;
     }
     result.map(|members| messages_of(&members)).map_err(member_error_status)

@@ -9,7 +9,7 @@ use crate::api::read::output::ResponsePartWriter;
 use crate::limits::{API_KEEP_ALIVES, API_SLICE_ROWS};
 use bytes::Bytes;
 use prost::Message;
-use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_engine::log_core::mailbox::messages::{NotPrimary, Request};
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{
@@ -19,12 +19,13 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::{Connections, Net};
-use ringd_runtime::reactor::serve;
+use ringd_runtime::reactor::serve::{self, Either};
 use ringd_state_machine::state::lease::{DelegatedRenewer, TimeToLive};
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_state_machine::state::quota;
 use ringd_state_machine::state::standby::StandbyError;
 use ringd_state_machine::state_table::Operation;
+use std::pin::pin;
 
 pub(super) async fn grant(cx: &Context, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     // Like etcd, picks a random positive id. A collision is rejected by apply, and is as unlikely as in etcd.
@@ -61,24 +62,48 @@ pub(super) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let LeaseTimeToLiveRequest { id, keys } = request;
-    cx.confirm_permission().await?;
-    if keys {
-        authorize_read(cx, Some(id)).await?;
-    }
-    let lease = match cx.query(rpc::TimeToLive { id, keys }).await? {
-        Ok(lease) => lease,
-        // This member is not the leader.
-        Err(_) => ForwardedRequest::begin(&cx.connections)?.time_to_live(id, keys).await?,
+    let is_leaderless = || cx.settings(|settings| settings.raft_status.leader() == 0);
+    // The leader replies after a ReadIndex round, so in either case the view is then current (safety rule 31).
+    let lease = match cx.query(rpc::TimeToLive { id, keys }).await {
+        Ok(Ok(lease)) => lease,
+        Ok(Err(NotPrimary)) => time_to_live_at_leader(cx, id, keys).await?,
+        Err(status) if status == error::timed_out() && is_leaderless() => return Err(error::no_leader()),
+        Err(status) => return Err(status),
     };
+    cx.authorize(Method::LeaseTimeToLive.permission())?;
+    if let (Some(lease), Some(permissions)) = (&lease, cx.permissions()) {
+        let permitted = cx.auth(|auth| {
+            let principal = auth.principal(&permissions)?;
+            lease.keys.iter().try_for_each(|key| principal.may_read(key, b""))
+        });
+        permitted.map_err(error::auth)?;
+    }
     Ok(time_to_live_response(cx.header(), id, lease))
 }
 
-/// Fails unless the caller may read the keys of the lease, or of all leases if `id` is `None`.
-async fn authorize_read(cx: &Context, id: Option<i64>) -> Result<(), Status> {
+/// Queries the leader, and meanwhile confirms the caller's permission.
+async fn time_to_live_at_leader(cx: &Context, id: i64, keys: bool) -> Result<Option<TimeToLive>, Status> {
+    let forward = ForwardedRequest::begin(&cx.connections)?;
+    let mut confirmed = pin!(cx.confirm_permission());
+    let mut lease = pin!(forward.time_to_live(id, keys));
+    match serve::either(confirmed.as_mut(), lease.as_mut()).await {
+        Either::Left(Ok(())) => lease.await,
+        Either::Left(Err(status)) => Err(status),
+        Either::Right(lease) => confirmed.await.and(lease),
+    }
+}
+
+/// Fails unless the caller may read the keys of all leases.
+async fn authorize_list(cx: &Context) -> Result<(), Status> {
     let user = cx.auth(|auth| auth.user_to_check())?;
     let Some(user) = user else { return Ok(()) };
-    let writes = false;
-    let permitted = cx.query(rpc::CheckLease { user, id, writes }).await?;
+    let permitted = cx
+        .query(rpc::CheckLease {
+            user,
+            id: None,
+            writes: false,
+        })
+        .await?;
     permitted.map_err(error::auth)
 }
 
@@ -106,7 +131,7 @@ fn time_to_live_response(header: ResponseHeader, id: i64, lease: Option<TimeToLi
 pub(super) fn leases(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error.into()))?;
     core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
-        authorize_read(&cx, None).await?;
+        authorize_list(&cx).await?;
         let ids = cx.query(rpc::Leases {}).await?;
         let header = cx.header();
         if ids.len() <= API_SLICE_ROWS {

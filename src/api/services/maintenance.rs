@@ -1,6 +1,6 @@
 //! `Maintenance.Status`, `Maintenance.Alarm`, and the gRPC Health service.
 
-use crate::api::core::{ApiCore, Caller, Context};
+use crate::api::core::{ApiCore, Caller, Context, ViewBasis};
 use crate::api::error;
 use crate::api::method::{Method, Permission};
 use bytes::Bytes;
@@ -77,16 +77,18 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
 }
 
 pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    // Any user may list alarms; changing them requires root.
-    if request.action != AlarmAction::Get as i32 {
-        cx.confirm_permission().await?;
-        cx.authorize(Permission::Root)?;
-    }
-    let request = InternalRaftRequest {
-        alarm: Some(request),
-        ..Default::default()
+    let attempt = async |basis: ViewBasis| {
+        // Any user may list alarms; changing them requires root.
+        if request.action != AlarmAction::Get as i32 {
+            cx.authorize(Permission::Root).map_err(|status| basis.refusal(status))?;
+        }
+        let request = InternalRaftRequest {
+            alarm: Some(request),
+            ..Default::default()
+        };
+        cx.propose_on(basis, request, 0).await
     };
-    match cx.propose(request, 0).await? {
+    match cx.with_permission(attempt).await? {
         (header, ApplyResponse::Alarm(alarms)) => Ok(AlarmResponse {
             header: Some(header),
             alarms: alarms.unwrap_or_default(),

@@ -1,6 +1,6 @@
 //! The calls of `ringdpb.Admin` that set, delete and list the quotas by prefix.
 
-use crate::api::core::Context;
+use crate::api::core::{Context, ViewBasis};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::limits::QUOTA_LIST_PREFIXES_MAX;
@@ -23,22 +23,25 @@ fn refusal(error: impl Into<QuotaChangeError>) -> Status {
 /// Proposes a quota, or its deletion if it has no limit.
 async fn change(cx: &Context, quota: Quota) -> Result<Option<ResponseHeader>, Status> {
     Pattern::parse(&quota.prefix).map_err(refusal)?;
-    // The members and quotas below must be current.
-    cx.confirm_permission().await?;
+    cx.with_permission(async |basis| propose(cx, basis, quota.clone()).await)
+        .await
+}
+
+async fn propose(cx: &Context, basis: ViewBasis, quota: Quota) -> Result<Option<ResponseHeader>, Status> {
     let within = Bytes::new();
     let query = QuotaQuery::List { within, limit: 0 };
     let report = cx.query(rpc::Quotas { query }).await?;
     // Apply makes the same decisions. These spare the log an entry, and know more about the member at fault.
     if report.quotas.is_empty() {
         if quota.max_bytes == 0 && quota.max_keys == 0 {
-            return Err(refusal(QuotaChangeError::NotFound(printable(&quota.prefix))));
+            return Err(basis.refusal(refusal(QuotaChangeError::NotFound(printable(&quota.prefix)))));
         }
         if let Some(id) = report.unsupported.first() {
-            return Err(refusal(QuotaChangeError::Unsupported(*id)));
+            return Err(basis.refusal(refusal(QuotaChangeError::Unsupported(*id))));
         }
     }
     let (header, _) = cx
-        .propose(prefix_quotas::entry(Some(quota), report.supporters), 0)
+        .propose_on(basis, prefix_quotas::entry(Some(quota), report.supporters), 0)
         .await?;
     Ok(Some(header))
 }

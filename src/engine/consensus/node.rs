@@ -331,6 +331,29 @@ impl Node {
         }])
     }
 
+    /// On a follower that knows the leader: forwards conditional proposals of one type, as one message.
+    pub fn forward_conditional(
+        &mut self,
+        kind: EntryType,
+        payloads: impl IntoIterator<Item = Bytes>,
+        based_on: u64,
+    ) -> ProposeOutcome {
+        let entries = payloads.into_iter().map(|data| Entry {
+            entry_type: kind as i32,
+            data,
+            ..Default::default()
+        });
+        self.send(Message {
+            msg_type: MessageType::MsgPropose as i32,
+            from: self.id(),
+            to: self.leader(),
+            commit: based_on,
+            entries: entries.collect(),
+            ..Default::default()
+        });
+        ProposeOutcome::Forwarded
+    }
+
     fn propose_entries(&mut self, entries: Vec<Entry>) -> ProposeOutcome {
         let first = self.raw.raft.raft_log.last_index() + 1;
         let mut message = Message {
@@ -431,6 +454,8 @@ impl Node {
         if std::mem::replace(&mut self.voted, voted) != voted {
             self.voted_in = ready.number();
             self.on_vote_changed();
+            // Their conditions were checked for one term (safety rule 59).
+            self.deferred_changes.clear();
         }
         let oldest = self.unpersisted.front().map_or(ready.number(), |batch| batch.number);
         let term_is_persisted = self.voted_in < oldest;

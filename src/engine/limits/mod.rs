@@ -73,6 +73,10 @@ pub const READ_ROUNDS_MAX: usize = 32;
 pub const READ_ROUNDS_PER_ROUND_TRIP: u32 = 16;
 /// The least time between the starts of overlapping ReadIndex rounds. Rounds overlap only if they take twice as long.
 pub const READ_ROUND_SPACING_MIN: Duration = Duration::from_millis(2);
+/// The most bytes of unapplied entries that a leader decodes to check one conditional proposal. Beyond that it refuses.
+pub const CONDITION_SCAN_BYTES_MAX: usize = 4 << 20;
+/// The same bound in entries.
+pub const CONDITION_SCAN_ENTRIES_MAX: u64 = 4096;
 /// Minimum interval between log lines about rejected peer messages.
 pub const RAFT_REFUSAL_REPORT: Duration = Duration::from_secs(10);
 /// A member concludes that it has lost its log after this many consecutive heartbeats refer to entries beyond its end.

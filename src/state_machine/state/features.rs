@@ -18,6 +18,8 @@ pub enum ClusterFeature {
     /// A standby cluster copies the fences of its source. A member without this can enforce them, but not apply the
     /// entry that copies them.
     CopiedFences,
+    /// The leader checks conditional proposals. Only its own support matters, since apply knows nothing of them.
+    Conditions,
 }
 
 /// A cluster feature that stored state depends on, so that a member without it is kept out while it is in use.
@@ -42,12 +44,13 @@ impl From<StoredFeature> for ClusterFeature {
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 5] = [
+    pub const ALL: [ClusterFeature; 6] = [
         Self::Failover,
         Self::Quotas,
         Self::Deltas,
         Self::Standby,
         Self::CopiedFences,
+        Self::Conditions,
     ];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
@@ -58,6 +61,7 @@ impl ClusterFeature {
             ClusterFeature::Deltas => "deltas",
             ClusterFeature::Standby => "standby-cluster",
             ClusterFeature::CopiedFences => "copied-fences",
+            ClusterFeature::Conditions => "conditions",
         }
     }
 }
@@ -124,11 +128,11 @@ mod tests {
     fn json_lists_names_and_ignores_those_of_later_releases() {
         assert_eq!(
             serde_json::to_string(&FeatureSet::ALL).unwrap(),
-            r#"["failover","quotas","deltas","standby-cluster","copied-fences"]"#
+            r#"["failover","quotas","deltas","standby-cluster","copied-fences","conditions"]"#
         );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
         assert_eq!(
-            read(r#"["quotas","later","deltas","copied-fences","standby-cluster","failover"]"#),
+            read(r#"["quotas","later","deltas","copied-fences","conditions","standby-cluster","failover"]"#),
             FeatureSet::ALL
         );
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);

@@ -327,6 +327,7 @@ impl OverloadRun {
                 quota_bytes: bytes,
                 deadline,
                 flow: Some(flow),
+                based_on: None,
             };
             self.log_core.handle(core, write, now);
         }

@@ -2,7 +2,8 @@
 //!
 //! A lagging member still forwards proposals, and may not know that authentication was enabled or a password changed.
 //! Apply rejects a put, deletion or transaction whose auth revision is old, but not other entries, and it cannot be
-//! stricter than on etcd members. So other calls that reach the cluster wait for a ReadIndex round first.
+//! stricter than on etcd members. So other calls make a conditional proposal, which the leader checks
+//! (`log_core::replication::conditions`), or else wait for a ReadIndex round first.
 
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;
@@ -12,6 +13,47 @@ use crate::api::method::{Method, Permission};
 use ringd_engine::log_core::mailbox::messages::RequestDropReason;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Connections;
+use ringd_state_machine::state_table::Operation;
+use std::num::NonZeroU64;
+
+/// What is known of the view against which a call is checked before it proposes.
+#[derive(Clone, Copy)]
+pub(in crate::api) enum ViewBasis {
+    /// The view is current.
+    Confirmed,
+    /// It has at least this applied index, and the leader is to check whether it is current.
+    Assumed(NonZeroU64),
+}
+
+impl ViewBasis {
+    /// The condition of a proposal.
+    pub fn index(self) -> Option<NonZeroU64> {
+        match self {
+            ViewBasis::Confirmed => None,
+            ViewBasis::Assumed(index) => Some(index),
+        }
+    }
+
+    /// The status for a check that has failed with `status`. That is final only if the view is current.
+    pub fn refusal(self, status: Status) -> Status {
+        self.index().map_or(status, |_| error::unconfirmed())
+    }
+}
+
+impl ApiCore {
+    /// The basis for a conditional proposal, if the newest view permits the call and there is a round to save. In a
+    /// standby cluster nearly every entry would fail the condition.
+    pub(in crate::api::core) fn assumed_basis(&self, caller: Caller) -> Option<ViewBasis> {
+        let permission = self.calls.get(caller)?.method.permission();
+        // The index is read first, so that no check uses an older view.
+        let index = NonZeroU64::new(self.reads.index.pin().view().applied_index)?;
+        let is_useful = permission != Permission::Anybody
+            && self.reads.is_multi_voter()
+            && self.settings.raft_status.leader() != 0
+            && self.reads.role().allows(Operation::Write);
+        (is_useful && self.auth(caller).authorize(permission).is_ok()).then_some(ViewBasis::Assumed(index))
+    }
+}
 
 /// Waits until this member has applied everything that was committed before the call, then checks the permission of
 /// the call's method again.

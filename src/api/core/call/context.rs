@@ -12,7 +12,7 @@ use crate::api::core::ApiCore;
 use crate::api::core::ApiServerSettings;
 use crate::api::core::access::authn::request_header_for;
 use crate::api::core::access::authn::{Authenticator, CallAuth};
-use crate::api::core::access::confirm::confirm_permission;
+use crate::api::core::access::confirm::{ViewBasis, confirm_permission};
 use crate::api::core::log::propose::{ProposalTicket, Proposer, confirm_holding, propose};
 use crate::api::core::log::submit::{long_query, query, read_index};
 use crate::api::core::log::waiter::TaskRequestKind;
@@ -30,6 +30,7 @@ use ringd_engine::limits::PIN_AGE_MAX;
 use ringd_engine::log_core::mailbox::messages::{Request, RequestDropReason};
 use ringd_engine::log_core::mailbox::rpc::{self, AppliedProposal, LogCoreRequest};
 use ringd_flow::is_too_late;
+use ringd_flow::limits::URGENT_FLOW_BYTES;
 use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
 use ringd_proto::schema::HasSchema;
@@ -327,20 +328,52 @@ impl Context {
         confirm_permission(&self.connections, self.caller).await
     }
 
-    /// Confirms the caller's permission, proposes a request and waits until it is applied. Returns the response header
+    /// Runs `attempt`, which proposes, for a caller whom the cluster's current users and roles permit the call (safety
+    /// rule 31). If its conditional proposal is refused, it runs again after a ReadIndex round.
+    pub(in crate::api) async fn with_permission<T>(
+        &self,
+        attempt: impl AsyncFn(ViewBasis) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        if let Some(basis) = self.connections.with(|core, _| core.assumed_basis(self.caller)) {
+            match attempt(basis).await {
+                Err(status) if status == error::unconfirmed() => {}
+                result => return result,
+            }
+        }
+        self.confirm_permission().await?;
+        attempt(ViewBasis::Confirmed).await
+    }
+
+    /// Proposes a request if the caller has the permission, and waits until it is applied. Returns the response header
     /// and the result.
     pub(in crate::api) async fn propose(
         &self,
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
-        confirm_holding(&self.connections, self.caller, request.encoded_len()).await?;
-        self.propose_confirmed(request, quota_bytes).await
+        let bytes = request.encoded_len();
+        if bytes as u64 > URGENT_FLOW_BYTES {
+            // Backpressure would not count the copy for a second attempt.
+            confirm_holding(&self.connections, self.caller, bytes).await?;
+            return self.propose_confirmed(request, quota_bytes).await;
+        }
+        self.with_permission(async |basis| self.propose_on(basis, request.clone(), quota_bytes).await)
+            .await
     }
 
     /// Like [`Self::propose`], after [`Self::confirm_permission`]. It does not yield before the request is submitted.
     pub(in crate::api) async fn propose_confirmed(
         &self,
+        request: InternalRaftRequest,
+        quota_bytes: usize,
+    ) -> Result<(ResponseHeader, ApplyResponse), Status> {
+        self.propose_on(ViewBasis::Confirmed, request, quota_bytes).await
+    }
+
+    /// Like [`Self::propose`], within [`Self::with_permission`].
+    pub(in crate::api) async fn propose_on(
+        &self,
+        basis: ViewBasis,
         request: InternalRaftRequest,
         quota_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
@@ -354,12 +387,13 @@ impl Context {
                 }),
                 None => core.auth(self.caller).request_header(id),
             }
-        })?;
-        self.propose_with(Proposer::Call(self.caller), header, request, quota_bytes)
+        });
+        let header = header.map_err(|status| basis.refusal(status))?;
+        self.propose_with(Proposer::Call(self.caller), basis, header, request, quota_bytes)
             .await
     }
 
-    /// Proposes a membership change, after [`Self::confirm_permission`], and waits until it is applied.
+    /// Proposes a membership change, within [`Self::with_permission`], and waits until it is applied.
     pub(in crate::api) async fn change_members(
         &self,
         change: rpc::ChangeMembers,
@@ -376,7 +410,7 @@ impl Context {
             let id = core.log.next_request_id();
             request_header_for(core.reads.index.pin().view(), id, name)
         });
-        self.propose_with(Proposer::Cleanup(name), header, request, 0)
+        self.propose_with(Proposer::Cleanup(name), ViewBasis::Confirmed, header, request, 0)
             .await
             .map(drop)
     }
@@ -384,6 +418,7 @@ impl Context {
     async fn propose_with(
         &self,
         proposer: Proposer<'_>,
+        basis: ViewBasis,
         header: RequestHeader,
         mut request: InternalRaftRequest,
         quota_bytes: usize,
@@ -393,9 +428,10 @@ impl Context {
         if request.encoded_len() > self.connections.with(|core, _| core.settings.max_request_bytes) {
             return Err(error::too_large());
         }
-        // The view is current, so a request that apply would deny needs no log entry.
+        // A request that apply would deny needs no log entry.
         if let Some(permissions) = self.permissions() {
-            auth::check_request(permissions.proposer(&request), &request).map_err(error::auth)?;
+            auth::check_request(permissions.proposer(&request), &request)
+                .map_err(|denial| basis.refusal(error::auth(denial)))?;
         }
         let compact_revision = || self.connections.with(|core, _| core.reads.compact_revision());
         let kind = match request.compaction {
@@ -415,6 +451,7 @@ impl Context {
             quota_bytes,
             deadline: Some(ticket.deadline),
             flow: ticket.flow(),
+            based_on: basis.index(),
         };
         let AppliedProposal {
             outcome,

@@ -109,6 +109,7 @@ impl ApiCore {
             quota_bytes: proposal.quota_bytes,
             deadline: None,
             flow: None,
+            based_on: None,
         };
         if let Some(denial) = proposal.denial {
             return self.deny(caller, denial, request, payload);
@@ -175,8 +176,11 @@ impl ApiCore {
         let (user_flow, method, caller) = match proposer {
             Proposer::Cleanup(user) => (self.settings.flows.classify(user, b""), Method::Unlock, None),
             Proposer::Call(caller) => {
-                self.check_keyless_rate(net, caller, bytes)?;
                 let state = self.calls.get(caller).ok_or_else(error::canceled)?;
+                // A call counts once, even if its conditional proposal is refused.
+                if state.proposal.is_none() {
+                    self.check_keyless_rate(net, caller, bytes)?;
+                }
                 (state.flow, state.method, Some(caller))
             }
         };

@@ -104,7 +104,10 @@ impl ApiCore {
         if let Reply::Dropped { reason, .. } = reply
             && !matches!(
                 reason,
-                RequestDropReason::TooManyRequests | RequestDropReason::NoSpace | RequestDropReason::Stopping
+                RequestDropReason::TooManyRequests
+                    | RequestDropReason::NoSpace
+                    | RequestDropReason::Stopping
+                    | RequestDropReason::Unconfirmed
             )
         {
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));

@@ -9,6 +9,7 @@ use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::changes::count_promotion;
+use crate::log_core::replication::conditions::{is_administrative, is_refusal};
 use crate::log_core::storage::space;
 use raft::eraftpb::{Entry, EntryType};
 use ringd_base::io::corruption::Damage;
@@ -139,6 +140,7 @@ impl LogCore {
             }
             EntryType::EntryConfChange => {
                 self.applier.reset_commit_ticket();
+                self.conditions.record(position.index, true);
                 self.change_members(&entry, waiter, now)?;
                 Ok(false)
             }
@@ -161,6 +163,7 @@ impl LogCore {
             index: position.index,
             reason: error.to_string(),
         })?;
+        self.conditions.record(position.index, is_administrative(&request));
         self.applier.warn_of_v2_write(position.index, &entry.data);
         let id = request.header.as_ref().map_or(0, |header| header.id);
         let waiter = waiter.or_else(|| self.proposals.take_forwarded(id));
@@ -228,6 +231,7 @@ impl LogCore {
             Some(compaction) if compaction.physical && outcome.result.is_ok() => {
                 self.compaction.reply_when_done(compaction.revision, waiter, outcome);
             }
+            _ if is_refusal(request) => self.replies.fail(waiter, RequestDropReason::Unconfirmed),
             _ => self.outcomes.push(waiter, outcome),
         }
     }

@@ -30,12 +30,7 @@ impl LogCore {
             Request::Withdraw { token } => self.withdraw(Waiter { core, token }),
             Request::WatchPressure(pressure) => self.set_watch_pressure(core, pressure),
             Request::ReadIndex { token } => self.reads.add(ReadWaiter::Reader(Waiter { core, token }), now),
-            Request::ChangeMembers {
-                token,
-                id,
-                change,
-                reachable,
-            } => self.propose_change(Waiter { core, token }, id, change, reachable.as_deref(), now),
+            Request::ChangeMembers { .. } => self.propose_change(core, request, now),
             Request::CheckMemberChange {
                 token,
                 change,
@@ -105,6 +100,7 @@ impl LogCore {
             quota_bytes,
             deadline,
             flow,
+            based_on,
         } = request
         else {
             unreachable!("{request:?} is no proposal")
@@ -116,6 +112,7 @@ impl LogCore {
             delta,
             quota_bytes,
             since: now,
+            based_on,
             deadline,
         };
         self.schedule(proposal, flow, now)
@@ -161,21 +158,26 @@ impl LogCore {
     }
 
     /// Queues a client's membership change, unless it fails the checks that etcd makes before proposing.
-    fn propose_change(
-        &mut self,
-        waiter: Waiter,
-        id: u64,
-        change: MemberChange,
-        reachable: Option<&[u64]>,
-        now: Duration,
-    ) {
+    fn propose_change(&mut self, core: usize, request: Request, now: Duration) {
+        let Request::ChangeMembers {
+            token,
+            id,
+            change,
+            reachable,
+            based_on,
+        } = request
+        else {
+            unreachable!("{request:?} is no membership change")
+        };
+        let waiter = Waiter { core, token };
         if !self.may(Operation::Propose) {
             return self.replies.fail(waiter, RequestDropReason::Stopping);
         }
-        match self.check_change(change, reachable, now) {
-            Ok(change) => self.changes.add(waiter, id, change, self.state.members(), now),
+        match self.check_change(change, reachable.as_deref(), now) {
+            Ok(change) => self
+                .changes
+                .add(waiter, id, change, based_on, self.state.members(), now),
             Err(error) => {
-                let Waiter { core, token } = waiter;
                 let result = Err(error);
                 self.replies.send(core, Reply::Members { token, result });
             }
@@ -360,7 +362,8 @@ impl LogCore {
         }
         let node = self.replica.node();
         match event {
-            TransportEvent::Message(message) => {
+            TransportEvent::Message(mut message) => {
+                self.conditions.enforce(&mut message, node);
                 self.autopilot.on_message(&message, now);
                 self.leadership.evidence.on_message(&message, now);
                 self.incoming.step(*message, node, self.state.members(), now);

@@ -42,6 +42,7 @@ use super::membership::changes::MemberChanges;
 use super::membership::feature_exclusion::{FeatureExclusion, SupportFacts};
 use super::membership::features::FeatureSupport;
 use super::membership::removal::SelfRemovalTracker;
+use super::replication::conditions::ConditionChecker;
 use super::replication::connectivity::ConnectedPeers;
 use super::replication::divergence::Divergence;
 use super::replication::incoming::RaftMessageValidator;
@@ -120,6 +121,7 @@ pub struct LogCore {
     /// The last report of each serve core.
     watch_pressures: Vec<WatchPressure>,
     proposals: Proposals,
+    conditions: ConditionChecker,
     reads: ReadIndexRounds,
     changes: MemberChanges,
     leases: Leases,
@@ -164,6 +166,7 @@ impl LogCore {
             ticker: RaftTickSchedule::new(options.tick),
             repair: SelfRepair::new(options.election_timeout, replica.node_ref().term()),
             divergence: Divergence::new(member_id, options.tick, options.election_timeout),
+            conditions: ConditionChecker::new(state.applied_index()),
             replica,
             state,
             loader,
@@ -385,8 +388,10 @@ impl LogCore {
         self.proposals.set_binding(uses_failover);
         let (node, replies) = (self.replica.node(), &mut self.replies);
         node.set_uses_failover(uses_failover);
-        self.proposals.submit(node, replies, now);
-        self.changes.submit(node, &mut self.proposals, replies, now);
+        let conditions = &mut self.conditions;
+        conditions.leader_checks = self.features.supports(node.leader(), ClusterFeature::Conditions) == Some(true);
+        self.proposals.submit(node, conditions, replies, now);
+        self.changes.submit(node, &mut self.proposals, conditions, replies, now);
         let applied_term = self.state.applied_term();
         self.reads.submit(node, applied_term, &mut self.counters, now);
         self.replica.pump(disk, now);

@@ -25,6 +25,7 @@ use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state_table::ClusterRole;
 use ringd_storage::pages::DefragmentationError;
 use ringd_storage::pages::Root;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub enum Request {
         deadline: Option<Duration>,
         /// The flow whose turn it waits for; `None` if it is urgent, and takes the space that flows leave free.
         flow: Option<Flow>,
+        /// The applied index of the view that has authorized it, if the leader is to check that this was current.
+        based_on: Option<NonZeroU64>,
     },
     /// The client of the sender's `Propose` or `ChangeMembers` with this token is gone: treat it as past its deadline.
     /// That request still gets its reply, since raft may have it already. This one has none.
@@ -101,6 +104,8 @@ pub enum Request {
         /// The other members that responded to a probe after the change was requested. `None` if they were not probed;
         /// the connection state is then used alone.
         reachable: Option<Vec<u64>>,
+        /// As for `Propose`.
+        based_on: Option<NonZeroU64>,
     },
     /// Make the checks of `ChangeMembers` without proposing. Reply: `MemberChangeChecked`.
     CheckMemberChange {
@@ -413,6 +418,8 @@ pub enum RequestDropReason {
     NoSpace,
     /// The member is stopping.
     Stopping,
+    /// The view that a conditional proposal was based on may not have been current; it will not be applied.
+    Unconfirmed,
 }
 
 /// Which prefixes a [`QuotaReport`] has.

@@ -16,6 +16,7 @@ use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_storage::pages::DefragmentationError;
 use ringd_storage::pages::Root;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ rpcs! {
     /// Proposes a request and waits until it is applied.
     Propose {
         id: u64, payload: Bytes, delta: Option<Bytes>, quota_bytes: usize, deadline: Option<Duration>,
-        flow: Option<Flow>
+        flow: Option<Flow>, based_on: Option<NonZeroU64>
     } -> AppliedProposal {
         Applied { outcome, view, hold, apply_time, wait } => AppliedProposal { outcome, view, hold, apply_time, wait }
     }
@@ -123,7 +124,7 @@ rpcs! {
     /// Waits until the published view is recent enough for a linearizable read.
     ReadIndex {} -> () { ReadIndexConfirmed {} => () }
     /// Changes the membership and returns the new member list.
-    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>> }
+    ChangeMembers { id: u64, change: MemberChange, reachable: Option<Vec<u64>>, based_on: Option<NonZeroU64> }
         -> Result<Vec<Member>, MemberChangeError> {
         Members { result } => result
     }

@@ -8,6 +8,7 @@ use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, RequestDropReason};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
+use crate::log_core::replication::conditions::ConditionChecker;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::proposals::{Proposal, Proposals};
 use crate::log_core::replication::withdrawals::Withdrawals;
@@ -15,6 +16,7 @@ use prost::Message as _;
 use raft::eraftpb::Entry;
 use ringd_state_machine::state::members::{Member, Members};
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// Membership changes that are not proposed yet.
@@ -57,7 +59,15 @@ impl MemberChanges {
     }
 
     /// Queues a membership change that has passed `may_change`.
-    pub fn add(&mut self, waiter: Waiter, id: u64, change: MemberChange, members: &Members, now: Duration) {
+    pub fn add(
+        &mut self,
+        waiter: Waiter,
+        id: u64,
+        change: MemberChange,
+        based_on: Option<NonZeroU64>,
+        members: &Members,
+        now: Duration,
+    ) {
         let change = conf_change::encode(change, id, members, self.learners_max);
         self.waiting.push_back(Proposal {
             waiter: Some(waiter),
@@ -67,6 +77,7 @@ impl MemberChanges {
             delta: None,
             wanted_until: Duration::MAX,
             leader_only: false,
+            based_on,
         });
     }
 
@@ -90,7 +101,14 @@ impl MemberChanges {
     }
 
     /// Proposes the next membership change unless another is pending, and fails those that have timed out.
-    pub fn submit(&mut self, node: &mut Node, proposals: &mut Proposals, replies: &mut Replies, now: Duration) {
+    pub fn submit(
+        &mut self,
+        node: &mut Node,
+        proposals: &mut Proposals,
+        conditions: &mut ConditionChecker,
+        replies: &mut Replies,
+        now: Duration,
+    ) {
         while let Some(next) = self.waiting.front() {
             let is_expired = !proposals.is_wanted(next, now);
             let must_wait = node.leader() == 0 || node.transferee().is_some() || node.has_pending_conf_change();
@@ -98,9 +116,12 @@ impl MemberChanges {
                 return;
             }
             let change = self.waiting.pop_front().expect("the queue is not empty");
-            match is_expired {
-                true => replies.fail_all(change.waiter, RequestDropReason::Deadline),
-                false => proposals.submit_conf_change(change, node, replies),
+            if is_expired {
+                replies.fail_all(change.waiter, RequestDropReason::Deadline);
+            } else if conditions.admits(change.based_on, node) {
+                proposals.submit_conf_change(change, node, replies);
+            } else {
+                replies.fail_all(change.waiter, RequestDropReason::Unconfirmed);
             }
         }
     }

@@ -298,7 +298,14 @@ mod tests {
         let context: serde_json::Value = serde_json::from_slice(&change.context).unwrap();
         assert_eq!((change.change_type, change.node_id), (kind::UPDATE, 1));
         assert_eq!(context["peerURLs"].to_string(), r#"["http://1:2380"]"#);
-        let names = ["failover", "quotas", "deltas", "standby-cluster", "copied-fences"];
+        let names = [
+            "failover",
+            "quotas",
+            "deltas",
+            "standby-cluster",
+            "copied-fences",
+            "conditions",
+        ];
         let stored = serde_json::json!({"names": names, "members": [1, 2]});
         assert_eq!(context["clusterFeatures"], stored);
     }

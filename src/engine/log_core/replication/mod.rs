@@ -1,6 +1,7 @@
 //! The parts that drive raft: proposals, ReadIndex, peer messages, leadership and snapshot installation.
 
 pub mod bound_proposals;
+pub mod conditions;
 pub mod connectivity;
 pub mod divergence;
 mod follower_latency;

@@ -2,6 +2,7 @@
 //! is no leader, and forwarded if another member is the leader.
 
 use super::bound_proposals;
+use super::conditions::ConditionChecker;
 use super::waiters::{BoundProposal, ProposalWaiters};
 use super::withdrawals::Withdrawals;
 use crate::consensus::node::{Node, ProposeOutcome};
@@ -12,9 +13,10 @@ use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
 use bytes::Bytes;
 use prost::Message;
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, EntryType};
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 pub use super::waiters::Proposal;
@@ -31,6 +33,7 @@ pub struct ClientProposal {
     /// When the log core received it, and the client's own deadline.
     pub since: Duration,
     pub deadline: Option<Duration>,
+    pub based_on: Option<NonZeroU64>,
 }
 
 /// All proposals that are not applied yet.
@@ -126,6 +129,7 @@ impl Proposals {
             wanted_until: self.client_deadline(&proposal),
             payload: proposal.payload,
             delta: proposal.delta,
+            based_on: proposal.based_on,
             leader_only: false,
         });
     }
@@ -186,6 +190,7 @@ impl Proposals {
             deadline: now + self.timeout,
             wanted_until: Duration::MAX,
             leader_only,
+            based_on: None,
         });
     }
 
@@ -200,11 +205,18 @@ impl Proposals {
     }
 
     /// Submits the queued proposals to raft; on the leader, as one message.
-    pub fn submit(&mut self, node: &mut Node, replies: &mut Replies, now: Duration) {
+    pub fn submit(&mut self, node: &mut Node, conditions: &mut ConditionChecker, replies: &mut Replies, now: Duration) {
         // While no leader accepts proposals, they are held until their deadline, as in etcd.
         let must_hold = node.leader() == 0 || node.transferee().is_some();
         self.drop_unwanted(must_hold, replies, now);
-        if must_hold || self.queued.is_empty() {
+        if must_hold {
+            return;
+        }
+        for refused in (self.queued).extract_if(.., |proposal| !conditions.admits(proposal.based_on, node)) {
+            self.queued_bytes -= refused.payload.len();
+            replies.fail_all(refused.waiter, RequestDropReason::Unconfirmed);
+        }
+        if self.queued.is_empty() {
             return;
         }
         if node.is_leader() {
@@ -272,15 +284,30 @@ impl Proposals {
     }
 
     fn forward(&mut self, mut proposals: Vec<Proposal>, node: &mut Node, replies: &mut Replies, now: Duration) {
+        // The leader refuses a whole message, so conditional proposals have their own.
+        let conditional = (proposals.extract_if(.., |proposal| proposal.based_on.is_some())).collect();
+        self.forward_alike(conditional, node, replies, now);
+        self.forward_alike(proposals, node, replies, now);
+    }
+
+    /// Forwards proposals of which all or none are conditional.
+    fn forward_alike(&mut self, mut proposals: Vec<Proposal>, node: &mut Node, replies: &mut Replies, now: Duration) {
+        let Some(based_on) = proposals.iter().map(|proposal| proposal.based_on).min() else {
+            return;
+        };
         // The makers of internal proposals repeat them by their own rules.
         let bound = proposals.extract_if(.., |proposal| self.binds && proposal.waiter.is_some());
         let bound = bound.collect();
-        self.forward_bound(bound, node, now);
+        self.forward_bound(bound, based_on, node, now);
         if proposals.is_empty() {
             return;
         }
         let payloads = proposals.iter().map(|proposal| proposal.payload.clone());
-        if node.propose(payloads) != ProposeOutcome::Forwarded {
+        let outcome = match based_on {
+            Some(index) => node.forward_conditional(EntryType::EntryNormal, payloads, index.get()),
+            None => node.propose(payloads),
+        };
+        if outcome != ProposeOutcome::Forwarded {
             let waiters = proposals.into_iter().filter_map(|proposal| proposal.waiter);
             return replies.fail_all(waiters, RequestDropReason::NoLeader);
         }
@@ -293,7 +320,13 @@ impl Proposals {
         }
     }
 
-    fn forward_bound(&mut self, proposals: Vec<Proposal>, node: &mut Node, now: Duration) {
+    fn forward_bound(
+        &mut self,
+        proposals: Vec<Proposal>,
+        based_on: Option<NonZeroU64>,
+        node: &mut Node,
+        now: Duration,
+    ) {
         let mut entries = Vec::with_capacity(proposals.len());
         for Proposal {
             waiter,
@@ -311,6 +344,7 @@ impl Proposals {
                 payload,
                 sequence,
                 resend_at,
+                based_on,
                 wanted_until,
             };
             let data = delta.filter(|_| self.uses_deltas);
@@ -318,12 +352,13 @@ impl Proposals {
             (self.in_flight).forwarded(id, node.term(), waiter, bound.payload.len(), now.max(deadline));
             self.in_flight.bind(id, bound);
         }
-        self.send_bound(entries, node);
+        self.send_bound(entries, based_on, node);
     }
 
-    fn send_bound(&self, entries: Vec<Entry>, node: &mut Node) {
+    fn send_bound(&self, entries: Vec<Entry>, based_on: Option<NonZeroU64>, node: &mut Node) {
         if !entries.is_empty() {
-            let message = bound_proposals::message(node, self.first_id, self.sequence_floor, entries);
+            let mut message = bound_proposals::message(node, self.first_id, self.sequence_floor, entries);
+            message.commit = based_on.map_or(0, NonZeroU64::get);
             node.send(message);
         }
     }
@@ -338,13 +373,13 @@ impl Proposals {
             floor = floor.min(bound.sequence);
             if may_resend && bound.resend_at <= now {
                 bound.resend_at = now + self.resend_after;
-                overdue.push(entry_of(bound.sequence, bound.payload.clone()));
+                overdue.push((entry_of(bound.sequence, bound.payload.clone()), bound.based_on));
             }
         }
         self.sequence_floor = floor;
-        overdue.sort_unstable_by_key(|entry| entry.index);
-        for entry in overdue {
-            self.send_bound(vec![entry], node);
+        overdue.sort_unstable_by_key(|(entry, _)| entry.index);
+        for (entry, based_on) in overdue {
+            self.send_bound(vec![entry], based_on, node);
         }
     }
 
@@ -384,7 +419,11 @@ impl Proposals {
     pub fn submit_conf_change(&mut self, change: Proposal, node: &mut Node, replies: &mut Replies) {
         let (waiter, bytes) = (change.waiter, change.payload.len());
         self.in_flight.bind_appended(node.term(), &mut self.next_sequence);
-        match node.propose_conf_change(change.payload) {
+        let outcome = match change.based_on.filter(|_| !node.is_leader()) {
+            Some(index) => node.forward_conditional(EntryType::EntryConfChange, [change.payload], index.get()),
+            None => node.propose_conf_change(change.payload),
+        };
+        match outcome {
             ProposeOutcome::Appended(position) => {
                 let mut replaced = Vec::new();
                 self.in_flight.appended(position, waiter, bytes, &mut replaced);
@@ -415,6 +454,7 @@ impl Proposals {
             delta: None,
             wanted_until: Duration::MAX,
             leader_only: false,
+            based_on: None,
         };
         self.submit_conf_change(proposal, node, replies);
     }

@@ -9,6 +9,7 @@ use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::replies::Waiter;
 use bytes::Bytes;
 use std::collections::{HashMap, VecDeque};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// A request to propose to raft, with its waiter and deadline.
@@ -29,6 +30,8 @@ pub struct Proposal {
     pub wanted_until: Duration,
     /// Whether to drop the proposal, rather than forward it, if this member is no longer the leader.
     pub leader_only: bool,
+    /// The index that makes it a conditional proposal (`conditions`).
+    pub based_on: Option<NonZeroU64>,
 }
 
 /// A proposal that only the leader of one term can commit, so that it can be proposed again after that term.
@@ -41,6 +44,7 @@ pub struct BoundProposal {
     pub resend_at: Duration,
     /// See [`Proposal::wanted_until`].
     pub wanted_until: Duration,
+    pub based_on: Option<NonZeroU64>,
 }
 
 /// A proposal that this member appended as the leader.
@@ -130,6 +134,7 @@ impl ProposalWaiters {
                     sequence,
                     resend_at,
                     wanted_until: proposal.wanted_until,
+                    based_on: proposal.based_on,
                 },
             );
             *next_sequence += 1;
@@ -176,6 +181,7 @@ impl ProposalWaiters {
                 payload,
                 sequence,
                 wanted_until,
+                based_on,
                 ..
             } = forwarded.bound?;
             let (waiter, deadline, leader_only) = (forwarded.waiter, forwarded.deadline, false);
@@ -189,6 +195,7 @@ impl ProposalWaiters {
                     deadline,
                     wanted_until,
                     leader_only,
+                    based_on,
                 },
             ))
         });

@@ -13,6 +13,9 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot,
 /// The type of a `MsgProp` with bound proposals, whose term is in field 15. etcd and older releases ignore this type,
 /// so they neither append such a proposal nor pass it on.
 const BOUND_PROPOSAL: u64 = 1002;
+/// The type of a `MsgProp` with conditional proposals, whose index is in `commit`. They may also be bound. A member
+/// that would not check the condition ignores this type too.
+const CONDITIONAL_PROPOSAL: u64 = 1003;
 
 /// Maps a raftpb message type to raft-rs's. `None` unless members send it to each other.
 pub fn kind_of(number: u64) -> Option<MessageType> {
@@ -111,14 +114,13 @@ fn measure(write: impl FnOnce(&mut EncodedLengthCounter)) -> usize {
 
 fn put_message(out: &mut impl ProtobufOutput, message: &Message) {
     let is_bound = message.msg_type() == MessageType::MsgPropose && message.commit_term != 0;
-    out.field(
-        1,
-        if is_bound {
-            BOUND_PROPOSAL
-        } else {
-            message.msg_type as u64
-        },
-    );
+    let is_conditional = message.msg_type() == MessageType::MsgPropose && message.commit != 0;
+    let (number, commit) = match (is_conditional, is_bound) {
+        (true, _) => (CONDITIONAL_PROPOSAL, message.commit),
+        (false, true) => (BOUND_PROPOSAL, 0),
+        (false, false) => (message.msg_type as u64, commit_of(message)),
+    };
+    out.field(1, number);
     out.nonzero(2, message.to);
     out.nonzero(3, message.from);
     out.nonzero(4, message.term);
@@ -128,7 +130,7 @@ fn put_message(out: &mut impl ProtobufOutput, message: &Message) {
         out.head(7, entry_length(entry));
         put_entry(out, entry);
     }
-    out.nonzero(8, commit_of(message));
+    out.nonzero(8, commit);
     if let Some(snapshot) = &message.snapshot {
         out.head(9, measure(|length| put_snapshot(length, snapshot)));
         put_snapshot(out, snapshot);
@@ -206,11 +208,14 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
             10 => message.reject = value.number("reject")? != 0,
             11 => message.reject_hint = value.number("rejectHint")?,
             12 => message.context = bounded("context", value, CONTEXT_BYTES_MAX)?,
-            15 if number == BOUND_PROPOSAL => message.commit_term = value.number("bound term")?,
+            15 if matches!(number, BOUND_PROPOSAL | CONDITIONAL_PROPOSAL) => {
+                message.commit_term = value.number("bound term")?;
+            }
             _ => {}
         }
     }
-    match number == BOUND_PROPOSAL && message.commit_term != 0 {
+    let is_conditional = number == CONDITIONAL_PROPOSAL && message.commit != 0;
+    match is_conditional || number == BOUND_PROPOSAL && message.commit_term != 0 {
         true => number = MessageType::MsgPropose as u64,
         false => message.commit_term = 0,
     }
@@ -220,7 +225,9 @@ pub fn decode(bytes: Bytes) -> Result<Message, WireError> {
     if kind != MessageType::MsgSnapshot {
         message.snapshot = None;
     }
-    message.commit = commit_of(&message);
+    if !is_conditional {
+        message.commit = commit_of(&message);
+    }
     Ok(message)
 }
 

@@ -93,6 +93,7 @@ impl SimulationRun {
             quota_bytes,
             deadline: None,
             flow: None,
+            based_on: None,
         };
         core.handle(0, request, now);
         self.in_flight.push_back(InFlightRequest {

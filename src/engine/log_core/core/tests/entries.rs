@@ -70,5 +70,6 @@ pub fn proposal(token: u64, request: &InternalRaftRequest, quota_bytes: usize) -
         quota_bytes,
         deadline: None,
         flow: None,
+        based_on: None,
     }
 }

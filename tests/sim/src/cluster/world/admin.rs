@@ -91,6 +91,7 @@ impl SimulatedCluster {
             id: token,
             change,
             reachable: None,
+            based_on: None,
         });
         self.pending_changes.insert(self.tokens, pending);
     }

@@ -231,6 +231,7 @@ impl SimulatedCluster {
             quota_bytes: quota::entry_bytes(&request),
             deadline,
             flow: None,
+            based_on: None,
         };
         self.history.push(RecordedOperation {
             input: OperationInput::Write(op.clone()),

@@ -24,6 +24,7 @@ fn delta_proposal(token: u64, key: &str, revision: i64, base: &[u8]) -> (Request
         quota_bytes: 1,
         deadline: None,
         flow: None,
+        based_on: None,
     };
     (request, value)
 }
@@ -245,6 +246,7 @@ fn proposer_applies_its_original() {
                 quota_bytes: 1,
                 deadline: None,
                 flow: None,
+                based_on: None,
             }
         });
         cluster.settle();

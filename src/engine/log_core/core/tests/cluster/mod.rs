@@ -250,6 +250,7 @@ impl Cluster {
             id: token,
             change,
             reachable,
+            based_on: None,
         });
         self.settle();
         match self.take_reply(token) {
