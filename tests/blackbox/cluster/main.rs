@@ -54,6 +54,7 @@ mod repair;
 mod replace;
 mod replace_endpoints;
 mod restarts;
+mod round_trips;
 mod slow_elections;
 mod snapshots;
 mod standby_cluster;

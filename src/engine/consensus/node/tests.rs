@@ -1,5 +1,7 @@
 //! Tests of the node without a WAL: its persistence guarantees and its handling of raft-rs's messages.
 
+mod reads;
+
 use crate::consensus::node::{Node, Options, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::storage::{LogStorage, RetainedEntries};

@@ -9,6 +9,7 @@ mod quota;
 mod read_index;
 mod replication;
 mod rewrite;
+mod round_trips;
 mod shutdown;
 mod snapshots;
 
