@@ -82,6 +82,10 @@ pub(in crate::api) fn serve_range(
     let view = pinned.view();
     let readable = core.auth(caller).readable(view, KeyReadingRequest::Range(request))?;
     let mut run = RangeEvaluator::new(request, readable).map_err(|error| error::status(&error))?;
+    if request.count_only && request.range_end.is_empty() && !request.serializable && request.revision <= 0 {
+        // The revision probe of etcd's cache library, whose prefix may also be a key.
+        core.hint_probe(caller, &request.key, view.revision, net.now());
+    }
     // Scan one key-value more than a short range may have, to find out whether this range is longer.
     let found = run.step_within(pinned, API_DIRECT_ROWS + 1);
     net.charge_keys(run.counted());

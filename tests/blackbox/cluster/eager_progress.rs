@@ -62,6 +62,8 @@ impl WatchCache {
 #[derive(Clone, Copy, Debug)]
 enum Trigger {
     Probe,
+    /// The probe of etcd's cache library.
+    Count,
     Conflict,
 }
 
@@ -71,6 +73,14 @@ impl Trigger {
         write_node(channel).await;
         match self {
             Trigger::Probe => read(channel, &get("/registry/pods")).await,
+            Trigger::Count => {
+                let request = pb::RangeRequest {
+                    limit: 1,
+                    count_only: true,
+                    ..get("/registry/pods/")
+                };
+                read(channel, &request).await
+            }
             Trigger::Conflict => fail_update(channel, Vec::new()).await,
         }
     }
@@ -167,11 +177,36 @@ fn only_the_watch_on_the_callers_connection_is_notified() {
 }
 
 #[test]
+fn count_of_the_prefix_is_a_probe_even_if_that_is_a_key() {
+    let server = Server::start(Program::Ringd, &[]);
+    block_on(async {
+        for _ in 0..2 {
+            let mut cache = WatchCache::open(&server, "/registry/pods/", true).await;
+            let revision = Trigger::Count.fire(&cache.channel).await;
+            assert_eq!(cache.notification(CLUSTER_TIMEOUT).await, Some(revision));
+            // Nobody waits after counting the objects.
+            write_node(&cache.channel).await;
+            let count = pb::RangeRequest {
+                count_only: true,
+                ..etcd::get_prefix("/registry/pods/")
+            };
+            read(&cache.channel, &count).await;
+            assert_eq!(cache.request_progress().await, 0);
+            let _: pb::PutResponse = cache
+                .channel
+                .call(etcd::PUT, &put("/registry/pods/", ""))
+                .await
+                .expect("a put");
+        }
+    });
+}
+
+#[test]
 fn the_flag_turns_them_off() {
     let server = Server::start(Program::Ringd, &["--watch-eager-progress=false"]);
     block_on(async {
         let mut cache = WatchCache::open(&server, "/registry/pods/", true).await;
-        for trigger in [Trigger::Probe, Trigger::Conflict] {
+        for trigger in [Trigger::Probe, Trigger::Count, Trigger::Conflict] {
             trigger.fire(&cache.channel).await;
             assert_eq!(cache.request_progress().await, 0);
         }
@@ -185,7 +220,7 @@ fn a_call_on_any_member_notifies_a_watch_on_any_other_also_after_a_restart() {
     block_on(async {
         for watched in 0..3 {
             let mut cache = WatchCache::open(&cluster.members[watched], "/registry/pods/", true).await;
-            for (called, trigger) in [(1, Trigger::Probe), (2, Trigger::Conflict)] {
+            for (called, trigger) in [(1, Trigger::Probe), (2, Trigger::Conflict), (1, Trigger::Count)] {
                 let channel = cluster.members[(watched + called) % 3].channel().await;
                 assert_notified(&mut cache, &channel, trigger).await;
             }

@@ -18,7 +18,7 @@ pub(in crate::api::core) struct ProgressHintOutbox {
 }
 
 impl ApiCore {
-    /// Handles a linearizable get that found no `key` at `revision`, the newest.
+    /// Handles a linearizable get that found no `key`, or only counted it, at `revision`, the newest.
     pub(in crate::api) fn hint_probe(&mut self, caller: Caller, key: &[u8], revision: i64, now: Duration) {
         if self.has_use_for_hints() {
             self.route_hints(caller, std::iter::once(ProgressHint::of_probe(key, revision)), now);
