@@ -37,8 +37,8 @@
 //!   effect. Otherwise a failure is [`Error::OutcomeUnknown`]. Reads are retried until their timeout.
 //! * **A watch reports every revision once**, whole and in order, across reconnects. If it cannot, because the
 //!   history was compacted, it fails with [`Error::Compacted`].
-//! * **Calls go round-robin to the healthy endpoints.** Reads, watches and lease renewals move away from a member
-//!   that stops responding or is cut off from its quorum.
+//! * **Calls go round-robin to the healthy endpoints**, unless there is a [`Preference`]. Reads, watches and lease
+//!   renewals move away from a member that stops responding or is cut off from its quorum.
 //!
 //! # Cancel safety
 //!
@@ -80,6 +80,7 @@ pub use kv::prefix_end;
 pub use maintenance::Maintenance;
 pub use stream::{RequestSender, ResponseStream};
 pub use tonic::{Code, Status};
+pub use transport::Preference;
 #[cfg(feature = "tls")]
 pub use transport::TlsOptions;
 pub use watch::Watcher;

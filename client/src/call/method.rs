@@ -28,6 +28,8 @@ pub struct Method {
     pub(crate) path: &'static str,
     pub(crate) is_repeatable: bool,
     pub(crate) needs_leader: bool,
+    /// Whether a slow call is followed by another, which must reach the next endpoint whatever the preference.
+    pub(crate) is_hedged: bool,
 }
 
 impl Method {
@@ -36,6 +38,7 @@ impl Method {
         Self {
             path,
             is_repeatable: true,
+            is_hedged: false,
             needs_leader: true,
         }
     }
@@ -45,6 +48,7 @@ impl Method {
         Self {
             path,
             is_repeatable: false,
+            is_hedged: false,
             needs_leader: true,
         }
     }

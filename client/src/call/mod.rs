@@ -6,6 +6,7 @@ mod namespace;
 mod outcome;
 mod request;
 mod retry;
+mod survey;
 
 pub(crate) use authenticator::{Authenticator, Credentials};
 pub(crate) use method::CallOptions;

@@ -38,7 +38,8 @@ requests! {
         "LeaseGrant": LeaseGrantRequest => LeaseGrantResponse, write;
         "LeaseRevoke": LeaseRevokeRequest => LeaseRevokeResponse, write;
         // Keep-alive is sent as a unary call (a stream of one request), and retried like a read: that is harmless.
-        "LeaseKeepAlive": LeaseKeepAliveRequest => LeaseKeepAliveResponse, read;
+        "LeaseKeepAlive": LeaseKeepAliveRequest => LeaseKeepAliveResponse,
+            |_, path| Method { is_hedged: true, ..Method::read(path) };
         "LeaseTimeToLive": LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, read;
         "LeaseLeases": LeaseLeasesRequest => LeaseLeasesResponse, local_read;
     }

@@ -30,7 +30,7 @@ impl Channel {
     {
         let (mut backoff, mut attempts) = (Backoff::new(RETRY_DELAYS), 0);
         loop {
-            let route = match self.balancer().pick() {
+            let route = match self.balancer().pick(attempts == 0 && !options.method.is_hedged) {
                 Some(route) => Some(route),
                 None => Box::pin(until(options.deadline, self.balancer().ready())).await,
             };

@@ -2,7 +2,7 @@
 
 use crate::call::{Authenticator, Channel, Credentials, SharedChannelState};
 use crate::task::{deadline_after, until};
-use crate::transport::{Balancer, DialOptions, Dialer};
+use crate::transport::{Balancer, DialOptions, Dialer, Preference};
 use crate::{Client, Error, Result, Status};
 use std::{sync::Arc, time::Duration};
 
@@ -32,6 +32,7 @@ pub struct ClientBuilder {
     max_receive_bytes: usize,
     credentials: Credentials,
     sync_interval: Option<Duration>,
+    preference: Preference,
 }
 
 impl ClientBuilder {
@@ -48,6 +49,7 @@ impl ClientBuilder {
             max_receive_bytes: i32::MAX as usize,
             credentials: Credentials::None,
             sync_interval: None,
+            preference: Preference::default(),
         }
     }
 
@@ -121,6 +123,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Sends calls to the nearest member or to the leader while that is healthy, instead of round-robin. Retries and
+    /// lease renewals still take turns, and a watch stays where it was created.
+    ///
+    /// [`connect`](Self::connect) then waits up to a second longer for the other endpoints.
+    pub fn prefer(mut self, preference: Preference) -> Self {
+        self.preference = preference;
+        self
+    }
+
     /// Waits until one endpoint responds, and logs in if there is a user.
     pub async fn connect(self) -> Result<Client> {
         let timeout = self.dial.timeout;
@@ -137,6 +148,7 @@ impl ClientBuilder {
             return Err(Error::Unavailable(Status::deadline_exceeded(message)));
         }
         channel.token(channel.deadline()).await?;
+        channel.survey_at_start().await;
         Ok(client)
     }
 
@@ -157,7 +169,7 @@ impl ClientBuilder {
         }
         let shared = SharedChannelState {
             authenticator: Arc::new(Authenticator::new(self.credentials)?),
-            balancer: Balancer::new(Arc::new(Dialer::new(self.dial)), self.endpoints)?,
+            balancer: Balancer::new(Arc::new(Dialer::new(self.dial)), self.endpoints, self.preference)?,
             max_send_bytes: self.max_send_bytes,
             max_receive_bytes: self.max_receive_bytes,
         };

@@ -82,7 +82,11 @@ impl Client {
     pub fn with_endpoint(&self, endpoint: &str) -> Result<Self> {
         let mut channel = self.channel.clone();
         channel.shared = Arc::new(SharedChannelState {
-            balancer: Balancer::new(channel.balancer().dialer(), vec![endpoint.to_string()])?,
+            balancer: Balancer::new(
+                channel.balancer().dialer(),
+                vec![endpoint.to_string()],
+                channel.balancer().preference,
+            )?,
             authenticator: channel.shared.authenticator.clone(),
             ..*channel.shared
         });

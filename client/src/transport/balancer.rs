@@ -1,27 +1,34 @@
-//! Chooses an endpoint for each attempt: round-robin among those with the best health.
+//! Chooses an endpoint for each attempt: round-robin among those with the best health, or the preferred of those.
 
 use super::dialer::{DialTarget, Dialer};
 use super::monitor::HealthMonitor;
+use super::preference::{EndpointSurvey, Preference, PreferenceThreshold};
 use super::slot::{EndpointHandle, EndpointHealth, Route, Slot};
+use crate::limits::SURVEY_INTERVAL;
 use crate::{Error, Result, task::AbortOnDropTask};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 pub(crate) struct Balancer {
     dialer: Arc<Dialer>,
     slots: watch::Sender<Vec<Slot>>,
     turn: AtomicUsize,
+    pub preference: Preference,
+    next_survey: Mutex<Instant>,
 }
 
 impl Balancer {
-    pub fn new(dialer: Arc<Dialer>, endpoints: Vec<String>) -> Result<Self> {
+    pub fn new(dialer: Arc<Dialer>, endpoints: Vec<String>, preference: Preference) -> Result<Self> {
         // Start the round-robin at a random endpoint, to spread many clients' first calls, which are often watches.
         let turn = AtomicUsize::new(rand::random::<u16>().into());
         let balancer = Self {
             dialer,
             slots: watch::Sender::new(Vec::new()),
             turn,
+            preference,
+            next_survey: Mutex::new(Instant::now()),
         };
         balancer.set_endpoints(endpoints)?;
         Ok(balancer)
@@ -80,31 +87,73 @@ impl Balancer {
             handle,
             connection: Err("no response yet".into()),
             health: EndpointHealth::Unresponsive,
+            survey: EndpointSurvey::default(),
             _monitor: AbortOnDropTask::spawn(monitor.run()),
         }
     }
 
     /// The next of the healthiest connections, if any endpoint is connected.
-    pub fn pick(&self) -> Option<Route> {
+    pub fn pick(&self, follows_preference: bool) -> Option<Route> {
         let slots = self.slots.borrow();
         let best = slots.iter().filter_map(Slot::usable_health).min()?;
-        let mut candidates = slots.iter().filter(|slot| slot.usable_health() == Some(best));
+        let healthiest = slots.iter().filter(|slot| slot.usable_health() == Some(best));
+        let threshold = if follows_preference && self.preference != Preference::RoundRobin {
+            PreferenceThreshold::of(healthiest.clone().map(|slot| slot.survey))
+        } else {
+            PreferenceThreshold::default()
+        };
+        let mut candidates = healthiest.filter(|slot| threshold.is_met_by(slot.survey));
+        // Calls that have no choice take no turn, or they could make all the others skip an endpoint.
+        let count = candidates.clone().count();
         let turn = self
             .turn
-            .fetch_add(1, Ordering::Relaxed)
-            .checked_rem(candidates.clone().count())?;
-        let slot = candidates.nth(turn)?;
-        Some(Route {
-            handle: slot.handle.clone(),
-            connection: slot.connection.as_ref().ok()?.clone(),
-        })
+            .fetch_add(usize::from(count > 1), Ordering::Relaxed)
+            .checked_rem(count)?;
+        candidates.nth(turn)?.route()
+    }
+
+    /// Whether the endpoints are due for a survey, which the caller must then make.
+    pub fn claim_survey(&self) -> bool {
+        if self.preference == Preference::RoundRobin || self.endpoint_count() == 1 {
+            return false;
+        }
+        let mut next = self.next_survey.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        let is_due = *next <= now;
+        if is_due {
+            *next = now + SURVEY_INTERVAL;
+        }
+        is_due
+    }
+
+    /// The connections of all endpoints that have one.
+    pub fn routes(&self) -> Vec<Route> {
+        self.slots.borrow().iter().filter_map(Slot::route).collect()
+    }
+
+    /// Records what a survey has found out on `route`. No call waits for that.
+    pub fn update_survey(&self, route: &Route, change: impl FnOnce(&mut EndpointSurvey)) {
+        self.slots.send_if_modified(|slots| {
+            if let Some(slot) = slots.iter_mut().find(|slot| slot.carries(route)) {
+                change(&mut slot.survey);
+            }
+            false
+        });
+    }
+
+    /// Completes when every endpoint has a connection.
+    pub async fn all_connected(&self) {
+        let mut changes = self.slots.subscribe();
+        let _ = changes
+            .wait_for(|slots| slots.iter().all(|slot| slot.connection.is_ok()))
+            .await;
     }
 
     /// Like [`Self::pick`], but waits for a connection.
     pub async fn ready(&self) -> Route {
         let mut changes = self.slots.subscribe();
         loop {
-            if let Some(route) = self.pick() {
+            if let Some(route) = self.pick(true) {
                 return route;
             }
             // Waiting cannot fail while `self` holds the channel's sender.

@@ -9,6 +9,7 @@ mod first_read;
 mod monitor;
 #[cfg(feature = "tls")]
 mod pem_source;
+mod preference;
 mod slot;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
@@ -16,6 +17,8 @@ mod tls;
 pub(crate) use balancer::Balancer;
 pub(crate) use dialer::{DialOptions, Dialer};
 pub(crate) use exchange::{AttemptFailure, Exchange, ResponseMessages, encode};
+pub(crate) use monitor::{EMPTY_REQUEST, HEALTH_CHECK};
+pub use preference::Preference;
 pub(crate) use slot::Route;
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use std::{pin::pin, sync::Arc};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
-/// The frame of a `HealthCheckRequest` for the whole server.
-const EMPTY_REQUEST: Bytes = Bytes::from_static(&[0; 5]);
+pub(crate) const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+/// The frame of an empty message, such as a `HealthCheckRequest` for the whole server.
+pub(crate) const EMPTY_REQUEST: Bytes = Bytes::from_static(&[0; 5]);
 const NOT_SERVING: i32 = 2;
 
 #[derive(Clone, prost::Message)]
@@ -115,7 +116,7 @@ impl HealthMonitor {
 }
 
 async fn probe(connection: &Arc<Connection>) -> Result<EndpointHealth, String> {
-    let mut exchange = Exchange::new(connection.clone(), "/grpc.health.v1.Health/Check");
+    let mut exchange = Exchange::new(connection.clone(), HEALTH_CHECK);
     exchange.checks_leader = true;
     let is_degraded = match exchange.unary::<HealthCheckResponse>(EMPTY_REQUEST).await {
         Ok(response) => response.status == NOT_SERVING,

@@ -2,6 +2,7 @@
 
 use super::Exchange;
 use super::dialer::{Connection, DialTarget};
+use super::preference::EndpointSurvey;
 use crate::task::AbortOnDropTask;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -28,6 +29,7 @@ pub(super) struct Slot {
     /// The connection, or why there is none.
     pub connection: Result<Arc<Connection>, String>,
     pub health: EndpointHealth,
+    pub survey: EndpointSurvey,
     pub _monitor: AbortOnDropTask,
 }
 
@@ -39,6 +41,13 @@ impl Slot {
             .as_ref()
             .is_ok_and(|connection| !connection.sender.is_closed());
         is_open.then_some(self.health)
+    }
+
+    pub fn route(&self) -> Option<Route> {
+        Some(Route {
+            handle: self.handle.clone(),
+            connection: self.connection.as_ref().ok()?.clone(),
+        })
     }
 
     pub fn carries(&self, route: &Route) -> bool {

@@ -4,7 +4,7 @@ use super::{relay::TruncatingProxy, *};
 use crate::support::cluster::Cluster;
 use crate::support::wait;
 use ringd_client::proto::*;
-use ringd_client::{Code, Error};
+use ringd_client::{Code, Error, Preference};
 use std::collections::BTreeSet;
 
 /// The members that serve the next reads.
@@ -137,4 +137,54 @@ fn calls_avoid_learners() {
             assert_eq!(pinned.endpoints(), [format!("http://{}", cluster.members[0].address())]);
         });
     }
+}
+
+async fn wait_until_served_by(client: &Client, id: u64) {
+    wait::until_async("one member serves all calls", async || {
+        serving_members(client, 6).await == [id].into()
+    })
+    .await;
+}
+
+#[test]
+fn preference_follows_the_nearest_member_and_the_leader_and_yields_to_health() {
+    let mut cluster = Cluster::start_with(
+        &[Program::Ringd, Program::Reference, Program::Ringd],
+        &["--bcrypt-cost=4"],
+    );
+    block_on(async {
+        let mut relays = Vec::new();
+        let mut ids = Vec::new();
+        for member in 0..3 {
+            relays.push(TruncatingProxy::to(cluster.members[member].address()).await);
+            ids.push(cluster.id(member).await);
+        }
+        let nearest = builder(relays.iter().map(|relay| relay.address.clone())).prefer(Preference::Nearest);
+        for near in [0, 1] {
+            for (member, relay) in relays.iter().enumerate() {
+                relay.delay_responses(if member == near { 0 } else { 100 });
+            }
+            let client = nearest.clone().connect().await.unwrap();
+            wait_until_served_by(&client, ids[near]).await;
+        }
+
+        let leading = builder(cluster.addresses()).prefer(Preference::Leader);
+        let client = leading.user("root", "root").connect_lazy().unwrap();
+        for leader in [1, 2] {
+            wait::until_async("the leader serves all calls", async || {
+                cluster.transfer_leadership(leader).await;
+                serving_members(&client, 6).await == [ids[leader]].into()
+            })
+            .await;
+        }
+        // The survey now needs a token.
+        crate::support::users::enable(&cluster.members[2].channel().await).await;
+        client.get("key").await.unwrap();
+        cluster.members[2].kill();
+        wait::until_async("the next leader serves all calls", async || {
+            let leader = client.maintenance().status().await.unwrap().leader;
+            serving_members(&client, 6).await == [leader].into()
+        })
+        .await;
+    });
 }

@@ -1,4 +1,4 @@
-//! A TCP relay between a client and a server that can break a connection in the middle of a response.
+//! A TCP relay between a client and a server that can delay responses, or break a connection in the middle of one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -9,6 +9,7 @@ pub struct TruncatingProxy {
     pub address: String,
     /// The response bytes that are still forwarded before the relay closes the connection.
     budget: AtomicUsize,
+    delay_ms: AtomicUsize,
     accepted: AtomicUsize,
     open: AtomicUsize,
 }
@@ -21,6 +22,7 @@ impl TruncatingProxy {
         let relay = Arc::new(Self {
             address,
             budget: usize::MAX.into(),
+            delay_ms: 0.into(),
             accepted: 0.into(),
             open: 0.into(),
         });
@@ -42,6 +44,10 @@ impl TruncatingProxy {
         self.budget.store(bytes, SeqCst);
     }
 
+    pub fn delay_responses(&self, milliseconds: usize) {
+        self.delay_ms.store(milliseconds, SeqCst);
+    }
+
     pub fn accepted(&self) -> usize {
         self.accepted.load(SeqCst)
     }
@@ -57,6 +63,9 @@ impl TruncatingProxy {
         let responses = async {
             let mut buffer = vec![0; 16 * 1024];
             while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
+                if let delay @ 1.. = self.delay_ms.load(SeqCst) {
+                    tokio::time::sleep(std::time::Duration::from_millis(delay as u64)).await;
+                }
                 let remaining = self.budget.load(SeqCst).checked_sub(length);
                 self.cut_after(remaining.unwrap_or(usize::MAX));
                 if remaining.is_none() || to_client.write_all(&buffer[..length]).await.is_err() {

@@ -1,0 +1,63 @@
+//! Finds the nearest endpoint and the leader. Only calls start a survey, so an idle client sends nothing.
+
+use super::{Channel, Request};
+use crate::limits::PROBE_TIMEOUT;
+use crate::proto::{StatusRequest, StatusResponse};
+use crate::task::deadline_after;
+use crate::transport::{AttemptFailure, EMPTY_REQUEST, HEALTH_CHECK, Preference, Route};
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+impl Channel {
+    /// Makes the first survey, so that the first calls follow the preference. They are often watches, which stay.
+    pub(crate) async fn survey_at_start(&self) {
+        if self.balancer().claim_survey() {
+            let _ = timeout(PROBE_TIMEOUT, self.balancer().all_connected()).await;
+            self.clone().survey().await;
+        }
+    }
+
+    pub(super) fn survey_if_due(&self) {
+        if self.balancer().claim_survey() {
+            tokio::spawn(self.clone().survey());
+        }
+    }
+
+    async fn survey(self) {
+        let mut surveys = Vec::new();
+        for route in self.balancer().routes() {
+            surveys.push(self.survey_endpoint(route));
+        }
+        join_all(surveys).await;
+    }
+
+    async fn survey_endpoint(&self, route: Route) {
+        let started = Instant::now();
+        let check = route.exchange(HEALTH_CHECK).unary::<()>(EMPTY_REQUEST);
+        let round_trip = match timeout(PROBE_TIMEOUT, check).await {
+            // The error of a proxy without a health service takes a round trip too.
+            Ok(Ok(()) | Err(AttemptFailure::Status(_))) => started.elapsed(),
+            _ => PROBE_TIMEOUT,
+        };
+        self.balancer()
+            .update_survey(&route, |survey| survey.record(round_trip));
+        if self.balancer().preference == Preference::Leader
+            && let Some(status) = self.status_of(&route).await
+        {
+            let is_leader = status.header.is_some_and(|header| header.member_id == status.leader);
+            let led_term = is_leader.then_some(status.raft_term);
+            self.balancer()
+                .update_survey(&route, |survey| survey.led_term = led_term);
+        }
+    }
+
+    async fn status_of(&self, route: &Route) -> Option<StatusResponse> {
+        let token = self.token(deadline_after(Some(PROBE_TIMEOUT))).await.ok()?;
+        let mut exchange = route.exchange(StatusRequest {}.method().path);
+        exchange.token = token.header.clone();
+        timeout(PROBE_TIMEOUT, exchange.unary::<StatusResponse>(EMPTY_REQUEST))
+            .await
+            .ok()?
+            .ok()
+    }
+}
