@@ -22,6 +22,7 @@
 //! |---|---|
 //! | TLS, credentials, timeouts | [`ClientBuilder`] |
 //! | keys | [`Client::get`], [`Client::put`], [`Client::delete`], [`Client::txn`] |
+//! | read, modify and write several keys | [`Client::stm`] |
 //! | large ranges | [`Client::get_stream`], [`Client::get_pages`] |
 //! | changes | [`Client::watch`] |
 //! | leases | [`Client::grant_lease`], [`Client::keep_alive`] |
@@ -74,7 +75,7 @@ pub use bytes::Bytes;
 pub use call::{Method, Request};
 pub use client::{Client, ClientBuilder};
 pub use cluster::Cluster;
-pub use concurrency::{Leadership, LockGuard, Session};
+pub use concurrency::{Isolation, Leadership, LockGuard, Session, Stm, StmBuilder};
 pub use error::{Error, Reason, Result};
 pub use kv::prefix_end;
 pub use maintenance::Maintenance;

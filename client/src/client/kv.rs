@@ -4,7 +4,7 @@ use super::Client;
 use crate::limits::LIST_PAGE_KEYS;
 use crate::list::RangeCursor;
 use crate::proto::*;
-use crate::{ResponseStream, Result, Watcher};
+use crate::{ResponseStream, Result, StmBuilder, Watcher};
 
 impl Client {
     /// Reads a key, or the keys that a [`RangeRequest`] selects. The read is linearizable by default.
@@ -56,6 +56,25 @@ impl Client {
     /// ```
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse> {
         self.call(request).await
+    }
+
+    /// Starts a transaction that is written as code, and runs again if another client changes what it has read.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
+    /// # fn main() { run(async |client| {
+    /// client.put("old", "value").await?;
+    /// let rename = client.stm().run(|stm| async move {
+    ///     stm.put("new", stm.get("old").await?.unwrap_or_default());
+    ///     stm.delete("old");
+    ///     Ok::<_, ringd_client::Error>(())
+    /// });
+    /// rename.await?;
+    /// assert_eq!(client.get("new").await?.kvs[0].value, "value");
+    /// # Ok(()) }) }
+    /// ```
+    pub fn stm(&self) -> StmBuilder {
+        StmBuilder::new(self.channel.clone())
     }
 
     /// Discards the history before `revision`, for all keys and regardless of the namespace.

@@ -8,6 +8,7 @@ mod faults;
 mod interruptions;
 mod keys;
 mod relay;
+mod stm;
 mod tls;
 mod watches;
 
