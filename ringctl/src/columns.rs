@@ -33,7 +33,7 @@ pub fn align(rows: &[Vec<String>], width: Option<usize>) -> Vec<String> {
 }
 
 /// Replaces the middle of a text that is too wide, because the ends of a key say the most.
-fn shorten(text: &str, width: usize) -> String {
+pub fn shorten(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_string();
     }

@@ -219,7 +219,7 @@ impl TlsFlags {
     }
 }
 
-fn read_file(path: &str) -> Result<Vec<u8>> {
+pub fn read_file(path: &str) -> Result<Vec<u8>> {
     read_repeatably(Path::new(path))
         .map_err(|error| Failure::bad_arguments(format!("open {path}: {}", go::os_error(&error))))
 }

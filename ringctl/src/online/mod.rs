@@ -8,6 +8,7 @@ mod connect;
 mod exec;
 mod failure;
 mod go;
+mod http;
 mod invocation;
 mod json;
 mod log;

@@ -143,6 +143,7 @@ fn warn_of_connection_flags(command: &str, path: &CommandPath, scanned: &Scanned
             _ if is_offline => "the cluster is not contacted",
             "command-timeout" | "dial-timeout" if command == "backup run" => "the backup has its own timeouts",
             "command-timeout" if matches!(command, "replicate" | "switchover" | "promote") => "it has its own timeouts",
+            "dial-timeout" if matches!(command, "status" | "doctor") => "--command-timeout covers connecting too",
             "password" if !is_set("user") => "--user is not set",
             "user" | "password" if is_set("auth-jwt-token") => "--auth-jwt-token is set",
             "discovery-srv-name" | "insecure-discovery" if !is_set("discovery-srv") => "--discovery-srv is not set",

@@ -57,7 +57,9 @@ fn may_abbreviate(name: &str) -> bool {
 
 /// The subcommand that `word` names or abbreviates.
 pub fn find_subcommand<'a>(command: &'a clap::Command, word: &OsStr) -> Option<&'a clap::Command> {
-    syntax::find_subcommand(command, word, may_abbreviate)
+    // The exceptions apply only to the top level, where `help` is: `snapshot status` has abbreviations, `status` none.
+    let is_root = command.find_subcommand("help").is_some();
+    syntax::find_subcommand(command, word, |name| !is_root || may_abbreviate(name))
 }
 
 /// Parses a command line. Returns `None` if it needed no cluster, as for help, and is complete.

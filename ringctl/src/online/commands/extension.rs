@@ -1,12 +1,22 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, history, quota, revert, standby, top, usage};
+use super::{backup, diagnosis, history, quota, revert, standby, top, usage};
 use crate::online::failure::Result;
 use crate::online::invocation::Invocation;
 
 #[derive(clap::Subcommand)]
 pub enum RingdOnlyCommand {
+    /// Shows all members, and how many more may fail
+    ///
+    /// Finds the members from one endpoint of ringd or etcd, and ends within 2 seconds unless --command-timeout is set.
+    /// Exits with 0 if the cluster has a quorum.
+    Status,
+    /// Reports what needs action, with the evidence and the cure
+    ///
+    /// Works on ringd and etcd, and changes no data. Exits with 1 if it has findings, and otherwise with 2 if a check
+    /// could not run.
+    Doctor(diagnosis::Doctor),
     /// Shows what fills the database, by key prefix
     ///
     /// Reads a running member, or with --data-dir or --file a stopped member or a backup.
@@ -53,6 +63,8 @@ pub enum RingdOnlyCommand {
 impl RingdOnlyCommand {
     pub async fn run(&self, invocation: &Invocation) -> Result {
         match self {
+            RingdOnlyCommand::Status => diagnosis::status(invocation).await,
+            RingdOnlyCommand::Doctor(command) => command.run(invocation).await,
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,
             RingdOnlyCommand::Quota(command) => command.run(invocation).await,

@@ -4,6 +4,7 @@ mod auth;
 mod backup;
 mod check;
 mod concurrency;
+mod diagnosis;
 mod endpoint;
 pub mod extension;
 mod history;

@@ -18,6 +18,7 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub(super) const USAGE: Method = Method::read("/ringdpb.Diagnostics/Usage").local();
 /// The timeout of the member's usage scan, unless `--command-timeout` is set, whose default is too short for large
 /// stores.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -101,13 +102,12 @@ impl PrefixUsageArgs {
 
 async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
     let (client, _) = invocation.connect().await?;
-    let method = || Method::read("/ringdpb.Diagnostics/Usage").local();
     let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");
     // Call `Status` before the slow usage scan, so that an unreachable member fails within the usual timeout.
     let status = ringd_client::proto::StatusRequest {};
     client.call(status).await?;
     let client = client.with_timeout(invocation.explicit_timeout.unwrap_or(SCAN_TIMEOUT));
-    let usage = client.unary(method(), request).await.map_err(failure)?;
+    let usage = client.unary(USAGE, request).await.map_err(failure)?;
     let list = QuotaListRequest {
         prefix: request.prefix.clone(),
         limit: request.key_limit,

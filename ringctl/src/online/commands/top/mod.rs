@@ -1,7 +1,7 @@
 //! `top`: shows the members' load by prefix, method and client. `report` builds the tables, and `screen` shows them
 //! live.
 
-mod report;
+pub(super) mod report;
 mod screen;
 
 use super::endpoint::select_endpoints;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
+pub(super) const LOAD: Method = Method::read("/ringdpb.Diagnostics/Load").local();
 const ROWS_DEFAULT: u64 = 10;
 
 #[derive(clap::Args)]
@@ -113,13 +114,10 @@ impl MonitoredMember {
     async fn measure(self: Arc<MonitoredMember>, request: LoadRequest) -> Result<LoadResponse> {
         let client = self.client.get_or_try_init(|| self.connector.connect()).await?;
         let timeout = Duration::from_millis(request.duration_ms.into()) + self.connector.globals.command_timeout;
-        let (client, method) = (
-            client.with_timeout(timeout),
-            Method::read("/ringdpb.Diagnostics/Load").local(),
-        );
+        let client = client.with_timeout(timeout);
         // Unlike in other commands, a timeout is not logged, because a log line would garble `top`'s screen.
         client
-            .unary(method, &request)
+            .unary(LOAD, &request)
             .await
             .map_err(|error| match error.status() {
                 Some(status) if error.code() != ringd_client::Code::Unimplemented => Failure::error(status.message()),

@@ -90,7 +90,7 @@ impl LoadReport {
         self.responses.values().map(figure).sum()
     }
 
-    fn merged(&self, table: fn(&LoadResponse) -> &[LoadRow], order: SortOrder) -> Vec<LoadRow> {
+    pub fn merged(&self, table: fn(&LoadResponse) -> &[LoadRow], order: SortOrder) -> Vec<LoadRow> {
         let mut rows = BTreeMap::<_, LoadRow>::new();
         for row in self.responses.values().flat_map(table) {
             let entry = rows.entry((row.other, &row.name, &row.user));
@@ -311,14 +311,14 @@ fn mean_latency_us(row: &LoadRow) -> Option<u64> {
     row.latency_sum_us.checked_div(row.timed_calls)
 }
 
-fn rate(per_second: f64) -> String {
+pub fn rate(per_second: f64) -> String {
     match per_second > 0.0 && per_second < 9.95 {
         true => format!("{per_second:.1}"),
         false => format!("{per_second:.0}"),
     }
 }
 
-fn latency(microseconds: Option<u64>) -> String {
+pub fn latency(microseconds: Option<u64>) -> String {
     match microseconds {
         None => "-".to_string(),
         Some(us @ ..1000) => format!("{us} µs"),

@@ -1,0 +1,273 @@
+//! The bundle's HTML page. It has no script and loads nothing, which its content security policy also enforces.
+
+use super::charts::{Bar, Line, bars, colour, escape, lines};
+use super::space::Space;
+use crate::online::commands::diagnosis::examination::{Examination, Observation};
+use crate::online::commands::diagnosis::metrics::{Scrape, WAL_SYNCS, now};
+use crate::online::commands::diagnosis::overview::{MemberOverview, Overview};
+use crate::online::commands::diagnosis::report::Report;
+use crate::online::commands::diagnosis::text::{bytes, counted, seconds};
+use crate::online::commands::top::report::{LoadReport, SortOrder, rate};
+use ringd_proto::keys::printable;
+use std::collections::BTreeMap;
+
+const STYLE: &str = include_str!("page.css");
+const CALLS: &str = "grpc_server_started_total";
+
+pub fn render(exam: &Examination, overview: &Overview, report: &Report, load: &LoadReport, space: &Space) -> String {
+    let title = escape(&format!(
+        "Cluster {}",
+        overview.cluster_id.as_deref().unwrap_or("report")
+    ));
+    let time = chrono::DateTime::from_timestamp(now() as i64, 0).unwrap_or_default();
+    let mut page = format!(
+        "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\n\
+         <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
+         <meta name='viewport' content='width=device-width, initial-scale=1'>\n\
+         <title>{title}</title><style>{STYLE}</style></head><body>\n\
+         <header><h1>{title}</h1><p>{time}, observed for {:?} by ringctl {}</p></header>\n{}",
+        exam.plan.duration,
+        env!("CARGO_PKG_VERSION"),
+        definitions(overview.facts()),
+    );
+    page += &findings(report);
+    for (heading, cards) in [
+        (
+            "Members",
+            overview.members.iter().enumerate().map(member).collect::<String>(),
+        ),
+        ("Latencies", latencies(exam)),
+        ("Load", load_over_time(exam) + &load_by_name(exam, load)),
+        ("Space", space_charts(exam, space)),
+        ("Settings", exam.members.iter().map(settings).collect::<String>()),
+    ] {
+        if !exam.members.is_empty() {
+            page += &format!("<h2>{heading}</h2><section class='grid'>{cards}</section>\n");
+        }
+    }
+    page + "</body></html>\n"
+}
+
+fn definitions<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
+    let pairs = pairs
+        .into_iter()
+        .map(|(term, text)| format!("<dt>{}</dt><dd>{}</dd>", escape(term), escape(&text)));
+    format!("<dl>{}</dl>", pairs.collect::<String>())
+}
+
+fn findings(report: &Report) -> String {
+    let mut html = format!("<h2>Findings</h2><p>{}</p>", report.summary());
+    let mut card = |kind: &str, title: &str, body: String| {
+        html += &format!(
+            "<article class='finding {kind}'><h3><b>{kind}</b> {}</h3>{body}</article>\n",
+            escape(title)
+        );
+    };
+    for finding in &report.findings {
+        let condition = finding.condition;
+        let mut body = String::from("<ul>");
+        body.extend(finding.evidence.iter().map(|line| format!("<li>{}</li>", escape(line))));
+        body += "</ul><p>";
+        for (position, part) in condition.cure.split('`').map(escape).enumerate() {
+            body += &if position % 2 == 1 {
+                format!("<code>{part}</code>")
+            } else {
+                part
+            };
+        }
+        card(
+            condition.severity.name(),
+            condition.summary,
+            format!("{body} <small>{}</small></p>", condition.runbook),
+        );
+    }
+    for gap in &report.unchecked {
+        card("unchecked", &gap.cause, format!("<p>{}</p>", gap.checks.join(", ")));
+    }
+    if !report.passed.is_empty() {
+        card("passed", "", format!("<p>{}</p>", report.passed.join(", ")));
+    }
+    html
+}
+
+fn member((position, member): (usize, &MemberOverview)) -> String {
+    let [name, program, role, state, lag, sync, size] = member.cells();
+    let mut facts = vec![
+        ("Role", role),
+        ("Program", program),
+        ("ID", member.id.clone()),
+        ("URL", member.endpoint.clone().unwrap_or_default()),
+        ("Lag, entries", lag),
+        ("Sync, p99", sync),
+        ("Size/quota", size),
+    ];
+    facts.retain(|(_, fact)| !["", "-"].contains(&fact.as_str()));
+    facts.extend(member.errors.iter().map(|error| ("Problem", error.clone())));
+    format!(
+        "<article class='member {}'><h3><span>{}</span><b class='{}'>{}</b></h3>{}</article>\n",
+        colour(position),
+        escape(&name),
+        if state == "healthy" { "passed" } else { "critical" },
+        escape(&state),
+        definitions(facts),
+    )
+}
+
+/// Each member's line, of a value that is computed from two consecutive samples.
+fn over_time(exam: &Examination, value: impl Fn(&Scrape, &Scrape) -> Option<f64>) -> Vec<Line> {
+    let firsts = exam.members.iter().filter_map(|seen| seen.samples.first());
+    let start = firsts.map(|first| first.received).fold(f64::MAX, f64::min);
+    let line = |seen: &Observation| {
+        let pairs = seen
+            .samples
+            .windows(2)
+            .filter(|pair| pair[1].received > pair[0].received);
+        let points = pairs.filter_map(|pair| Some((pair[1].received - start, value(&pair[0], &pair[1])?)));
+        Line {
+            name: seen.member.name(),
+            points: points.collect(),
+        }
+    };
+    exam.members.iter().map(line).collect()
+}
+
+fn by_member(exam: &Examination, value: impl Fn(&Observation) -> Option<([f64; 2], String)>) -> Vec<Bar> {
+    let bars = exam.members.iter().enumerate().filter_map(|(position, seen)| {
+        let (parts, label) = value(seen)?;
+        Some(Bar {
+            name: seen.member.name(),
+            parts,
+            label,
+            member: Some(position),
+        })
+    });
+    bars.collect()
+}
+
+fn latencies(exam: &Examination) -> String {
+    let syncs = over_time(exam, |before, after| {
+        Some(after.histogram(WAL_SYNCS, Some(before))?.mean)
+    });
+    let lifetime = by_member(exam, |seen| {
+        let syncs = seen.probe().ok()?.metrics().ok()?.histogram(WAL_SYNCS, None)?;
+        let (_, tail) = syncs.quantile(0.99);
+        let label = format!("{}, p99 {}", seconds(syncs.mean), seconds(tail));
+        Some(([syncs.mean, (tail - syncs.mean).max(0.0)], label))
+    });
+    let confirmations = by_member(exam, |seen| {
+        seen.confirmation.clone().ok().map(|time| ([time, 0.0], seconds(time)))
+    });
+    lines("WAL syncs", "Mean between two samples", &syncs, seconds)
+        + &bars(
+            "WAL syncs since startup",
+            "Mean, and the bound of the 99th percentile",
+            lifetime,
+        )
+        + &bars("Peers", "Time for a quorum to confirm a read", confirmations)
+}
+
+fn load_over_time(exam: &Examination) -> String {
+    let rates = |name: &str| {
+        over_time(exam, |before, after| {
+            Some(after.increase(name, Some(before)) / (after.received - before.received))
+        })
+    };
+    let memory = over_time(exam, |_, after| after.value("process_resident_memory_bytes"));
+    let percent = |share: f64| format!("{}%", rate(100.0 * share));
+    lines("Calls", "Per second, including the doctor's own", &rates(CALLS), rate)
+        + &lines("CPU", "Of one core", &rates("process_cpu_seconds_total"), percent)
+        + &lines("Memory", "Resident", &memory, bytes)
+}
+
+fn prefix_name(prefix: &[u8]) -> String {
+    if prefix.is_empty() {
+        "(other)".to_string()
+    } else {
+        printable(prefix)
+    }
+}
+
+fn load_by_name(exam: &Examination, load: &LoadReport) -> String {
+    let bar = |(name, calls): (String, f64)| Bar {
+        name,
+        parts: [calls, 0.0],
+        label: format!("{}/s", rate(calls)),
+        member: None,
+    };
+    let mut methods = BTreeMap::<String, f64>::new();
+    for (first, last) in exam.members.iter().filter_map(|seen| seen.window().ok()) {
+        for series in last.series(CALLS) {
+            let before = first
+                .series(CALLS)
+                .iter()
+                .find(|earlier| earlier.labels == series.labels);
+            let calls = (series.value - before.map_or(0.0, |before| before.value)).max(0.0);
+            let method = series.label("grpc_method").unwrap_or_default();
+            *methods.entry(method).or_default() += calls / (last.received - first.received);
+        }
+    }
+    let mut html = bars(
+        "Calls by method",
+        "On all members that respond",
+        methods.into_iter().map(bar).collect(),
+    );
+    let note = if load.errors.is_empty() {
+        "On all members".to_string()
+    } else {
+        format!("Without {}", load.errors.join("; "))
+    };
+    for (title, rows) in [
+        (
+            "Calls by prefix",
+            load.merged(|response| &response.prefixes, SortOrder::Calls),
+        ),
+        (
+            "Calls by client",
+            load.merged(|response| &response.clients, SortOrder::Calls),
+        ),
+    ] {
+        let rows = rows.iter().map(|row| {
+            let name = format!("{} {}", prefix_name(&row.name), printable(&row.user));
+            bar((name, row.calls as f64 / exam.plan.duration.as_secs_f64()))
+        });
+        html += &bars(title, &note, rows.collect());
+    }
+    html
+}
+
+fn space_charts(exam: &Examination, space: &Space) -> String {
+    let prefixes = space.prefixes.iter().map(|usage| {
+        let parts = [usage.live_bytes as f64, usage.history_bytes as f64];
+        let mut label = format!("{}, {}", counted(usage.keys as usize, "key"), bytes(parts[0]));
+        if usage.history_bytes > 0 {
+            label += &format!(" + {} history", bytes(parts[1]));
+        }
+        Bar {
+            name: prefix_name(&usage.prefix),
+            parts,
+            label,
+            member: None,
+        }
+    });
+    let sizes = by_member(exam, |seen| {
+        let probe = seen.probe().ok()?;
+        let free = probe.quota().map_or(0.0, |quota| (quota - probe.size()).max(0.0));
+        let quota = probe.quota().map_or("no quota".to_string(), bytes);
+        Some(([probe.size(), free], format!("{} of {quota}", bytes(probe.size()))))
+    });
+    bars("Space by prefix", &space.note, prefixes.collect()) + &bars("Databases", "Size against the quota", sizes)
+}
+
+fn settings(seen: &Observation) -> String {
+    let flags = &seen.settings.flags;
+    let source = match flags.len() {
+        count if seen.settings.is_complete => counted(count, "flag"),
+        0 => "not visible".to_string(),
+        count => format!("{} of its command line", counted(count, "flag")),
+    };
+    let list = definitions(flags.iter().map(|(name, value)| (name.as_str(), value.clone())));
+    format!(
+        "<details><summary>{} <small>{source}</small></summary>{list}</details>\n",
+        escape(&seen.member.name())
+    )
+}

@@ -1,0 +1,131 @@
+//! The space by prefix, and with it which parts of keys a bundle may name.
+
+use crate::online::commands::diagnosis::examination::Examination;
+use crate::online::commands::diagnosis::limits::{
+    NAMED_PREFIX_BYTES_MIN, NAMED_PREFIX_KEYS_MIN, PREFIX_DEPTH, SPACE_PAGE_KEYS, SPACE_READ_BYTES_MAX,
+};
+use crate::online::commands::diagnosis::probe::{Fact, Unknown, by};
+use crate::online::commands::diagnosis::survey::Survey;
+use crate::online::commands::usage::USAGE;
+use ringd_client::proto::RangeRequest;
+use ringd_client::{Bytes, Client};
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{PrefixUsage, UsageRequest, UsageResponse};
+use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub struct Space {
+    /// In key order, from the empty prefix on. A key counts only for the longest one that it has.
+    pub prefixes: Vec<PrefixUsage>,
+    /// What the figures cover, or why there are none.
+    pub note: String,
+}
+
+impl Space {
+    pub async fn fetch(survey: &Survey, timeout: Duration) -> Space {
+        let (mut prefixes, note) = match totals(survey, Instant::now() + timeout).await {
+            Ok((usage, note)) => (usage.prefixes, note),
+            Err(cause) => (Vec::new(), format!("Not measured: {cause}")),
+        };
+        prefixes.retain(|usage| {
+            let is_large = usage.live_bytes + usage.history_bytes >= NAMED_PREFIX_BYTES_MIN;
+            usage.prefix.is_empty() || usage.keys >= NAMED_PREFIX_KEYS_MIN || is_large
+        });
+        for position in 1..prefixes.len() {
+            let child = prefixes[position].clone();
+            if let Some(parent) = prefixes[..position]
+                .iter_mut()
+                .rfind(|usage| child.prefix.starts_with(&usage.prefix))
+            {
+                parent.keys = parent.keys.saturating_sub(child.keys);
+                parent.live_bytes = parent.live_bytes.saturating_sub(child.live_bytes);
+                parent.history_bytes = parent.history_bytes.saturating_sub(child.history_bytes);
+            }
+        }
+        Space { prefixes, note }
+    }
+
+    /// Shortens each key and prefix in the measured load to a prefix that is named here.
+    pub fn conceal_other_names(&self, exam: &mut Examination) {
+        for load in exam.members.iter_mut().filter_map(|seen| seen.load.as_mut().ok()) {
+            let watched = load.lagging_watches.iter_mut().map(|watch| &mut watch.key);
+            for name in load.prefixes.iter_mut().map(|row| &mut row.name).chain(watched) {
+                let named = self.prefixes.iter().rfind(|usage| name.starts_with(&usage.prefix));
+                *name = named.map(|usage| usage.prefix.clone()).unwrap_or_default();
+            }
+        }
+    }
+
+    pub fn json(&self) -> Value {
+        let prefixes = self.prefixes.iter().map(|usage| {
+            json!({
+                "prefix": printable(&usage.prefix),
+                "keys": usage.keys,
+                "live_bytes": usage.live_bytes,
+                "history_bytes": usage.history_bytes,
+            })
+        });
+        json!({"note": self.note, "prefixes": Vec::from_iter(prefixes)})
+    }
+}
+
+async fn totals(survey: &Survey, deadline: Instant) -> Fact<(UsageResponse, String)> {
+    let probe = survey
+        .probes()
+        .max_by_key(|probe| (probe.confirmation.is_ok(), probe.is_ringd(), !probe.is_leader()));
+    let probe = probe.ok_or(Unknown::new("no member responds"))?;
+    probe.status.clone()?;
+    let request = UsageRequest {
+        depth: PREFIX_DEPTH,
+        ..UsageRequest::default()
+    };
+    if probe.is_ringd() {
+        let usage = by(
+            deadline,
+            probe.contact.client.unary::<_, UsageResponse>(USAGE, &request),
+        )
+        .await?;
+        return Ok((
+            usage,
+            "Keys and values with their history, before compression".to_string(),
+        ));
+    }
+    let mut tally = KeyspaceUsageTotals::new(&request).map_err(|error| Unknown::new(error.to_string()))?;
+    let note = match read_keys(&probe.contact.client, &mut tally, deadline).await {
+        Ok(()) => "Live keys and values; etcd does not report its history".to_string(),
+        Err(cause) => format!("Incomplete, only the first live keys: {cause}"),
+    };
+    Ok((tally.finish(), note))
+}
+
+/// etcd reports no sizes, so its values are read, measured and dropped.
+async fn read_keys(client: &Client, tally: &mut KeyspaceUsageTotals, deadline: Instant) -> Fact<()> {
+    let mut request = RangeRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        limit: SPACE_PAGE_KEYS,
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    let mut read = 0;
+    while read < SPACE_READ_BYTES_MAX {
+        let page = by(deadline, client.call(request.clone())).await?;
+        for record in &page.kvs {
+            let value_bytes = record.value.len();
+            let sizes = KeyVersionSizes {
+                value_bytes,
+                stored_value_bytes: value_bytes,
+                live_version: Some(record.version),
+            };
+            tally.add(&record.key, sizes);
+            read += record.key.len() + value_bytes;
+        }
+        match page.kvs.last() {
+            Some(last) if page.more => request.key = [&last.key[..], &[0u8][..]].concat().into(),
+            _ => return Ok(()),
+        }
+    }
+    Err(Unknown::new("there are too many to read"))
+}

@@ -1,0 +1,152 @@
+//! Whether the cluster serves its clients, and will after another failure.
+
+use super::outcome::Outcome;
+use crate::online::commands::diagnosis::examination::Examination;
+use crate::online::commands::diagnosis::limits::LEADER_CHANGES;
+use crate::online::commands::diagnosis::probe::Unknown;
+use crate::online::commands::diagnosis::report::{Condition, Severity};
+use crate::online::commands::diagnosis::survey::State;
+use crate::online::commands::diagnosis::text::{counted, seconds};
+use ringd_engine::limits::LEADER_CHANGES_WINDOW;
+use ringd_proto::keys::printable;
+
+const NO_RESPONSE: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "No member responds",
+    cure: "Check --endpoints, --cacert, --cert and --key, and that the members run.",
+    runbook: "docs/clusters.md#troubleshooting",
+};
+const NO_QUORUM: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "The cluster has no quorum",
+    cure: "Start the members that are down, or restore the network between them. Only if a majority is lost for \
+           good, restart one survivor with --force-new-cluster.",
+    runbook: "docs/clusters.md#lost-quorum",
+};
+const NO_MARGIN: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "No margin: one more failure loses the quorum",
+    cure: "Stop no other member. Bring back the voters that are not healthy, or add a third voter to two with \
+           `ringctl member add`.",
+    runbook: "docs/clusters.md#add-a-member",
+};
+const UNHEALTHY: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A member is not healthy",
+    cure: "Read its log, and start it if it is down. If its machine or its data is lost, run `ringctl member replace \
+           ID NAME --peer-urls URL`.",
+    runbook: "docs/clusters.md#replace-a-member",
+};
+const ELECTIONS: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "Elections are frequent",
+    cure: "Look for crashes, stalled disks, CPU limits and packet loss in the members' logs. If the delays cannot be \
+           avoided, restart each member with a higher --election-timeout.",
+    runbook: "docs/failover.md#faults-of-the-leader",
+};
+const LIMITED: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A flow is being limited",
+    cure: "Find the client with `ringctl top --cluster` and slow it down, or give it more in --flow-rate-limits or \
+           --flow-weights.",
+    runbook: "docs/flow-control.md#weights-and-rate-limits",
+};
+
+pub fn quorum(exam: &Examination, outcome: &mut Outcome) {
+    let survey = exam.survey;
+    let voters = survey.voters().count();
+    let healthy = survey.healthy_voters();
+    let evidence = format!(
+        "{healthy} of {} healthy, and a quorum is {}",
+        counted(voters, "voter"),
+        survey.quorum()
+    );
+    match (survey.has_quorum(), survey.margin()) {
+        _ if survey.members.is_empty() => outcome.found.push((NO_RESPONSE, survey.problems.clone())),
+        (None, _) => outcome.gaps.push("no voter responds".to_string()),
+        (Some(false), _) => outcome.add(NO_QUORUM, evidence),
+        (_, None) => outcome.gaps.push(survey.problems.join("; ")),
+        // A sole voter is a choice, not a fault.
+        (_, Some(0)) if voters > 1 => outcome.add(NO_MARGIN, evidence),
+        _ => {}
+    }
+}
+
+pub fn members(exam: &Examination, outcome: &mut Outcome) {
+    outcome.gaps.clone_from(&exam.survey.problems);
+    outcome.each(exam, UNHEALTHY, |seen| {
+        let id = seen.member.listing.id;
+        let state = seen.member.state();
+        if !matches!(state, State::Healthy | State::Unknown) {
+            let cause = seen
+                .member
+                .problem()
+                .map(|cause| format!("; {cause}"))
+                .unwrap_or_default();
+            return Ok(Some(format!("{}, ID {id:x}{cause}", state.name())));
+        }
+        if seen.probe()?.confirmation.is_ok() {
+            return Ok(None);
+        }
+        // A learner confirms no reads, but by now it should have what was committed before the samples.
+        let (first, last) = seen.window()?;
+        let applied = last.value("etcd_server_proposals_applied_total").unwrap_or(0.0) as u64;
+        let behind = exam.survey.committed().saturating_sub(applied);
+        let age = seconds(last.received - first.sent);
+        Ok((behind > 0).then(|| format!("ID {id:x}; has not applied {behind} entries that are older than {age}")))
+    });
+}
+
+pub fn elections(exam: &Examination, outcome: &mut Outcome) {
+    const SEEN: &str = "etcd_server_leader_changes_seen_total";
+    // A rolling restart can move the leader once for each other voter.
+    let limit = LEADER_CHANGES.max(exam.survey.voters().count()) as f64;
+    outcome.each(exam, ELECTIONS, |seen| {
+        let (first, last) = seen.window()?;
+        if let Some(recent) = last.value("ringd_recent_leader_changes") {
+            return Ok((recent >= limit).then(|| format!("{recent} leader changes in the last 15 minutes")));
+        }
+        let uptime = last.uptime().ok_or(Unknown::new("it does not report its uptime"))?;
+        let changes = last.increase(SEEN, None) - 1.0;
+        let sampled = last.increase(SEEN, Some(first));
+        let periods = (uptime / LEADER_CHANGES_WINDOW.as_secs_f64()).max(1.0);
+        let is_frequent = changes >= limit * periods || (changes >= limit && sampled > 1.0);
+        let minutes = counted((uptime / 60.0) as usize + 1, "minute");
+        Ok(is_frequent.then(|| format!("{changes} leader changes in {minutes} of uptime, {sampled} of them just now")))
+    });
+}
+
+pub fn flows(exam: &Examination, outcome: &mut Outcome) {
+    outcome.each(exam, LIMITED, |seen| {
+        if !seen.probe()?.is_ringd() {
+            return Ok(None);
+        }
+        let (first, last) = seen.window()?;
+        let refused = last.increase("ringd_flow_rate_limited_total", Some(first));
+        // A burst of writes gets backpressure too. That is a finding only if it lasts.
+        let pairs = seen.samples.windows(2);
+        let paused = pairs.filter(|pair| pair[1].increase("ringd_flow_pauses_total", Some(&pair[0])) > 0.0);
+        let time = seconds(last.received - first.received);
+        let mut evidence = if refused > 0.0 {
+            let limits = seen.settings.get("flow-rate-limits").unwrap_or("...");
+            format!("--flow-rate-limits={limits} refused {refused} calls in {time}")
+        } else if 2 * paused.count() >= seen.samples.len() {
+            format!("writers were held back by backpressure for most of {time}")
+        } else {
+            return Ok(None);
+        };
+        let tables = seen
+            .load
+            .iter()
+            .flat_map(|load| [("prefix", &load.prefixes), ("client", &load.clients)]);
+        for (kind, rows) in tables {
+            let worst = rows
+                .iter()
+                .max_by_key(|row| if refused > 0.0 { row.errors } else { row.received_bytes });
+            if let Some(row) = worst.filter(|row| !row.name.is_empty()) {
+                evidence += format!("; {kind} {} {}", printable(&row.name), printable(&row.user)).trim_end();
+            }
+        }
+        Ok(Some(evidence))
+    });
+}

@@ -1,0 +1,206 @@
+//! Whether the data is the same everywhere, and has space to grow.
+
+use super::outcome::{Outcome, Verdict};
+use crate::online::commands::diagnosis::examination::{Examination, Observation};
+use crate::online::commands::diagnosis::limits::{
+    COMPACTION_AGE_SECONDS, HISTORY_REVISIONS, LARGE_HISTORY_REVISIONS, LARGE_HISTORY_SHARE, LIMIT_SHARE, QUOTA_SHARE,
+};
+use crate::online::commands::diagnosis::metrics::{Scrape, Series};
+use crate::online::commands::diagnosis::probe::Unknown;
+use crate::online::commands::diagnosis::report::{Condition, Severity};
+use crate::online::commands::diagnosis::survey::Member;
+use crate::online::commands::diagnosis::text::bytes;
+
+const DIVERGED: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "The members' hashes differ",
+    cure: "Stop the member that differs from the majority, keep a copy of its directory, and run `ringctl member \
+           replace ID NAME --peer-urls URL`.",
+    runbook: "docs/clusters.md#compare-members",
+};
+const NOSPACE: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "The NOSPACE alarm refuses writes",
+    cure: "Delete keys, or raise the limit that was reached. Then run `ringctl compaction latest`, `ringctl defrag \
+           --cluster` and `ringctl alarm disarm`.",
+    runbook: "docs/operations.md#alarms",
+};
+const CORRUPT: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "The CORRUPT alarm refuses writes",
+    cure: "Replace or salvage the member, then run `ringctl alarm disarm`.",
+    runbook: "docs/operations.md#corrupt-data",
+};
+const FENCE: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A CORRUPT alarm that names no member refuses writes",
+    cure: "After a switchover this is the fence: keep it, and stop this cluster once its clients have moved. Only if \
+           the ID is that of a removed member, run `ringctl alarm disarm`.",
+    runbook: "docs/standby-cluster.md#from-etcd",
+};
+const DISK_FULL: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "A disk is full",
+    cure: "Free space on it, or delete keys and run `ringctl compaction latest`. Writes resume by themselves.",
+    runbook: "docs/operations.md#alarms",
+};
+const QUOTA: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The database has nearly filled its quota",
+    cure: "Delete keys, then run `ringctl compaction latest` and `ringctl defrag --cluster`; or raise \
+           --quota-backend-bytes. `ringctl usage` shows what takes the space.",
+    runbook: "docs/diagnostics.md#the-database-is-full",
+};
+const PREFIX_QUOTA: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A prefix has nearly filled its quota",
+    cure: "Find it with `ringctl quota list`. Delete keys there, or raise the limit with `ringctl quota set`.",
+    runbook: "docs/tenants.md#set-a-quota",
+};
+const UNCOMPACTED: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The history is not being compacted",
+    cure: "Run `ringctl compaction latest`, and start the members with --auto-compaction-retention=1h.",
+    runbook: "docs/configuration.md#automatic-compaction",
+};
+
+pub fn hashes(exam: &Examination, outcome: &mut Outcome) {
+    let hashes = &exam.hashes;
+    outcome.each(exam, DIVERGED, |seen| {
+        if !seen.member.is_voter() || exam.survey.voters().count() == 1 {
+            return Ok(None);
+        }
+        let id = seen.probe()?.id;
+        let alone = Unknown::new("no other voter gives a hash to compare with");
+        let hash = hashes.by_member.get(&id).ok_or(alone)?.clone()?;
+        let known = || hashes.by_member.values().flatten();
+        let equal = known().filter(|other| **other == hash).count();
+        let side = if equal >= exam.survey.quorum() {
+            "with"
+        } else {
+            "NOT with"
+        };
+        let revision = hashes.revision;
+        Ok((equal < known().count())
+            .then(|| format!("ID {id:x}, hash {hash} at revision {revision}, {side} a majority")))
+    });
+}
+
+pub fn alarms(exam: &Examination, outcome: &mut Outcome) {
+    let survey = exam.survey;
+    outcome.gaps.extend(
+        survey
+            .best()
+            .and_then(|best| best.status.as_ref().err())
+            .map(Unknown::to_string),
+    );
+    for alarm @ (id, kind) in &survey.alarms() {
+        let condition = match kind.as_str() {
+            "NOSPACE" => NOSPACE,
+            _ if survey.is_fence(alarm) => FENCE,
+            _ => CORRUPT,
+        };
+        let member = survey.member(*id);
+        let name = member.map_or("no member".to_string(), Member::name);
+        let mut evidence = vec![format!("{kind} for {name}, ID {id:x}")];
+        if let Some(Ok(probe)) = member.map(|member| &member.probe) {
+            evidence.extend(probe.errors().into_iter().filter(|error| error.contains("key index")));
+        }
+        outcome.add(condition, evidence.join("; "));
+    }
+}
+
+pub fn disk_space(exam: &Examination, outcome: &mut Outcome) {
+    // etcd has no such state: it exits.
+    outcome.each(exam, DISK_FULL, |seen| {
+        let probe = seen.probe()?;
+        let reported = probe
+            .errors()
+            .into_iter()
+            .find(|error| error.starts_with("writes are refused"));
+        let is_full = probe.metric("ringd_disk_full") == Some(1.0);
+        Ok(reported.or(is_full.then(|| "ringd_disk_full is 1".to_string())))
+    });
+}
+
+pub fn quota(exam: &Examination, outcome: &mut Outcome) {
+    outcome.each(exam, QUOTA, |seen| {
+        let probe = seen.probe()?;
+        let Some(quota) = probe.quota().filter(|quota| probe.size() >= QUOTA_SHARE * quota) else {
+            probe.metrics()?;
+            return Ok(probe.errors().into_iter().find(|error| error.contains("out of space")));
+        };
+        let percent = 100.0 * probe.size() / quota;
+        let [size, in_use, quota] = [probe.size(), probe.size_in_use(), quota].map(bytes);
+        Ok(Some(format!("{size} of {quota} ({percent:.0}%), {in_use} in use")))
+    });
+    if let Some(metrics) = exam.survey.best().and_then(|best| best.metrics().ok()) {
+        prefix_quotas(metrics, outcome);
+    }
+}
+
+fn prefix_quotas(metrics: &Scrape, outcome: &mut Outcome) {
+    for unit in ["bytes", "keys"] {
+        let usage = metrics.series(&format!("ringd_quota_used_{unit}"));
+        for limit in metrics.series(&format!("ringd_quota_limit_{unit}")) {
+            let is_near = |used: &&Series| used.labels == limit.labels && used.value >= LIMIT_SHARE * limit.value;
+            if let Some(used) = usage.iter().find(is_near) {
+                let prefix = used.label("prefix").unwrap_or_default();
+                outcome.add(
+                    PREFIX_QUOTA,
+                    format!("{prefix}: {} of {} {unit}", used.value, limit.value),
+                );
+            }
+        }
+    }
+}
+
+pub fn compaction(exam: &Examination, outcome: &mut Outcome) {
+    // The history is the same on all members, and only the leader compacts it.
+    let best = exam.survey.best().map(|best| best.id);
+    outcome.each(exam, UNCOMPACTED, |seen| {
+        if Some(seen.member.listing.id) == best {
+            history(seen)
+        } else {
+            Ok(None)
+        }
+    });
+}
+
+fn history(seen: &Observation) -> Verdict {
+    let probe = seen.probe()?;
+    let metrics = probe.metrics()?;
+    let figure = |name: &str| {
+        metrics
+            .value(name)
+            .ok_or_else(|| Unknown::new(format!("it lacks {name}")))
+    };
+    let revision = figure("etcd_debugging_mvcc_current_revision")?;
+    let compacted = figure("etcd_debugging_mvcc_compact_revision")?.max(0.0);
+    let keys = figure("etcd_debugging_mvcc_keys_total")?;
+    // Each key accounts for at most one revision, so at least this many are only history.
+    let old = revision - compacted - keys;
+    let is_large = old >= LARGE_HISTORY_REVISIONS.max(keys)
+        && probe
+            .quota()
+            .is_some_and(|quota| probe.size_in_use() >= LARGE_HISTORY_SHARE * quota);
+    let ages = [metrics.uptime(), metrics.age("etcd_debugging_mvcc_db_compaction_last")];
+    let is_overdue = ages.iter().flatten().all(|age| *age > COMPACTION_AGE_SECONDS);
+    let retention = seen.settings.get("auto-compaction-retention").unwrap_or_default();
+    let is_automatic = retention.contains(|digit| ('1'..='9').contains(&digit));
+    let last = match compacted as u64 {
+        _ if is_automatic => return Ok(None),
+        0 if is_large || old >= HISTORY_REVISIONS => "never compacted".to_string(),
+        _ if is_large && is_overdue => format!("last compacted at {compacted}, more than a day ago"),
+        _ => return Ok(None),
+    };
+    if !is_overdue && !seen.settings.are_visible() {
+        return Err(Unknown::new(
+            "it has not compacted yet, and its settings are not visible",
+        ));
+    }
+    Ok(Some(format!(
+        "revision {revision} with {keys} keys in {}; {last}",
+        bytes(probe.size_in_use())
+    )))
+}

@@ -1,0 +1,69 @@
+//! The checks of `doctor`. Each is a function of the examination, and makes no request.
+
+mod availability;
+mod data;
+mod outcome;
+mod security;
+mod timing;
+
+use super::examination::Examination;
+use super::report::{Finding, Gap, Report};
+use outcome::Outcome;
+
+type Check = fn(&Examination, &mut Outcome);
+
+/// Findings of the same severity are reported in this order.
+const CHECKS: [(&str, Check); 15] = [
+    ("quorum", availability::quorum),
+    ("hashes", data::hashes),
+    ("alarms", data::alarms),
+    ("disk-space", data::disk_space),
+    ("members", availability::members),
+    ("quota", data::quota),
+    ("certificates", security::certificates),
+    ("client-port", security::client_port),
+    ("peer-port", security::peer_port),
+    ("elections", availability::elections),
+    ("disk-latency", timing::disk_latency),
+    ("peer-latency", timing::peer_latency),
+    ("clocks", timing::clocks),
+    ("compaction", data::compaction),
+    ("flows", availability::flows),
+];
+
+pub fn names() -> Vec<&'static str> {
+    CHECKS.iter().map(|(name, _)| *name).collect()
+}
+
+pub fn run(exam: &Examination, skipped: Vec<&'static str>) -> Report {
+    let mut report = Report::default();
+    for (check, run) in CHECKS.into_iter().filter(|(name, _)| !skipped.contains(name)) {
+        let mut outcome = Outcome::default();
+        run(exam, &mut outcome);
+        if exam.survey.best().is_none() {
+            outcome.gaps = vec!["no member responds".to_string()];
+        }
+        if outcome.found.is_empty() && outcome.gaps.is_empty() {
+            report.passed.push(check);
+        }
+        for (condition, evidence) in outcome.found {
+            report.findings.push(Finding {
+                check,
+                condition,
+                evidence,
+            });
+        }
+        for cause in outcome.gaps {
+            match report.unchecked.iter_mut().find(|gap| gap.cause == cause) {
+                Some(gap) if gap.checks.contains(&check) => {}
+                Some(gap) => gap.checks.push(check),
+                None => report.unchecked.push(Gap {
+                    checks: vec![check],
+                    cause,
+                }),
+            }
+        }
+    }
+    report.findings.sort_by_key(|finding| finding.condition.severity);
+    Report { skipped, ..report }
+}

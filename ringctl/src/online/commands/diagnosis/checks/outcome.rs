@@ -1,0 +1,34 @@
+//! What one check has found, and what it could not examine.
+
+use crate::online::commands::diagnosis::examination::{Examination, Observation};
+use crate::online::commands::diagnosis::probe::Fact;
+use crate::online::commands::diagnosis::report::Condition;
+
+/// The evidence against a member, if there is any.
+pub type Verdict = Fact<Option<String>>;
+
+#[derive(Default)]
+pub struct Outcome {
+    pub found: Vec<(Condition, Vec<String>)>,
+    pub gaps: Vec<String>,
+}
+
+impl Outcome {
+    pub fn add(&mut self, condition: Condition, evidence: String) {
+        match self.found.iter_mut().find(|(known, _)| *known == condition) {
+            Some((_, lines)) => lines.push(evidence),
+            None => self.found.push((condition, vec![evidence])),
+        }
+    }
+
+    /// Tests each member for a condition.
+    pub fn each(&mut self, exam: &Examination, condition: Condition, test: impl Fn(&Observation) -> Verdict) {
+        for seen in &exam.members {
+            match test(seen) {
+                Ok(None) => {}
+                Ok(Some(evidence)) => self.add(condition, format!("{}: {evidence}", seen.member.name())),
+                Err(cause) => self.gaps.push(format!("{}: {cause}", seen.member.name())),
+            }
+        }
+    }
+}

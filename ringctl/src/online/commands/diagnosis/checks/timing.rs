@@ -1,0 +1,114 @@
+//! Disks and peers against the election timeout, and the clocks against each other.
+
+use super::outcome::{Outcome, Verdict};
+use crate::online::commands::diagnosis::examination::{Examination, Observation};
+use crate::online::commands::diagnosis::limits::{CLOCK_SKEW_SECONDS, CONFIRMATION_SHARE, SYNC_SHARE};
+use crate::online::commands::diagnosis::metrics::{PEER_ROUND_TRIPS, WAL_SYNCS};
+use crate::online::commands::diagnosis::probe::{Fact, Unknown};
+use crate::online::commands::diagnosis::report::{Condition, Severity};
+use crate::online::commands::diagnosis::text::seconds;
+
+const SLOW_DISK: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A disk is slow for the election timeout",
+    cure: "Give the WAL a faster disk or one of its own (--wal-dir), or raise --election-timeout on all members to \
+           more than ten syncs.",
+    runbook: "docs/failover.md#slow-disks",
+};
+const SLOW_PEERS: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The peers are slow for the election timeout",
+    cure: "Check the network between the members and their CPU load, or raise --election-timeout on all members to \
+           more than ten round trips.",
+    runbook: "docs/failover.md#faults-of-the-leader",
+};
+const SKEW: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The members' clocks differ",
+    cure: "Synchronize the machines' clocks, for example with `timedatectl set-ntp true`. Tokens, certificates and \
+           the times in logs depend on them.",
+    runbook: "docs/diagnostics.md#findings",
+};
+
+fn against_timeout(seen: &Observation, evidence: String) -> String {
+    let is_known = seen.settings.is_complete || seen.settings.get("election-timeout").is_some();
+    let kind = if is_known { "its" } else { "the default" };
+    format!(
+        "{evidence}; {kind} election timeout is {}",
+        seconds(seen.settings.election_timeout())
+    )
+}
+
+pub fn disk_latency(exam: &Examination, outcome: &mut Outcome) {
+    outcome.each(exam, SLOW_DISK, slow_syncs);
+}
+
+fn slow_syncs(seen: &Observation) -> Verdict {
+    let (first, last) = seen.window()?;
+    let syncs = last.histogram(WAL_SYNCS, Some(first));
+    let syncs = syncs.ok_or(Unknown::new("it completed no sync during the samples"))?;
+    let timeout = seen.settings.election_timeout();
+    let (longest, _) = syncs.quantile(1.0);
+    // The mean is exact, and the median keeps one outlier from counting.
+    let evidence = if syncs.mean.min(syncs.quantile(0.5).1) > SYNC_SHARE * timeout {
+        format!("a WAL sync takes {} on average", seconds(syncs.mean))
+    } else if longest >= timeout {
+        format!("a WAL sync took more than {}", seconds(longest))
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(against_timeout(seen, evidence)))
+}
+
+pub fn peer_latency(exam: &Examination, outcome: &mut Outcome) {
+    let has_slow_disk = exam.members.iter().any(|seen| matches!(slow_syncs(seen), Ok(Some(_))));
+    outcome.each(exam, SLOW_PEERS, |seen| {
+        if !seen.member.is_voter() || exam.survey.voters().count() == 1 {
+            return Ok(None);
+        }
+        let probe = seen.probe()?;
+        let time = seen.confirmation.clone()?;
+        let timeout = seen.settings.election_timeout();
+        if time <= CONFIRMATION_SHARE * timeout {
+            return Ok(None);
+        }
+        let trips = probe
+            .metrics()
+            .ok()
+            .and_then(|metrics| metrics.histogram(PEER_ROUND_TRIPS, None));
+        if has_slow_disk && trips.is_none_or(|trips| trips.mean <= SYNC_SHARE * timeout) {
+            return Err(Unknown::new("its reads may be waiting for the slow disk"));
+        }
+        let evidence = format!("a quorum takes at least {} to confirm a read", seconds(time));
+        Ok(Some(against_timeout(seen, evidence)))
+    });
+}
+
+/// The least and the most by which a member's clock can be ahead of this machine's.
+fn clock_offset(seen: &Observation) -> Fact<(f64, f64)> {
+    seen.window()?;
+    let bounds = seen
+        .samples
+        .iter()
+        .filter_map(|sample| Some((sample.date? - sample.received, sample.date? + 1.0 - sample.sent)));
+    let narrowed = bounds.reduce(|known, next| {
+        let both = (known.0.max(next.0), known.1.min(next.1));
+        // Bounds that exclude each other mean that a clock was set.
+        if both.0 <= both.1 { both } else { next }
+    });
+    narrowed.ok_or(Unknown::new("its responses have no Date header"))
+}
+
+pub fn clocks(exam: &Examination, outcome: &mut Outcome) {
+    if exam.members.len() < 2 {
+        return;
+    }
+    let offsets = Vec::from_iter(exam.members.iter().filter_map(|seen| clock_offset(seen).ok()));
+    outcome.each(exam, SKEW, |seen| {
+        let (least, most) = clock_offset(seen)?;
+        let differs = offsets
+            .iter()
+            .any(|other| (least - other.1).max(other.0 - most) > CLOCK_SKEW_SECONDS);
+        Ok(differs.then(|| format!("{least:+.1} to {most:+.1} s from this machine's clock")))
+    });
+}

@@ -1,0 +1,83 @@
+//! The voters' hashes at one revision. Learners refuse the call.
+
+use super::limits::HASH_ATTEMPTS;
+use super::probe::{Fact, Probe, Unknown, by};
+use super::survey::Survey;
+use futures_util::future::join_all;
+use ringd_client::proto::{HashKvRequest, StatusRequest};
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub struct Hashes {
+    pub revision: i64,
+    pub by_member: BTreeMap<u64, Fact<u32>>,
+}
+
+impl Hashes {
+    pub async fn fetch(survey: &Survey, deadline: Instant) -> Hashes {
+        let mut hashes = Hashes::default();
+        let mut probes = Vec::new();
+        for probe in survey.voters().filter_map(|member| member.probe.as_ref().ok()) {
+            match &probe.status {
+                Ok(_) => probes.push(probe),
+                Err(cause) => drop(hashes.by_member.insert(probe.id, Err(cause.clone()))),
+            }
+        }
+        if probes.len() < 2 {
+            return hashes;
+        }
+        // A difference must show twice, because a compaction in progress can change etcd's hash.
+        let mut has_differed = false;
+        for attempt in 0..HASH_ATTEMPTS {
+            hashes.attempt(&probes, attempt % 2 == 1, deadline).await;
+            let known = Vec::from_iter(hashes.by_member.values().flatten());
+            let differs = known.windows(2).any(|pair| pair[0] != pair[1]);
+            if (known.len() == probes.len() && (!differs || has_differed)) || Instant::now() >= deadline {
+                break;
+            }
+            has_differed |= differs;
+        }
+        hashes
+    }
+
+    /// The revision of the last compaction is refused by etcd 3.5, and has another hash after a restart. So if the
+    /// members are idle, `prefers_current` asks for their current hashes.
+    async fn attempt(&mut self, probes: &[&Probe], prefers_current: bool, deadline: Instant) {
+        let clients = || probes.iter().map(|probe| &probe.contact.client);
+        let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let statuses = join_all(clients().map(|client| by(soon, client.call(StatusRequest {})))).await;
+        let revisions = Vec::from_iter(
+            statuses
+                .iter()
+                .flatten()
+                .filter_map(|status| Some(status.header?.revision)),
+        );
+        let lowest = revisions.iter().copied().min().unwrap_or(0);
+        let is_idle = lowest == self.revision && revisions.iter().all(|revision| *revision == lowest);
+        let revision = if prefers_current && is_idle { 0 } else { lowest };
+        let responses = join_all(clients().map(|client| by(deadline, client.call(HashKvRequest { revision })))).await;
+        // What an earlier attempt found is worth more than a timeout.
+        if Instant::now() >= deadline && self.by_member.values().flatten().count() > 1 {
+            return;
+        }
+        self.revision = lowest;
+        let compacted = responses
+            .iter()
+            .flatten()
+            .map(|response| response.compact_revision.max(0))
+            .max();
+        for (probe, response) in probes.iter().zip(responses) {
+            let hash = response.and_then(|response| {
+                let has_moved = revision == 0 && response.header.is_none_or(|header| header.revision != lowest);
+                if has_moved || Some(response.compact_revision.max(0)) != compacted {
+                    return Err(Unknown::new(
+                        "its hash covers other revisions than the others'; try again",
+                    ));
+                }
+                Ok(response.hash)
+            });
+            self.by_member.insert(probe.id, hash);
+        }
+    }
+}

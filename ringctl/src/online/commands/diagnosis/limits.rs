@@ -1,0 +1,42 @@
+//! The bounds of a diagnosis, and the thresholds of its findings.
+
+use std::time::Duration;
+
+/// The width of the text output.
+pub const COLUMNS: usize = 80;
+/// What `status` allows itself, so that it ends within two seconds.
+pub const STATUS_TIMEOUT: Duration = Duration::from_millis(1600);
+/// The default timeouts of comparing the hashes, and of summing the space by prefix.
+pub const HASH_TIMEOUT: Duration = Duration::from_secs(30);
+pub const SPACE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A compaction makes hashes incomparable until all members have applied it.
+pub const HASH_ATTEMPTS: usize = 4;
+/// The interval is no divisor of a second, so that the `Date` headers narrow down a member's clock.
+pub const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(430);
+pub const SAMPLES_MAX: u32 = 31;
+/// How often a sync and a quorum's confirmation are timed, so that one outlier is no finding.
+pub const TIMING_ROUNDS: usize = 3;
+/// The keys in one read of etcd's keys, and the bytes after which reading ends.
+pub const SPACE_PAGE_KEYS: i64 = 200;
+pub const SPACE_READ_BYTES_MAX: usize = 512 << 20;
+pub const PREFIX_DEPTH: u32 = 2;
+/// A prefix with fewer keys may be an identifier, such as a session's, so a bundle omits it unless it is large.
+pub const NAMED_PREFIX_KEYS_MIN: u64 = 5;
+pub const NAMED_PREFIX_BYTES_MIN: u64 = 1 << 20;
+pub const CHART_BARS_MAX: usize = 10;
+
+/// The parts of the database's quota, and of another limit, whose use is a finding.
+pub const QUOTA_SHARE: f64 = 0.8;
+pub const LIMIT_SHARE: f64 = 0.9;
+/// Uncompacted history is a finding with this many old revisions, or with fewer in this part of the quota.
+pub const HISTORY_REVISIONS: f64 = 10_000.0;
+pub const LARGE_HISTORY_REVISIONS: f64 = 100.0;
+pub const LARGE_HISTORY_SHARE: f64 = 0.25;
+pub const COMPACTION_AGE_SECONDS: f64 = 86_400.0;
+/// The parts of the election timeout that a sync may take, and a confirmation of up to two round trips.
+pub const SYNC_SHARE: f64 = 0.1;
+pub const CONFIRMATION_SHARE: f64 = 0.2;
+/// The leader changes in 15 minutes at which etcd's alert fires.
+pub const LEADER_CHANGES: usize = 4;
+/// The difference of clocks at which members log a warning.
+pub const CLOCK_SKEW_SECONDS: f64 = 1.0;

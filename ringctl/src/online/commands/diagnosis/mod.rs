@@ -1,0 +1,125 @@
+//! `status` and `doctor`. A `survey` is the members' state now, and `overview` prints it. An `examination` observes
+//! them for some seconds, `checks` turn that into a `report`, and `bundle` archives all of it.
+
+mod bundle;
+mod checks;
+mod discovery;
+mod examination;
+mod handshake;
+mod hashes;
+mod limits;
+mod metrics;
+mod overview;
+mod ports;
+mod probe;
+mod report;
+mod settings;
+mod survey;
+mod text;
+
+use crate::online::failure::{Failure, Result, exit};
+use crate::online::invocation::Invocation;
+use crate::online::terminal;
+use bundle::{Bundle, Space};
+use examination::{Examination, Plan};
+use limits::{HASH_TIMEOUT, SPACE_TIMEOUT, STATUS_TIMEOUT};
+use overview::Overview;
+use probe::Access;
+use ringd_config::input;
+use ringd_engine::limits::{LOAD_DURATION_MAX, LOAD_DURATION_MIN};
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::Duration;
+use survey::Survey;
+
+pub async fn status(invocation: &Invocation) -> Result {
+    invocation.operands.exactly::<0>("status takes no arguments")?;
+    let is_json = invocation.is_json()?;
+    let access = Access::new(invocation.connector()?.0, Vec::new())?;
+    let survey = Survey::take(&access, invocation.explicit_timeout.unwrap_or(STATUS_TIMEOUT)).await?;
+    if survey.members.is_empty() {
+        return Err(Failure::new(exit::BAD_CONNECTION, survey.problems.join("\n")));
+    }
+    let overview = Overview::new(&survey);
+    terminal::write(if is_json {
+        format!("{}\n", json!(overview))
+    } else {
+        overview.text()
+    })?;
+    match survey.has_quorum() {
+        Some(true) => Ok(()),
+        Some(false) => Err(Failure::silent(exit::ERROR)),
+        None => Err(Failure::silent(exit::BAD_CONNECTION)),
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Doctor {
+    /// Also write a .tar.gz archive for a bug report, without values or credentials
+    #[arg(long)]
+    bundle: Option<PathBuf>,
+    /// How long the members are observed
+    #[arg(long, default_value = "5s", value_parser = input::duration)]
+    duration: Duration,
+    /// Report the certificates that expire within this time
+    #[arg(long, default_value = "28d", value_parser = input::duration)]
+    expiry_warning: Duration,
+    /// Comma-separated URLs that serve /metrics, for members with --listen-client-http-urls
+    #[arg(long)]
+    metrics_urls: Vec<String>,
+    /// Comma-separated checks to leave out, such as hashes or peer-port
+    #[arg(long)]
+    skip: Vec<String>,
+}
+
+impl Doctor {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
+        invocation.operands.exactly::<0>("doctor takes no arguments")?;
+        let is_json = invocation.is_json()?;
+        let skipped = self.skipped()?;
+        if !(LOAD_DURATION_MIN..=LOAD_DURATION_MAX).contains(&self.duration) {
+            let message = format!("--duration must be between {LOAD_DURATION_MIN:?} and {LOAD_DURATION_MAX:?}");
+            return Err(Failure::bad_arguments(message));
+        }
+        let plan = Plan {
+            duration: self.duration,
+            timeout: invocation.globals.command_timeout,
+            hash_timeout: (!skipped.contains(&"hashes")).then(|| invocation.explicit_timeout.unwrap_or(HASH_TIMEOUT)),
+            expiry_warning: self.expiry_warning,
+        };
+        let access = Access::new(invocation.connector()?.0, input::list(&self.metrics_urls.join(",")))?;
+        let survey = Survey::take(&access, plan.timeout).await?;
+        let bundle = self.bundle.as_deref().map(Bundle::create).transpose()?;
+        let mut exam = Examination::run(&access, &survey, plan).await;
+        let report = checks::run(&exam, skipped.clone());
+        let printed = terminal::write(if is_json {
+            format!("{}\n", json!(report))
+        } else {
+            report.text()
+        });
+        if let Some(bundle) = bundle {
+            let space = Space::fetch(&survey, invocation.explicit_timeout.unwrap_or(SPACE_TIMEOUT)).await;
+            space.conceal_other_names(&mut exam);
+            bundle.write(&exam, &checks::run(&exam, skipped), &space)?;
+        }
+        printed?;
+        match (report.findings.len(), report.unchecked.len()) {
+            (0, 0) => Ok(()),
+            (0, _) => Err(Failure::silent(exit::BAD_CONNECTION)),
+            _ => Err(Failure::silent(exit::ERROR)),
+        }
+    }
+
+    fn skipped(&self) -> Result<Vec<&'static str>> {
+        let words = input::list(&self.skip.join(",").to_lowercase().replace('_', "-"));
+        let mut names = checks::names();
+        if let Some(word) = words.iter().find(|word| !names.contains(&word.as_str())) {
+            return Err(Failure::bad_arguments(format!(
+                "--skip: {word:?} is none of {}",
+                names.join(", ")
+            )));
+        }
+        names.retain(|name| words.iter().any(|word| word.as_str() == *name));
+        Ok(names)
+    }
+}

@@ -1,0 +1,343 @@
+//! What one client URL reports about its member.
+//!
+//! A login needs a quorum, and `/metrics` needs no login. So the metrics stand in for the calls that fail.
+
+use super::metrics::Scrape;
+use super::text::clean;
+use crate::online::connect::{Connector, Credentials};
+use crate::online::failure::Failure;
+use crate::online::http::Origin;
+use crate::online::roles::MemberRaftRoles;
+use futures_util::future::join_all;
+use ringd_client::proto::admin::StandbyStatusRequest;
+use ringd_client::proto::{MemberListRequest, StatusRequest, StatusResponse};
+use ringd_client::{Bytes, Client, Code, Error, Reason};
+use ringd_proto::keys::printable;
+use std::{fmt, io};
+use tokio::time::{Instant, timeout_at};
+
+/// A fact, or why it is unknown.
+pub type Fact<T> = Result<T, Unknown>;
+
+#[derive(Clone)]
+pub struct Unknown {
+    pub reason: Option<Reason>,
+    message: String,
+}
+
+impl Unknown {
+    pub fn new(message: impl Into<String>) -> Unknown {
+        Unknown {
+            reason: None,
+            message: message.into(),
+        }
+    }
+
+    pub fn is_denied(&self) -> bool {
+        matches!(self.reason, Some(Reason::UserEmpty | Reason::PermissionDenied))
+    }
+}
+
+impl fmt::Display for Unknown {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl From<Error> for Unknown {
+    fn from(error: Error) -> Unknown {
+        let reason = error.reason();
+        let message = match (reason, error.status()) {
+            (Some(Reason::UserEmpty), _) => "this needs a login, which takes --user and a quorum".to_string(),
+            (Some(Reason::PermissionDenied), _) => "this needs the role root".to_string(),
+            _ if error.code() == Code::Unimplemented => "only a current ringd reports this".to_string(),
+            (_, Some(status)) => clean(status.message()),
+            (_, None) => clean(&error),
+        };
+        Unknown { reason, message }
+    }
+}
+
+impl From<io::Error> for Unknown {
+    fn from(error: io::Error) -> Unknown {
+        Unknown::new(clean(error))
+    }
+}
+
+/// Gives up on a request at the deadline.
+pub async fn by<T, E: Into<Unknown>>(deadline: Instant, request: impl Future<Output = Result<T, E>>) -> Fact<T> {
+    match timeout_at(deadline, request).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => Err(Unknown::new("no response in time (see --command-timeout)")),
+    }
+}
+
+/// The clients from which those of the members are made. They share one login.
+pub struct Access {
+    pub connector: Connector,
+    user: Client,
+    anonymous: Client,
+    /// Where to look for the metrics of a member whose client URL serves only gRPC.
+    metrics_urls: Vec<String>,
+}
+
+/// A client URL that accepts connections.
+pub struct Contact {
+    pub url: String,
+    pub origin: Origin,
+    pub client: Client,
+    pub metrics: Fact<Scrape>,
+}
+
+impl Access {
+    pub fn new(connector: Connector, metrics_urls: Vec<String>) -> Result<Access, Failure> {
+        let without_login = Connector {
+            credentials: Credentials::Anonymous,
+            ..connector.clone()
+        };
+        let user = connector.connect_lazily()?.with_timeout(None);
+        let anonymous = match connector.credentials {
+            Credentials::Anonymous => user.clone(),
+            _ => without_login.connect_lazily()?.with_timeout(None),
+        };
+        Ok(Access {
+            connector,
+            user,
+            anonymous,
+            metrics_urls,
+        })
+    }
+
+    pub fn origin(&self, url: &str) -> Origin {
+        Origin::of(url, &self.connector)
+    }
+
+    fn logs_in(&self) -> bool {
+        matches!(self.connector.credentials, Credentials::Password { .. })
+    }
+
+    async fn find_metrics(&self, id: u64, deadline: Instant) -> Option<(Origin, Scrape)> {
+        let scrapes = self.metrics_urls.iter().map(|url| async move {
+            let origin = self.origin(url);
+            let socket = by(deadline, origin.connect(&self.connector)).await.ok()?;
+            let scrape = by(deadline, Scrape::fetch(&origin, socket)).await.ok()?;
+            (scrape.member_id() == Some(id)).then_some((origin, scrape))
+        });
+        join_all(scrapes).await.into_iter().flatten().next()
+    }
+
+    /// Fails at once if the URL refuses the connection, which the client would retry until the deadline.
+    pub async fn contact(&self, url: &str, deadline: Instant) -> Fact<Contact> {
+        let origin = self.origin(url);
+        let mut client = self.user.with_endpoint(url)?;
+        let socket = by(deadline, origin.connect(&self.connector)).await?;
+        let metrics = by(deadline, Scrape::fetch(&origin, socket)).await;
+        let is_leaderless = metrics
+            .as_ref()
+            .is_ok_and(|metrics| metrics.value("etcd_server_has_leader") == Some(0.0));
+        // A login there would wait for a leader, and the other members' calls would wait for that login.
+        if is_leaderless && self.logs_in() {
+            client = self.anonymous.with_endpoint(url)?;
+        }
+        Ok(Contact {
+            url: clean(url),
+            origin,
+            client,
+            metrics,
+        })
+    }
+}
+
+impl Contact {
+    /// Has a quorum confirm that the member is up to date, by a linearizable read that needs no permission.
+    async fn confirm(&self, access: &Access, deadline: Instant) -> Fact<()> {
+        let client = self.client.with_require_leader(true);
+        // A slow login must not look like a lost quorum, and `/health` makes such a read without one.
+        let health = self
+            .origin
+            .get(&access.connector, "/health?exclude=NOSPACE&exclude=CORRUPT");
+        let is_healthy = async { access.logs_in() && by(deadline, health).await.is_ok() };
+        match tokio::join!(
+            by(deadline, client.call(MemberListRequest { linearizable: true })),
+            is_healthy
+        ) {
+            (Err(cause), is_healthy) if cause.reason.is_some() || !is_healthy => Err(cause),
+            _ => Ok(()),
+        }
+    }
+
+    /// Only root gets these details. The cluster's role is also in the metrics.
+    async fn describe_standby(&self, deadline: Instant) -> Vec<String> {
+        let response = by(
+            deadline,
+            self.client
+                .with_require_leader(true)
+                .call(StandbyStatusRequest::default()),
+        )
+        .await;
+        let state = response.ok().and_then(|response| response.state).unwrap_or_default();
+        let keys = |prefixes: &[Bytes]| match prefixes {
+            [] => "all keys".to_string(),
+            _ => Vec::from_iter(prefixes.iter().map(|prefix| printable(prefix))).join(", "),
+        };
+        let source = state.source.iter().map(|source| {
+            format!(
+                "follows {} of {:x}, at its revision {}",
+                keys(&source.prefixes),
+                source.cluster_id,
+                source.revision
+            )
+        });
+        let fences = state.fences.iter().map(|fence| {
+            format!(
+                "fence {:x} on {} since revision {}",
+                fence.destination_id,
+                keys(&fence.prefixes),
+                fence.revision
+            )
+        });
+        source.chain(fences).collect()
+    }
+}
+
+/// The responses of one member.
+pub struct Probe {
+    pub id: u64,
+    pub contact: Contact,
+    pub status: Fact<StatusResponse>,
+    pub confirmation: Fact<()>,
+    pub roles: Option<MemberRaftRoles>,
+    /// The source of a standby cluster and the fences, in words.
+    pub standby: Vec<String>,
+}
+
+impl Probe {
+    /// Queries a URL, unless its server is none of `members`, which then gets no credentials.
+    pub async fn take(access: &Access, url: &str, members: &[u64], deadline: Instant) -> Fact<Probe> {
+        let mut contact = access.contact(url, deadline).await?;
+        let stranger = |id: u64| Unknown::new(format!("{id:x} responds there, which is not a member"));
+        let scraped = contact.metrics.as_ref().ok().map(Scrape::member_id);
+        match scraped {
+            Some(Some(id)) if !members.contains(&id) => return Err(stranger(id)),
+            Some(None) => return Err(Unknown::new("it runs, but has not joined; its /readyz has the cause")),
+            _ => {}
+        }
+        let (status, confirmation, roles, standby) = tokio::join!(
+            by(deadline, contact.client.call(StatusRequest {})),
+            contact.confirm(access, deadline),
+            timeout_at(deadline, MemberRaftRoles::fetch(&contact.client)),
+            contact.describe_standby(deadline),
+        );
+        let id = match (&status, scraped.flatten()) {
+            (Ok(status), _) => status.header.map_or(0, |header| header.member_id),
+            (Err(_), Some(id)) => id,
+            (Err(cause), None) => return Err(contact.metrics.err().unwrap_or(cause.clone())),
+        };
+        if !members.contains(&id) {
+            return Err(stranger(id));
+        }
+        if scraped.is_some_and(|scraped| scraped != Some(id)) {
+            contact.metrics = Err(Unknown::new("several members share its URL"));
+        }
+        if let Err(cause) = &contact.metrics {
+            contact.metrics = Err(Unknown::new(format!("{cause} (see --metrics-urls)")));
+            if let Some((origin, metrics)) = access.find_metrics(id, deadline).await {
+                contact.origin = origin;
+                contact.metrics = Ok(metrics);
+            }
+        }
+        Ok(Probe {
+            id,
+            contact,
+            status,
+            confirmation,
+            roles: roles.ok().flatten(),
+            standby,
+        })
+    }
+
+    pub fn metrics(&self) -> Fact<&Scrape> {
+        self.contact.metrics.as_ref().map_err(Unknown::clone)
+    }
+
+    pub fn metric(&self, name: &str) -> Option<f64> {
+        self.metrics().ok()?.value(name)
+    }
+
+    pub fn labels(&self, name: &str, label: &str) -> Vec<String> {
+        self.metrics()
+            .map(|metrics| metrics.labels(name, label))
+            .unwrap_or_default()
+    }
+
+    fn figure(&self, of_status: impl Fn(&StatusResponse) -> f64, metric: &str) -> f64 {
+        let figure = self.status.as_ref().ok().map(of_status);
+        figure.or(self.metric(metric)).unwrap_or(0.0)
+    }
+
+    pub fn is_ringd(&self) -> bool {
+        self.roles.is_some() || self.metric("ringd_core_turns_total").is_some()
+    }
+
+    /// The program's own version, which an older ringd does not report.
+    pub fn version(&self) -> Option<String> {
+        match &self.status {
+            _ if self.is_ringd() => self.labels("ringd_build_info", "version").pop(),
+            Ok(status) => Some(clean(&status.version)),
+            Err(_) => self.labels("etcd_server_version", "server_version").pop(),
+        }
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.figure(|status| f64::from(status.leader != 0), "etcd_server_has_leader") > 0.0
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.figure(|status| f64::from(status.leader == self.id), "etcd_server_is_leader") > 0.0
+    }
+
+    pub fn is_learner(&self) -> bool {
+        self.figure(|status| f64::from(status.is_learner), "etcd_server_is_learner") > 0.0
+    }
+
+    pub fn committed(&self) -> u64 {
+        self.figure(
+            |status| status.raft_index as f64,
+            "etcd_server_proposals_committed_total",
+        ) as u64
+    }
+
+    pub fn applied(&self) -> u64 {
+        self.figure(
+            |status| status.raft_applied_index as f64,
+            "etcd_server_proposals_applied_total",
+        ) as u64
+    }
+
+    pub fn size(&self) -> f64 {
+        self.figure(|status| status.db_size as f64, "etcd_mvcc_db_total_size_in_bytes")
+    }
+
+    pub fn size_in_use(&self) -> f64 {
+        self.figure(
+            |status| status.db_size_in_use as f64,
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+        )
+    }
+
+    /// The status of etcd 3.5 has no quota, so the metric comes first.
+    pub fn quota(&self) -> Option<f64> {
+        let of_status = self.status.as_ref().ok().map(|status| status.db_size_quota as f64);
+        self.metric("etcd_server_quota_backend_bytes")
+            .or(of_status)
+            .filter(|quota| *quota > 0.0)
+    }
+
+    pub fn errors(&self) -> Vec<String> {
+        self.status
+            .iter()
+            .flat_map(|status| &status.errors)
+            .map(clean)
+            .collect()
+    }
+}

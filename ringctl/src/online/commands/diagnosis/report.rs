@@ -1,0 +1,97 @@
+//! The findings of `doctor`, as text and as JSON.
+
+use super::text::{counted, wrap};
+use serde::Serialize;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Critical,
+    Warning,
+}
+
+impl Severity {
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Critical => "critical",
+            Severity::Warning => "warning",
+        }
+    }
+}
+
+/// A kind of finding.
+#[derive(Clone, Copy, PartialEq, Serialize)]
+pub struct Condition {
+    pub severity: Severity,
+    pub summary: &'static str,
+    pub cure: &'static str,
+    /// A section of the manual.
+    pub runbook: &'static str,
+}
+
+#[derive(Serialize)]
+pub struct Finding {
+    pub check: &'static str,
+    #[serde(flatten)]
+    pub condition: Condition,
+    pub evidence: Vec<String>,
+}
+
+/// The checks that could not run, or not for all members, for one cause.
+#[derive(Serialize)]
+pub struct Gap {
+    pub checks: Vec<&'static str>,
+    pub cause: String,
+}
+
+#[derive(Default, Serialize)]
+pub struct Report {
+    /// Worst first.
+    pub findings: Vec<Finding>,
+    pub unchecked: Vec<Gap>,
+    pub passed: Vec<&'static str>,
+    pub skipped: Vec<&'static str>,
+}
+
+impl Report {
+    pub fn summary(&self) -> String {
+        let unchecked = std::collections::BTreeSet::from_iter(self.unchecked.iter().flat_map(|gap| &gap.checks));
+        let mut text = match self.findings.len() {
+            0 => "No findings".to_string(),
+            count => counted(count, "finding"),
+        };
+        text += &format!("; {} passed", counted(self.passed.len(), "check"));
+        for (count, outcome) in [
+            (unchecked.len(), "could not run in full"),
+            (self.skipped.len(), "skipped"),
+        ] {
+            if count > 0 {
+                text += &format!(", {count} {outcome}");
+            }
+        }
+        text + "."
+    }
+
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        for Finding {
+            check,
+            condition,
+            evidence,
+        } in &self.findings
+        {
+            let severity = format!("{:12}", condition.severity.name().to_uppercase());
+            text += &wrap(&severity, &format!("{} [{check}]", condition.summary));
+            text.extend(evidence.iter().map(|line| wrap("  evidence  ", line)));
+            text += &wrap("  cure      ", condition.cure);
+            text += &wrap("  runbook   ", condition.runbook);
+            text += "\n";
+        }
+        for gap in &self.unchecked {
+            text += &wrap("UNCHECKED   ", &gap.checks.join(", "));
+            text += &wrap("  cause     ", &gap.cause);
+            text += "\n";
+        }
+        text + &wrap("", &self.summary())
+    }
+}

@@ -1,0 +1,98 @@
+//! A member's flags, without secrets.
+
+use super::probe::{Access, Contact, Fact, Unknown, by};
+use super::text::clean;
+use ringd_client::Method;
+use ringd_config::flags::{self, FlagType};
+use ringd_config::redaction::redact;
+use ringd_proto::ringdpb::{SettingsRequest, SettingsResponse};
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+const SETTINGS: Method = Method::read("/ringdpb.Diagnostics/Settings").local();
+
+#[derive(Default, serde::Serialize)]
+pub struct Settings {
+    /// If not, these are from the command line, and variables or a config file may set others.
+    pub is_complete: bool,
+    pub flags: BTreeMap<String, String>,
+}
+
+impl Settings {
+    pub async fn fetch(access: &Access, contact: &Contact, deadline: Instant) -> Settings {
+        let (reported, command_line) = tokio::join!(
+            by(
+                deadline,
+                contact
+                    .client
+                    .unary::<_, SettingsResponse>(SETTINGS, &SettingsRequest {})
+            ),
+            Settings::of_command_line(access, contact, deadline),
+        );
+        let Ok(reported) = reported else {
+            return command_line.unwrap_or_default();
+        };
+        let flags = reported
+            .settings
+            .iter()
+            .map(|flag| (clean(&flag.name), clean(&flag.value)));
+        Settings {
+            is_complete: true,
+            flags: flags.collect(),
+        }
+    }
+
+    /// Reads `/debug/vars`, where etcd shows its arguments with all their passwords.
+    async fn of_command_line(access: &Access, contact: &Contact, deadline: Instant) -> Fact<Settings> {
+        #[derive(serde::Deserialize)]
+        struct Variables {
+            cmdline: Vec<String>,
+        }
+        let response = by(deadline, contact.origin.get(&access.connector, "/debug/vars")).await?;
+        let variables: Variables = serde_json::from_str(&response.body).map_err(|_| Unknown::new("invalid JSON"))?;
+        let mut arguments = variables.cmdline.iter().skip(1).peekable();
+        let mut settings = Settings::default();
+        while let Some(argument) = arguments.find(|argument| argument.starts_with('-')) {
+            let mut parts = argument.trim_start_matches('-').splitn(2, '=');
+            let name = parts.next().unwrap_or_default().trim_start_matches("experimental-");
+            // An unknown word may be another unknown flag's value, so not even its name is kept.
+            let Some(flag) = flags::find(name) else { continue };
+            let following = || {
+                arguments
+                    .next_if(|_| flag.kind != FlagType::Boolean)
+                    .map(String::as_str)
+            };
+            let value = parts.next().or_else(following).unwrap_or("true");
+            settings.flags.insert(name.to_string(), clean(redact(name, value)));
+        }
+        if settings.flags.contains_key("config-file") {
+            settings.flags.retain(|name, _| name == "config-file");
+        }
+        Ok(settings)
+    }
+
+    /// Whether a flag that is absent can be taken to have its default: the member is not configured elsewhere.
+    pub fn are_visible(&self) -> bool {
+        self.is_complete || self.flags.keys().any(|name| name != "config-file")
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.flags
+            .get(name)
+            .map(String::as_str)
+            .filter(|value| !value.is_empty())
+    }
+
+    pub fn urls(&self, name: &str) -> Vec<String> {
+        let urls = self.get(name).unwrap_or_default().split(',');
+        urls.filter(|url| url.contains("://"))
+            .map(|url| url.trim().to_string())
+            .collect()
+    }
+
+    /// In seconds.
+    pub fn election_timeout(&self) -> f64 {
+        let milliseconds = self.get("election-timeout").and_then(|text| text.parse::<f64>().ok());
+        milliseconds.map_or(1.0, |milliseconds| milliseconds / 1000.0)
+    }
+}

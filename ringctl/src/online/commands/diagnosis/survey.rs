@@ -1,0 +1,216 @@
+//! The state of all members at one moment, and what follows from it for the cluster.
+
+use super::discovery::{Listing, discover};
+use super::probe::{Access, Fact, Probe, Unknown};
+use super::text::clean;
+use crate::online::failure::Result;
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub struct Survey {
+    pub members: Vec<Member>,
+    /// Why the member list is incomplete, and which given endpoints lead to no member.
+    pub problems: Vec<String>,
+}
+
+pub struct Member {
+    pub listing: Listing,
+    pub probe: Fact<Probe>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Healthy,
+    /// Only its ID is known.
+    Unknown,
+    Unstarted,
+    Unreachable,
+    Repairing,
+    Leaderless,
+    /// It knows a leader, but serves no linearizable read.
+    Stalled,
+}
+
+impl State {
+    pub fn name(self) -> &'static str {
+        match self {
+            State::Healthy => "healthy",
+            State::Unknown => "unknown",
+            State::Unstarted => "unstarted",
+            State::Unreachable => "unreachable",
+            State::Repairing => "repairing",
+            State::Leaderless => "no leader",
+            State::Stalled => "stalled",
+        }
+    }
+}
+
+impl Member {
+    pub fn name(&self) -> String {
+        match self.listing.name.as_str() {
+            "" => format!("{:x}", self.listing.id),
+            name => name.to_string(),
+        }
+    }
+
+    pub fn is_voter(&self) -> bool {
+        !self.listing.is_learner && !self.probe.as_ref().is_ok_and(Probe::is_learner)
+    }
+
+    pub fn state(&self) -> State {
+        match &self.probe {
+            Err(_) if self.listing.peer_urls.is_empty() => State::Unknown,
+            Err(_) if self.listing.client_urls.is_empty() => State::Unstarted,
+            Err(_) => State::Unreachable,
+            Ok(probe) if probe.metric("ringd_repair_in_progress") == Some(1.0) => State::Repairing,
+            Ok(probe) => match &probe.confirmation {
+                Ok(()) => State::Healthy,
+                Err(_) if !probe.has_leader() => State::Leaderless,
+                Err(cause) if cause.is_denied() || !self.is_voter() => State::Healthy,
+                Err(_) => State::Stalled,
+            },
+        }
+    }
+
+    /// Why the member is not healthy.
+    pub fn problem(&self) -> Option<String> {
+        match &self.probe {
+            _ if self.state() == State::Healthy => None,
+            Ok(probe) => probe.confirmation.as_ref().err().map(Unknown::to_string),
+            Err(cause) => Some(cause.to_string()),
+        }
+    }
+}
+
+impl Survey {
+    pub async fn take(access: &Access, timeout: Duration) -> Result<Survey> {
+        let deadline = Instant::now() + timeout;
+        let (mut listings, mut problems) = discover(access, timeout * 3 / 4).await?;
+        if listings.is_empty() {
+            return Ok(Survey {
+                members: Vec::new(),
+                problems,
+            });
+        }
+        listings.sort_by_key(|listing| (listing.name.is_empty(), listing.name.clone(), listing.id));
+        let ids = Vec::from_iter(listings.iter().map(|listing| listing.id));
+        let urls = urls_to_probe(access, &listings);
+        let probes = join_all(urls.iter().map(|url| Probe::take(access, url, &ids, deadline))).await;
+        let unprobed = |listing: Listing| {
+            let cause = match listing.client_urls.first() {
+                Some(url) => format!("{url} leads to another member; add its own address to --endpoints"),
+                None if listing.peer_urls.is_empty() => "its address is not known; add it to --endpoints".to_string(),
+                None => "it was added, but has never started".to_string(),
+            };
+            Member {
+                listing,
+                probe: Err(Unknown::new(cause)),
+            }
+        };
+        let mut members = Vec::from_iter(listings.into_iter().map(unprobed));
+        // In reverse, so that the preferred URLs overwrite the others.
+        for (url, probe) in urls.iter().zip(probes).rev() {
+            let owner = members.iter_mut().find(|member| match &probe {
+                Ok(probe) => probe.id == member.listing.id,
+                Err(_) => member.listing.client_urls.contains(url),
+            });
+            match (
+                owner,
+                probe.map_err(|cause| Unknown::new(format!("{}: {cause}", clean(url)))),
+            ) {
+                (Some(member), probe) if probe.is_ok() || member.probe.is_err() => member.probe = probe,
+                (None, Err(cause)) => problems.push(cause.to_string()),
+                _ => {}
+            }
+        }
+        Ok(Survey { members, problems })
+    }
+
+    pub fn probes(&self) -> impl Iterator<Item = &Probe> {
+        self.members.iter().filter_map(|member| member.probe.as_ref().ok())
+    }
+
+    /// The member whose view of the cluster is the most recent: normally the leader.
+    pub fn best(&self) -> Option<&Probe> {
+        self.probes().max_by_key(|probe| {
+            (
+                probe.confirmation.is_ok(),
+                probe.status.is_ok(),
+                probe.is_leader(),
+                probe.applied(),
+            )
+        })
+    }
+
+    pub fn member(&self, id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.listing.id == id)
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.is_voter())
+    }
+
+    pub fn healthy_voters(&self) -> usize {
+        self.voters().filter(|member| member.state() == State::Healthy).count()
+    }
+
+    pub fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    /// One healthy voter proves a quorum, even if the others cannot be reached from here.
+    pub fn has_quorum(&self) -> Option<bool> {
+        self.voters()
+            .any(|member| member.probe.is_ok())
+            .then(|| self.healthy_voters() > 0)
+    }
+
+    /// How many more voters may fail; `None` without a quorum, or without the member list.
+    pub fn margin(&self) -> Option<usize> {
+        let is_known = self.members.iter().all(|member| member.state() != State::Unknown);
+        (is_known && self.has_quorum()?).then(|| self.healthy_voters().saturating_sub(self.quorum()))
+    }
+
+    pub fn committed(&self) -> u64 {
+        self.probes().map(Probe::committed).max().unwrap_or(0)
+    }
+
+    /// The alarms, each with the ID that it names. Unlike `alarm list`, a status needs no quorum.
+    pub fn alarms(&self) -> BTreeSet<(u64, String)> {
+        let mut alarms = BTreeSet::new();
+        let best = self.best().map(|best| best.id);
+        for probe in self.probes() {
+            for error in probe.errors() {
+                let field = |name: &str| error.split(' ').find_map(|field| field.strip_prefix(name));
+                let id: u64 = field("memberID:").and_then(|id| id.parse().ok()).unwrap_or(0);
+                // A member reports its own corruption before a quorum has committed the alarm.
+                if best == Some(probe.id) || id == probe.id {
+                    alarms.extend(field("alarm:").map(|kind| (id, kind.to_string())));
+                }
+            }
+        }
+        alarms
+    }
+
+    /// Whether an alarm has the form in which a switchover fences etcd.
+    pub fn is_fence(&self, (id, kind): &(u64, String)) -> bool {
+        kind == "CORRUPT" && *id != 0 && self.member(*id).is_none()
+    }
+}
+
+/// The URLs that only one member advertises, and then the given ones, which may be load balancers. A sole member is
+/// reached as given, because it often advertises the default URL.
+fn urls_to_probe(access: &Access, listings: &[Listing]) -> Vec<String> {
+    let advertised = || listings.iter().flat_map(|listing| &listing.client_urls);
+    let own = advertised().filter(|url| listings.len() > 1 && advertised().filter(|other| other == url).count() == 1);
+    let mut urls: Vec<String> = own.cloned().collect();
+    for given in &access.connector.endpoints {
+        let origin = access.origin(given);
+        if !urls.iter().any(|url| access.origin(url) == origin) {
+            urls.push(given.clone());
+        }
+    }
+    urls
+}

@@ -1,0 +1,157 @@
+//! Plain HTTP requests to a member, such as for `/metrics`.
+
+use super::connect::Connector;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+const RESPONSE_HEADERS_MAX: usize = 64;
+
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+
+/// Where an endpoint or a URL leads.
+#[derive(Clone, PartialEq)]
+pub struct Origin {
+    host: String,
+    port: u16,
+    unix_path: Option<String>,
+    pub uses_tls: bool,
+}
+
+pub struct HttpResponse {
+    pub date: Option<String>,
+    pub body: String,
+}
+
+impl Origin {
+    /// Reads an endpoint as the client does: without a scheme that decides it, TLS depends on the connector's flags.
+    pub fn of(url: &str, connector: &Connector) -> Origin {
+        let (scheme, rest) = match url.split_once(':') {
+            Some((scheme, rest)) if rest.starts_with("//") => (scheme.to_ascii_lowercase(), &rest[2..]),
+            Some((scheme @ ("unix" | "unixs"), rest)) => (scheme.to_string(), rest),
+            _ => (String::new(), url),
+        };
+        let (uses_tls, default_port) = match scheme.as_str() {
+            "http" => (false, 80),
+            "https" | "unixs" => (true, 443),
+            _ => (!matches!(connector.tls.load(), Ok(None)), 2379),
+        };
+        let is_unix = scheme.starts_with("unix");
+        let authority = if is_unix {
+            rest.rsplit('/').next()
+        } else {
+            rest.split('/').next()
+        };
+        let authority = authority.unwrap_or(rest);
+        let with_port = authority
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        let (host, port) = with_port.unwrap_or((authority, default_port));
+        Origin {
+            host: host.trim_matches(['[', ']']).to_string(),
+            port,
+            unix_path: is_unix.then(|| rest.to_string()),
+            uses_tls,
+        }
+    }
+
+    /// Whether only its own machine can connect to this address.
+    pub fn is_local(&self) -> bool {
+        let is_loopback = self
+            .host
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.to_canonical().is_loopback());
+        is_loopback || self.unix_path.is_some() || self.host.eq_ignore_ascii_case("localhost")
+    }
+
+    fn dialed_host(&self) -> &str {
+        if self.host.is_empty() { "localhost" } else { &self.host }
+    }
+
+    /// Connects without TLS.
+    async fn dial(&self) -> io::Result<Box<dyn Socket>> {
+        if let Some(path) = &self.unix_path {
+            return Ok(Box::new(UnixStream::connect(path).await?));
+        }
+        let socket = TcpStream::connect((self.dialed_host(), self.port)).await?;
+        socket.set_nodelay(true)?;
+        Ok(Box::new(socket))
+    }
+
+    /// Connects with TLS. An empty `server_name` stands for the host.
+    pub async fn handshake(&self, mut config: ClientConfig, server_name: &str) -> io::Result<Box<dyn Socket>> {
+        // With `h2` as well, servers would choose that. With only `http/1.1`, a port for gRPC alone would refuse.
+        config.alpn_protocols.clear();
+        let name = if server_name.is_empty() {
+            self.dialed_host()
+        } else {
+            server_name
+        };
+        let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
+        let socket = self.dial().await?;
+        Ok(Box::new(
+            TlsConnector::from(Arc::new(config)).connect(name, socket).await?,
+        ))
+    }
+
+    /// Connects with the connector's TLS flags.
+    pub async fn connect(&self, connector: &Connector) -> io::Result<Box<dyn Socket>> {
+        if !self.uses_tls {
+            return self.dial().await;
+        }
+        let options = connector
+            .tls
+            .load()
+            .map_err(|failure| io::Error::other(failure.message))?;
+        let config = options.unwrap_or_default().rustls_config().map_err(io::Error::other)?;
+        self.handshake(config, &connector.tls.server_name).await
+    }
+
+    pub async fn get(&self, connector: &Connector, path: &str) -> io::Result<HttpResponse> {
+        self.get_on(self.connect(connector).await?, path).await
+    }
+
+    /// Sends an HTTP/1.0 request, whose response is not chunked and ends with the connection.
+    pub async fn get_on(&self, mut socket: Box<dyn Socket>, path: &str) -> io::Result<HttpResponse> {
+        let host = self.dialed_host();
+        let host = if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host.to_string()
+        };
+        let request = format!("GET {path} HTTP/1.0\r\nHost: {host}:{}\r\n\r\n", self.port);
+        socket.write_all(request.as_bytes()).await?;
+        socket.flush().await?;
+        let mut bytes = Vec::new();
+        // Not every server ends TLS with a close_notify.
+        if let Err(error) = socket.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes).await
+            && error.kind() != io::ErrorKind::UnexpectedEof
+        {
+            return Err(error);
+        }
+        let mut headers = [httparse::EMPTY_HEADER; RESPONSE_HEADERS_MAX];
+        let mut head = httparse::Response::new(&mut headers);
+        let Ok(httparse::Status::Complete(length)) = head.parse(&bytes) else {
+            return Err(io::Error::other(format!("GET {path}: no HTTP response")));
+        };
+        if let Some(code) = head.code.filter(|code| *code != 200) {
+            return Err(io::Error::other(format!("GET {path}: status {code}")));
+        }
+        let date = head
+            .headers
+            .iter()
+            .find(|header| header.name.eq_ignore_ascii_case("date"));
+        Ok(HttpResponse {
+            date: date.map(|header| String::from_utf8_lossy(header.value).into_owned()),
+            body: String::from_utf8_lossy(&bytes[length..]).into_owned(),
+        })
+    }
+}
