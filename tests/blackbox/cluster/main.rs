@@ -22,6 +22,7 @@ mod corruption;
 mod deltas;
 mod discovery;
 mod divergence;
+mod doctor;
 mod eager_progress;
 mod etcdctl;
 mod failover;

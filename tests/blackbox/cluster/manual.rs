@@ -225,9 +225,10 @@ fn full_database_recipe_and_diagnostic_commands_succeed() {
         "compacted revision",
     ];
     run_page(page, recipe, &[&member, PUT, fill], &[writable, KEPT], expected);
-    let others = &["## Usage by prefix", "## Live load", "## Audit log"];
+    let others = &["## Status", "## Usage by prefix", "## Live load", "## Audit log"];
     let expected = &["\"largest_keys\"", "LAGGING WATCH", "\"key\":\"/apps/\""];
-    run_page(page, others, &[MEMBER, PUT], &[], expected);
+    let patience = "export ETCDCTL_COMMAND_TIMEOUT=60s\n";
+    run_page(page, others, &[MEMBER, PUT, patience], &[], expected);
 }
 
 #[test]

@@ -113,6 +113,17 @@ impl CertificateAuthority {
         }
     }
 
+    /// Another certificate for localhost with the key of `identity`, in PEM.
+    pub fn renew_until(&self, identity: &CertificateAndKey, end: std::time::SystemTime) -> String {
+        let mut params = CertificateParams::new(LOOPBACK_SANS.map(String::from)).expect("addresses and names");
+        params.distinguished_name = named("renewed");
+        params.not_after = end.into();
+        params
+            .signed_by(&identity.key, &self.issuer())
+            .expect("a certificate")
+            .pem()
+    }
+
     /// A CRL that revokes these certificates, signed although the CA's key usage lacks cRLSign.
     pub fn revoke<'a>(&self, revoked: impl IntoIterator<Item = &'a CertificateAndKey>) -> CertificateRevocationList {
         let begin = date_time_ymd(2020, 1, 1);

@@ -10,6 +10,7 @@ mod calls;
 pub mod certificates;
 pub mod cgroup;
 pub mod cli;
+pub mod clock;
 pub mod cluster;
 pub mod confined;
 pub mod conversion;

@@ -2,50 +2,22 @@
 
 use super::harness::*;
 use crate::support::server::Server;
-use crate::support::wait;
-use std::fs;
+use crate::support::{clock, wait};
 use std::process::Command;
 
 const DAY: i64 = 86_400;
 
-/// A library that adds the seconds in the file `$CLOCK_OFFSET` to the wall clock of the process that preloads it.
-const SHIM: &str = r#"
-#include <fcntl.h>
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    int result = syscall(SYS_clock_gettime, clock, time);
-    if (clock == CLOCK_REALTIME) {
-        char text[32] = {0};
-        int file = open(getenv("CLOCK_OFFSET"), O_RDONLY);
-        if (read(file, text, sizeof text - 1) > 0) time->tv_sec += atol(text);
-        close(file);
-    }
-    return result;
-}
-"#;
-
 /// Starts a backup of `server` whose wall clock `set_clock` controls.
 fn backup_with_clock(server: &Server, flags: &[&str]) -> BackupFixture {
     let mut backup = BackupFixture::new();
-    fs::write(backup.path("shim.c"), SHIM).unwrap();
-    let mut compile = Command::new("cc");
-    compile.current_dir(backup.scratch.path());
-    assert_succeeds(output(compile.args(["-shared", "-fPIC", "-o", "shim.so", "shim.c"])));
-    for (name, file) in [("LD_PRELOAD", "shim.so"), ("CLOCK_OFFSET", "offset")] {
-        backup.environment.push((name, backup.path(file).display().to_string()));
-    }
-    set_clock(&backup, 0);
+    backup.environment.extend(clock::environment(backup.scratch.path()));
     backup.start(&server.address(), flags);
     backup.wait_for_revision(1);
     backup
 }
 
 fn set_clock(backup: &BackupFixture, offset: i64) {
-    fs::write(backup.path("next offset"), offset.to_string()).unwrap();
-    fs::rename(backup.path("next offset"), backup.path("offset")).unwrap();
+    clock::set_offset(backup.scratch.path(), offset);
 }
 
 /// Writes the key, and returns a time at which the backup had that write.

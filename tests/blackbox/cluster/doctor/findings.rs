@@ -1,0 +1,206 @@
+//! Each condition is caused, reported, cured, and then no longer reported.
+
+use super::harness::{ETCD, RINGD, Ringctl, start};
+use crate::corruption::diverge_with;
+use crate::support::cluster::{Cluster, STEADY};
+use crate::support::mount::MountedFileSystem;
+use crate::support::pass_through::PassThroughFuseMount;
+use crate::support::proxy::PeerTrafficProxies;
+use crate::support::server::{Program, Server};
+use crate::support::{block_on, clock, etcd, incompressible, wait};
+use crate::versions::{LOOSE, replace};
+use futures::future::join_all;
+use ringd::proto::etcdserverpb as pb;
+use std::time::Duration;
+use std::{fs, thread};
+
+fn is_accepted(member: &Server, key: &str, value: &[u8]) -> bool {
+    member
+        .try_call::<pb::PutResponse>(etcd::PUT, &etcd::put(key, value))
+        .is_ok()
+}
+
+#[test]
+fn differing_hash_is_found_until_its_member_is_replaced() {
+    let mut cluster = start(&[RINGD, ETCD, RINGD], &[LOOSE]);
+    diverge_with(&mut cluster, 0, b"right", b"wrong");
+    cluster.members[2].restart();
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    let report = ringctl.finds(&["hashes differ", "NOT with a majority evidence two:"]);
+    assert_eq!(report.matches("NOT with").count(), 1, "{report}");
+    replace(&mut cluster, 2, RINGD, "four", &[STEADY]);
+    ringctl.finds_nothing();
+}
+
+#[test]
+fn nearly_full_quota_and_alarms_are_found_until_cured() {
+    for program in [RINGD, ETCD, Program::Etcd351] {
+        let cluster = start(&[program], &["--quota-backend-bytes=16000000"]);
+        let member = &cluster.members[0];
+        let ringctl = Ringctl::at(member);
+        let mut keys = 0..;
+        wait::until("the quota refuses a put", || {
+            keys.by_ref()
+                .take(10)
+                .any(|key: u32| !is_accepted(member, &format!("k{key}"), &incompressible(key, 200_000)))
+        });
+        let report = ringctl.finds(&["NOSPACE for one", "nearly filled its quota", "of 16 MB"]);
+        assert!(report.starts_with("CRITICAL The NOSPACE alarm"), "{report}");
+        ringctl.prints("status", 0, &["leader NOSPACE", "/16 MB", "Alarms NOSPACE for one"]);
+        for line in [
+            "del --prefix k",
+            "compaction --physical latest",
+            "defrag --cluster",
+            "alarm disarm",
+        ] {
+            ringctl.ok(line);
+        }
+        ringctl.finds_nothing();
+        for (member_id, expected) in [(block_on(cluster.id(0)), "CORRUPT for one"), (7, "this is the fence")] {
+            let request = pb::AlarmRequest {
+                action: pb::alarm_request::AlarmAction::Activate.into(),
+                member_id,
+                alarm: pb::AlarmType::Corrupt.into(),
+            };
+            let _: pb::AlarmResponse = member.call(etcd::ALARM, &request);
+            ringctl.finds(&[expected]);
+            ringctl.ok("alarm disarm");
+        }
+        ringctl.finds_nothing();
+    }
+}
+
+#[test]
+fn full_prefix_is_found_until_its_quota_is_raised() {
+    let cluster = start(&[RINGD], &[]);
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    ringctl.ok("quota set /a/ --keys 1");
+    ringctl.ok("put /a/1 value");
+    ringctl.finds(&["/a/: 1 of 1 keys"]);
+    ringctl.ok("quota set /a/ --keys 2");
+    ringctl.finds_nothing();
+}
+
+#[test]
+fn full_disk_is_found_until_space_is_freed() {
+    let Some(mount) = MountedFileSystem::tmpfs(224 << 20) else {
+        return;
+    };
+    let ballast = mount.path().join("ballast");
+    fs::write(&ballast, vec![1; 218 << 20]).expect("ballast");
+    let cluster = start(&[RINGD], &[&format!("--wal-dir={}/wal", mount.path().display())]);
+    wait::until("a put is refused", || {
+        !is_accepted(&cluster.members[0], "key", &vec![7; 1 << 20])
+    });
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    ringctl.finds(&["CRITICAL A disk is full", "the file system of"]);
+    ringctl.prints("status", 0, &["degraded", "is full"]);
+    fs::remove_file(ballast).expect("the ballast is removed");
+    ringctl.finds_nothing();
+}
+
+#[test]
+fn history_is_found_until_it_is_compacted_or_will_be() {
+    for program in [RINGD, Program::Etcd351] {
+        let mut cluster = start(&[program], &[]);
+        let member = &mut cluster.members[0];
+        block_on(async {
+            let channel = member.channel().await;
+            for _ in 0..101 {
+                join_all((0..100).map(|_| channel.put("key", "value"))).await;
+            }
+        });
+        let ringctl = Ringctl::at(member);
+        ringctl.finds(&["revision 10101", "never compacted"]);
+        if program == RINGD {
+            member.stop();
+            let mut command = member.command(RINGD);
+            command.env("ETCD_AUTO_COMPACTION_RETENTION", "1h");
+            member.spawn_command(command).expect("it starts");
+        } else {
+            ringctl.ok("compaction latest");
+        }
+        ringctl.finds_nothing();
+    }
+}
+
+#[test]
+fn slow_disk_of_an_idle_member_is_found_until_it_is_fast() {
+    for program in [RINGD, ETCD] {
+        let Some(disk) = PassThroughFuseMount::mount() else {
+            return;
+        };
+        let cluster = start(&[program], &[&format!("--wal-dir={}/wal", disk.path().display())]);
+        let ringctl = Ringctl::at(&cluster.members[0]);
+        disk.delay_syncs(Duration::from_millis(400));
+        ringctl.finds(&["A disk is slow", "its election timeout is 3.0 s"]);
+        disk.delay_syncs(Duration::ZERO);
+        ringctl.finds_nothing();
+    }
+}
+
+#[test]
+fn slow_peers_are_found_until_they_are_fast() {
+    let mut cluster = Cluster::unstarted(&[RINGD, ETCD, RINGD], &[STEADY]);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
+    cluster.wait();
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    proxies.delay(Duration::from_millis(350));
+    ringctl.finds(&["The peers are slow", "one: a quorum takes", "two: a quorum takes"]);
+    proxies.delay(Duration::ZERO);
+    ringctl.finds_nothing();
+}
+
+#[test]
+fn frequent_elections_are_found_until_a_restart_with_a_longer_timeout() {
+    let mut cluster = Cluster::start_with(&[RINGD, ETCD, RINGD], &["--election-timeout=500"]);
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    for _ in 0..5 {
+        let leader = block_on(cluster.leader());
+        cluster.members[leader].signal("STOP");
+        wait::until("another member leads", || {
+            (1..3).any(|next| cluster.sum_series((leader + next) % 3, "etcd_server_is_leader") == 1)
+        });
+        cluster.members[leader].signal("CONT");
+        cluster.wait();
+    }
+    ringctl.finds(&["Elections are frequent", "in the last 15 minutes", "of uptime"]);
+    for member in &mut cluster.members {
+        member.kill();
+        member.set_overrides(&[STEADY.to_string()]);
+    }
+    cluster.bootstrap();
+    ringctl.finds_nothing();
+}
+
+#[test]
+fn clock_skew_is_found_until_the_clock_is_set() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut cluster = start(&[RINGD, ETCD, RINGD], &[]);
+    let member = &mut cluster.members[2];
+    member.stop();
+    let mut command = member.command(RINGD);
+    command.envs(clock::environment(directory.path()));
+    member.spawn_command(command).expect("it starts");
+    let ringctl = Ringctl::at(member);
+    clock::set_offset(directory.path(), 25);
+    ringctl.finds(&["clocks differ", "three: +2"]);
+    clock::set_offset(directory.path(), 0);
+    ringctl.finds_nothing();
+}
+
+#[test]
+fn limited_flow_is_found_until_its_client_stops() {
+    let cluster = start(&[RINGD], &["--flow-rate-limits=/jobs/=1"]);
+    let ringctl = Ringctl::at(&cluster.members[0]);
+    thread::scope(|scope| {
+        let doctor = scope.spawn(|| ringctl.finds(&["/jobs/=1 refused", "prefix /jobs/; client 127.0.0.1"]));
+        while !doctor.is_finished() {
+            is_accepted(&cluster.members[0], "/jobs/1", b"");
+            thread::sleep(Duration::from_millis(20));
+        }
+    });
+    ringctl.finds_nothing();
+}

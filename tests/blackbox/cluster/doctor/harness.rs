@@ -1,0 +1,100 @@
+//! Runs ringctl against one member.
+
+use crate::support::cli::ringctl_path;
+use crate::support::cluster::{Cluster, CommandOutput, STEADY};
+use crate::support::server::{Program, Server};
+use crate::support::wait;
+use serde_json::Value;
+use std::process::Command;
+
+pub const RINGD: Program = Program::Ringd;
+pub const ETCD: Program = Program::Reference;
+pub const DOCTOR: &str = "doctor --duration=200ms";
+pub const PATIENT: &str = "--command-timeout=60s";
+
+/// Also for one member, because a plain [`Server`] advertises ports that are not its own.
+pub fn start(programs: &[Program], flags: &[&str]) -> Cluster {
+    Cluster::start_with(programs, &[&[STEADY], flags].concat())
+}
+
+/// The connection flags of a ringctl.
+#[derive(Clone)]
+pub struct Ringctl(Vec<String>);
+
+impl Ringctl {
+    pub fn at(member: &Server) -> Ringctl {
+        Ringctl(vec![format!("--endpoints={}", member.address())])
+    }
+
+    pub fn with(&self, flag: &str) -> Ringctl {
+        Ringctl([&self.0[..], &[flag.to_string()]].concat())
+    }
+
+    pub fn run(&self, line: &str) -> CommandOutput {
+        let mut command = Command::new(ringctl_path());
+        let output = command
+            .env_clear()
+            .args(line.split(' '))
+            .args(&self.0)
+            .output()
+            .expect("ringctl runs");
+        let [out, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
+        CommandOutput {
+            out,
+            error,
+            code: output.status.code(),
+        }
+    }
+
+    #[track_caller]
+    pub fn ok(&self, line: &str) -> String {
+        let output = self.with(PATIENT).with("--dial-timeout=60s").run(line);
+        assert_eq!(output.code, Some(0), "{line}: {output:?}");
+        output.out
+    }
+
+    /// Repeats a command until it has this exit code and all these texts, wherever its lines are wrapped.
+    #[track_caller]
+    pub fn prints(&self, line: &str, code: i32, texts: &[&str]) -> String {
+        wait::until(&format!("{line} prints {texts:?}"), || {
+            let output = self.run(line);
+            let fits = |line: &str| line.chars().count() <= 80 && !line.contains(char::is_control);
+            assert!(output.out.lines().all(fits), "{}", output.out);
+            let words = Vec::from_iter(output.out.split_whitespace().chain(output.error.split_whitespace())).join(" ");
+            let is_expected = output.code == Some(code) && texts.iter().all(|text| words.contains(text));
+            is_expected.then_some(words).ok_or(output)
+        })
+    }
+
+    pub fn json(&self, line: &str) -> Value {
+        let output = self.with("--write-out=json").run(line);
+        serde_json::from_str(&output.out).unwrap_or_else(|_| panic!("{output:?}"))
+    }
+
+    /// Waits for findings with these texts, and checks that their runbooks exist.
+    #[track_caller]
+    pub fn finds(&self, texts: &[&str]) -> String {
+        let report = self.prints(DOCTOR, 1, texts);
+        for link in report.split(' ').filter(|word| word.starts_with("docs/")) {
+            let (page, anchor) = link.split_once('#').expect("an anchor");
+            let page = std::fs::read_to_string(format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR"))).expect(link);
+            assert!(
+                page.to_lowercase().replace(' ', "-").contains(&format!("#-{anchor}\n")),
+                "{link}"
+            );
+        }
+        report
+    }
+
+    #[track_caller]
+    pub fn finds_nothing(&self) {
+        assert_eq!(self.prints(DOCTOR, 0, &[]), "No findings; 15 checks passed.");
+    }
+
+    /// Enables authentication, and returns root's ringctl.
+    pub fn enable_authentication(&self, password: &str) -> Ringctl {
+        self.ok(&format!("user add root:{password}"));
+        self.ok("auth enable");
+        self.with(&format!("--user=root:{password}"))
+    }
+}
