@@ -52,6 +52,7 @@ pub const ENTRIES: &[Entry] = &[
     entry("requests", 4_096, requests),
     entry("delta_entry", 8_192, ringd::state::delta::fuzz),
     entry("json", 4_096, requests_in_json),
+    entry("settings", 1_024, settings),
     entry("wal", 16_384, wal::fuzz),
     entry("page_file", 80_000, page_file),
     entry("page_node", 8_192, pages::fuzz::node),
@@ -188,3 +189,23 @@ pub const CANARY: Entry = entry("canary", 64, |input| {
     let right = wanted.iter().zip(input).take_while(|(wanted, byte)| wanted == byte);
     assert!(right.count() < wanted.len(), "the canary is found");
 });
+
+/// The parsers of settings and key files.
+fn settings(bytes: &[u8]) {
+    use ringd::config::input;
+    let text = &*String::from_utf8_lossy(bytes);
+    let _ = (input::size(text), input::byte_flag(text), input::count(text));
+    let _ = (input::secret(bytes), input::time(text, 0, |_| None));
+    let (strict, lenient) = (input::go_duration(text), input::duration(text));
+    assert!(strict.is_err() || strict == lenient);
+    // A list loses nothing but separators.
+    let content = |text: &str| text.replace(|c| input::is_weak_separator(c) || c == ',' || c == '\u{feff}', "");
+    let pairs = input::pair_list(text, |value| input::size(value).is_ok());
+    for items in [input::list(text), input::prefix_list(text), pairs] {
+        assert_eq!(content(&items.concat()), content(text));
+    }
+    let (pattern, key) = bytes.split_at(bytes.len() / 2);
+    let pattern = input::PrefixPattern::new(pattern);
+    assert!(!pattern.matches(key) || key.starts_with(pattern.head()));
+    let _ = input::pem(bytes);
+}

@@ -133,6 +133,21 @@ mod tests {
     }
 
     #[test]
+    fn rates_take_any_separator_and_spelling() {
+        let config = parse("--flow-rate-limits=/a/=10Mi /b/=1e3/s;user:a=10 MB/sec\n/c/=5").unwrap();
+        let rates = Vec::from_iter(config.rate_limits.iter().map(|(_, rate)| *rate));
+        assert_eq!(
+            rates,
+            [
+                Rate::Bytes(10 << 20),
+                Rate::Calls(1000),
+                Rate::Bytes(10_000_000),
+                Rate::Calls(5)
+            ]
+        );
+    }
+
+    #[test]
     fn invalid_rules_are_named() {
         for (argument, expected) in [
             ("--flow-weights=/a/", "\"/a/\": expected PREFIX=VALUE"),

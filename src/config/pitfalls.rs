@@ -65,3 +65,33 @@ pub(super) fn of_number_in_file(flag: &Flag, text: &str) -> Option<String> {
     (duration < plausible)
         .then(|| format!("a number counts nanoseconds, so this is {duration:?}; for seconds, write {number}{remedy}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::parse::{CommandLineAction, read};
+
+    #[test]
+    fn etcds_flags_keep_their_meaning_and_other_spellings_warn() {
+        for (flag, text, value, warning) in [
+            ("quota-backend-bytes", "010", "8", ""),
+            ("quota-backend-bytes", "8GiB", "8589934592", "etcd does not"),
+            ("election-timeout", "2s", "2000", "etcd does not"),
+            ("max-txn-ops", "10k", "10000", "etcd does not"),
+            ("corrupt-check-time", "7d", "7d", "etcd does not"),
+            ("scrub-interval", "7d", "7d", ""),
+            ("host-whitelist", "a b", "a b", "is one item"),
+            ("peer-cert-allowed-cn", "a;b", "a;b", "is one item"),
+            ("peer-cert-allowed-cn", "etcd peer", "etcd peer", ""),
+            ("metrics-prefixes", "a b", "a b", "is one prefix"),
+            ("audit-log-prefixes", "^/a/.*", "^/a/.*", "is one prefix"),
+        ] {
+            let argument = format!("--{flag}={text}");
+            let Ok(CommandLineAction::Start(raw)) = read([argument.as_str()], Vec::new()) else {
+                panic!("{argument}")
+            };
+            assert_eq!(raw.get(flag), value);
+            assert_eq!(raw.warnings.is_empty(), warning.is_empty(), "{argument}");
+            assert!(raw.warnings.concat().contains(warning), "{:?}", raw.warnings);
+        }
+    }
+}

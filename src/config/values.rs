@@ -99,6 +99,8 @@ mod tests {
             ("periodic", "1h", AutoCompaction::Periodic(hour)),
             ("periodic", "5m30s", AutoCompaction::Periodic(Duration::from_secs(330))),
             ("revision", "10", AutoCompaction::Revision(10)),
+            ("periodic", "7d", AutoCompaction::Periodic(168 * hour)),
+            ("revision", "1e+06", AutoCompaction::Revision(1_000_000)),
             ("revision", "1us", AutoCompaction::Revision(1000)),
         ] {
             assert_eq!(
@@ -110,6 +112,7 @@ mod tests {
         for invalid in ["-1", "-1h", "x", "1.5", "2562048", "99999999999999999999"] {
             assert!(AutoCompaction::parse("periodic", invalid).is_err(), "{invalid}");
         }
+        assert!(AutoCompaction::parse("revision", "7d").is_err());
         assert!(AutoCompaction::parse("sometimes", "1").is_err());
     }
 

@@ -1,4 +1,6 @@
 use super::*;
+use proptest::collection::vec;
+use proptest::{prop_assert_eq, proptest};
 use std::time::Duration;
 
 #[test]
@@ -50,4 +52,165 @@ fn byte_sizes_accept_binary_and_decimal_units() {
         assert!(size(text).is_err(), "{text}");
     }
     assert!(size("99999999999TiB").is_err());
+}
+
+#[test]
+fn counts_accept_spellings_with_one_meaning() {
+    for text in [
+        "01000000",
+        "1_000_000",
+        "1,000,000",
+        "1 000 000",
+        "1e+06",
+        "1000000.0",
+        "1000k",
+        "1M\r",
+    ] {
+        assert_eq!(count(text), Ok(1_000_000), "{text}");
+    }
+    for text in [
+        "", "1.5", "1,5", "5.000", "1,500k", "0,001", "1m", "-1", "1e30", "1e-999", "nan", "1 2",
+    ] {
+        assert!(count(text).is_err(), "{text}");
+    }
+    assert!(size("1,500GB").is_err());
+    assert_eq!(["010", "-1", "8GiB"].map(byte_flag), [Ok(8), Ok(-1), Ok(8 << 30)]);
+}
+
+#[test]
+fn days_are_a_duration_but_not_one_of_go() {
+    for text in ["7d", "7 Days", "1w", "6d 24H", " 168h\r\n"] {
+        assert_eq!(duration(text), Ok(Duration::from_secs(604_800)), "{text}");
+        assert!(go_duration(text).is_err(), "{text}");
+    }
+    for text in [
+        "1M",
+        "1m s",
+        ".s",
+        "1.2.3s",
+        "1,5h",
+        "3600",
+        "18446744073709551615s 1000ms",
+    ] {
+        assert!(duration(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn blanks_inside_an_item_do_not_split_it() {
+    assert_eq!(list("unix:///my dir/s http://a:1"), ["unix:///my dir/s", "http://a:1"]);
+    assert_eq!(list("2 - 5 7"), ["2 - 5", "7"]);
+    assert_eq!(prefix_list("/my files/ /a;b c/ d/*"), ["/my files/", "/a;b c/", "d/*"]);
+    let rates = pair_list("/a=b c/=10 MiB user:Ann Lee = 5;/b/=1 000", |value| size(value).is_ok());
+    assert_eq!(rates, ["/a=b c/=10 MiB", "user:Ann Lee = 5", "/b/=1 000"]);
+}
+
+#[test]
+fn commented_pem_blocks_stay_out() {
+    let block = "-----BEGIN X-----\nAAAA\n-----END X-----\n";
+    let one_line = block.replace('\n', " ");
+    for (text, is_reported) in [
+        (format!("# {block}"), false),
+        (format!("# {one_line}{one_line}\n"), true),
+        (format!("old: {block}"), true),
+    ] {
+        let parsed = Pem::parse((text.clone() + block).as_bytes());
+        assert_eq!(
+            (parsed.blocks.len(), parsed.has_skipped_block),
+            (1, is_reported),
+            "{text}"
+        );
+    }
+    let error = pem(b"-----BEGIN PRIVATE KEY\nsecret\n-----END PRIVATE KEY-----").unwrap_err();
+    assert!(!error.contains("secret"), "{error}");
+}
+
+#[test]
+fn secret_is_one_line_and_keeps_its_blanks() {
+    assert_eq!(secret("\u{feff} pä ss \r\n".as_bytes()).as_deref(), Ok(" pä ss "));
+    for invalid in [&b"\n"[..], b"hunter2\nmore", b"hunter2\xe4"] {
+        assert!(!secret(invalid).unwrap_err().contains("hunter2"));
+    }
+}
+
+#[test]
+fn file_url_is_decoded_unless_its_literal_name_exists() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let url = format!("{}/a%20b/c", root.display());
+    assert_eq!(file_url_path(&url), root.join("a b/c"));
+    std::fs::create_dir(root.join("a%20b")).unwrap();
+    assert_eq!(file_url_path(&url), root.join("a%20b/c"));
+}
+
+/// A PEM file in one of the ways in which editors and templates save it.
+fn saved(text: &str, way: u8) -> Vec<u8> {
+    let marked = format!("\u{feff}{text}");
+    match way {
+        0 => text.trim_end().into(),
+        1 => text.replace('\n', "\r\n    ").into(),
+        2 => text.replace('\n', " ").into(),
+        3 => [b"# M\xfcller\n", text.as_bytes()].concat(),
+        4 => marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        5 => marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        _ => marked.into(),
+    }
+}
+
+/// Tries every length for every star.
+fn matches_by_search(pattern: &[u8], key: &[u8]) -> bool {
+    match (pattern, key) {
+        ([], _) => true,
+        ([b'*', rest @ ..], _) if matches_by_search(rest, key) => true,
+        ([b'*', ..], [byte, tail @ ..]) => *byte != b'/' && matches_by_search(pattern, tail),
+        ([wanted, rest @ ..], [byte, tail @ ..]) => wanted == byte && matches_by_search(rest, tail),
+        _ => false,
+    }
+}
+
+proptest! {
+    /// The backup of 0.2.0 read its durations with humantime.
+    #[test]
+    fn duration_agrees_with_humantime(
+        text in "([0-9]{1,5}(\\.[0-9]{1,3})? ?(ns|usec|ms|secs|m|min|hr|h|d|days|wk|months|y|yrs|year) ?){1,3}"
+    ) {
+        if let Ok(expected) = humantime::parse_duration(&text) {
+            prop_assert_eq!(duration(&text), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn printed_numbers_and_times_are_read_back(number in 1_000_000_000_000..10_000_000_000_000u64) {
+        prop_assert_eq!(count(&format!("{number:e}")), Ok(number));
+        prop_assert_eq!(size(&format!("{number} kib")), Ok(number << 10));
+        let span = Duration::from_nanos(number);
+        prop_assert_eq!(go_duration(&format!("{span:?}")), Ok(span));
+        let moment = chrono::DateTime::from_timestamp_millis(number as i64).unwrap();
+        let zoned = moment.with_timezone(&chrono::FixedOffset::west_opt(12_600).unwrap());
+        for text in [number.to_string(), zoned.to_rfc3339(), zoned.format("%F %T%.f UTC%:z").to_string()] {
+            prop_assert_eq!(time(&text, 0, |_| None), Ok(moment.timestamp_micros()));
+        }
+    }
+
+    #[test]
+    fn any_separator_gives_the_same_items(items in vec("/[a-zé/]{1,6}=[1-9]", 0..5), gap in "[,; \t\r\n]{1,3}") {
+        let text = items.join(&gap) + &gap;
+        for found in [list(&text), prefix_list(&text), pair_list(&text, |value| count(value).is_ok())] {
+            prop_assert_eq!(&found, &items);
+        }
+    }
+
+    #[test]
+    fn pattern_agrees_with_exhaustive_search(pattern in "[ab/*]{0,6}", keys in vec("[ab/]{0,8}", 30)) {
+        for key in keys.iter().map(String::as_bytes) {
+            prop_assert_eq!(PrefixPattern::new(&pattern).matches(key), matches_by_search(pattern.as_bytes(), key));
+        }
+    }
+
+    #[test]
+    fn concatenated_pem_files_lose_no_block(files in vec(("[A-Za-z0-9+/]{64}", 0..7u8), 1..4)) {
+        let block = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+        let bytes = Vec::from_iter(files.iter().flat_map(|(body, way)| saved(&block(body), *way)));
+        prop_assert_eq!(pem(&bytes), Ok(String::from_iter(files.iter().map(|(body, _)| block(body)))));
+    }
 }

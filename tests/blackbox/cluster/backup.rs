@@ -8,6 +8,7 @@ mod faults;
 pub mod harness;
 mod history;
 mod progress;
+mod renewal;
 mod replaced;
 mod revert;
 mod s3;

@@ -54,6 +54,7 @@ mod slow_syncs;
 mod small_budget;
 mod soak;
 mod spans;
+mod spellings;
 mod stalled_disk;
 mod stalled_watchers;
 mod start_failures;

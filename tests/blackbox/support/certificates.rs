@@ -93,6 +93,16 @@ impl CertificateAuthority {
         self.certify_key(name, &LOOPBACK_SANS, key)
     }
 
+    /// Issues a client certificate whose validity has ended.
+    pub fn certify_expired(&self) -> CertificateAndKey {
+        let mut identity = self.certify("expired");
+        let mut params = CertificateParams::default();
+        params.serial_number = Some(identity.serial.clone());
+        params.not_after = date_time_ymd(2000, 1, 1);
+        identity.certificate = params.signed_by(&identity.key, &self.issuer()).expect("a certificate");
+        identity
+    }
+
     /// Issues a certificate for a key with these SANs. Without SANs it is valid for client authentication only.
     pub fn certify_key(&self, name: &str, sans: &[&str], key: KeyPair) -> CertificateAndKey {
         let sans: Vec<String> = sans.iter().map(|place| place.to_string()).collect();

@@ -134,3 +134,32 @@ fn invalid_options_are_reported_before_any_connection() {
         assert!(!format!("{:?}", base().user("name", "hunter2")).contains("hunter2"));
     });
 }
+
+#[test]
+fn files_are_reloaded_for_each_connection_unless_they_are_invalid() {
+    let authority = CertificateAuthority::new("ca");
+    let files = TlsFiles::of(&authority, &authority.certify("server"));
+    let (expired, renewed) = (authority.certify_expired(), authority.certify("user"));
+    let other = CertificateAuthority::new("other").pem();
+    files.write("both.crt", other.trim_end().to_string() + &authority.pem());
+    let options = TlsOptions::new().ca_file(files.path("both.crt"));
+    let options = options.identity_files(files.path("user.crt"), files.path("user.key"));
+    for program in PROGRAMS {
+        files.write("user.crt", expired.certificate.pem());
+        files.write("user.key", expired.key.serialize_pem());
+        let server = start(program, &as_args(&files.for_clients()));
+        block_on(async {
+            let configured = || builder([server.address()]).tls(options.clone());
+            let client = configured().connect_lazy().unwrap();
+            assert_refused(configured(), "the client certificate").await;
+            files.write("user.crt", renewed.certificate.pem());
+            files.write("user.key", renewed.key.serialize_pem());
+            client.put("key", "").await.unwrap();
+
+            // The next renewal has replaced only the certificate so far.
+            files.write("user.crt", authority.certify("user").certificate.pem());
+            let reconnected = client.with_endpoint(&server.address()).unwrap();
+            reconnected.put("key", "").await.unwrap();
+        });
+    }
+}

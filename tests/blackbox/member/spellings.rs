@@ -1,0 +1,251 @@
+//! Settings and files as people write them either work, or get a message that names the cause.
+
+use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
+use crate::support::cli::{CliProgram, ringctl_path};
+use crate::support::exited::ProcessOutput;
+use crate::support::server::{Program, Server};
+use crate::support::wait;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+const BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/backup-v1");
+const TLS_FLAGS: &str = "--cacert=ca.crt --cert=server.crt --key=server.key";
+
+fn ringctl(directory: &Path, line: &str) -> ProcessOutput {
+    let mut command = Command::new(ringctl_path());
+    command.env_clear().current_dir(directory).args(line.split(' '));
+    ProcessOutput::of(command)
+}
+
+fn online(server: &Server, directory: &Path, line: &str) -> ProcessOutput {
+    ringctl(
+        directory,
+        &format!("--endpoints={} --command-timeout=30s {line}", server.address()),
+    )
+}
+
+fn with_tls(program: Program) -> (Server, TlsFiles) {
+    let authority = CertificateAuthority::new("ca");
+    let files = TlsFiles::of(&authority, &authority.certify("server"));
+    (Server::start(program, &as_args(&files.for_clients())), files)
+}
+
+/// Which of some keys get into the audit log.
+fn audited(prefixes: &str) -> Vec<&'static str> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("audit.log");
+    let flags = [
+        format!("--audit-log={}", path.display()),
+        format!("--audit-log-prefixes={prefixes}"),
+    ];
+    let mut server = Server::start(Program::Ringd, &as_args(&flags));
+    let keys = ["/a/x/k", "/b/x/k", "/b/y/k", "/c d/k", "/e/k"];
+    for key in keys {
+        crate::support::block_on(async { server.channel().await.put(key, "v").await });
+    }
+    assert!(server.stop().success());
+    let log = fs::read_to_string(path).unwrap();
+    keys.into_iter().filter(|key| log.contains(key)).collect()
+}
+
+#[test]
+fn audit_prefixes_take_stars() {
+    assert_eq!(audited("/a/*,/*/y/"), ["/a/x/k", "/b/y/k"]);
+}
+
+#[test]
+fn lists_take_line_breaks_blanks_and_semicolons() {
+    assert_eq!(
+        audited("/a/\r\n/b/x/ /c d/;/e/"),
+        ["/a/x/k", "/b/x/k", "/c d/k", "/e/k"]
+    );
+}
+
+#[test]
+fn ca_files_concatenated_without_a_line_break_are_both_trusted() {
+    let (server, files) = with_tls(Program::Ringd);
+    let old = fs::read_to_string(files.path("ca.crt")).unwrap();
+    files.write("old.crt", &old);
+    files.write(
+        "ca.crt",
+        CertificateAuthority::new("new").pem().trim_end().to_string() + &old,
+    );
+    for trusted in ["old.crt", "ca.crt"] {
+        online(
+            &server,
+            &files.path(""),
+            &format!("put k v {TLS_FLAGS} --cacert={trusted}"),
+        )
+        .expect(0, &["OK"]);
+    }
+}
+
+#[test]
+fn ringctl_reads_indented_and_utf16_pem() {
+    let (server, files) = with_tls(Program::Ringd);
+    for is_wide in [false, true] {
+        for name in ["ca.crt", "server.crt", "server.key"] {
+            let text = fs::read_to_string(files.path(name)).unwrap();
+            let wide = format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect();
+            let indented = format!("pem: |\n{text}").replace('\n', "\n    ").into_bytes();
+            files.write(&format!("my-{name}"), if is_wide { wide } else { indented });
+        }
+        let line = format!("put k v {}", TLS_FLAGS.replace('=', "=my-"));
+        online(&server, &files.path(""), &line).expect(0, &["OK"]);
+    }
+}
+
+#[test]
+fn missing_tls_flags_are_named() {
+    for program in [Program::Ringd, Program::Reference] {
+        let (server, files) = with_tls(program);
+        let plain = Server::start(program, &[]);
+        files.write("other.crt", CertificateAuthority::new("other").pem());
+        for (server, flags, expected) in [
+            (&server, "", ["server expects TLS", "--cacert"]),
+            (&server, " --cacert=other.crt", ["no trusted CA", "--cacert"]),
+            (
+                &server,
+                " --cacert=ca.crt",
+                ["requires a client certificate", "--cert and --key"],
+            ),
+            (&plain, " --cacert=ca.crt", ["TLS on this port", "deadline exceeded"]),
+        ] {
+            let output = wait::until("the end of a dial", || {
+                let output = online(
+                    server,
+                    &files.path(""),
+                    &format!("get k --command-timeout=300ms{flags}"),
+                );
+                (!output.output.contains("no response yet")).then_some(output)
+            });
+            output.expect(1, &expected);
+        }
+    }
+}
+
+#[test]
+fn duration_without_a_unit_in_the_config_file_warns() {
+    let mut server = Server::prepare(Program::Ringd, &[]);
+    let file = server.data_directory().with_file_name("config.yaml");
+    let text = format!(
+        "scrub-interval: 3600\ndata-dir: {}\nlisten-client-urls: http://{}\nlisten-peer-urls: http://{}\n",
+        server.data_directory().display(),
+        server.address(),
+        server.peer_address()
+    );
+    fs::write(&file, text).unwrap();
+    server.set_arguments(&[&format!("--config-file={}", file.display())]);
+    server.restart();
+    let warning = "line 1: scrub-interval: a number counts nanoseconds, so this is 3.6µs; for seconds, write 3600s";
+    assert!(server.log().contains(warning), "{}", server.log());
+}
+
+#[test]
+fn data_directory_that_misses_a_member_by_a_level_is_reported() {
+    for program in [Program::Ringd, Program::Reference] {
+        let mut server = Server::start(program, &[]);
+        server.stop();
+        let data = server.data_directory().canonicalize().unwrap();
+        let remedy = format!("--data-dir={}", data.display());
+        for inner in ["member", "member/snap/", "member/wal"] {
+            server.set_overrides(&[format!("{remedy}/{inner}")]);
+            ProcessOutput::of(server.command(Program::Ringd)).expect(2, &[&format!("pass {remedy}")]);
+            assert!(!data.join(inner).join("member").exists());
+        }
+        server.set_program(Program::Ringd);
+        server.set_overrides(&[format!("--data-dir={}", data.parent().unwrap().display())]);
+        server.restart();
+        assert!(
+            server.log().contains(&format!("did you mean {remedy}?")),
+            "{}",
+            server.log()
+        );
+    }
+}
+
+#[test]
+fn backend_quota_takes_a_unit_in_usage_and_export() {
+    let mut server = Server::start(Program::Ringd, &[]);
+    server.stop();
+    let run = |line: &str| ringctl(&server.data_directory(), &format!("{line} --data-dir=."));
+    run("usage -w json --quota-backend-bytes=8GiB").expect(0, &["8589934592"]);
+    run("export --etcd-version=3.7 --quota-backend-bytes=1KiB").expect(0, &["exported", "quota"]);
+}
+
+#[test]
+fn counts_take_an_exponent() {
+    let server = Server::start(Program::Ringd, &[]);
+    let run = |line| online(&server, Path::new("/"), line);
+    run("usage --limit 1e+02").expect(0, &[]);
+    wait::until("the quota", || {
+        run("quota set /a --keys 1e+06").output.contains("1000000 keys")
+    });
+}
+
+#[test]
+fn days_and_rates_in_mi_are_accepted_but_not_by_etcdctl() {
+    let flags = [
+        "--scrub-interval=7d",
+        "--auto-compaction-retention=7d",
+        "--flow-rate-limits=/a/=10Mi",
+    ];
+    let server = Server::start(Program::Ringd, &flags);
+    online(&server, Path::new("/"), "put /a/k v --dial-timeout=7d").expect(0, &["OK"]);
+    let mut etcdctl = CliProgram::Ringctl.command();
+    etcdctl.args(["version", "--dial-timeout=7d"]);
+    ProcessOutput::of(etcdctl).expect(1, &["unknown unit"]);
+}
+
+#[test]
+fn time_takes_a_named_offset_and_epoch_milliseconds() {
+    let history = |time: &str| {
+        let line = format!("history --prefix  --from=target --identity=identity.txt --to-time={time}");
+        ringctl(Path::new(BACKUP), &line)
+    };
+    let expected = history("1798283250.5");
+    assert_ne!(expected.output, history("1798283246").output);
+    for time in ["1798283250500", "2026-12-26T12:07:30.5UTC+01:00"] {
+        history(time).expect(0, &[&expected.output]);
+    }
+}
+
+#[test]
+fn key_file_takes_a_comment_in_windows_1252() {
+    let directory = tempfile::tempdir().unwrap();
+    let key = fs::read(format!("{BACKUP}/identity.txt")).unwrap();
+    let path = directory.path().join("key");
+    fs::write(&path, [b"# Schl\xfcssel\r\n", &key[..]].concat()).unwrap();
+    ringctl(
+        Path::new(BACKUP),
+        &format!("backup verify target --identity={}", path.display()),
+    )
+    .expect(0, &[]);
+}
+
+#[test]
+fn file_url_takes_escapes() {
+    let directory = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(BACKUP, directory.path().join("my backup")).unwrap();
+    let line = format!("backup list file://{}/my%20backup/target", directory.path().display());
+    ringctl(directory.path(), &line).expect(0, &["410d015b"]);
+}
+
+#[test]
+fn help_lists_no_online_command_as_offline() {
+    let help = |line: &str| ringctl(Path::new("/"), line).output;
+    let all = help("--help");
+    let (_, section) = all.split_once("\nOffline commands").unwrap();
+    let names = Vec::from_iter(section.lines().skip(1).map_while(|line| line.split_whitespace().next()));
+    assert!(names.contains(&"export"), "{all}");
+    for name in names {
+        assert!(
+            !help(&format!("{name} --help")).contains("ringctl options"),
+            "{name} is an online command"
+        );
+    }
+}
