@@ -14,7 +14,7 @@ pub mod server;
 
 pub use ringd_base::{injected_bug, io, memory};
 pub use ringd_config as config;
-pub use ringd_engine::{budget, consensus, conversion, log_core, peer_protocol};
+pub use ringd_engine::{assembly, budget, consensus, conversion, log_core, peer_protocol};
 pub use ringd_flow as flow;
 pub use ringd_proto as proto;
 pub use ringd_rpc::{grpc, http};

@@ -73,8 +73,8 @@ fn serve(config: &Config) -> ExitCode {
             tracing::info!("stopped");
             ExitCode::SUCCESS
         }
-        Err(ServerError::Restart) => {
-            tracing::warn!("{}", ServerError::Restart);
+        Err(cause @ (ServerError::Restart | ServerError::Reassemble)) => {
+            tracing::warn!("{cause}");
             tracing::error!("failed to restart: {}; start the member again", restart());
             ExitCode::FAILURE
         }

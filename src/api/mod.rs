@@ -6,11 +6,13 @@
 //! * `read`, `encode`: the read path, and the encoding of responses.
 //! * `http`: health checks, metrics and the JSON gateway.
 //! * `peers`: HTTP requests to and from other members, apart from the raft transport.
+//! * `assembly`: the messages and the shared state of `--initial-cluster-state=auto`.
 //! * `scrub`: the task that verifies the member's files in the background.
 //! * `auth`, `hash`: JWTs and passwords; hashes of the key-value history.
 //!
 //! All socket I/O goes through `net`.
 
+pub mod assembly;
 pub mod auth;
 pub mod core;
 pub mod encode;

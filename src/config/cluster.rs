@@ -10,10 +10,10 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The cluster as the flags describe it. Ignored if a WAL exists, so that a member can be restarted with another name
-/// or other URLs and an outdated flag.
+/// or other URLs and an outdated flag, except with `--initial-cluster-state=auto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster {
-    /// Peer URLs by member name, including this member. Empty if a WAL exists.
+    /// Peer URLs by member name, including this member. Empty if they are ignored.
     pub members: BTreeMap<String, Vec<String>>,
     /// Whether this member joins an existing cluster.
     pub exists: bool,
@@ -161,7 +161,11 @@ impl InitialCluster {
         discovery: Option<&Discovery>,
     ) -> Result<InitialCluster, ConfigError> {
         let exists = exists(raw)?;
-        if local.has_log {
+        if is_auto(raw) && discovery.is_some() {
+            let problem = "--initial-cluster-state=auto does not work with discovery; use --initial-cluster";
+            return Err(ConfigError::new(problem.to_string()));
+        }
+        if local.has_log && !is_auto(raw) {
             return Ok(InitialCluster {
                 exists,
                 ..Default::default()
@@ -269,13 +273,19 @@ impl InitialCluster {
         others.flat_map(|(_, urls)| urls)
     }
 }
+
+/// Whether the members assemble their cluster by themselves.
+pub(super) fn is_auto(raw: &RawConfig) -> bool {
+    raw.get("initial-cluster-state") == "auto"
+}
+
 /// `--initial-cluster-state`: whether the cluster already exists.
 pub(super) fn exists(raw: &RawConfig) -> Result<bool, ConfigError> {
     match raw.get("initial-cluster-state") {
-        "new" => Ok(false),
+        "new" | "auto" => Ok(false),
         "existing" => Ok(true),
         other => {
-            let text = format!("--initial-cluster-state: {other:?} is not one of new, existing");
+            let text = format!("--initial-cluster-state: {other:?} is not one of new, existing, auto");
             Err(ConfigError::new(text))
         }
     }

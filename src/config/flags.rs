@@ -181,6 +181,9 @@ pub const FLAGS: &[Flag] = &[
     flag("leader-priority", "0", Integer, Used),
     flag("member-max-lag", "1s", Duration, Used),
     flag("member-stable-time", "5s", Duration, Used),
+    flag("initial-root-password-file", "", Path, Used),
+    flag("initial-snapshot", "", Path, Used),
+    flag("initial-snapshot-bump-revision", "0", Integer, Used),
     flag("config-file", "", Path, Used),
 ];
 

@@ -6,6 +6,7 @@
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 
+pub mod assembly;
 pub mod auth;
 mod checks;
 pub mod cluster;
@@ -44,6 +45,7 @@ pub use placement::PlacementPolicy;
 pub use wal_writer::WalWriteMode;
 
 use crate::limits::MEMORY_BUDGET_MIN;
+use assembly::InitialContents;
 use auth::AuthConfig;
 use cluster::{Discovery, InitialCluster, LocalMember};
 use diagnostics::DiagnosticsConfig;
@@ -127,6 +129,8 @@ pub struct Config {
     pub advertise_peer_urls: Vec<String>,
     /// `--initial-cluster` and `--initial-cluster-state`.
     pub initial_cluster: InitialCluster,
+    /// The root password and the backup that a new cluster starts with.
+    pub initial_contents: InitialContents,
     /// `--discovery-srv`, or `--discovery-endpoints` and `--discovery-token`.
     pub discovery: Option<Discovery>,
     /// `--initial-election-tick-advance`.
@@ -263,9 +267,18 @@ impl Config {
 
     fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
         let (data_directory, wal_directory) = directories(&raw, raw.get("name"));
-        let (initial_cluster, discovery) = initial_cluster(&mut raw, &wal_directory)?;
+        let cluster = initial_cluster(&mut raw, &wal_directory)?;
+        Config::from_parts(raw, (data_directory, wal_directory), cluster)
+    }
+
+    fn from_parts(
+        mut raw: RawConfig,
+        (data_directory, wal_directory): (PathBuf, PathBuf),
+        (initial_cluster, discovery): (InitialCluster, Option<Discovery>),
+    ) -> Result<Config, ConfigError> {
         Ok(Config {
             initial_cluster,
+            initial_contents: InitialContents::from_raw(&raw)?,
             discovery,
             advertise_peer_urls: advertised(&raw, "initial-advertise-peer-urls")?,
             advance_election: boolean(&raw, "initial-election-tick-advance")?,

@@ -16,3 +16,6 @@ pub const JWT_TTL: Duration = Duration::from_secs(300);
 /// The entries of `--flow-weights` and of `--flow-rate-limits`, and the highest weight.
 pub const FLOW_RULES_MAX: usize = 256;
 pub const FLOW_WEIGHT_MAX: u32 = 100;
+
+/// bcrypt ignores the bytes of a password beyond this length.
+pub const PASSWORD_MAX_BYTES: usize = 72;

@@ -19,6 +19,8 @@ pub enum LearnerRole {
 /// The validated membership flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MembershipConfig {
+    /// `--initial-cluster-state=auto`.
+    pub assembles: bool,
     /// `--add-members-as-learners`.
     pub adds_learners: bool,
     /// `--auto-promote-learners`.
@@ -50,6 +52,7 @@ impl MembershipConfig {
         let priority = unsigned(raw, "leader-priority")?;
         let too_large = |_| ConfigError::new(format!("--leader-priority: {priority} is above {}", u32::MAX));
         let config = MembershipConfig {
+            assembles: cluster::is_auto(raw),
             adds_learners: boolean(raw, "add-members-as-learners")?,
             promotes_learners: boolean(raw, "auto-promote-learners")?,
             learner_role,
@@ -66,6 +69,7 @@ impl MembershipConfig {
         let mut problems = Vec::new();
         let role = format!("--learner-role={}", raw.get("learner-role"));
         let needs_learners = [
+            ("--initial-cluster-state=auto", self.assembles),
             ("--add-members-as-learners", self.adds_learners),
             ("--auto-promote-learners", self.promotes_learners),
             (&role, self.learner_role.is_some()),
@@ -82,9 +86,11 @@ impl MembershipConfig {
             problems.push(format!("{role} contradicts --force-new-cluster: a replica never votes"));
         }
         let (_, wal_directory) = directories(raw, raw.get("name"));
-        if self.learner_role.is_some() && !cluster::exists(raw)? && !cluster::has_log(&wal_directory) {
+        let may_be_initial = self.assembles || !cluster::exists(raw)? && !cluster::has_log(&wal_directory);
+        if self.learner_role.is_some() && may_be_initial {
+            let state = raw.get("initial-cluster-state");
             problems.push(format!(
-                "{role} contradicts --initial-cluster-state=new: the initial members are voters; run \
+                "{role} contradicts --initial-cluster-state={state}: the initial members are voters; run \
                  `member add --learner` and start with --initial-cluster-state=existing"
             ));
         }

@@ -22,7 +22,7 @@ pub fn integer(text: &str) -> Result<i64, String> {
 }
 
 /// Splits `--initial-cluster` into items of the form `name=URL`.
-pub(super) fn member_pairs(text: &str) -> Vec<String> {
+pub fn member_pairs(text: &str) -> Vec<String> {
     input::pair_list(text, |value| url(value).is_ok())
 }
 

@@ -4,6 +4,7 @@
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 
+pub mod assembly;
 pub mod budget;
 pub mod consensus;
 pub mod conversion;

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-/// bcrypt ignores the bytes of a password beyond this length.
-pub const PASSWORD_MAX_BYTES: usize = 72;
 /// Logins that may wait for password hashing, per serve core.
 pub const LOGINS_WAITING_MAX: usize = 20_000;
 /// Verified passwords that are cached, so that a repeated login skips bcrypt.

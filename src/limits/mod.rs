@@ -1,5 +1,6 @@
 //! The bounds of request handling, the peer transport, startup and shutdown.
 
+pub mod assembly;
 pub mod auth;
 pub mod backup;
 pub mod client;

@@ -3,6 +3,7 @@
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 
+pub mod backup_hash;
 pub mod limits;
 pub mod net;
 #[allow(unsafe_code)]

@@ -27,6 +27,8 @@ pub struct MemberBootstrapPlan {
     pub identity: Option<Identity>,
     /// The members of a new cluster, including this one. Empty when joining or restarting.
     pub initial_members: Vec<Member>,
+    /// Whether `ringctl recover` has asked for `--force-new-cluster`.
+    pub forces_new_cluster: bool,
 }
 
 /// A peer's response to `/members`.
@@ -65,6 +67,7 @@ impl MemberBootstrapPlan {
         Ok(MemberBootstrapPlan {
             identity: Some(identity),
             initial_members,
+            forces_new_cluster: false,
         })
     }
 }
@@ -153,7 +156,7 @@ fn join(config: &Config, security: &Arc<TlsContext>) -> Result<MemberBootstrapPl
     check_version(list, security, identity)?;
     Ok(MemberBootstrapPlan {
         identity: Some(identity),
-        initial_members: Vec::new(),
+        ..MemberBootstrapPlan::default()
     })
 }
 
@@ -401,6 +404,7 @@ mod tests {
         let joined = MemberBootstrapPlan {
             identity,
             initial_members,
+            forces_new_cluster: false,
         };
         assert_eq!(join_by(&new, &new).unwrap(), joined);
         // An initial member has a name even if it has never run.

@@ -88,7 +88,7 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
     let cluster = &config.initial_cluster;
     match &config.discovery {
         Some(Discovery::DiscoveryService(registry)) => drop(TlsContext::open(&registry.tls)?),
-        None if !cluster.exists => {
+        None if !cluster.exists && !config.membership.assembles => {
             retry_unresolved(|resolve| cluster.check_addresses(&config.name, &config.advertise_peer_urls, resolve))?;
         }
         _ => {}

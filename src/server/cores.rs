@@ -514,6 +514,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         log_core_epoch: member.began,
         election_timeout: config.election_timeout,
         auth: config.auth.clone(),
+        assembly: server.assembly.as_ref().map(|assembly| assembly.status.clone()),
         write_limits: WriteLimits {
             count: WRITES_IN_FLIGHT_MAX,
             bytes: budget.log_core.pending_max / 2,

@@ -4,6 +4,7 @@
 //! is written), import etcd's data if there is any, lock the data directory, start the log core, start the serve cores,
 //! and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
 
+mod assembly;
 mod audit_log;
 mod audit_refusals;
 mod blocking;
@@ -26,12 +27,16 @@ mod systemd;
 mod thread_stats;
 
 use crate::api::auth::jwt;
+use crate::api::auth::passwords::PasswordHasher;
 use crate::limits::BOOT_DECODERS_MAX;
+use assembly::{Assembly, Search};
 use bootstrap::MemberBootstrapPlan;
 use cores::ServeCores;
-use log_thread::{LogThread, Shutdown};
+use log_thread::{LogCoreHandles, LogThread, Shutdown};
 use repairs::RepairHistory;
 use resources::{listen, lock};
+use ringd_base::io::disk::DiskError;
+use ringd_base::io::file_system::FileSystem;
 use ringd_base::memory::{Class, Pool};
 use ringd_config::cluster::has_log;
 use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
@@ -60,7 +65,7 @@ use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::version::ClusterVersionCap;
 use ringd_storage::{pages, wal};
 use security::TlsContexts;
-use startup_peers::EarlyConnectionCloser;
+use startup_peers::{EarlyConnections, Listeners};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -157,6 +162,15 @@ pub enum ServerError {
     /// The member has stopped for a repair, and its process must start again.
     #[error("restarting to repair this member")]
     Restart,
+    /// The member has left its cluster or is to force a new one, and its process must start again.
+    #[error("restarting to join or recover the cluster")]
+    Reassemble,
+    /// The first member's directory could not be created.
+    #[error("failed to found the cluster: {0}")]
+    Founding(String),
+    /// A step of `--initial-cluster-state=auto` could not be recorded.
+    #[error(transparent)]
+    Volume(#[from] DiskError),
     /// A thread or a signal handler could not be set up.
     #[error("failed to {what}: {source}")]
     System {
@@ -182,6 +196,8 @@ enum MainThreadEvent {
     Ready,
     /// The log core exited.
     Log(Result<(), ServerError>),
+    /// A survey of the listed members has shown that the cores must stop.
+    Stop(ServerError),
     /// The bootstrap mode has been determined.
     Bootstrap(Result<MemberBootstrapPlan, ServerError>),
     /// The initial corruption check has completed.
@@ -217,12 +233,26 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     if etcd_directory::prepare(config, &budget, || event_receiver.try_recv().is_ok())?.is_break() {
         return Ok(());
     }
-    let startup_peers = EarlyConnectionCloser::refuse_if(!has_log(&config.wal_directory), listeners);
-    let startup_peers = startup_peers.map_err(system("spawn the thread for early peer connections"))?;
-    let Some(bootstrap) = determine_bootstrap(config, &security, &events, &event_receiver)? else {
+    let assembly = Assembly::of(config, &security);
+    // Otherwise nothing is created until the member is known to start.
+    let locks = assembly.as_ref().map(|_| lock(config)).transpose()?;
+    let (startup_peers, search) = match &assembly {
+        Some(assembly) => {
+            let boot = boot(
+                config,
+                &roles,
+                &budget,
+                &ActiveReadRevisions::new(1),
+                Default::default(),
+            );
+            assembly::begin(assembly, listeners, boot)?
+        }
+        None => begin_bootstrap(config, &security, listeners)?,
+    };
+    let Some(bootstrap) = determine_bootstrap(search, &events, &event_receiver)? else {
         return Ok(());
     };
-    let _locks = lock(config)?;
+    let _locks = locks.map_or_else(|| lock(config), Ok)?;
     let imported = ringd_engine::conversion::imported_from(OsFileSystem, &config.data_directory)?;
     let server = Server {
         config,
@@ -231,26 +261,41 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         roles,
         budget,
         pool: Pool::new(budget.log_core.pool),
+        assembly,
         security,
         events,
         event_receiver,
     };
-    server.run(bootstrap, startup_peers)
+    let result = server.run(bootstrap, startup_peers);
+    match &server.assembly {
+        Some(assembly) => assembly::conclude(assembly, result, &server.event_receiver),
+        None => result,
+    }
+}
+
+/// Prepares the bootstrap with `--initial-cluster-state=new` or `existing`.
+fn begin_bootstrap(
+    config: &Config,
+    security: &TlsContexts,
+    listeners: Listeners,
+) -> Result<(EarlyConnections, Search), ServerError> {
+    let early = EarlyConnections::refuse_if(!has_log(&config.wal_directory), listeners);
+    let early = early.map_err(system("spawn the thread for early peer connections"))?;
+    let (config, security) = (config.clone(), security.peers.clone());
+    Ok((
+        early,
+        Box::new(move || MemberBootstrapPlan::determine(&config, &security)),
+    ))
 }
 
 /// Determines the bootstrap mode, which may block indefinitely. Returns `None` if a signal arrives first.
 fn determine_bootstrap(
-    config: &Config,
-    security: &TlsContexts,
+    search: Search,
     events: &mpsc::Sender<MainThreadEvent>,
     event_receiver: &mpsc::Receiver<MainThreadEvent>,
 ) -> Result<Option<MemberBootstrapPlan>, ServerError> {
-    let (config, security, events) = (config.clone(), security.peers.clone(), events.clone());
-    let find = move || {
-        let _ = events.send(MainThreadEvent::Bootstrap(MemberBootstrapPlan::determine(
-            &config, &security,
-        )));
-    };
+    let events = events.clone();
+    let find = move || drop(events.send(MainThreadEvent::Bootstrap(search())));
     let thread = std::thread::Builder::new().name("origin".to_string());
     thread.spawn(find).map_err(system("spawn the bootstrap thread"))?;
     match event_receiver.recv() {
@@ -267,6 +312,7 @@ struct Server<'a> {
     roles: ThreadPlacements,
     budget: MemoryBudget,
     pool: Pool,
+    assembly: Option<Arc<Assembly>>,
     security: TlsContexts,
     events: mpsc::Sender<MainThreadEvent>,
     event_receiver: mpsc::Receiver<MainThreadEvent>,
@@ -284,6 +330,10 @@ impl Server<'_> {
         let mut boot = boot(self.config, &self.roles, &self.budget, readers, bootstrap);
         if let Some(hold) = &self.version_hold {
             boot.cluster_version = hold.version.to_string();
+        }
+        if let Some(password) = &self.config.initial_contents.root_password {
+            let hash = PasswordHasher::new(self.config.auth.bcrypt_cost).hash(&password.0);
+            boot.root_password_hash = Some(hash.expect("the password's length and the cost are valid"));
         }
         LogThread {
             role: self.roles.log.clone(),
@@ -308,8 +358,42 @@ impl Server<'_> {
         }
     }
 
+    /// Takes the steps between the log core's startup and its first message.
+    fn commit_start(&self, member: &LogCoreHandles) -> Result<(), ServerError> {
+        // In any mode, since the last process may have had another.
+        assembly::volume(self.config).commit_start(&mut OsFileSystem.disk())?;
+        let Some(assembly) = self.assembly.clone() else {
+            return Ok(());
+        };
+        let watching = assembly::watch(assembly, member.raft_status.clone(), self.events.clone());
+        watching.map_err(system("spawn the thread that surveys the members"))
+    }
+
+    /// Returns the first event that ends the member's service.
+    fn await_end(&self, cores: usize) -> Result<MainThreadEvent, mpsc::RecvError> {
+        let event = self.event_receiver.recv();
+        if !matches!(event, Ok(MainThreadEvent::Ready)) {
+            return event;
+        }
+        if let Some(assembly) = &self.assembly {
+            assembly.set_stays_out(true);
+        }
+        log_ready(self.config, cores);
+        systemd::notify(systemd::READY);
+        self.event_receiver.recv()
+    }
+
+    /// Whether the process goes on after `event`, as a candidate or to wait for its stop.
+    fn reassembles_after(&self, event: &MainThreadEvent) -> bool {
+        let is_removed = matches!(
+            event,
+            MainThreadEvent::Log(Err(ServerError::Fatal(FatalError::Removed)))
+        );
+        matches!(event, MainThreadEvent::Stop(_)) || is_removed && self.assembly.is_some()
+    }
+
     /// Serves until a termination signal arrives or the member fails.
-    fn run(self, bootstrap: MemberBootstrapPlan, startup_peers: EarlyConnectionCloser) -> Result<(), ServerError> {
+    fn run(&self, bootstrap: MemberBootstrapPlan, startup_peers: EarlyConnections) -> Result<(), ServerError> {
         // A new member has no data to check.
         let runs_initial_check =
             self.config.gates.is_enabled("InitialCorruptCheck") && bootstrap == MemberBootstrapPlan::default();
@@ -333,7 +417,8 @@ impl Server<'_> {
             Ok(member) => member?,
             Err(_) => return exit_result(self.event_receiver.recv()),
         };
-        let cores = ServeCores::start(&self, &log_doorbell, &readers, &member, check_result)?;
+        self.commit_start(&member)?;
+        let cores = ServeCores::start(self, &log_doorbell, &readers, &member, check_result)?;
         // Members that start together compare with each other, so peers are served during the check.
         let doorbell = &cores.acceptor_doorbell;
         let acceptor = AcceptorThread::start_for_peers(startup_peers.stop(), cores.targets, cores.balancer, doorbell);
@@ -350,15 +435,10 @@ impl Server<'_> {
         }
         let _ = ports_sender.send(cores.ports);
         acceptor.open_to_clients();
-        let mut event = self.event_receiver.recv();
-        if matches!(event, Ok(MainThreadEvent::Ready)) {
-            log_ready(self.config, cores.serving.len());
-            systemd::notify(systemd::READY);
-            event = self.event_receiver.recv();
-        }
+        let event = self.await_end(cores.serving.len());
         tracing::info!("stopping");
         let restarts = matches!(event, Ok(MainThreadEvent::Log(Err(ServerError::Restart))));
-        if !restarts {
+        if !restarts && !event.as_ref().is_ok_and(|event| self.reassembles_after(event)) {
             systemd::notify(systemd::STOPPING);
         }
         if matches!(event, Ok(MainThreadEvent::Signal)) {
@@ -374,10 +454,14 @@ impl Server<'_> {
                 let last = self
                     .event_receiver
                     .iter()
-                    .find(|event| !matches!(event, MainThreadEvent::Ready));
+                    .find(|event| !matches!(event, MainThreadEvent::Ready | MainThreadEvent::Stop(_)));
                 let _ = log.join();
                 let last = last.filter(|last| !matches!(last, MainThreadEvent::Log(Err(ServerError::Restart))));
-                exit_result(last.ok_or(mpsc::RecvError))
+                exit_result(last.filter(|last| !self.reassembles_after(last)).ok_or(mpsc::RecvError))
+            }
+            Ok(MainThreadEvent::Stop(end)) => {
+                let _ = log.join();
+                Err(end)
             }
             _ if restarts && self.event_receiver.try_recv().is_ok() => Ok(()),
             other => exit_result(other),
@@ -408,6 +492,7 @@ fn log_ready(config: &Config, cores: usize) {
 fn exit_result(event: Result<MainThreadEvent, mpsc::RecvError>) -> Result<(), ServerError> {
     match event {
         Ok(MainThreadEvent::Log(result)) => result,
+        Ok(MainThreadEvent::Stop(end)) => Err(end),
         Ok(MainThreadEvent::InitialCheck(result)) => result.map_err(ServerError::Inconsistent),
         // A second signal: exit without waiting for the log core.
         Ok(MainThreadEvent::Signal | MainThreadEvent::Bootstrap(_) | MainThreadEvent::Ready) | Err(_) => Ok(()),
@@ -470,7 +555,7 @@ fn boot(
             heartbeat_ticks: 1,
             pre_vote: config.pre_vote,
             catchup_entries: config.catchup_entries,
-            force_new_cluster: config.force_new_cluster,
+            force_new_cluster: config.force_new_cluster || bootstrap.forces_new_cluster,
             wal: wal_options(config, &disk),
             read_token: wal::TOKENS,
         },
@@ -503,12 +588,9 @@ fn boot(
         },
         initial_members: bootstrap.initial_members,
         member,
-        initial_tick_advance: if config.advance_election {
-            (election_ticks as usize).saturating_sub(1)
-        } else {
-            0
-        },
+        initial_tick_advance: usize::from(config.advance_election) * (election_ticks as usize).saturating_sub(1),
         cluster_version: CLUSTER_VERSION.to_string(),
+        root_password_hash: None,
         readers: readers.clone(),
         repair: Default::default(),
     }

@@ -44,7 +44,7 @@ impl TlsContexts {
         listener_kinds(config).into_iter().map(listener).collect()
     }
 
-    fn acceptor(&self, config: &Config, kind: ListenerKind) -> Acceptor {
+    pub fn acceptor(&self, config: &Config, kind: ListenerKind) -> Acceptor {
         let is_peer = kind.offer == ListenerRole::Peer;
         Acceptor {
             security: if is_peer {

@@ -1,4 +1,4 @@
-//! Handles peer connections that arrive before this member serves.
+//! Handles connections that arrive before this member serves.
 //!
 //! Before they bootstrap, the members of a new cluster query each other to see whether the cluster exists. None of them
 //! can respond yet, so all would wait for the timeout. A member without data has nothing to report, and therefore
@@ -8,40 +8,52 @@ use crate::limits::STARTUP_PEERS_POLL_INTERVAL;
 use ringd_runtime::limits::ACCEPT_BACKLOG;
 use ringd_runtime::reactor::ListenSocket;
 use ringd_runtime::reactor::accept::ConnectionPlacement;
+use std::os::fd::OwnedFd;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 use std::{io, thread};
 
-type Listeners = Vec<(ListenSocket, ConnectionPlacement)>;
+pub type Listeners = Vec<(ListenSocket, ConnectionPlacement)>;
 
-/// A thread that closes incoming peer connections during startup.
-pub struct EarlyConnectionCloser {
+/// A thread that accepts connections while the member has no cores.
+pub struct EarlyConnections {
     stop: mpsc::Sender<()>,
     thread: thread::JoinHandle<Listeners>,
 }
 
-impl EarlyConnectionCloser {
+impl EarlyConnections {
     /// Starts closing incoming peer connections if `is_new`. A member with data leaves them queued, since it will have
     /// a useful response.
-    pub fn refuse_if(is_new: bool, listeners: Listeners) -> io::Result<EarlyConnectionCloser> {
+    pub fn refuse_if(is_new: bool, listeners: Listeners) -> io::Result<EarlyConnections> {
+        let is_peer = move |placement: &ConnectionPlacement| is_new && *placement == ConnectionPlacement::FirstCore;
+        EarlyConnections::start(listeners, STARTUP_PEERS_POLL_INTERVAL, is_peer, |_, socket| {
+            drop(socket)
+        })
+    }
+
+    /// Starts passing the connections of the `selected` listeners to `serve`, each with its listener's index.
+    pub fn start(
+        listeners: Listeners,
+        interval: Duration,
+        selected: impl Fn(&ConnectionPlacement) -> bool,
+        serve: impl Fn(usize, OwnedFd) + Send + 'static,
+    ) -> io::Result<EarlyConnections> {
         let (stop, stopped) = mpsc::channel();
-        let refuse = move || {
-            while is_new && stopped.recv_timeout(STARTUP_PEERS_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                for (listener, _) in listeners
-                    .iter()
-                    .filter(|(_, placement)| *placement == ConnectionPlacement::FirstCore)
-                {
-                    (0..ACCEPT_BACKLOG)
-                        .take_while(|_| listener.accept().is_ok())
-                        .for_each(drop);
+        let polled = Vec::from_iter((0..listeners.len()).filter(|index| selected(&listeners[*index].1)));
+        let poll = move || {
+            while !polled.is_empty() && stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                for index in &polled {
+                    let accepted = (0..ACCEPT_BACKLOG).map_while(|_| listeners[*index].0.accept().ok());
+                    accepted.for_each(|socket| serve(*index, socket));
                 }
             }
             listeners
         };
-        let thread = thread::Builder::new().name("early-peers".to_string()).spawn(refuse)?;
-        Ok(EarlyConnectionCloser { stop, thread })
+        let thread = thread::Builder::new().name("early-peers".to_string()).spawn(poll)?;
+        Ok(EarlyConnections { stop, thread })
     }
 
-    /// Stops closing peer connections and returns the listeners.
+    /// Stops accepting connections and returns the listeners.
     pub fn stop(self) -> Listeners {
         drop(self.stop);
         self.thread.join().expect("the thread does not panic")
@@ -54,7 +66,6 @@ mod tests {
     use ringd_runtime::reactor::socket::{ListenAddress, ListenOptions};
     use std::io::Read;
     use std::net::{SocketAddr, TcpStream};
-    use std::time::Duration;
 
     fn listener() -> (ListenSocket, SocketAddr) {
         let any = ListenAddress::from_host("127.0.0.1", 0).unwrap();
@@ -80,7 +91,7 @@ mod tests {
             (clients, ConnectionPlacement::AnyCore),
             (peers, ConnectionPlacement::FirstCore),
         ];
-        let early = EarlyConnectionCloser::refuse_if(true, listeners).unwrap();
+        let early = EarlyConnections::refuse_if(true, listeners).unwrap();
         assert_ne!(
             read(peer_address, Duration::from_secs(60)),
             std::io::ErrorKind::WouldBlock
@@ -97,7 +108,7 @@ mod tests {
             std::io::ErrorKind::WouldBlock,
             "peers are no longer refused"
         );
-        let early = EarlyConnectionCloser::refuse_if(false, listeners).unwrap();
+        let early = EarlyConnections::refuse_if(false, listeners).unwrap();
         assert_eq!(
             read(peer_address, short),
             std::io::ErrorKind::WouldBlock,

@@ -3,4 +3,4 @@
 //! `core::authn` identifies the user of a call with these, and `services::auth` implements the Auth service.
 
 pub mod jwt;
-pub(super) mod passwords;
+pub mod passwords;

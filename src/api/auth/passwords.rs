@@ -3,11 +3,12 @@
 //! bcrypt is deliberately slow. Verified passwords are therefore cached in memory as keyed digests, so that thousands
 //! of clients of one user that reconnect after a restart cost a single hash.
 
-use crate::limits::auth::{PASSWORD_CACHE_ENTRIES, PASSWORD_MAX_BYTES};
+use crate::limits::auth::PASSWORD_CACHE_ENTRIES;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::Version;
+use ringd_config::limits::PASSWORD_MAX_BYTES;
 use std::collections::HashSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
 

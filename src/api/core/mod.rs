@@ -17,6 +17,7 @@ mod watch;
 
 pub use access::authn::{KeyReadingRequest, all_readable};
 pub(super) use access::confirm::ViewBasis;
+pub use access::password_job::run_password_job;
 pub use call::caller::Caller;
 pub use call::context::{Context, ScanTurn, TaskExit, TaskPriority, forward_corruption, unary};
 pub(super) use call::table::RequestState;
@@ -26,6 +27,7 @@ pub(super) use log::waiter::{PendingRead, Waiter, WriteRequest};
 pub use observers::slow_log::RaftWaitProgress;
 pub use watch::watches::Request as WatchesRequest;
 
+use super::assembly::AssemblyStatus;
 use super::auth::jwt::KeyFiles;
 use super::encode::Identity;
 use super::http::response::ListenerRole;
@@ -148,6 +150,8 @@ pub struct ApiServerSettings {
     pub election_timeout: Duration,
     /// `--auth-token` and related flags.
     pub auth: AuthConfig,
+    /// Set with `--initial-cluster-state=auto`.
+    pub assembly: Option<Arc<AssemblyStatus>>,
 }
 
 impl ApiServerSettings {
@@ -248,6 +252,7 @@ impl ApiCore {
                 settings.raft_status.clone(),
                 settings.election_timeout,
                 settings.max_txn_operations,
+                settings.assembly.is_some(),
             ),
             delayed: DelayedRequests::default(),
             calls: Calls::new(settings.slow_request_threshold, metrics.clone()),

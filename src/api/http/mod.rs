@@ -12,6 +12,7 @@ pub mod response;
 use super::core::{ApiCore, query, read_index};
 use super::error;
 use super::peers::endpoints;
+use super::peers::join;
 use super::peers::leader_requests;
 use super::peers::profiles::VersionQuery;
 use health::{Failure, HealthCheck, ProbeKind};
@@ -59,6 +60,20 @@ impl StatusEndpoint {
         }
     }
 
+    /// The response of a member that waits for its cluster: it is alive, but not ready.
+    fn while_waiting(&self, reason: &str) -> Response {
+        match self {
+            StatusEndpoint::Metrics => Response::new(200, METRICS, WAITING_METRICS.to_string()),
+            StatusEndpoint::Health { serializable, .. } => {
+                health::response((!serializable).then(|| reason.to_string()))
+            }
+            StatusEndpoint::Checks {
+                kind: ProbeKind::Live, ..
+            } => Response::plain(200, "ok\n".to_string()),
+            _ => Response::error(503, &format!("[-]cluster failed: {reason}")),
+        }
+    }
+
     /// Whether the endpoint needs a ReadIndex round.
     fn is_linearizable(&self) -> bool {
         match self {
@@ -75,6 +90,9 @@ impl StatusEndpoint {
 
 /// The content type of Prometheus' text format, with etcd's parameters.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+
+/// The metrics of a member that belongs to no cluster.
+const WAITING_METRICS: &str = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n";
 
 /// The number of ranges that a health check adds to the range metric, because etcd's checks run a range request.
 const HEALTH_RANGES: u64 = 1;
@@ -103,6 +121,15 @@ pub(super) fn streams_body(request: &http1::Request) -> bool {
     matches!(route(ListenerRole::Client, true, request), Route::Call(path) if gateway::streams_requests(&path))
 }
 
+/// The status and the body with which a member that belongs to no cluster responds to a probe.
+pub fn waiting_response(request: &http1::Request, reason: &str) -> (u16, String) {
+    let response = match route(ListenerRole::Metrics, false, request) {
+        Route::Endpoint(endpoint) => endpoint.while_waiting(reason),
+        Route::Call(_) | Route::Response(_) => Response::error(503, reason),
+    };
+    (response.status, response.body)
+}
+
 /// Handles a plain HTTP request.
 pub(super) fn handle(
     core: &mut ApiCore,
@@ -113,7 +140,10 @@ pub(super) fn handle(
 ) {
     let listener = net.peer(exchange.connection).map_or(0, |peer| peer.listener);
     let role = core.settings.listener_roles.get(listener).copied().unwrap_or_default();
-    if role == ListenerRole::Peer && leader_requests::try_handle(core, net, exchange, request, body) {
+    if role == ListenerRole::Peer
+        && (leader_requests::try_handle(core, net, exchange, request, body)
+            || join::try_handle(core, net, exchange, request, body))
+    {
         return;
     }
     let is_tls = core.settings.listener_tls.get(listener) == Some(&true);
@@ -131,6 +161,11 @@ pub(super) fn handle(
         Route::Call(path) => return gateway::handle(core, net, (exchange, allowed_origin), request, &path, body),
         Route::Endpoint(endpoint) => endpoint,
     };
+    if endpoint.is_linearizable()
+        && let Some(obstacle) = core.settings.assembly.as_ref().and_then(|assembly| assembly.obstacle())
+    {
+        return respond(net, exchange, &allowed_origin, &endpoint.while_waiting(&obstacle));
+    }
     let needs_status = endpoint.needs_status();
     let pending = HttpRequestAwaitingStatus {
         exchange,

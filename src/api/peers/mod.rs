@@ -5,6 +5,7 @@ pub(super) mod endpoints;
 pub(super) mod forward;
 pub(super) mod hash_kv;
 pub mod initial_check;
+pub(super) mod join;
 mod key_versions;
 pub(super) mod leader_requests;
 pub mod profiles;

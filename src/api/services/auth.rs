@@ -1,18 +1,15 @@
 //! The Auth service. Users and roles are replicated state, so apply validates everything except passwords.
 
-use crate::api::core::Context;
+use crate::api::core::{Context, run_password_job};
 use crate::api::error;
 use crate::api::method::Permission;
 use crate::api::peers::versions;
-use ringd_engine::log_core::mailbox::messages::RequestDropReason;
 use ringd_proto::etcdserverpb::*;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_runtime::reactor::serve;
 use ringd_state_machine::auth::{AuthError, AuthResponse};
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::sync::Arc;
-use std::time::Instant;
 use tracing::info;
 
 /// Length of the random part of a simple token.
@@ -49,20 +46,6 @@ async fn change(
     Ok(header)
 }
 
-/// Runs CPU-heavy work such as bcrypt on a worker thread. The work is skipped if the request has timed out by then.
-async fn run_password_job<T: Send + 'static>(
-    cx: &Context,
-    compute: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    let deadline = Instant::now() + cx.settings(|settings| settings.request_timeout);
-    if !cx.authenticator(|authenticator| authenticator.try_start_password_job()) {
-        return Err(error::dropped(RequestDropReason::TooManyRequests));
-    }
-    let computed = serve::run_heavy(move || (Instant::now() < deadline).then(compute)).await;
-    cx.authenticator(|authenticator| authenticator.finish_password_job());
-    computed.ok_or_else(error::timed_out)
-}
-
 /// The hash of a new password. A caller who may not set one takes no worker's time from logins.
 async fn hash(cx: &Context, password: String) -> Result<String, Status> {
     if cx.authorize(Permission::Root).is_err() {
@@ -70,7 +53,7 @@ async fn hash(cx: &Context, password: String) -> Result<String, Status> {
         cx.authorize(Permission::Root)?;
     }
     let passwords = cx.authenticator(|authenticator| authenticator.passwords());
-    let hash = run_password_job(cx, move || passwords.hash(&password)).await?;
+    let hash = run_password_job(&cx.connections, move || passwords.hash(&password)).await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
 }
 
@@ -128,7 +111,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             cx.authenticator(|authenticator| authenticator.passwords()),
             password.clone(),
         );
-        if !run_password_job(cx, move || passwords.verify(&given, hash.as_deref())).await? {
+        if !run_password_job(&cx.connections, move || passwords.verify(&given, hash.as_deref())).await? {
             let error = "invalid user ID or password";
             tracing::warn!(user = name, error, "invalid authentication was requested");
             return Err(error::auth(AuthError::AuthFailed));
@@ -152,7 +135,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
         }
         let token = match (signed, result) {
             (Some(signed), _) => {
-                let token = run_password_job(cx, signed.signer(name, permissions.revision())).await?;
+                let token = run_password_job(&cx.connections, signed.signer(name, permissions.revision())).await?;
                 token.map_err(|reason| Status::new(Code::Unknown, reason))?
             }
             (None, AuthResponse::Token(token)) => token,

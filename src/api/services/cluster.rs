@@ -7,9 +7,11 @@ use crate::api::peers::forward::ForwardedRequest;
 use crate::api::peers::profiles;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
+use crate::limits::assembly::{DEPARTURE_DRAIN, DEPARTURE_DRAINS_MAX};
 use crate::peers::transport::PeerRequest;
 use ringd_config::urls::strict_url;
 use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
+use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::{
     Member as MemberMessage, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -20,6 +22,7 @@ use ringd_rpc::grpc::{Code, Status};
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::identity;
 use ringd_state_machine::state::members::Member;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Probes the other members and returns those that respond. Connection state is not enough before a membership change:
@@ -76,6 +79,46 @@ fn header(cx: &Context) -> Option<ResponseHeader> {
     })
 }
 
+/// Sends clients to the other members until it is dropped. A removed member gets no more entries, so the calls that it
+/// had in flight would end without a result.
+struct Departure(Option<Arc<SharedRaftStatus>>);
+
+impl Departure {
+    /// Waits for the calls in flight, if `change` removes this member and it has `--initial-cluster-state=auto`.
+    async fn begin(cx: &Context, change: &MemberChange) -> Result<Departure, Status> {
+        let raft_status = cx.settings(|settings| {
+            let is_own = *change == MemberChange::Remove(settings.identity.member_id);
+            (is_own && settings.assembly.is_some()).then(|| settings.raft_status.clone())
+        });
+        let Some(raft_status) = raft_status else {
+            return Ok(Departure(None));
+        };
+        cx.confirm_permission().await?;
+        raft_status.begin_departure();
+        let departure = Departure(Some(raft_status));
+        for _ in 0..DEPARTURE_DRAINS_MAX {
+            serve::sleep(DEPARTURE_DRAIN).await;
+            if cx.query(rpc::Status {}).await?.pending == 0 {
+                break;
+            }
+        }
+        Ok(departure)
+    }
+
+    /// Keeps clients away until the member stops.
+    fn complete(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Departure {
+    fn drop(&mut self) {
+        if let Some(raft_status) = &self.0 {
+            raft_status.cancel_departure();
+        }
+    }
+}
+
 /// Changes the membership and returns the new member list.
 async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>, Status> {
     let counts_members = matches!(change, MemberChange::Add(_) | MemberChange::Remove(_));
@@ -90,8 +133,15 @@ async fn change(cx: &Context, change: MemberChange) -> Result<Vec<MemberMessage>
         Ok(()) | Err(MemberChangeError::NotLeader) => {}
         Err(error) => return Err(member_error_status(error)),
     }
-    cx.with_permission(async |basis| propose_change(cx, basis, check.clone()).await)
-        .await
+    let mut departure = Departure::begin(cx, &check.change).await?;
+    let result = cx
+        .with_permission(async |basis| propose_change(cx, basis, check.clone()).await)
+        .await;
+    // A member often learns of its removal from its peers, and stops without applying it.
+    if result.is_ok() || cx.connections.with(|core, _| core.is_stopping()) {
+        departure.complete();
+    }
+    result
 }
 
 async fn propose_change(

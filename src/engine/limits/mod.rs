@@ -89,6 +89,11 @@ pub const PROMOTION_MATCH_PERCENT: u64 = 90;
 pub const LEADER_BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The backoff between automatic leadership transfers is reset once the member has not lost leadership for this long.
 pub const LEADER_BACKOFF_RESET: Duration = Duration::from_secs(900);
+/// The requests to join that a leader remembers, and for how long.
+pub const APPLICANTS_MAX: usize = 16;
+pub const APPLICATION_LIFETIME: Duration = Duration::from_secs(5);
+/// Election timeouts without a response after which an applicant may take a member's place.
+pub const FORMER_SELF_ELECTIONS: u32 = 2;
 /// A removed member keeps running for this long, so that the others learn of the removal.
 pub const REMOVED_MEMBER_LINGER: Duration = Duration::from_secs(1);
 /// How long a member that learned of its removal from a peer waits, at most, for a quorum to learn of it too.

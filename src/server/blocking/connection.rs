@@ -7,6 +7,7 @@ use ringd_runtime::tls::TlsContext;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 /// A plaintext or TLS connection. Reads and writes fail after its deadline.
@@ -76,6 +77,11 @@ impl Write for Connection {
 }
 
 impl DeadlineSocket {
+    pub fn accepted(socket: OwnedFd, deadline: Instant) -> DeadlineSocket {
+        let socket = Socket::from(socket);
+        DeadlineSocket { socket, deadline }
+    }
+
     /// Connects to the first reachable address.
     pub fn connect(addresses: &[SockAddr], dial_timeout: Duration, deadline: Instant) -> io::Result<DeadlineSocket> {
         let socket = connect_any(addresses, Instant::now() + dial_timeout.min(remaining(deadline)?))?;

@@ -1,4 +1,4 @@
-//! A blocking HTTP GET on its own connection, for querying other members at startup.
+//! A blocking HTTP request on its own connection, for querying other members at startup.
 
 use super::connection::Connection;
 use ringd_config::values::NetAddress;
@@ -16,17 +16,33 @@ pub fn get(
     timeout: Duration,
     body_max: u64,
 ) -> io::Result<(ResponseHead, Vec<u8>)> {
+    match exchange(address, security, path, None, timeout, body_max)? {
+        (head, _) if head.status != 200 => Err(io::Error::other(format!("unexpected HTTP status {}", head.status))),
+        response => Ok(response),
+    }
+}
+
+/// Like [`get`], but returns a response with any status. With `json` the request is a POST.
+pub fn exchange(
+    address: &NetAddress,
+    security: Option<&TlsContext>,
+    path: &str,
+    json: Option<&str>,
+    timeout: Duration,
+    body_max: u64,
+) -> io::Result<(ResponseHead, Vec<u8>)> {
     let mut connection = Connection::dial(address, (security, &[]), timeout, Instant::now() + timeout)?;
     let host = address.authority();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let head = format!("{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
+    let request = match json {
+        Some(json) => format!("POST {head}Content-Length: {}\r\n\r\n{json}", json.len()),
+        None => format!("GET {head}\r\n"),
+    };
     connection.write_all(request.as_bytes())?;
     let mut responses = ResponseParser::new(body_max);
     let (mut head, mut body) = (None, Vec::new());
     loop {
         match responses.next_event().map_err(io::Error::other)? {
-            Some(ResponseEvent::Head(found)) if found.status != 200 => {
-                return Err(io::Error::other(format!("unexpected HTTP status {}", found.status)));
-            }
             Some(ResponseEvent::Head(found)) => head = Some(found),
             Some(ResponseEvent::Body(part)) => body.extend_from_slice(&part),
             Some(ResponseEvent::End) => {

@@ -28,6 +28,8 @@ pub(in crate::api::core) struct CallAdmission {
     has_expired: bool,
     /// `--max-txn-ops`.
     max_txn_operations: usize,
+    /// `--initial-cluster-state=auto`.
+    assembles: bool,
 }
 
 impl CallAdmission {
@@ -35,6 +37,7 @@ impl CallAdmission {
         raft_status: Arc<SharedRaftStatus>,
         election_timeout: Duration,
         max_txn_operations: usize,
+        assembles: bool,
     ) -> CallAdmission {
         CallAdmission {
             raft_status,
@@ -44,6 +47,7 @@ impl CallAdmission {
             leaderless_since: None,
             has_expired: false,
             max_txn_operations,
+            assembles,
         }
     }
 
@@ -111,8 +115,8 @@ impl CallAdmission {
     }
 
     /// Fails if this member is a learner and learners do not serve the call. `message` is a unary call's request.
-    pub fn check_learner(&self, method: Method, message: Option<&Bytes>) -> Result<(), Status> {
-        if !self.raft_status.is_learner() {
+    pub fn check_learner(&self, method: Method, message: Option<&Bytes>, is_go_client: bool) -> Result<(), Status> {
+        if !self.raft_status.is_learner() && !self.raft_status.is_departing() {
             return Ok(());
         }
         let is_allowed = match (method, message) {
@@ -127,6 +131,9 @@ impl CallAdmission {
         };
         if is_allowed {
             Ok(())
+        } else if self.assembles && is_go_client {
+            // Clients have this endpoint before and after it votes. The learner's error would end a Go client's watch.
+            Err(error::no_connection())
         } else {
             Err(error::not_for_learners())
         }

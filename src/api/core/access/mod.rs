@@ -6,3 +6,4 @@ pub(super) mod confirm;
 pub(super) mod credentials;
 pub(super) mod delayed;
 pub(super) mod flows;
+pub(super) mod password_job;

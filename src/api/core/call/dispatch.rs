@@ -108,7 +108,7 @@ impl RequestHandler for ApiCore {
         let has_version = version.is_none_or(|version| std::str::from_utf8(version).is_ok());
         let wants_leader = leader == Some(b"true");
         if !method.is_unary() {
-            if let Err(status) = self.admission.check_learner(method, None) {
+            if let Err(status) = self.admission.check_learner(method, None, version.is_some()) {
                 return refuse(method, credentials, status);
             }
             if !has_version {
@@ -205,7 +205,7 @@ impl RequestHandler for ApiCore {
         let Some(state) = self.calls.get_mut(caller) else {
             return;
         };
-        let (method, has_version) = (state.method, state.has_version);
+        let (method, has_version, is_go_client) = (state.method, state.has_version, state.is_go_client);
         // etcd's Go client never gets "no leader" from a starting etcd, and ends a watch whose login fails that way.
         let is_delayed = || self.admission.permit(method, now) == Permit::Delayed;
         let wants_leader = state.wants_leader && !(state.is_go_client && is_delayed());
@@ -225,12 +225,12 @@ impl RequestHandler for ApiCore {
             self.observe_request(caller, method, &message);
         }
         if method.is_unary() {
-            let admitted = self.admission.check_learner(method, Some(&message));
+            let admitted = self.admission.check_learner(method, Some(&message), is_go_client);
             let admitted = admitted.and_then(|()| has_version.then_some(()).ok_or_else(error::unknown_version));
             if let Err(status) = admitted.and_then(|()| self.admission.check_leader(wants_leader)) {
                 return self.fail(net, caller, &status);
             }
-        } else if is_first && let Err(status) = self.admission.check_learner(method, None) {
+        } else if is_first && let Err(status) = self.admission.check_learner(method, None, is_go_client) {
             // The stream may have been opened before this member knew that it is a learner.
             return self.fail(net, caller, &status);
         }
@@ -484,7 +484,8 @@ impl ApiCore {
         };
         // The member may have found out in the meantime that it is a learner.
         let unary_request = method.is_unary().then_some(&message);
-        match self.admission.check_learner(method, unary_request) {
+        let is_go_client = self.calls.get(caller).is_some_and(|state| state.is_go_client);
+        match self.admission.check_learner(method, unary_request, is_go_client) {
             Ok(()) => self.dispatch(net, caller, method, message),
             Err(status) => self.fail(net, caller, &status),
         }

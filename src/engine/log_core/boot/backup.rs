@@ -5,12 +5,14 @@
 //! backup has quotas. No file records its own path, so the caller can build the directory under a temporary name and
 //! rename it when complete.
 
+use super::BootOptions;
 use super::directory::{PAGE_FILE, make_guard};
 use crate::consensus::bootstrap::create_from_backup;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use raft::eraftpb::ConfState;
 use ringd_base::io::disk::{Disk, DiskError, Operation};
+use ringd_config::assembly::InitialSnapshot;
 use ringd_state_machine::state::backend::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,
 };
@@ -68,18 +70,57 @@ pub enum BackupError {
 pub fn restore<D: Disk>(
     disk: &mut D,
     backup: &Backup,
+    progress: impl FnMut(u64),
+) -> Result<EtcdDbImportSummary, BackupError> {
+    let imported = import_file(disk, backup, progress)?;
+    complete(disk, backup, &imported, offline_wal_options())?;
+    Ok(imported)
+}
+
+/// Creates the directory of the member that founds a cluster of `voters`, from `snapshot` or with an empty store.
+pub fn found<D: Disk>(
+    disk: &mut D,
+    boot: &BootOptions,
+    voters: Vec<Member>,
+    member_id: u64,
+    snapshot: Option<&InitialSnapshot>,
+) -> Result<Identity, BackupError> {
+    let backup = Backup {
+        database: snapshot.map_or_else(|| "an empty store".into(), |snapshot| snapshot.path.clone()),
+        directory: boot.data_directory.join("member"),
+        wal_directory: boot.wal_directory.clone(),
+        initial_members: voters,
+        member_id,
+        raise_revision: snapshot.map_or(0, |snapshot| snapshot.bump_revision),
+        compression: boot.pages.compression,
+    };
+    let imported = if snapshot.is_some() {
+        import_file(disk, &backup, |_| {})?
+    } else {
+        let mut restorer = BackupRestorer::begin(disk, &backup)?;
+        restorer.builder.finish(restorer.disk)?
+    };
+    complete(disk, &backup, &imported, boot.replica.wal.clone())
+}
+
+fn offline_wal_options() -> wal::Options {
+    wal::Options::new(rand::random(), 0..wal::TOKENS)
+}
+
+fn import_file<D: Disk>(
+    disk: &mut D,
+    backup: &Backup,
     mut progress: impl FnMut(u64),
 ) -> Result<EtcdDbImportSummary, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = EtcdDbImporter::new(disk, &backup.database, &pages, backup.page_options())?;
     import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
-    let imported = loop {
+    loop {
         match import.step(disk)? {
             EtcdDbImportProgress::More(records) => progress(records),
-            EtcdDbImportProgress::Done(imported) => break imported,
+            EtcdDbImportProgress::Done(imported) => return Ok(imported),
         }
-    };
-    complete(disk, backup, imported)
+    }
 }
 
 /// Like [`restore`], for key-value pairs that the caller supplies: those of a page file whose WAL is lost.
@@ -111,7 +152,8 @@ impl<'a, D: Disk> BackupRestorer<'a, D> {
     /// Completes the restored member's directory, which is durable on return.
     pub fn finish(mut self) -> Result<EtcdDbImportSummary, BackupError> {
         let imported = self.builder.finish(self.disk)?;
-        complete(self.disk, self.backup, imported)
+        complete(self.disk, self.backup, &imported, offline_wal_options())?;
+        Ok(imported)
     }
 }
 
@@ -129,17 +171,23 @@ fn make_directories<D: Disk>(disk: &mut D, backup: &Backup) -> Result<PathBuf, D
 fn complete<D: Disk>(
     disk: &mut D,
     backup: &Backup,
-    imported: EtcdDbImportSummary,
-) -> Result<EtcdDbImportSummary, BackupError> {
-    create_wal(disk, backup, &imported)?;
+    imported: &EtcdDbImportSummary,
+    options: wal::Options,
+) -> Result<Identity, BackupError> {
+    let identity = create_wal(disk, backup, imported, options)?;
     for path in [backup.directory.join("snap"), backup.directory.clone()] {
         disk.call(Operation::SyncDirectory { path })?;
     }
-    Ok(imported)
+    Ok(identity)
 }
 
 /// Creates a WAL that starts after the page file's applied index.
-fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, imported: &EtcdDbImportSummary) -> Result<(), ReplicaError> {
+fn create_wal<D: Disk>(
+    disk: &mut D,
+    backup: &Backup,
+    imported: &EtcdDbImportSummary,
+    options: wal::Options,
+) -> Result<Identity, ReplicaError> {
     let fields = &imported.fields;
     let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
     // Other tools drop the quotas, so their members would accept writes that this one refuses. Another cluster ID keeps
@@ -157,6 +205,5 @@ fn create_wal<D: Disk>(disk: &mut D, backup: &Backup, imported: &EtcdDbImportSum
         conf_state: ConfState::from((voters, vec![])),
         owner: None,
     };
-    let options = wal::Options::new(rand::random(), 0..wal::TOKENS);
-    create_from_backup(disk, &backup.wal_directory, identity, options, &applied)
+    create_from_backup(disk, &backup.wal_directory, identity, options, &applied).map(|()| identity)
 }

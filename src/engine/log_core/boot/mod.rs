@@ -177,11 +177,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     if let Some(index) = core.awaited_entry().filter(|_| boot.replica.force_new_cluster) {
         return Err(FatalError::from(PageFileLoadError::OtherBase { index }).into());
     }
-    core.publish_attributes(MemberAttributes {
-        name: boot.member.name.clone(),
-        client_urls: boot.member.client_urls.clone(),
-        cluster_version: boot.cluster_version.clone(),
-    });
+    core.publish_attributes(attributes(&boot));
     if core.node().is_sole_voter() && core.node().lost_term().is_none() {
         become_sole_leader(&mut core, disk, &clock)?;
     }
@@ -199,6 +195,15 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     );
     space::log_write_blockers(core.state(), &boot.options.memory);
     Ok(core)
+}
+
+fn attributes(boot: &BootOptions) -> MemberAttributes {
+    MemberAttributes {
+        name: boot.member.name.clone(),
+        client_urls: boot.member.client_urls.clone(),
+        cluster_version: boot.cluster_version.clone(),
+        root_password_hash: boot.root_password_hash.clone(),
+    }
 }
 
 /// Recovers the WAL, and starts raft on it.

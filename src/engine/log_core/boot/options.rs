@@ -39,6 +39,8 @@ pub struct BootOptions {
     pub initial_tick_advance: usize,
     /// The cluster version to set when there is none.
     pub cluster_version: String,
+    /// Root's password in a new cluster, hashed as in a log entry.
+    pub root_password_hash: Option<String>,
     /// The revisions that reads in progress are using.
     pub readers: ActiveReadRevisions,
     /// Whether the member may be repaired, and how far a repair has got.

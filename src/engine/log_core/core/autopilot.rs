@@ -62,6 +62,10 @@ impl LogCore {
         let change = match action {
             AutopilotAction::TransferLeadership { to } => return node.transfer_leader(to),
             AutopilotAction::RemoveVoter { voter, standby } => conf_change::encode_replacement(voter, standby, id),
+            AutopilotAction::RemoveFormerSelf { former, .. } => {
+                conf_change::encode(MemberChange::Remove(former), id, members, 0)
+            }
+            AutopilotAction::AddApplicant { applicant } => self.autopilot.encode_addition(applicant, id, members),
             AutopilotAction::PromoteLearner { .. } | AutopilotAction::PromoteStandby { .. } => {
                 conf_change::encode(MemberChange::Promote(action.subject()), id, members, 0)
             }

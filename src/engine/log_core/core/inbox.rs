@@ -74,10 +74,8 @@ impl LogCore {
                 revision,
                 checksum,
             } => self.dispute_base(key, revision, checksum, now),
-            Request::ScrubTargets { token } => {
-                let targets = self.scrub_targets().map(Box::new);
-                self.replies.send(core, Reply::ScrubTargets { token, targets });
-            }
+            Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
+            Request::Assembly { token, applicant } => self.on_assembly(core, token, applicant, now),
             Request::Rewrite(corruption) => {
                 (self.rewrites).begin(corruption, self.replica.wal(), self.checkpoints.store())
             }
@@ -121,6 +119,11 @@ impl LogCore {
     fn reply_with_status(&mut self, core: usize, token: u64, now: Duration) {
         let status = Box::new(self.status(now));
         self.replies.send(core, Reply::Status { token, status });
+    }
+
+    fn reply_with_scrub_targets(&mut self, core: usize, token: u64) {
+        let targets = self.scrub_targets().map(Box::new);
+        self.replies.send(core, Reply::ScrubTargets { token, targets });
     }
 
     fn reply_with_checkpoint(&mut self, core: usize, token: u64) {

@@ -9,6 +9,7 @@
 //! entries), `shutdown`, and `autopilot`, `repair` and `deltas`, which gather the facts for those parts and carry out
 //! their actions. `states` decides which parts run.
 
+mod assembly;
 mod autopilot;
 mod batch;
 mod caches;
@@ -293,6 +294,7 @@ impl LogCore {
             }
             self.poll_repair(now);
             self.poll_autopilot(now);
+            self.report_if_leaderless();
             let is_applying = !self.is_up_to_date() && (self.may(Operation::Apply) || self.divergence.blocks_apply());
             self.stall
                 .sample(is_applying, &self.state, &self.replica, &self.checkpoints, now);
@@ -375,9 +377,8 @@ impl LogCore {
         if let Some(alarm) = self.corruption.poll(self.state.alarms(), node.leader() != 0, now) {
             proposals.add_internal(alarm, now);
         }
-        let members = self.state.members();
         self.attribute_publisher
-            .poll(members, node, is_established, proposals, now);
+            .poll(&self.state, node, is_established, proposals, now);
     }
 
     /// Submits queued proposals and ReadIndex requests to raft, drives the WAL, and queues raft's outgoing messages.

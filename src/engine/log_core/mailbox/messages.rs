@@ -5,6 +5,7 @@
 
 use super::profile::{MembershipStatus, Profile, SpaceReport};
 use super::scrub::{RewritableCorruption, ScrubTargets};
+use crate::assembly::presence::{Applicant, MemberReport};
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::memory::MemoryUse;
@@ -139,6 +140,11 @@ pub enum Request {
     BaseDiffers { key: Bytes, revision: i64, checksum: u32 },
     /// Get what the scrubber is to verify. Reply: `ScrubTargets`.
     ScrubTargets { token: u64 },
+    /// Asks for this member's response to a survey, and passes on an authorized request to join.
+    Assembly {
+        token: u64,
+        applicant: Option<Box<Applicant>>,
+    },
     /// Replace corrupt bytes from this member's memory. No reply.
     Rewrite(RewritableCorruption),
     /// Raise the CORRUPT alarm for a member whose data differs from the others'. No reply.
@@ -264,6 +270,8 @@ pub enum Reply {
     },
     /// A checkpoint that started after the request is durable.
     Checkpointed { token: u64 },
+    /// This member's response to a survey.
+    Assembly { token: u64, report: Box<MemberReport> },
     /// The newest checkpoint, and the compacted records that it still holds.
     NewestCheckpoint {
         token: u64,
@@ -313,6 +321,7 @@ impl Reply {
             | Reply::Leader { token, .. }
             | Reply::ReadIndexConfirmed { token }
             | Reply::Checkpointed { token }
+            | Reply::Assembly { token, .. }
             | Reply::NewestCheckpoint { token, .. }
             | Reply::Defragmented { token, .. }
             | Reply::Members { token, .. }

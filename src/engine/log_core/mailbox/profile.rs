@@ -62,6 +62,8 @@ impl SpaceReport {
 pub struct Profile {
     /// The member's ID.
     pub id: u64,
+    /// `--initial-cluster-state=auto`. It causes polls only while the member is a learner.
+    pub assembles: bool,
     /// `--learner-role`. It has no effect once the member is a voter.
     pub learner_role: Option<LearnerRole>,
     /// `--standby-delay`, in milliseconds.
@@ -86,6 +88,7 @@ impl Profile {
     pub fn new(id: u64, config: &MembershipConfig) -> Profile {
         Profile {
             id,
+            assembles: config.assembles,
             learner_role: config.learner_role,
             standby_delay_ms: u64::try_from(config.standby_delay.as_millis()).unwrap_or(u64::MAX),
             leader_priority: config.leader_priority,

@@ -1,8 +1,11 @@
 //! The leader's ID and this member's states and learner flag, which every call checks. The log core writes them,
 //! and the serve cores read them without sending it a request.
 
+use crate::assembly::presence::MemberReport;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::mpsc::SyncSender;
 
 /// The raft status as of the log core's last loop iteration.
 #[derive(Debug, Default)]
@@ -16,6 +19,9 @@ pub struct SharedRaftStatus {
     wants_profiles: AtomicBool,
     has_hint_subscribers: AtomicBool,
     uses_deltas: AtomicBool,
+    /// The calls in progress, or completed, that remove this member.
+    departures: AtomicU32,
+    leaderless_reports: OnceLock<SyncSender<MemberReport>>,
 }
 
 impl SharedRaftStatus {
@@ -37,6 +43,28 @@ impl SharedRaftStatus {
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.is_learner.load(Ordering::Relaxed)
+    }
+
+    /// Whether this member turns clients away like a learner, because it is about to be removed.
+    pub fn is_departing(&self) -> bool {
+        self.departures.load(Ordering::Relaxed) > 0
+    }
+
+    pub fn begin_departure(&self) {
+        self.departures.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn cancel_departure(&self) {
+        self.departures.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Has the log core offer a report at each raft tick without a leader. Only the first call has an effect.
+    pub fn send_leaderless_reports_to(&self, sender: SyncSender<MemberReport>) {
+        let _ = self.leaderless_reports.set(sender);
+    }
+
+    pub fn leaderless_reports(&self) -> Option<&SyncSender<MemberReport>> {
+        self.leaderless_reports.get()
     }
 
     /// Whether this member is a read-only replica.

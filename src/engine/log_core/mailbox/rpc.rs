@@ -5,6 +5,7 @@
 use super::messages::{
     LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
 };
+use crate::assembly::presence::{Applicant, MemberReport};
 use bytes::Bytes;
 use ringd_flow::{Flow, Wait};
 use ringd_state_machine::auth::AuthError;
@@ -134,6 +135,8 @@ rpcs! {
     }
     /// Returns what the scrubber is to verify; `None` while it must wait.
     ScrubTargets {} -> Option<Box<super::scrub::ScrubTargets>> { ScrubTargets { targets } => targets }
+    /// Returns this member's response to a survey, and passes on an authorized request to join.
+    Assembly { applicant: Option<Box<Applicant>> } -> MemberReport { Assembly { report } => *report }
     /// Checkpoints everything applied.
     Checkpoint {} -> () { Checkpointed {} => () }
     /// Returns the newest checkpoint, and the compacted records that it still holds.

@@ -3,11 +3,13 @@
 //! The only member of a cluster also sets the cluster version if there is none. With several members, the leader
 //! determines the version by querying the others.
 
+use super::initial_root;
 use crate::consensus::node::Node;
 use crate::log_core::options::Options;
 use crate::log_core::replication::proposals::Proposals;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use ringd_state_machine::state::State;
 use ringd_state_machine::state::members::Members;
 use std::time::Duration;
 
@@ -20,6 +22,8 @@ pub struct MemberAttributes {
     pub client_urls: Vec<String>,
     /// The version to set in a single-member cluster that has none.
     pub cluster_version: String,
+    /// The password with which to enable authentication first, if the cluster is new.
+    pub root_password_hash: Option<String>,
 }
 
 impl MemberAttributes {
@@ -36,6 +40,8 @@ pub struct AttributePublisher {
     pending: Option<MemberAttributes>,
     /// When to propose the member's attributes again.
     retry_at: Duration,
+    /// When to propose root's entries again.
+    root_retry_at: Duration,
     /// The proposal timeout.
     timeout: Duration,
 }
@@ -47,6 +53,7 @@ impl AttributePublisher {
             member_id,
             pending: None,
             retry_at: Duration::ZERO,
+            root_retry_at: Duration::ZERO,
             timeout: options.proposal_timeout(),
         }
     }
@@ -66,7 +73,7 @@ impl AttributePublisher {
     /// proposal timeout.
     pub fn poll(
         &mut self,
-        members: &Members,
+        state: &State,
         node: &Node,
         is_established_leader: bool,
         proposals: &mut Proposals,
@@ -75,8 +82,13 @@ impl AttributePublisher {
         if self.pending.is_none() || now < self.retry_at || node.leader() == 0 {
             return;
         }
-        if self.is_published(members) {
-            self.pending = None;
+        let members = state.members();
+        if self.is_published(members)
+            && let Some(published) = self.pending.take()
+            && published.root_password_hash.is_some()
+            && state.accounts().permissions().is_none()
+        {
+            tracing::warn!("authentication is disabled: --initial-root-password-file applies only to a new cluster");
         }
         // A new leader first applies the entries that earlier leaders committed.
         if node.is_leader() && !is_established_leader {
@@ -85,6 +97,18 @@ impl AttributePublisher {
         let Some(pending) = self.pending.as_ref().filter(|_| members.get(self.member_id).is_some()) else {
             return;
         };
+        if let Some(hash) = &pending.root_password_hash
+            && initial_root::is_due(state)
+        {
+            if now >= self.root_retry_at {
+                self.root_retry_at = now + self.timeout;
+                tracing::info!("enabling authentication with --initial-root-password-file");
+                for request in initial_root::requests(hash) {
+                    proposals.add_internal(request, now);
+                }
+            }
+            return;
+        }
         let is_applied = pending.are_applied(members, self.member_id);
         if wants_version(members) && is_established_leader {
             proposals.add_leader_only(set_version(pending.cluster_version.clone(), members), now);

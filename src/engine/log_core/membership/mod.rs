@@ -6,4 +6,5 @@ pub mod changes;
 pub mod conf_change;
 pub mod feature_exclusion;
 pub mod features;
+mod initial_root;
 pub mod removal;

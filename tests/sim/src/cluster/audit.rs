@@ -157,6 +157,9 @@ impl AutopilotChecker {
                 ensure(is_standby, "the member is not a standby")?;
                 ensure(leader.members.is_removed(voter), "the voter was not removed first")
             }
+            AutopilotAction::RemoveFormerSelf { .. } | AutopilotAction::AddApplicant { .. } => {
+                ensure(false, "nobody has asked to join")
+            }
             AutopilotAction::TransferLeadership { .. } => ensure(
                 subject.leader_priority > own.leader_priority,
                 "the priority is not higher",

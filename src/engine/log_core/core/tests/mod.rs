@@ -98,6 +98,7 @@ fn boot() -> BootOptions {
         member: member(7),
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
+        root_password_hash: None,
         readers: ActiveReadRevisions::new(1),
         repair: Default::default(),
     }

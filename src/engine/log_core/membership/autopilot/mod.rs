@@ -1,7 +1,9 @@
 //! Automatic membership changes and leader preference: the leader promotes learners, replaces unreachable voters by
-//! standbys, and hands leadership to the voter with the highest priority (safety rules 27 to 29).
+//! standbys, and hands leadership to the voter with the highest priority (safety rules 27 to 29). With
+//! `--initial-cluster-state=auto` it also takes the steps of `member replace` for `applicants` (rule 62).
 //!
-//! [`Autopilot::poll`] runs once per raft tick, and only while some member has turned on a membership flag:
+//! [`Autopilot::poll`] runs once per raft tick, and only while some member has turned on a membership flag, or
+//! is joining:
 //!
 //! 1. `observations` records which members respond and keep up. Its timers restart with each leader.
 //! 2. `plan` derives at most one action from the observations, the applied membership and the members' `profiles`.
@@ -11,6 +13,7 @@
 //! The only state that outlives a leader is `Member::replaces`, which the log replicates. So a new leader finishes a
 //! replacement that its predecessor began.
 
+mod applicants;
 mod backoff;
 mod notices;
 mod observations;
@@ -21,16 +24,20 @@ mod tests;
 
 pub use plan::AutopilotAction;
 
+use super::conf_change;
+use crate::assembly::presence::Applicant;
 use crate::consensus::node::Node;
+use crate::log_core::mailbox::messages::MemberChange;
 use crate::log_core::mailbox::profile::{AutopilotCounts, MemberRole, MembershipStatus, Profile, SpaceReport};
 use crate::log_core::options::Options;
 use crate::log_core::replication::read_index::ReadIndexRounds;
+use applicants::Applicants;
 use backoff::LeadershipBackoff;
 use notices::LoggedMembershipNotices;
 use observations::Observations;
 use plan::MembershipChangePlanner;
 use profiles::Profiles;
-use raft::eraftpb::Message;
+use raft::eraftpb::{ConfChange, Message};
 use ringd_base::injected_bug::is_injected;
 use ringd_config::membership::MembershipConfig;
 use ringd_state_machine::state::State;
@@ -43,6 +50,9 @@ pub struct Autopilot {
     election_timeout: Duration,
     learners_max: usize,
     profiles: Profiles,
+    applicants: Applicants,
+    /// Whether this member leads with `--initial-cluster-state=auto`, and there is an applicant or a learner.
+    is_assembling: bool,
     /// The leader's observations of its peers; present only on an established leader, while a membership flag is in
     /// use.
     observations: Option<Observations>,
@@ -63,6 +73,8 @@ impl Autopilot {
             election_timeout: options.election_timeout,
             learners_max: options.learners_max,
             profiles: Profiles::new(Profile::new(member_id, &options.membership)),
+            applicants: Applicants::default(),
+            is_assembling: false,
             observations: None,
             intent: None,
             backoff: LeadershipBackoff::default(),
@@ -72,14 +84,14 @@ impl Autopilot {
         }
     }
 
-    /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.
+    /// Whether any member is known to have turned on a membership flag, such as `--learner-role`, or is joining.
     fn is_in_use(&self) -> bool {
-        self.profiles.has_flags()
+        self.is_assembling || self.profiles.has_flags()
     }
 
-    /// Whether the peers' profiles must be polled: any member has a membership flag, or was last out of space.
+    /// Whether the peers' profiles must be polled: any member has a membership flag, joins, or was out of space.
     pub fn needs_profiles(&self) -> bool {
-        self.profiles.own.is_announced() || self.profiles.peers().any(Profile::is_announced)
+        self.is_assembling || self.profiles.own.is_announced() || self.profiles.peers().any(Profile::is_announced)
     }
 
     /// Whether member `id` is known to be out of space.
@@ -116,6 +128,32 @@ impl Autopilot {
         }
     }
 
+    /// Records an authorized request to join.
+    pub(in crate::log_core) fn on_applicant(&mut self, applicant: Applicant, now: Duration) {
+        if self.config.assembles {
+            self.applicants.insert(applicant, now);
+        }
+    }
+
+    /// Encodes the addition that [`Self::poll`] has just returned.
+    pub(in crate::log_core) fn encode_addition(&self, applicant: u64, id: u64, members: &Members) -> ConfChange {
+        let applicant = self.applicants.get(applicant).expect("the plan names an applicant");
+        let mut member = applicant.seat.voter(applicant.id);
+        member.is_learner = !is_injected!(AdmitsAsVoter);
+        conf_change::encode(MemberChange::Add(member), id, members, self.learners_max)
+    }
+
+    fn update_assembling(&mut self, members: &Members, may_act: bool, now: Duration) {
+        self.applicants.retain(members, now);
+        let is_assembling = self.config.assembles
+            && may_act
+            && (self.applicants.iter().next().is_some() || members.iter().any(|member| member.is_learner));
+        if std::mem::replace(&mut self.is_assembling, is_assembling) && !self.needs_profiles() {
+            // Nothing updates them any more, so a peer that was stopping would stay unfit.
+            self.profiles = Profiles::new(self.profiles.own);
+        }
+    }
+
     /// Records a raft message from a peer.
     pub(in crate::log_core) fn on_message(&mut self, message: &Message, now: Duration) {
         if let Some(observations) = &mut self.observations {
@@ -149,6 +187,7 @@ impl Autopilot {
         let members = state.members();
         let previous = self.intent.take();
         self.profiles.retain(members);
+        self.update_assembling(members, may_act, now);
         if !self.is_in_use() {
             self.observations = None;
             return None;
@@ -166,6 +205,8 @@ impl Autopilot {
             profiles: &self.profiles,
             observations: &observations,
             backoff: &self.backoff,
+            applicants: &self.applicants,
+            learners_max: self.learners_max,
             now,
         };
         let (planned, obstacle) = planner.plan();
@@ -211,6 +252,7 @@ impl Autopilot {
         match action {
             AutopilotAction::PromoteLearner { .. } => self.counts.learner_promotions += 1,
             AutopilotAction::RemoveVoter { .. } => self.counts.voter_removals += 1,
+            AutopilotAction::RemoveFormerSelf { .. } | AutopilotAction::AddApplicant { .. } => {}
             AutopilotAction::PromoteStandby { .. } => self.counts.standby_promotions += 1,
             AutopilotAction::TransferLeadership { to } => {
                 self.counts.leader_transfers += 1;

@@ -3,6 +3,7 @@
 //! Lag is a time rather than a number of entries, so that one limit suits every write rate and entry size.
 
 use crate::consensus::node::{Node, quorum};
+use crate::limits::FORMER_SELF_ELECTIONS;
 use raft::eraftpb::{Message, MessageType};
 use ringd_state_machine::state::members::Members;
 use std::collections::{BTreeMap, VecDeque};
@@ -141,7 +142,9 @@ impl Observations {
     /// died, until it no longer counts as responsive.
     pub fn have_responded(&self, members: &Members, subject: u64, since: Duration, now: Duration) -> bool {
         let voters = members.voters().map(|voter| voter.id);
-        let mut relied_on = voters.filter(|id| self.is_responsive(*id, now)).chain([subject]);
+        // An applicant is no member yet.
+        let subject = members.get(subject).map(|member| member.id);
+        let mut relied_on = voters.filter(|id| self.is_responsive(*id, now)).chain(subject);
         relied_on.all(|id| self.has_responded_since(id, since))
     }
 
@@ -149,6 +152,11 @@ impl Observations {
     pub fn silent_for(&self, id: u64, now: Duration) -> Duration {
         let since = self.peers.get(&id).map_or(now, |peer| peer.silent_since);
         now.saturating_sub(since)
+    }
+
+    /// Whether `id` has been silent for so long that an applicant need not wait for it.
+    pub fn is_absent(&self, id: u64, now: Duration) -> bool {
+        self.silent_for(id, now) >= FORMER_SELF_ELECTIONS * self.election_timeout
     }
 
     /// Since when `id` has been caught up; `None` if it is not.

@@ -5,9 +5,11 @@
 //! further failure that the cluster tolerated before it. In the other order, three voters with one down would become
 //! four that need all three live ones, so that losing the standby would lose the quorum.
 
+use super::applicants::Applicants;
 use super::backoff::LeadershipBackoff;
 use super::observations::Observations;
 use super::profiles::Profiles;
+use crate::assembly::presence::Applicant;
 use crate::consensus::node::quorum;
 use crate::log_core::mailbox::profile::Profile;
 use ringd_base::injected_bug::is_injected;
@@ -26,17 +28,24 @@ pub enum AutopilotAction {
     RemoveVoter { voter: u64, standby: u64 },
     /// The second step of replacing a voter: promote a standby learner in place of the removed voter.
     PromoteStandby { standby: u64, voter: u64 },
+    /// Remove the silent member whose name or peer URL an applicant has.
+    RemoveFormerSelf { former: u64, applicant: u64 },
+    /// Add an applicant as a learner.
+    AddApplicant { applicant: u64 },
     /// Transfer leadership to a voter with a higher priority.
     TransferLeadership { to: u64 },
 }
 
 impl AutopilotAction {
-    /// The member that the membership change or leadership transfer relies on: the learner to promote or the
-    /// transferee.
+    /// The member that the membership change or leadership transfer relies on: the learner to promote, the
+    /// applicant or the transferee.
     pub fn subject(self) -> u64 {
         match self {
             AutopilotAction::PromoteLearner { learner } => learner,
             AutopilotAction::RemoveVoter { standby, .. } | AutopilotAction::PromoteStandby { standby, .. } => standby,
+            AutopilotAction::RemoveFormerSelf { applicant, .. } | AutopilotAction::AddApplicant { applicant } => {
+                applicant
+            }
             AutopilotAction::TransferLeadership { to } => to,
         }
     }
@@ -50,6 +59,8 @@ const NO_STANDBY_IS_READY: &str = "postponing the replacement of an unreachable 
 const STANDBY_IS_UNFIT: &str =
     "postponing the replacement of an unreachable voter: the standby has an alarm, is out of space or is stopping";
 const LEARNER_IS_UNFIT: &str = "postponing promotion: the learner has an alarm, is out of space or is stopping";
+const FORMER_SELF_RESPONDS: &str = "postponing a join: a member with the same name or peer URL still responds";
+const TOO_MANY_LEARNERS: &str = "postponing a join: the cluster has --max-learners learners; raise that, or remove one";
 const VOTER_IS_UNFIT: &str =
     "passing over a voter with a higher --leader-priority: it has an alarm, is out of space or is stopping";
 
@@ -68,6 +79,8 @@ pub(super) struct MembershipChangePlanner<'a> {
     pub profiles: &'a Profiles,
     pub observations: &'a Observations,
     pub backoff: &'a LeadershipBackoff,
+    pub applicants: &'a Applicants,
+    pub learners_max: usize,
     pub now: Duration,
 }
 
@@ -83,7 +96,9 @@ impl MembershipChangePlanner<'_> {
             })
         };
         let action = possible(self.replacement())
+            .or_else(|| possible(self.succession()))
             .or_else(|| possible(self.promotion()))
+            .or_else(|| possible(self.admission()))
             .or_else(|| possible(self.transfer()));
         (action, obstacle)
     }
@@ -183,11 +198,62 @@ impl MembershipChangePlanner<'_> {
         }
     }
 
-    fn promotion(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
-        if !self.config.promotes_learners {
+    fn former_self(&self, applicant: &Applicant) -> Option<u64> {
+        let is_mistaken = |id| is_injected!(ReplacesStoppedMember) && self.observations.is_absent(id, self.now);
+        let mut members = self.members.iter();
+        let former = members.find(|member| applicant.seat.is_held_by(member) || is_mistaken(member.id));
+        former.map(|member| member.id)
+    }
+
+    /// The removal of an applicant's former self. It waits for no learner, whose promotion may be waiting for it.
+    fn succession(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+        let mut waiting = Ok(None);
+        for applicant in self.applicants.iter() {
+            let Some(former) = self.former_self(applicant) else {
+                continue;
+            };
+            if self.observations.is_absent(former, self.now) || is_injected!(ReplacesLiveMember) {
+                let applicant = applicant.id;
+                return Ok(Some(AutopilotAction::RemoveFormerSelf { former, applicant }));
+            }
+            if self.observations.is_responsive(former, self.now) {
+                waiting = Err((FORMER_SELF_RESPONDS, former));
+            }
+        }
+        waiting
+    }
+
+    /// The addition of the first applicant whose seat is free, unless another is still on its way to a vote.
+    fn admission(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+        let Some(applicant) = (self.applicants.iter()).find(|applicant| self.former_self(applicant).is_none()) else {
+            return Ok(None);
+        };
+        let learners = || self.members.iter().filter(|member| member.is_learner);
+        let is_joining = |learner: &Member| {
+            self.profiles.get(learner.id).is_none_or(|profile| profile.assembles)
+                && !self.observations.is_absent(learner.id, self.now)
+                && !self.is_unfit(learner.id)
+        };
+        if learners().any(is_joining) && !is_injected!(AdmitsConcurrently) {
             return Ok(None);
         }
-        match self.learners(None).find(|learner| self.is_stable(learner)) {
+        if let Some(learner) = learners().next().filter(|_| learners().count() >= self.learners_max) {
+            return Err((TOO_MANY_LEARNERS, learner.id));
+        }
+        Ok(Some(AutopilotAction::AddApplicant {
+            applicant: applicant.id,
+        }))
+    }
+
+    fn promotion(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+        if !self.config.promotes_learners && !self.config.assembles {
+            return Ok(None);
+        }
+        let is_wanted = |profile: &Profile| self.config.promotes_learners || profile.assembles;
+        match self
+            .learners(None)
+            .find(|learner| is_wanted(learner.profile) && self.is_stable(learner))
+        {
             Some(learner) => self.unless_quorum_suffers(AutopilotAction::PromoteLearner {
                 learner: learner.profile.id,
             }),
@@ -265,6 +331,20 @@ impl MembershipChangePlanner<'_> {
                 name,
                 replaces = format!("{voter:x}"),
                 "promoting standby learner (--learner-role=standby) automatically: it replaces a removed voter"
+            ),
+            AutopilotAction::RemoveFormerSelf { former, .. } => tracing::warn!(
+                member = format!("{former:x}"),
+                name = self.members.get(former).map_or("", |former| &former.name),
+                successor = member,
+                "removing member automatically: it is unreachable, and a member without data has its name or peer URL"
+            ),
+            AutopilotAction::AddApplicant { applicant } => tracing::info!(
+                member,
+                name = self
+                    .applicants
+                    .get(applicant)
+                    .map_or("", |applicant| &applicant.seat.name),
+                "adding learner automatically: it has asked to join"
             ),
             AutopilotAction::TransferLeadership { to } => tracing::info!(
                 to = member,

@@ -80,6 +80,8 @@ impl Situation {
             profiles: &profiles,
             observations: &Observations::of(1, &[2, 3, 4, 5], self.silent, NOW),
             backoff: &LeadershipBackoff::default(),
+            applicants: &Default::default(),
+            learners_max: 2,
             now: NOW,
         };
         let (action, obstacle) = planner.plan();

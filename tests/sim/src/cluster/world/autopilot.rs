@@ -184,6 +184,7 @@ impl SimulatedCluster {
                 self.report.standby_promotions += 1;
                 self.report.inherited_replacements += u64::from(self.removal_terms.get(&voter) != Some(&term));
             }
+            AutopilotAction::RemoveFormerSelf { .. } | AutopilotAction::AddApplicant { .. } => {}
             AutopilotAction::TransferLeadership { .. } => self.report.automatic_transfers += 1,
         }
         Ok(())

@@ -1,0 +1,75 @@
+//! The flags with which a cluster starts without an operator: `--initial-cluster-state=auto`, a root password and a
+//! backup.
+
+use super::raw::RawConfig;
+use super::{ConfigError, cluster, input, unsigned};
+use crate::limits::PASSWORD_MAX_BYTES;
+use std::fmt;
+use std::path::PathBuf;
+
+/// What a new cluster starts with.
+#[derive(Clone, Debug, Default)]
+pub struct InitialContents {
+    /// `--initial-root-password-file`.
+    pub root_password: Option<RootPassword>,
+    pub snapshot: Option<InitialSnapshot>,
+}
+
+/// A password that is never printed.
+#[derive(Clone)]
+pub struct RootPassword(pub String);
+
+impl fmt::Debug for RootPassword {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("<redacted>")
+    }
+}
+
+/// `--initial-snapshot` and `--initial-snapshot-bump-revision`.
+#[derive(Clone, Debug)]
+pub struct InitialSnapshot {
+    pub path: PathBuf,
+    pub bump_revision: i64,
+}
+
+impl InitialContents {
+    pub(super) fn from_raw(raw: &RawConfig) -> Result<InitialContents, ConfigError> {
+        Ok(InitialContents {
+            root_password: root_password(raw)?,
+            snapshot: snapshot(raw)?,
+        })
+    }
+}
+
+fn root_password(raw: &RawConfig) -> Result<Option<RootPassword>, ConfigError> {
+    let path = raw.path("initial-root-password-file");
+    if path.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let invalid =
+        |problem: String| ConfigError::new(format!("--initial-root-password-file: {}: {problem}", path.display()));
+    let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+    let password = input::secret(&bytes).map_err(invalid)?;
+    if password.len() > PASSWORD_MAX_BYTES {
+        return Err(invalid(format!(
+            "the password is longer than {PASSWORD_MAX_BYTES} bytes"
+        )));
+    }
+    Ok(Some(RootPassword(password)))
+}
+
+fn snapshot(raw: &RawConfig) -> Result<Option<InitialSnapshot>, ConfigError> {
+    let invalid = |message: &str| Err(ConfigError::new(message.to_string()));
+    let path = raw.path("initial-snapshot").to_path_buf();
+    let bump_revision = unsigned(raw, "initial-snapshot-bump-revision")? as i64;
+    if path.as_os_str().is_empty() {
+        return match bump_revision {
+            0 => Ok(None),
+            _ => invalid("--initial-snapshot-bump-revision requires --initial-snapshot"),
+        };
+    }
+    if !cluster::is_auto(raw) {
+        return invalid("--initial-snapshot requires --initial-cluster-state=auto; or use `ringctl snapshot restore`");
+    }
+    Ok(Some(InitialSnapshot { path, bump_revision }))
+}

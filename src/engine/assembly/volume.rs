@@ -1,0 +1,240 @@
+//! The durable steps of a member with `--initial-cluster-state=auto`. Each is recorded by an empty file in the data
+//! directory, so that a crash at any point is harmless.
+//!
+//! | file | meaning |
+//! |---|---|
+//! | `member.candidate-ID` | no member has run under this ID yet |
+//! | `member/unstarted` | that directory is incomplete; another one that an operator puts there is not |
+//! | `member.removed.pending`, `member.unstarted.pending` | the next startup sets `member` aside under that name |
+//! | `recovery-offered-ID-INDEX` | the majority is lost, and this member has the newest log |
+//! | `recovery-requested-ID-INDEX` | the operator has taken that offer, which holds only while the log is the same |
+//! | `recovery-accepted` | the next startup forces a new cluster |
+
+use super::presence::MemberReport;
+use ringd_base::injected_bug::is_injected;
+use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+const MEMBER: &str = "member";
+const UNSTARTED: &str = "unstarted";
+const CANDIDATE: &str = "member.candidate-";
+pub const RECOVERY_OFFERED: &str = "recovery-offered-";
+pub const RECOVERY_REQUESTED: &str = "recovery-requested-";
+const RECOVERY_ACCEPTED: &str = "recovery-accepted";
+
+/// Why a member's files are set aside. The last ones of each kind are kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetAside {
+    /// They belong to a former member.
+    Removed,
+    /// They belong to a member that has never acknowledged an entry.
+    Unstarted,
+}
+
+impl SetAside {
+    /// The directory that the files move to.
+    pub fn directory(self) -> &'static str {
+        match self {
+            SetAside::Removed => "member.removed",
+            SetAside::Unstarted => "member.unstarted",
+        }
+    }
+
+    fn marker(self) -> String {
+        format!("{}.pending", self.directory())
+    }
+}
+
+/// What startup finds on a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumeContents {
+    Member { forces_new_cluster: bool },
+    Candidate { has_old_data: bool },
+}
+
+/// A member's directories. The caller holds their locks.
+#[derive(Clone, Debug)]
+pub struct MemberVolume {
+    pub data: PathBuf,
+    pub wal: PathBuf,
+}
+
+impl MemberVolume {
+    /// Completes the step that an earlier process has recorded.
+    pub fn open(&self, disk: &mut dyn Disk) -> Result<VolumeContents, DiskError> {
+        // That process may have been killed before it could sync.
+        sync(disk, &self.data)?;
+        if self.member().has(disk, UNSTARTED)? {
+            self.leave(disk, SetAside::Unstarted)?;
+        }
+        for reason in [SetAside::Removed, SetAside::Unstarted] {
+            if self.has(disk, &reason.marker())? {
+                self.set_aside(disk, reason)?;
+            }
+        }
+        self.withdraw_recovery(disk)?;
+        let forces_new_cluster = self.unmark(disk, RECOVERY_ACCEPTED)?;
+        let parts = self.parts(disk)?;
+        if !parts.contains(&false) {
+            return Ok(VolumeContents::Member { forces_new_cluster });
+        }
+        let has_old_data = parts.contains(&true) || self.has(disk, SetAside::Removed.directory())?;
+        Ok(VolumeContents::Candidate { has_old_data })
+    }
+
+    /// Whether there are a WAL and a state. They may be on two volumes, of which only one is lost.
+    fn parts(&self, disk: &mut dyn Disk) -> Result<[bool; 2], DiskError> {
+        let has_log = list(disk, &self.wal)?.iter().any(|name| name.ends_with(".wal"));
+        Ok([has_log, !list(disk, &self.data.join(MEMBER).join("snap"))?.is_empty()])
+    }
+
+    /// The candidate's ID. It becomes `random` if there is none.
+    pub fn candidate_id(&self, disk: &mut dyn Disk, random: u64) -> Result<u64, DiskError> {
+        let parse = |name: &String| u64::from_str_radix(name.strip_prefix(CANDIDATE)?, 16).ok();
+        match list(disk, &self.data)?.iter().find_map(parse) {
+            Some(id) if !is_injected!(ForgetsCandidateId) => Ok(id),
+            _ => self.redraw(disk, random),
+        }
+    }
+
+    /// Replaces the candidate's ID.
+    pub fn redraw(&self, disk: &mut dyn Disk, id: u64) -> Result<u64, DiskError> {
+        self.unmark(disk, CANDIDATE)?;
+        self.mark(disk, &format!("{CANDIDATE}{id:016x}"))?;
+        Ok(id)
+    }
+
+    /// Lets a candidate create its member's files. They count only after [`Self::commit_start`].
+    pub fn begin_start(&self, disk: &mut dyn Disk) -> Result<(), DiskError> {
+        if self.parts(disk)?.contains(&true) {
+            self.leave(disk, SetAside::Removed)?;
+            self.set_aside(disk, SetAside::Removed)?;
+        }
+        let path = self.data.join(MEMBER);
+        disk.call(Operation::CreateDirectory { path })?;
+        sync(disk, &self.data)?;
+        self.member().mark(disk, UNSTARTED)
+    }
+
+    /// The directory `member`, for the markers in it.
+    fn member(&self) -> MemberVolume {
+        MemberVolume {
+            data: self.data.join(MEMBER),
+            wal: self.wal.clone(),
+        }
+    }
+
+    /// Uses up the candidate's ID. Call it once the log core has started, and before it reaches a peer or a client.
+    pub fn commit_start(&self, disk: &mut dyn Disk) -> Result<(), DiskError> {
+        self.member().unmark(disk, UNSTARTED)?;
+        self.unmark(disk, &SetAside::Unstarted.marker())?;
+        self.unmark(disk, CANDIDATE).map(drop)
+    }
+
+    /// Makes the next [`Self::open`] set the member's files aside.
+    pub fn leave(&self, disk: &mut dyn Disk, reason: SetAside) -> Result<(), DiskError> {
+        if self.has(disk, &reason.marker())? || is_injected!(KeepsRemovedData) && reason == SetAside::Removed {
+            return Ok(());
+        }
+        remove_tree(disk, &self.data.join(reason.directory()))?;
+        remove_tree(disk, &self.wal.join(reason.directory()))?;
+        self.mark(disk, &reason.marker())
+    }
+
+    fn set_aside(&self, disk: &mut dyn Disk, reason: SetAside) -> Result<(), DiskError> {
+        let aside = self.data.join(reason.directory());
+        if self.has(disk, MEMBER)? {
+            remove_tree(disk, &aside)?;
+            rename(disk, self.data.join(MEMBER), aside.clone())?;
+            sync(disk, &self.data)?;
+            tracing::warn!(path = %aside.display(), "set the files of a former member aside; they can be deleted");
+        }
+        // A WAL directory of its own may be a mount point, so its files move instead.
+        let mut names = list(disk, &self.wal)?;
+        names.retain(|name| name.ends_with(".wal") || name.ends_with(".tmp"));
+        if !names.is_empty() {
+            let path = self.wal.join(reason.directory());
+            disk.call(Operation::CreateDirectory { path: path.clone() })?;
+            for name in names {
+                rename(disk, self.wal.join(&name), path.join(&name))?;
+            }
+            sync(disk, &path)?;
+            sync(disk, &self.wal)?;
+        }
+        self.unmark(disk, &reason.marker()).map(drop)
+    }
+
+    /// Offers the operator to continue from this member alone. Returns true once that is requested; the member must
+    /// then restart.
+    pub fn offer_recovery(&self, disk: &mut dyn Disk, own: &MemberReport) -> Result<bool, DiskError> {
+        let named = |prefix: &str| format!("{prefix}{:x}-{}", own.id, own.last_index);
+        let (offered, requested) = (named(RECOVERY_OFFERED), named(RECOVERY_REQUESTED));
+        if self.has(disk, &requested)? {
+            rename(disk, self.data.join(requested), self.data.join(RECOVERY_ACCEPTED))?;
+            return Ok(true);
+        }
+        if !self.has(disk, &offered)? {
+            self.withdraw_recovery(disk)?;
+            self.mark(disk, &offered)?;
+        }
+        Ok(false)
+    }
+
+    pub fn withdraw_recovery(&self, disk: &mut dyn Disk) -> Result<(), DiskError> {
+        self.unmark(disk, RECOVERY_OFFERED).map(drop)
+    }
+
+    fn has(&self, disk: &mut dyn Disk, name: &str) -> Result<bool, DiskError> {
+        Ok(list(disk, &self.data)?.iter().any(|found| found == name))
+    }
+
+    fn mark(&self, disk: &mut dyn Disk, name: &str) -> Result<(), DiskError> {
+        let (file, _) = disk.open(&self.data.join(name), OpenMode::CreateNew)?;
+        disk.call(Operation::Close { file })?;
+        sync(disk, &self.data)
+    }
+
+    /// Durably removes the markers that start with `prefix`. Returns whether there was one.
+    fn unmark(&self, disk: &mut dyn Disk, prefix: &str) -> Result<bool, DiskError> {
+        let mut names = list(disk, &self.data)?;
+        names.retain(|name| name.starts_with(prefix));
+        for name in &names {
+            let path = self.data.join(name);
+            disk.call(Operation::Remove { path })?;
+            sync(disk, &self.data)?;
+        }
+        Ok(!names.is_empty())
+    }
+}
+
+fn list(disk: &mut dyn Disk, directory: &Path) -> Result<Vec<String>, DiskError> {
+    match disk.list(directory) {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        names => names,
+    }
+}
+
+fn sync(disk: &mut dyn Disk, directory: &Path) -> Result<(), DiskError> {
+    let path = directory.to_path_buf();
+    disk.call(Operation::SyncDirectory { path }).map(drop)
+}
+
+fn rename(disk: &mut dyn Disk, from: PathBuf, to: PathBuf) -> Result<(), DiskError> {
+    disk.call(Operation::Rename { from, to }).map(drop)
+}
+
+/// Removes a file or directory, if it exists. Follows no link.
+fn remove_tree(disk: &mut dyn Disk, root: &Path) -> Result<(), DiskError> {
+    let path = root.to_path_buf();
+    match disk.call(Operation::Remove { path: path.clone() }) {
+        Err(error) if error.source.kind() == ErrorKind::IsADirectory => {
+            for name in disk.list(root)? {
+                remove_tree(disk, &root.join(name))?;
+            }
+            disk.call(Operation::RemoveDirectory { path }).map(drop)
+        }
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,44 @@
+//! `--initial-root-password-file`: enables authentication before a new cluster serves (safety rule 66).
+//!
+//! A member serves no client until it has published its client URLs, so a cluster is new while no member has any.
+//! Every member may propose the entries: repeating them is harmless, and apply refuses them once one set is complete.
+
+use ringd_base::injected_bug::is_injected;
+use ringd_proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
+    InternalRaftRequest,
+};
+use ringd_state_machine::auth::ROOT;
+use ringd_state_machine::state::State;
+
+/// Whether the cluster is new, and still lacks authentication.
+pub fn is_due(state: &State) -> bool {
+    let is_new = state.members().iter().all(|member| member.client_urls.is_empty());
+    is_new && state.accounts().permissions().is_none() && !is_injected!(ServesBeforeRootPassword)
+}
+
+/// The entries that create root and enable authentication. A restored backup may have a root with another password.
+#[allow(clippy::useless_conversion, reason = "some of the fields are boxed")]
+pub fn requests(hash: &str) -> [InternalRaftRequest; 5] {
+    let add = AuthUserAddRequest {
+        name: ROOT.to_string(),
+        hashed_password: hash.to_string(),
+        ..Default::default()
+    };
+    let change = AuthUserChangePasswordRequest {
+        name: ROOT.to_string(),
+        hashed_password: hash.to_string(),
+        ..Default::default()
+    };
+    let grant = AuthUserGrantRoleRequest {
+        user: ROOT.to_string(),
+        role: ROOT.to_string(),
+    };
+    let mut requests: [InternalRaftRequest; 5] = Default::default();
+    requests[0].auth_user_add = Some(add.into());
+    requests[1].auth_user_change_password = Some(change.into());
+    requests[2].auth_role_add = Some(AuthRoleAddRequest { name: ROOT.to_string() }.into());
+    requests[3].auth_user_grant_role = Some(grant.into());
+    requests[4].auth_enable = Some(AuthEnableRequest {}.into());
+    requests
+}
