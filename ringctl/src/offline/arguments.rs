@@ -13,7 +13,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 /// The commands that etcdutl does not have. They drop no flag silently.
-const OWN_COMMANDS: [&str; 6] = ["dump-db", "dump-logs", "export", "import", "salvage", "verify"];
+const OWN_COMMANDS: [&str; 7] = [
+    "dump-db",
+    "dump-logs",
+    "export",
+    "import",
+    "recover",
+    "salvage",
+    "verify",
+];
 
 /// A flag that one of ringctl's own commands would drop, or a format that a command lacks.
 #[derive(Debug, thiserror::Error)]
@@ -143,7 +151,9 @@ pub fn subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command>
     let word = word.to_str().filter(|word| !word.is_empty())?;
     let starting = command
         .get_subcommands()
-        .filter(|next| next.get_name().starts_with(word));
+        .filter(|next| next.get_name().starts_with(word))
+        // `r` is `role`.
+        .filter(|next| next.get_name() != "recover" || word == "recover");
     let starting: Vec<&Command> = starting.collect();
     if let [only] = starting[..] {
         return Some(only);

@@ -19,6 +19,7 @@ mod log;
 mod output;
 mod page_file;
 mod pages;
+mod recover;
 mod replay;
 mod restore;
 mod ringd_buckets;
@@ -77,6 +78,8 @@ enum Command {
     Verify(verify::Arguments),
     /// Writes a backup of what is intact in a corrupt data directory, and lists what is lost
     Salvage(salvage::Arguments),
+    /// Lets a running member continue alone after a majority of the volumes is lost
+    Recover(recover::Arguments),
     /// Prints the contents of a backup or database file
     DumpDb(dump_db::Arguments),
     /// Prints the entries of a data directory's WAL
@@ -175,6 +178,7 @@ fn run(program: Program, tree: &clap::Command, line: &CommandLine) -> Result<(),
         Command::Export(arguments) => convert::export(arguments, line.timeout),
         Command::Verify(arguments) => verify::run(arguments, line.timeout),
         Command::Salvage(arguments) => salvage::run(arguments, line.write_out, line.timeout),
+        Command::Recover(arguments) => recover::run(arguments),
         Command::DumpDb(arguments) => dump_db::run(arguments, line.write_out, line.timeout),
         Command::DumpLogs(arguments) => dump_logs::run(arguments, line.timeout),
         Command::Version => output::print(&program.version()),

@@ -39,7 +39,9 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
 pub fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Result {
     let names = path.names();
     let command = names[1..].join(" ");
-    if !names.get(1).is_some_and(|name| RingdOnlyCommand::has_subcommand(name)) && command != "member replace" {
+    if !names.get(1).is_some_and(|name| RingdOnlyCommand::has_subcommand(name))
+        && !["member replace", "member prune"].contains(&&*command)
+    {
         return Ok(());
     }
     if command == "revert" {
@@ -114,9 +116,10 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
         _ if scanned.has("hex") => format!("{command} does not support --hex"),
         ("revert", "yaml") if scanned.has("dry-run") => return Ok(()),
         ("revert", "yaml") => "--write-out=yaml needs --dry-run".to_string(),
-        ("revert" | "backup run" | "member replace" | "replicate" | "switchover" | "promote", format)
-            if format != "simple" =>
-        {
+        (
+            "revert" | "backup run" | "member replace" | "member prune" | "replicate" | "switchover" | "promote",
+            format,
+        ) if format != "simple" => {
             format!("{command} does not support --write-out={format}")
         }
         ("backup restore", "table") => "backup restore does not support --write-out=table".to_string(),

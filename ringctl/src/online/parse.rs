@@ -50,9 +50,9 @@ pub fn etcdctl_command_tree() -> clap::Command {
         .subcommands(commands)
 }
 
-/// A [`RingdOnlyCommand`] has no abbreviation, and neither has `salvage`, so that `s` is `snapshot` as in etcdctl.
+/// A [`RingdOnlyCommand`] has no abbreviation, nor have `salvage` and `recover`, so that etcdctl's keep working.
 fn may_abbreviate(name: &str) -> bool {
-    !RingdOnlyCommand::has_subcommand(name) && name != "salvage"
+    !RingdOnlyCommand::has_subcommand(name) && !["salvage", "recover"].contains(&name)
 }
 
 /// The subcommand that `word` names or abbreviates.

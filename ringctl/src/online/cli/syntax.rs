@@ -117,7 +117,12 @@ impl<'a> CommandPath<'a> {
         };
         while let Some(position) = path.first_operand(arguments)
             && let Some(next) = find_subcommand(path.command, &arguments[position], |name| {
-                !path.is_root() || may_abbreviate(name)
+                // `member pr` is `member promote`.
+                if path.is_root() {
+                    may_abbreviate(name)
+                } else {
+                    (path.command.get_name(), name) != ("member", "prune")
+                }
             })
         {
             arguments.remove(position);

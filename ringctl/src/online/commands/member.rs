@@ -1,7 +1,7 @@
 //! The `member` commands.
 
 use super::kv::is_serializable;
-use super::replace;
+use super::{prune, replace};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Format, MemberList, MembershipChange, startup_settings};
@@ -46,6 +46,15 @@ pub enum Member {
     /// Promotes a learner to a voter
     #[command(override_usage = "<member ID>")]
     Promote,
+    /// Removes the members that a list no longer names, before they are stopped
+    ///
+    /// Standbys and read-only replicas stay. The command can be interrupted and repeated, and succeeds if there is
+    /// nothing to remove.
+    Prune {
+        /// The members that stay: NAME=URL,NAME=URL as for ringd, or only their names
+        #[arg(long, default_value = "")]
+        initial_cluster: String,
+    },
     /// Replaces a voter: removes it, adds a learner, and promotes that once it has caught up
     ///
     /// Prints the settings to start the new member with, and waits for it. If the command is interrupted, run it again
@@ -86,6 +95,7 @@ impl Member {
                 };
                 printer.print(&MemberList { list, roles })
             }
+            Member::Prune { initial_cluster } => prune::run(invocation, initial_cluster).await,
             Member::Replace { peer_urls } => replace::run(invocation, peer_urls).await,
             Member::Promote => {
                 let id = member_operand(invocation)?;

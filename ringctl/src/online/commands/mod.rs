@@ -13,6 +13,7 @@ mod lease;
 mod maintenance;
 mod member;
 mod mirror;
+mod prune;
 mod quota;
 mod replace;
 mod revert;

@@ -15,11 +15,11 @@ use ringd_config::urls::strict_url;
 use ringd_proto::ringdpb::SnapshotProgress;
 use std::time::{Duration, Instant};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The command fails once the cluster has been unavailable or unhealthy for this long.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a status request to one member.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a step of `member replace` did not complete.
 enum ReplacementStepError {
@@ -46,7 +46,7 @@ fn refusal<T>(message: String) -> Result<T, ReplacementStepError> {
 
 /// Whether the next attempt may succeed. Some rejections only mean that an earlier attempt, or the leader's automatic
 /// promotion, has already made the change.
-fn is_transient(error: &Error) -> bool {
+pub fn is_transient(error: &Error) -> bool {
     use Reason::{MemberExists, MemberNotFound, MemberNotLearner, PeerUrlExists, Unhealthy};
     matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_))
         || matches!(
