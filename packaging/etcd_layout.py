@@ -65,8 +65,10 @@ def root_file_system(programs: Mapping[str, bytes], system: Mapping[str, bytes],
     if "usr/bin/bash" in system:
         files.add_link("usr/bin/sh", "bash")
         files.add_link("bin", "usr/bin")
-    for directory, mode in {"root": 0o700, "tmp": 0o1777, "var/etcd": 0o755, "var/lib/etcd": 0o755}.items():
+    for directory, mode in {"root": 0o700, "var/etcd": 0o755, "var/lib/etcd": 0o755}.items():
         files.add_directory(directory, mode)
+    for directory in image.TEMPORARY_DIRECTORIES:
+        files.add_directory(directory, 0o1777)
     return files.finish()
 
 

@@ -15,6 +15,10 @@ from debian import ARCHITECTURES
 # As Debian's `useradd --system` gives them out. A number, for only of one does Kubernetes know that it isn't root.
 USER = 999
 DATA = "var/lib/ringd"
+# No image is published, and the names on Docker Hub are not ours. The domain `invalid` never resolves (RFC 6761), so a
+# node that has not loaded the image cannot pull somebody else's.
+REGISTRY = "ringd.invalid"
+TEMPORARY_DIRECTORIES = ("tmp", "var/tmp")
 FILES = {
     "etc/passwd": f"root:x:0:0::/:/sbin/nologin\nringd:x:{USER}:{USER}::/{DATA}:/sbin/nologin\n",
     "etc/group": f"root:x:0:\nringd:x:{USER}:\n",
@@ -42,19 +46,21 @@ class Layout:
         return self.add(kind, json.dumps(content).encode())
 
     def finish(self, repository: str, tags: Sequence[str], manifest: dict, config: dict, layer: dict) -> bytes:
-        """The whole file, which names the image `REPOSITORY:TAG` for each tag."""
+        """The whole file, which names the image `REPOSITORY:TAG` for each tag, and likewise in `REGISTRY`."""
         qualified = f"docker.io/{repository}" if "/" in repository else f"docker.io/library/{repository}"
+        private = [f"{REGISTRY}/{repository.rpartition('/')[2]}:{tag}" for tag in tags]
+        references = {name: name for name in private} | {f"{qualified}:{tag}": tag for tag in tags}
         manifests = [
             {
                 **manifest,
                 "annotations": {
-                    "io.containerd.image.name": f"{qualified}:{tag}",
-                    "org.opencontainers.image.ref.name": tag,
+                    "io.containerd.image.name": name,
+                    "org.opencontainers.image.ref.name": reference,
                 },
             }
-            for tag in tags
+            for name, reference in references.items()
         ]
-        names = [f"{repository}:{tag}" for tag in tags]
+        names = private + [f"{repository}:{tag}" for tag in tags]
         config_path, layer_path = (f"blobs/{each['digest'].replace(':', '/')}" for each in (config, layer))
         files = {
             "oci-layout": {"imageLayoutVersion": "1.0.0"},
@@ -78,6 +84,8 @@ def image(
     for name, content in programs.items():
         files.add(f"usr/bin/{name}", content, 0o755)
     files.add_directory(DATA, 0o700, USER)
+    for directory in TEMPORARY_DIRECTORIES:
+        files.add_directory(directory, 0o1777)
     settings = {
         "User": f"{USER}:{USER}",
         "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}},

@@ -31,20 +31,23 @@ spec:
           effect: NoSchedule
       containers:
         - name: backup
-          image: ringd:0.2.0
+          # Load the image on the nodes, or name your own registry and remove the pull policy.
+          image: ringd.invalid/ringd:0.2.0
+          imagePullPolicy: Never
           command:
             - ringctl
             - backup
             - run
             - s3://BUCKET/PREFIX
             # List all members here to keep the backup going while this node's member is down.
-            - --endpoints=https://$(NODE_IP):2379
+            # ringctl takes brackets around an IPv4 address too.
+            - --endpoints=https://[$(NODE_IP)]:2379
             - --cacert=/pki/ca.crt
             - --cert=/pki/client.crt
             - --key=/pki/client.key
             - --recipient=$(AGE_RECIPIENT)
             - --spool-dir=/spool
-            - --listen-metrics=0.0.0.0:2382
+            - --listen-metrics=[::]:2382
           env:
             - name: NODE_IP
               valueFrom:

@@ -25,7 +25,9 @@ spec:
         fsGroup: 65532
       containers:
         - name: replicate
-          image: ringd:0.2.0
+          # Load the image on the nodes, or name your own registry and remove the pull policy.
+          image: ringd.invalid/ringd:0.2.0
+          imagePullPolicy: Never
           command:
             - ringctl
             - replicate
@@ -38,7 +40,7 @@ spec:
             - --dest-cert=/destination/client.crt
             - --dest-key=/destination/client.key
             - --spool-dir=/spool
-            - --listen-metrics=0.0.0.0:2383
+            - --listen-metrics=[::]:2383
           ports:
             - name: metrics
               containerPort: 2383

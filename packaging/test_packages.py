@@ -6,6 +6,7 @@ scripts/setup-tests, for the Debian package dpkg, and for the image skopeo, umoc
 """
 
 import configparser
+import contextlib
 import ctypes
 import fcntl
 import json
@@ -22,6 +23,7 @@ import tarfile
 import tempfile
 import time
 import unittest
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest import mock
 
@@ -42,6 +44,23 @@ def run(*command: object) -> str:
     if done.returncode:
         raise AssertionError(f"{command} ends with {done.returncode}: {done.stdout}")
     return done.stdout
+
+
+@contextlib.contextmanager
+def running(*command: object) -> Iterator[subprocess.Popen]:
+    with subprocess.Popen([str(word) for word in command], stdin=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def wait_until(condition: Callable[[], bool], process: subprocess.Popen) -> None:
+    deadline = time.monotonic() + 4 * SECONDS_TO_START
+    while not condition():
+        if process.poll() is not None or time.monotonic() > deadline:
+            raise AssertionError(f"gave up waiting for {process.args}; its exit code is {process.returncode}")
+        time.sleep(0.1)
 
 
 def have_own_network_and_mounts() -> None:
@@ -195,7 +214,8 @@ class Packages(unittest.TestCase):
         image = self.package(f"ringd-*-image-{platform.machine()}.tar")
         layout, bundle = self.directory / "layout", self.directory / "bundle"
         # It can be read in both forms that it has.
-        run("skopeo", "inspect", f"oci-archive:{image}")
+        version = image.name.split("-")[1]
+        run("skopeo", "inspect", f"oci-archive:{image}:{version}")
         run("skopeo", "copy", "--insecure-policy", f"docker-archive:{image}", f"oci:{layout}:ringd")
         run("umoci", "unpack", "--image", f"{layout}:ringd", bundle)
         file = bundle / "config.json"
@@ -210,8 +230,53 @@ class Packages(unittest.TestCase):
         data = bundle / "rootfs" / DATA
         self.assertEqual((data / "member").stat().st_uid, config["process"]["user"]["uid"])
         self.assertNotEqual(config["process"]["user"]["uid"], 0)
-        version = run("chroot", bundle / "rootfs", "/usr/bin/ringctl", "version")
-        self.assertTrue(version.startswith("ringctl version: "), version)
+        printed = run("chroot", bundle / "rootfs", "/usr/bin/ringctl", "version")
+        self.assertTrue(printed.startswith("ringctl version: "), printed)
+        self.backs_up(bundle)
+
+    def backs_up(self, bundle: Path) -> None:
+        """That `backup run` stores a full backup from a container, with its default spool directory."""
+        data = self.directory / f"{self._testMethodName}-source"
+        source = [TARGET / "reference/reference", "--data-dir", data]
+        with running(*source), running(*self.container(bundle, "ringctl", "backup", "run", "/tmp/backup")) as backup:
+            wait_until(lambda: any((bundle / "rootfs/tmp/backup").glob("*/*.full")), backup)
+
+    def test_images_have_their_released_names_and_one_that_no_registry_can_have(self) -> None:
+        for image in self.packages.glob("*-image-*.tar"):
+            docker = json.loads(run("tar", "xOf", image, "manifest.json"))[0]["RepoTags"]
+            index = json.loads(run("tar", "xOf", image, "index.json"))["manifests"]
+            containerd = [manifest["annotations"]["io.containerd.image.name"] for manifest in index]
+            kind = image.name.split("-")[0]
+            released = "docker.io/" + {"ringd": "library/ringd", "etcd": "ringd/etcd"}[kind]
+            for tag in {name.split(":")[1] for name in docker}:
+                self.assertIn(f"ringd.invalid/{kind}:{tag}", docker)
+                self.assertIn(f"ringd.invalid/{kind}:{tag}", containerd)
+                self.assertIn(f"{released}:{tag}", containerd)
+
+    def test_seccomp_profile_allows_every_traced_system_call(self) -> None:
+        need("strace")
+        work = self.directory / "traced"
+        work.mkdir()
+        run("tar", "xf", self.package(f"ringd-*-linux-{platform.machine()}.tar.gz"), "-C", work, "--strip-components=1")
+
+        def traced(program: str, *arguments: object) -> list[object]:
+            return ["strace", "-DDD", "-ff", "-e", "raw=all", "-o", work / "trace", work / program, *arguments]
+
+        # The server takes over a directory of etcd's, so that the import is traced too.
+        self.serves([TARGET / "reference/reference", "--data-dir", work / "data"])
+        for driver, cores in (("auto", 1), ("auto", 2), ("epoll", 1), ("epoll", 2)):
+            flags = (f"--data-dir={work}/data", f"--io-driver={driver}", f"--cores={cores}")
+            target = work / f"backup-{driver}-{cores}"
+            with running(*traced("ringd", *flags)), running(*traced("ringctl", "backup", "run", target)) as backup:
+                wait_until(lambda: any(target.glob("*/*.full")), backup)
+                for command in (("put", "key", "v" * 100_000), ("defrag",), ("snapshot", "save", work / "saved.db")):
+                    run(*traced("ringctl", "--command-timeout=1m", *command))
+        run(*traced("ringctl", "export", f"--data-dir={work}/data", "--etcd-version=3.7"))
+        traces = "".join(file.read_text() for file in work.glob("trace.*"))
+        called = set(re.findall(r"^(\w+)\(", traces, re.MULTILINE))
+        rules = json.loads((work / "docs/seccomp-ringd.json").read_text())["syscalls"]
+        self.assertLessEqual({"sched_setattr", "epoll_ctl", "fallocate"}, called)
+        self.assertEqual(called - {name for rule in rules for name in rule["names"]}, set())
 
     def test_etcd_tarball_has_single_files_that_report_etcds_version(self) -> None:
         tarball = self.package(f"etcd-v*-linux-{PLATFORM}.tar.gz")
@@ -248,7 +313,7 @@ class Packages(unittest.TestCase):
         config["root"]["path"] = str(bundle / "rootfs")
         config["process"]["terminal"] = False
         config["process"]["args"] = list(command) or config["process"]["args"]
-        config["linux"]["namespaces"].remove({"type": "network"})
+        config["linux"]["namespaces"] = [each for each in config["linux"]["namespaces"] if each["type"] != "network"]
         if data:
             config["mounts"].append({"destination": "/var/lib/etcd", "source": str(data), "options": ["bind"]})
         own = Path(tempfile.mkdtemp(dir=self.directory))
@@ -260,6 +325,7 @@ class Packages(unittest.TestCase):
         self.serves(self.container(bundle))
         self.assertEqual((bundle / "rootfs/var/lib/etcd/default.etcd").stat().st_uid, 0)
         self.assertFalse((bundle / "rootfs/bin").exists())
+        self.backs_up(bundle)
 
     def test_etcd_image_takes_over_etcds_volume_and_returns_it(self) -> None:
         bundle, data = self.etcd_bundle(""), self.directory / "volume"
@@ -281,6 +347,33 @@ class Packages(unittest.TestCase):
         )
         for shell in ("/bin/sh", "/bin/bash"):
             self.assertIn(":key\n:value\n", run(*self.container(bundle, shell, "-c", script)))
+
+
+class Texts(unittest.TestCase):
+    def texts(self) -> str:
+        files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("packaging/**/*.yaml")]
+        return "\n".join(file.read_text() for file in files)
+
+    def test_no_example_runs_an_image_that_a_stranger_could_publish(self) -> None:
+        self.assertEqual(re.findall(r"(?<![\w./-])ringd(?:/etcd)?:v?\d+\.\S*|load or pull", self.texts()), [])
+
+    def test_examples_of_apiserver_overrides_separate_servers_by_semicolons(self) -> None:
+        examples = re.findall(r"--etcd-servers-overrides=([^`\s]+)", self.texts())
+        self.assertTrue(examples)
+        for example in examples:
+            expanded = run("bash", "-c", f"NEW=https://a:2379,https://b:2379; printf %s {example}")
+            # kube-apiserver splits at commas first, and wants GROUP/RESOURCE#SERVERS in every part.
+            for override in expanded.split(","):
+                self.assertRegex(override, r"^[\w.]*/\w+#https://[^#]+$")
+
+    def test_units_that_fail_at_once_never_reach_the_start_limit(self) -> None:
+        for file in ROOT.glob("packaging/*.service"):
+            unit = configparser.ConfigParser(strict=False, interpolation=None)
+            unit.read(file)
+            # The defaults are systemd's.
+            interval = int(unit["Unit"].get("StartLimitIntervalSec", "10"))
+            burst = int(unit["Unit"].get("StartLimitBurst", "5"))
+            self.assertGreater(burst * int(unit["Service"]["RestartSec"].removesuffix("s")), interval, file.name)
 
 
 class Builds(unittest.TestCase):
