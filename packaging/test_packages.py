@@ -253,6 +253,19 @@ class Packages(unittest.TestCase):
                 self.assertIn(f"ringd.invalid/{kind}:{tag}", containerd)
                 self.assertIn(f"{released}:{tag}", containerd)
 
+    def test_chart_archive_names_the_image_and_all_packages_have_the_alert_rules(self) -> None:
+        helm = TARGET / "deployment-tools/helm"
+        need(str(helm), "dpkg")
+        chart = self.package("ringd-*.tgz")
+        version = chart.stem.removeprefix("ringd-")
+        self.assertIn(f"\nversion: {version}\n", run(helm, "show", "chart", chart))
+        rendered = run(helm, "template", chart, "--set=metrics.prometheusRule.enabled=true")
+        self.assertIn(f'"ringd.invalid/ringd:{version}"', rendered)
+        self.assertIn("RingdNoLeader", rendered)
+        tarball = self.package(f"ringd-*-linux-{platform.machine()}.tar.gz")
+        for listing in (run("tar", "tf", tarball), run("dpkg", "--contents", self.package(f"*_{PLATFORM}.deb"))):
+            self.assertIn("/ringd-alerts.yaml\n", listing)
+
     def test_seccomp_profile_allows_every_traced_system_call(self) -> None:
         need("strace")
         work = self.directory / "traced"

@@ -1,0 +1,65 @@
+{{- if .Values.backup.enabled }}
+{{- $backup := .Values.backup }}
+{{- $tls := .Values.auth.client -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{- include "ringd.metadata" (list . "-backup" "backup") | nindent 2 }}
+spec:
+  # A target has one writer.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{- include "ringd.selector" (list . "backup") | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "ringd.labels" (list . "backup" .Values.podLabels) | nindent 8 }}
+    spec:
+      {{- include "ringd.pod" . | nindent 6 }}
+      containers:
+        - name: backup
+          {{- include "ringd.container" (list . $backup.resources false) | nindent 10 }}
+          command: [ringctl, backup, run]
+          args:
+            - {{ $backup.url | default "/backup/ringd" | quote }}
+            - --retention={{ $backup.retention }}
+            - --listen-metrics=[::]:2382
+            {{- range $backup.recipients }}
+            - --recipient={{ . }}
+            {{- end }}
+            {{- range $backup.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env: {{- include "ringd.clientEnv" (list . (include "ringd.endpoints" .)) | indent 12 }}
+          {{- with $backup.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          ports:
+            - {name: metrics, containerPort: 2382}
+          volumeMounts:
+            - {name: tmp, mountPath: /var/tmp}
+            {{- if $backup.existingClaim }}
+            - {name: backup, mountPath: /backup}
+            {{- end }}
+            {{- if $tls.secureTransport }}
+            - {name: client, mountPath: /etc/ringd/client, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- with $backup.existingClaim }}
+        - name: backup
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+        {{- if $tls.secureTransport }}
+        {{- include "ringd.tlsVolume" (list . "client" $tls.enableAuthentication) | nindent 8 }}
+        {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata: {{- include "ringd.metadata" (list . "-backup" "backup") | nindent 2 }}
+spec:
+  clusterIP: None
+  selector: {{- include "ringd.selector" (list . "backup") | nindent 4 }}
+  ports:
+    - {name: metrics, port: 2382, targetPort: metrics}
+{{- end }}
