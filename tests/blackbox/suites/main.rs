@@ -63,6 +63,21 @@ fn packages_pass_their_tests() {
 }
 
 #[test]
+fn chart_and_alert_rules_pass_their_checks() {
+    run("tests/deployment/run test_templates test_alerts");
+}
+
+#[test]
+fn chart_keeps_serving_through_scaling_upgrades_and_lost_volumes() {
+    run("tests/deployment/run test_lifecycle");
+}
+
+#[test]
+fn chart_options_and_manifests_work_in_containers() {
+    run("tests/deployment/run test_options test_manifests");
+}
+
+#[test]
 fn licence_notices_pass_their_tests() {
     run("python3 packaging/test_notices.py --verbose");
 }

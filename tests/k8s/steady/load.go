@@ -36,8 +36,9 @@ type load struct {
 	result     result
 }
 
-func start(endpoints []string, key string, rate, valueBytes int) (*load, error) {
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+func start(config clientv3.Config, key string, rate, valueBytes int) (*load, error) {
+	config.Logger = zap.NewNop()
+	client, err := clientv3.New(config)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"ringd.test/k8s/internal/cluster"
 )
@@ -22,7 +23,7 @@ func TestRollingRestartFailsNoCall(t *testing.T) {
 		}
 	}
 	awaitFeature()
-	load, err := start(members.Addresses(), "/steady", 200, 10_000)
+	load, err := start(clientv3.Config{Endpoints: members.Addresses()}, "/steady", 200, 10_000)
 	require.NoError(t, err)
 	for round := range 4 {
 		m := members[0]

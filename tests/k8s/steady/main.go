@@ -9,10 +9,13 @@ import (
 	"io"
 	"os"
 	"strings"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 func main() {
 	endpoints := flag.String("endpoints", "", "the members to connect to, as `host:port,...`")
+	user := flag.String("user", "", "the user to log in as, as `name:password`")
 	key := flag.String("key", "/steady", "an unused key, whose version counts the puts that took effect")
 	rate := flag.Int("rate", 200, "puts, and as many linearizable gets, per second")
 	valueBytes := flag.Int("value-bytes", 256, "the size of a value")
@@ -21,14 +24,16 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	if err := run(strings.Split(*endpoints, ","), *key, *rate, *valueBytes); err != nil {
+	config := clientv3.Config{Endpoints: strings.Split(*endpoints, ",")}
+	config.Username, config.Password, _ = strings.Cut(*user, ":")
+	if err := run(config, *key, *rate, *valueBytes); err != nil {
 		fmt.Fprintln(os.Stderr, "steady-client:", err)
 		os.Exit(1)
 	}
 }
 
-func run(endpoints []string, key string, rate, valueBytes int) error {
-	load, err := start(endpoints, key, rate, valueBytes)
+func run(config clientv3.Config, key string, rate, valueBytes int) error {
+	load, err := start(config, key, rate, valueBytes)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,101 @@
+"""What helm makes of the chart, and which values it refuses."""
+
+import json
+import shutil
+import tempfile
+import unittest
+from pathlib import Path
+
+import yaml
+
+from tools import ALL_OPTIONS, CHART, HELM, CommandFailed, Json, render, run
+
+# Values, and a part of the error.
+MISTAKES = {
+    "replicas: 3": "replicas",
+    "replicaCount: 0": "replicaCount",
+    "image: {tag: 0.20}": "tag",
+    "image: {repository: bitnamilegacy/etcd}": "needs ringd's",
+    "persistence: {size: 8GB}": "size",
+    "resources: {limits: {memory: 256m}}": "memory",
+    "auth: {rbac: {rootpassword: a}}": "rootpassword",
+    "auth: {rbac: {create: 'false'}}": "create",
+    "auth: {rbac: {create: false, rootPassword: a}}": "would be open",
+    "auth: {client: {existingSecret: a}}": "secureTransport",
+    "auth: {client: {secureTransport: true, enableAuthentication: true}}": "signs no clients",
+    "auth: {peer: {existingSecret: a, issuerRef: {name: b}}}": "set either",
+    "backup: {enabled: true}": "backup.url",
+    "backup: {enabled: true, url: /var/tmp}": "url",
+    "startFromSnapshot: {enabled: true}": "snapshotFilename",
+    "extraEnvVars: [{name: ETCD_NAME, value: a}]": "ETCD_NAME",
+    "extraEnvVars: [{name: ETCD_CORES, value: 2}]": "value",
+}
+
+
+def pod_templates(objects: dict[str, Json]) -> dict[str, Json]:
+    return {key: each["spec"]["template"] for key, each in objects.items() if "template" in each.get("spec", {})}
+
+
+class Templates(unittest.TestCase):
+    def test_helm_lints_the_defaults_and_all_options(self) -> None:
+        run(HELM, "lint", "--strict", CHART)
+        run(HELM, "lint", "--strict", CHART, "--values", ALL_OPTIONS)
+
+    def test_mistakes_are_refused_by_name(self) -> None:
+        for values, error in MISTAKES.items():
+            with self.subTest(values), self.assertRaisesRegex(CommandFailed, error):
+                render(yaml.safe_load(values))
+
+    def test_defaults_are_restricted_and_let_unready_members_find_each_other(self) -> None:
+        objects = render({})
+        members = objects["StatefulSet/ringd"]["spec"]
+        service = objects[f"Service/{members['serviceName']}"]["spec"]
+        self.assertEqual((service["clusterIP"], service["publishNotReadyAddresses"]), ("None", True))
+        self.assertEqual(members["podManagementPolicy"], "Parallel")
+        [spread] = members["template"]["spec"]["topologySpreadConstraints"]
+        self.assertEqual(spread["topologyKey"], "topology.kubernetes.io/zone")
+        self.assertEqual(objects["PodDisruptionBudget/ringd"]["spec"]["maxUnavailable"], 1)
+        for template in pod_templates(objects).values():
+            [container] = template["spec"]["containers"]
+            context = container["securityContext"]
+            self.assertTrue(context["runAsNonRoot"] and context["readOnlyRootFilesystem"])
+            self.assertEqual(context["capabilities"], {"drop": ["ALL"]})
+
+    def test_options_reach_their_objects(self) -> None:
+        objects = render({}, "--values", ALL_OPTIONS)
+        pods = pod_templates(objects)
+        for key, owner in {
+            "Service/ringd": "StatefulSet/ringd",
+            "Service/ringd-headless": "StatefulSet/ringd",
+            "PodDisruptionBudget/ringd": "StatefulSet/ringd",
+            "Service/ringd-backup": "Deployment/ringd-backup",
+        }.items():
+            selector = objects[key]["spec"]["selector"]
+            labels = selector.get("matchLabels", selector).items()
+            self.assertEqual(
+                [name for name, pod in pods.items() if labels <= pod["metadata"]["labels"].items()], [owner]
+            )
+        monitored = objects["ServiceMonitor/ringd"]["spec"]["selector"]["matchLabels"].items()
+        for service in ("headless", "backup"):
+            self.assertLessEqual(monitored, objects[f"Service/ringd-{service}"]["metadata"]["labels"].items())
+        variables = pods["StatefulSet/ringd"]["spec"]["containers"][0]["env"]
+        expected = {"AUTO_COMPACTION_RETENTION": "1000000", "QUOTA_BACKEND_BYTES": str(1 << 29), "LOG_LEVEL": "warn"}
+        for name, value in expected.items():
+            self.assertEqual([each["value"] for each in variables if each["name"] == f"ETCD_{name}"], [value])
+        self.assertEqual(json.loads(objects["ConfigMap/ringd-dashboard"]["data"]["grafana-ringd.json"])["uid"], "ringd")
+
+    def test_longest_release_name_gives_valid_names(self) -> None:
+        for each in render({}, "--values", ALL_OPTIONS, release="a.b" + 50 * "c").values():
+            self.assertRegex(each["metadata"]["name"], "^[-a-z0-9]{1,63}$")
+
+    def test_chart_embedded_as_etcd_has_the_service_names_of_bitnamis(self) -> None:
+        parent = Path(tempfile.mkdtemp())
+        shutil.copytree(CHART, parent / "charts/ringd")
+        dependency = {"name": "ringd", "version": "*", "alias": "etcd", "condition": "etcd.enabled"}
+        description = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": [dependency]}
+        (parent / "Chart.yaml").write_text(json.dumps(description))
+        values = {"global": {"imageRegistry": "registry.example", "other": 1}, "etcd": {"enabled": True}}
+        objects = render(values, release="app", chart=parent)
+        self.assertLessEqual({"Service/app-etcd", "Service/app-etcd-headless", "Secret/app-etcd"}, objects.keys())
+        [container] = pod_templates(objects)["StatefulSet/app-etcd"]["spec"]["containers"]
+        self.assertRegex(container["image"], "^registry.example/ringd:")
