@@ -138,6 +138,9 @@ class Measurement:
 
         def load(server: StoreServer, name: str) -> Json:
             settle(servers, self.settle_seconds)
+            if not self.arguments.quick:
+                # A WAL write would wait for the writeback of other files, such as those of a build.
+                os.sync()
             flags = ("--warm-up", ROUND_WARM_UP_SECONDS, "--abort-after", abort_seconds)
             return self.load(server, name, nodes, self.arguments.step_seconds, *flags)
 
