@@ -82,6 +82,16 @@ fn cluster_invariants_hold_with_the_autopilot() {
 }
 
 #[test]
+fn cluster_invariants_hold_with_assembly() {
+    simulate(12, &[(Assembly, 100), (OlderFounder, 0), (OlderFourth, 0)])
+        .covers(counters! {
+            acknowledged crashes partitions lost_volumes resizes joined automatic_removals automatic_promotions
+            interrupted_steps
+        })
+        .covers_in_long_runs(counters! { removed returns interrupted_foundings abandoned_foundings lost_majorities });
+}
+
+#[test]
 fn cluster_invariants_hold_with_quotas() {
     simulate(8, &[(Quotas, 100), (OlderFourth, 50), (Membership, 75)])
         .covers(counters! { acknowledged quota_refusals crashes })
@@ -153,6 +163,7 @@ mod scripts {
     use ringd::injected_bug::ServerBug::*;
     use ringd_sim::cluster::Fault;
     use ringd_sim::cluster::InjectedClusterBug::{self as Bug, Server};
+    use ringd_sim::cluster::PodStep::{Assemble, Duplicate, Fill, Halt, Lose, Mislist, Recover, Resize};
     use ringd_sim::cluster::Step::*;
     use ringd_sim::load::SHORT_LEASES;
     use ringd_sim::model::Op;
@@ -545,6 +556,135 @@ mod scripts {
     fn stale_read_on_a_replica_is_detected() {
         assert_detected(Bug::StaleReplicaRead, "not linearizable", &[Autopilot, Role(ReadOnly)], &[
             Add(4), Settle, Cut(1, 4), Write(1, 20), StopLoad, Read(4),
+        ]);
+    }
+
+    #[test]
+    fn founding_despite_a_silent_member_is_detected() {
+        assert_detected(Server(FoundsDespiteSilence), "second cluster", &[Assembly], &[
+            Pods(Assemble), Pods(Fill), Pods(Halt(3)), Pods(Lose(1)), Pods(Lose(2)), Run(5_000),
+        ]);
+    }
+
+    #[test]
+    fn founding_by_a_majority_of_a_longer_list_is_detected() {
+        assert_detected(Server(FoundsWithMajority), "second cluster", &[Assembly, SoleFounder], &[
+            Pods(Assemble), Pods(Fill), Pods(Resize(3)),
+        ]);
+    }
+
+    #[test]
+    fn founding_despite_differing_lists_is_detected() {
+        assert_detected(Server(FoundsDespiteOtherList), "second cluster", &[Assembly], &[
+            Pods(Assemble), Pods(Mislist(1, 2)), Pods(Lose(1)), Pods(Lose(2)), Run(5_000),
+        ]);
+    }
+
+    #[test]
+    fn member_id_that_outlives_its_volume_is_detected() {
+        assert_detected(Server(DerivesIdentity), "promises it has forgotten", &[Assembly], &[
+            Pods(Assemble), Pods(Fill), Pods(Lose(1)),
+        ]);
+    }
+
+    #[test]
+    fn resuming_as_the_former_self_is_detected() {
+        assert_detected(Server(ResumesFormerSelf), "promises it has forgotten", &[Assembly], &[
+            Pods(Assemble), Pods(Fill), Pods(Lose(2)),
+        ]);
+    }
+
+    #[test]
+    fn founding_that_a_crash_breaks_is_detected() {
+        assert_detected(Server(ForgetsCandidateId), "until the pods have assembled", &[Assembly], &[
+            Until(|stats| stats.foundings > 0), Pods(Halt(1)), Pods(Halt(2)), Pods(Halt(3)),
+        ]);
+    }
+
+    #[test]
+    fn applicant_that_votes_at_once_is_detected() {
+        assert_detected(Server(AdmitsAsVoter), "without having been a learner", &[Assembly], &[
+            Pods(Assemble), Pods(Lose(3)),
+        ]);
+    }
+
+    #[test]
+    fn admission_of_two_applicants_at_once_is_detected() {
+        assert_detected(Server(AdmitsConcurrently), "join at the same time", &[Assembly], &[
+            Pods(Assemble), Pods(Mislist(1, 3)), Pods(Resize(5)), Run(3_000),
+        ]);
+    }
+
+    #[test]
+    fn replacement_of_a_responding_member_is_detected() {
+        assert_detected(Server(ReplacesLiveMember), "although it has its volume", &[Assembly], &[
+            Pods(Assemble), Pods(Duplicate(2)), Run(6_000),
+        ]);
+    }
+
+    #[test]
+    fn removal_of_a_stopped_member_is_detected() {
+        assert_detected(Server(ReplacesStoppedMember), "although it has its volume", &[Assembly], &[
+            Pods(Assemble), Pods(Halt(3)), Pods(Resize(5)), Run(8_000),
+        ]);
+    }
+
+    #[test]
+    fn survivor_that_gives_up_its_data_is_detected() {
+        assert_detected(Server(AbandonsData), "gives up its data", &[Assembly], &[
+            Pods(Assemble), Pods(Fill), Pods(Lose(1)), Pods(Lose(2)), Run(8_000),
+        ]);
+    }
+
+    #[test]
+    fn removed_member_that_cannot_return_is_detected() {
+        assert_detected(Server(KeepsRemovedData), "until the pods have assembled", &[Assembly], &[
+            Pods(Assemble), Pods(Resize(2)), Pods(Assemble), Pods(Resize(3)),
+        ]);
+    }
+
+    #[test]
+    fn recovery_that_is_offered_for_silence_is_detected() {
+        assert_detected(Server(CountsSilentAsLost), "a quorum has its volumes", &[Assembly], &[
+            Pods(Assemble), Pods(Halt(1)), Pods(Halt(2)), Run(6_000),
+        ]);
+    }
+
+    #[test]
+    fn serving_before_the_root_password_is_detected() {
+        assert_detected(Server(ServesBeforeRootPassword), "without authentication", &[Assembly, RootPassword], &[
+            Pods(Assemble), Pods(Lose(1)),
+        ]);
+    }
+
+    #[test]
+    fn pods_grow_shrink_and_return() {
+        assert_passes(&[Assembly, SoleFounder], &[
+            Pods(Assemble), Pods(Fill), Pods(Resize(3)), Pods(Assemble), Pods(Resize(5)), Pods(Assemble),
+            Pods(Resize(3)), Pods(Assemble), Pods(Fill), Pods(Resize(5)), Pods(Assemble),
+        ]);
+    }
+
+    #[test]
+    fn pods_found_again_if_the_founder_loses_the_first_state() {
+        assert_passes(&[Assembly], &[
+            Until(|stats| stats.foundings > 0), Until(|stats| stats.starts == 3), Pods(Lose(1)),
+            Until(|stats| stats.abandoned_foundings > 0), Pods(Assemble),
+        ]);
+    }
+
+    #[test]
+    fn pods_offer_no_recovery_while_a_survivor_is_silent() {
+        assert_passes(&[Assembly, FiveMembers], &[
+            Pods(Assemble), Pods(Fill), Pods(Halt(5)), Pods(Lose(1)), Pods(Lose(2)), Pods(Lose(3)), Run(8_000),
+        ]);
+    }
+
+    #[test]
+    fn pods_rejoin_a_recovered_survivor() {
+        assert_passes(&[Assembly, FiveMembers], &[
+            Pods(Assemble), Pods(Fill), Pods(Lose(1)), Pods(Lose(2)), Pods(Lose(3)), Pods(Recover(5)),
+            Pods(Assemble),
         ]);
     }
 }

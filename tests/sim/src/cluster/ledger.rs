@@ -83,6 +83,19 @@ impl AppliedLog {
         self.requests.insert(id, op);
     }
 
+    /// Starts the log of a cluster whose first state has these voters, and counts as one entry for each.
+    pub fn found(&mut self, voters: &BTreeSet<u64>) {
+        let entry = |_| AppliedEntry {
+            term: 1,
+            kind: 1,
+            data: Bytes::new(),
+            index_growth_max: 0,
+            revision_before: self.model.revision(),
+        };
+        self.entries = voters.iter().map(entry).collect();
+        self.members = voters.clone();
+    }
+
     /// The model state after the last applied entry.
     pub fn model(&self) -> &ReferenceKvStore {
         &self.model

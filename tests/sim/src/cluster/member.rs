@@ -1,7 +1,7 @@
 //! One member of a simulated cluster: the production log core and state machine, with its own disk, clock and watches.
 
 use super::clock::Clock;
-use super::roles::{LEARNERS_MAX, RolePlan};
+use super::roles::{LEARNERS_MAX, MAX_LAG, RolePlan, STABLE_TIME};
 use crate::load::WorkloadProfile;
 use crate::member::{CLUSTER_ID, draw, page_file};
 use crate::memory::MemoryBudgetChecker;
@@ -11,6 +11,7 @@ use crate::startup::SimulatedClock;
 use crate::swarm::SeedDerivedConfig;
 use crate::watchers::SimulatedWatchers;
 use raft::eraftpb::{Entry, Message};
+use ringd::assembly::presence::Seat;
 use ringd::consensus::replica::{Identity, ReplicaError};
 use ringd::io::disk::Disk;
 use ringd::io::faulty::{DiskFaultRule, FaultyDisk};
@@ -40,11 +41,12 @@ use std::time::Duration;
 /// A simulated member, across all of its restarts.
 pub struct Member {
     pub id: u64,
+    pub cluster_id: u64,
     /// The member's disk, which runs on true time rather than on the member's drifting clock.
     pub disk: FaultyDisk,
     /// The member's log core and state machine; `None` while the member is down.
     pub core: Option<LogCore>,
-    boot: BootOptions,
+    pub boot: BootOptions,
     /// The number of startups so far.
     pub lifetimes: u64,
     pub clock: Clock,
@@ -203,6 +205,7 @@ impl Member {
         let readers = boot.readers.clone();
         Member {
             id,
+            cluster_id: CLUSTER_ID,
             disk: FaultyDisk::new(random.bits()),
             core: None,
             boot,
@@ -234,6 +237,16 @@ impl Member {
             acknowledged: 0,
             memory: plan.swarm.as_ref().map(SeedDerivedConfig::memory_checker),
         }
+    }
+
+    /// Gives the member `--initial-cluster-state=auto`.
+    pub fn assemble_in(&mut self, seat: &Seat, has_root_password: bool) {
+        self.boot.member = seat.voter(self.id);
+        self.boot.member.client_urls = vec![format!("http://{}:2379", seat.name)];
+        self.boot.root_password_hash = has_root_password.then(|| "aGFzaA==".to_string());
+        self.boot.options.learners_max = 2;
+        let flags = &mut self.boot.options.membership;
+        (flags.assembles, flags.max_lag, flags.stable_time) = (true, MAX_LAG, STABLE_TIME);
     }
 
     /// The time since startup, on the member's clock.

@@ -30,6 +30,7 @@ use ringd::injected_bug::ServerBug;
 use world::SimulatedCluster;
 pub use world::failover::{FAULTS, Fault};
 pub use world::mix::Feature;
+pub use world::pods::operator::PodStep;
 pub use world::script::Step;
 pub use world::{run, run_script};
 
@@ -244,6 +245,19 @@ pub struct ClusterRunStats {
     pub slow_leaders: u64,
     /// Members that had another value for a key, and were repaired.
     pub divergences: u64,
+    /// Clusters that pods have founded, crashes during that, and members that gave up on a founder.
+    pub foundings: u64,
+    pub interrupted_foundings: u64,
+    pub abandoned_foundings: u64,
+    /// Crashes during another step on a pod's volume.
+    pub interrupted_steps: u64,
+    pub lost_volumes: u64,
+    /// Changes of `--initial-cluster`.
+    pub resizes: u64,
+    /// Startups of a pod that has set a removed member's data aside.
+    pub returns: u64,
+    /// Runs that ended without a quorum's data.
+    pub lost_majorities: u64,
     /// A checksum of all observations; identical runs have the same digest.
     pub digest: u32,
 }

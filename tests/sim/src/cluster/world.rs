@@ -15,6 +15,7 @@ pub(super) mod finish;
 pub(super) mod mix;
 mod native;
 pub(super) mod nemesis;
+pub(super) mod pods;
 mod quotas;
 mod rewrites;
 pub(super) mod script;
@@ -36,9 +37,11 @@ use crate::observe::check_lagging_member;
 use clients::Client;
 use mix::{Feature, MixedFaults};
 use nemesis::FaultSchedule;
+use pods::StatefulSet;
 use prost::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 use rewrites::RewriteObserver;
+use ringd::assembly::volume::SetAside;
 use ringd::injected_bug;
 use ringd::io::medium::SeededRng;
 use ringd::log_core::core::{FatalError, LogCore};
@@ -104,6 +107,7 @@ pub struct SimulatedCluster {
     /// By member, the progress of its scrubs and rewrites; `None` in a run that provokes none.
     rewrites: Option<BTreeMap<u64, RewriteObserver>>,
     mixed: MixedFaults,
+    set: StatefulSet,
     pub(super) report: ClusterRunStats,
 }
 
@@ -170,6 +174,7 @@ impl SimulatedCluster {
             next_fence_change_us: None,
             rewrites: None,
             mixed: MixedFaults::default(),
+            set: StatefulSet::default(),
             report: ClusterRunStats::default(),
         };
         world.mix_in(features, seed);
@@ -260,8 +265,17 @@ impl SimulatedCluster {
         readings.collect()
     }
 
-    /// Starts a member, sometimes after interrupted startups.
+    /// Starts a member's process.
     pub(super) fn start(&mut self, id: u64) -> Result<(), String> {
+        if self.set.is_used() {
+            self.start_pod(id)
+        } else {
+            self.start_log_core(id)
+        }
+    }
+
+    /// Starts a member, sometimes after interrupted startups.
+    fn start_log_core(&mut self, id: u64) -> Result<(), String> {
         self.switch_deltas(id);
         while !self.is_scripted && self.one_in(5) {
             let interruption = self.draw_interruption();
@@ -338,6 +352,7 @@ impl SimulatedCluster {
             .chain(clients)
             .chain(self.network.next_due())
             .chain(self.transfers.iter().map(SnapshotTransfer::next_us))
+            .chain(self.set.next_us())
             .chain([self.nemesis.next_us()]);
         let next = times.min().expect("the nemesis never sleeps");
         self.now_us = self.now_us.max(next);
@@ -349,6 +364,7 @@ impl SimulatedCluster {
         self.change_quotas();
         self.change_fence();
         self.inject_mixed_faults()?;
+        self.drive_pods()?;
         let due: Vec<u64> = self
             .members
             .values()
@@ -360,6 +376,10 @@ impl SimulatedCluster {
 
     fn deliver(&mut self, message: raft::eraftpb::Message) {
         let (from, to, now_us) = (message.from, message.to, self.now_us);
+        let clusters = [from, to].map(|id| self.members.get(&id).map(|member| member.cluster_id));
+        if matches!(clusters, [Some(one), Some(other)] if one != other) {
+            return;
+        }
         if self.members.contains_key(&to) && self.drops_delta_entries(&message) {
             return;
         }
@@ -400,6 +420,7 @@ impl SimulatedCluster {
         self.observe(id)?;
         self.check_alarms(id, &before, &output)?;
         self.check_autopilot(id)?;
+        self.check_pod(id)?;
         self.check_cancellations(id, proposals, &output.messages)?;
         self.track_acknowledged(id);
         for reply in output.replies {
@@ -442,6 +463,7 @@ impl SimulatedCluster {
     fn handle_exit(&mut self, id: u64, end: FatalError) -> Result<(), String> {
         let member = self.members.get_mut(&id).expect("the member exists");
         match end {
+            FatalError::Removed if self.set.is_used() => self.leave_cluster(id, SetAside::Removed),
             FatalError::Removed => {
                 member.core = None;
                 member.is_gone = true;

@@ -449,6 +449,7 @@ impl SimulatedCluster {
         let is_steady = lifetime == Some(member.lifetimes)
             && !is_installing
             && !self.nemesis.membership
+            && !self.set.is_used()
             && self.plan.roles.is_none();
         match self.ledger.op(token).filter(|_| is_leader_change && is_steady) {
             Some(op) => Err(format!("{op:?} failed with {reason:?} on member {}", member.id)),

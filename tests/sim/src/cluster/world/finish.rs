@@ -14,6 +14,9 @@ const EXPIRY_TIMEOUT_US: u64 = 40_000_000;
 impl SimulatedCluster {
     pub(in crate::cluster) fn finish(&mut self) -> Result<(), String> {
         self.stop_faults()?;
+        if !self.await_assembly()? {
+            return linearizability::check(&self.history, self.ledger.model());
+        }
         self.recover_on_slow_disks()?;
         let until = self.now_us + LOAD_AFTER_FAULTS_US;
         self.wait("writes succeed again", |world| {

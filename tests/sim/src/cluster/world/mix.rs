@@ -54,6 +54,10 @@ pub enum Feature {
     Autopilot,
     /// In a script with the autopilot, the role of the members that join.
     Role(LearnerRole),
+    /// Members have `--initial-cluster-state=auto`. The operator changes their list, and volumes are lost.
+    Assembly,
+    /// They also have `--initial-root-password-file`, so there are no clients.
+    RootPassword,
     SlowDisks,
     /// Clients cancel writes, or give them a deadline.
     CancelledCalls,
@@ -177,15 +181,18 @@ impl SimulatedCluster {
     /// Turns on the features that are not the members' configuration.
     pub(super) fn mix_in(&mut self, features: &[Feature], seed: u64) {
         let has = |feature| features.contains(&feature);
-        self.nemesis.membership = has(Membership);
+        self.nemesis.membership = has(Membership) && !has(Assembly);
         self.next_quota_change_us = has(Quotas).then_some(0);
         self.next_fence_change_us = has(Fences).then_some(0);
         self.rewrites = has(Rewrites).then(BTreeMap::new);
+        if has(Assembly) {
+            self.create_pods(has(RootPassword));
+        }
         if self.is_scripted {
             self.pause_us = 100_000;
         } else if has(Rewrites) && !has(Copies) {
             self.pause_us = self.pause_us.min(100_000);
-        } else if has(Autopilot) {
+        } else if has(Autopilot) || has(Assembly) {
             self.nemesis.make_time_for_the_autopilot();
             self.pause_us = 400_000;
         } else if has(Copies) {

@@ -98,6 +98,11 @@ impl FaultSchedule {
         self.connected.retain(|(_, peer), _| *peer != id);
     }
 
+    /// The same, and makes it tell that member of all others.
+    pub fn forget_connections_of(&mut self, id: u64) {
+        self.connected.retain(|(own, peer), _| *own != id && *peer != id);
+    }
+
     /// The time at which the next fault is injected or healed.
     pub fn next_us(&self) -> u64 {
         let over = self.down.values().chain(self.full.values()).min();

@@ -3,6 +3,7 @@
 
 use super::clients::Client;
 use super::failover::Fault;
+use super::pods::operator::PodStep;
 use crate::cluster::network::NetworkConditions;
 use crate::cluster::{ClusterRunStats, SimulatedCluster};
 use crate::member::page_file;
@@ -15,6 +16,7 @@ use ringd::proto::ringdpb::standby_change_request::Action;
 #[derive(Clone, Debug)]
 pub enum Step {
     Run(u64),
+    Pods(PodStep),
     /// Runs until the statistics satisfy a condition.
     Until(fn(&ClusterRunStats) -> bool),
     /// Runs until all members follow one leader, and have applied the same entries.
@@ -102,7 +104,9 @@ impl SimulatedCluster {
         self.start_all()?;
         // The members have learned each other's features after two seconds.
         let prelude = [Step::Settle, Step::Lead(1), Step::Run(2_000)];
-        prelude.iter().try_for_each(|step| self.take_step(step))?;
+        if !self.set.is_used() {
+            prelude.iter().try_for_each(|step| self.take_step(step))?;
+        }
         for (number, step) in (1..).zip(steps) {
             (self.take_step(step)).map_err(|reason| format!("step {number}, {step:?}: {reason}"))?;
         }
@@ -125,6 +129,7 @@ impl SimulatedCluster {
         match *step {
             Step::Run(ms) => self.run_until(self.now_us + ms * 1_000, |_| Ok(()))?,
             Step::Until(holds) => self.wait("the script's condition holds", |world| holds(&world.stats()))?,
+            Step::Pods(step) => self.take_pod_step(step)?,
             Step::Settle => self.await_followers()?,
             Step::Quiesce => self.wait("no request is pending", SimulatedCluster::is_quiescent)?,
             Step::Load(id) => {
