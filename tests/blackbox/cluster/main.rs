@@ -5,6 +5,7 @@
 mod support;
 
 mod alerts;
+mod assembly;
 mod autopilot;
 mod backup;
 mod bumped;
