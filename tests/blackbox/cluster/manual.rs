@@ -112,6 +112,17 @@ fn standby_cluster_page_switches_over() {
 }
 
 #[test]
+fn assembly_page_founds_and_shrinks_a_cluster() {
+    run_page(
+        "docs/assembly.md",
+        &[],
+        &[],
+        &[],
+        &["Removed member", "No unlisted member is left"],
+    );
+}
+
+#[test]
 fn readme_commands_succeed() {
     let expected = &["good day", "hello", "\"health\":\"true\""];
     run_page("README.md", &[], &[MEMBER], &[], expected);
