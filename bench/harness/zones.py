@@ -61,7 +61,10 @@ def thread_totals(cluster: Cluster) -> dict[tuple[str, str], float]:
     for member in cluster.members:
         for thread in pathlib.Path(f"/proc/{member.process.pid}/task").iterdir():
             with contextlib.suppress(OSError):
-                status, cpu_us = (thread / "status").read_text(), int((thread / "schedstat").read_text().split()[0]) / 1e3
+                status, cpu_us = (
+                    (thread / "status").read_text(),
+                    int((thread / "schedstat").read_text().split()[0]) / 1e3,
+                )
                 totals["cpu_us", thread.name] = cpu_us
                 totals["wakeups", thread.name] = int(re.findall(r"\nvoluntary_ctxt_switches:\s+(\d+)", status)[0])
                 if member is cluster.leader and status.startswith("Name:\tlog\n"):
