@@ -24,6 +24,7 @@ BENCHMARKS = {
     "growth": Benchmark("growth", "how costs grow from 1 to 30 million keys"),
     "restart": Benchmark("restart", "the time from process start until a server is ready"),
     "learner-join": Benchmark("learner_join", "put latency while a fourth member joins"),
+    "lost-volume": Benchmark("lost_volume", "the time until a member that lost its volume votes again"),
     "lossy-link": Benchmark("bench/lossy-link.sh", "elections while a link drops packets", ("iptables", "curl")),
     "backup": Benchmark("backup", "a snapshot's duration, and put latency meanwhile"),
     "point-in-time": Benchmark("point_in_time", "the size of a continuous backup, and the speed of its restore"),
