@@ -1,16 +1,25 @@
 """The chart's options, in running containers."""
 
+import re
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
-from node import Node
+from node import Node, Pod
 from release import Release
-from tools import ROOT, certificate, wait_until
+from tools import CHART, ROOT, certificate, wait_until
 
 AGE_IDENTITY = (ROOT / "tests/blackbox/fixtures/backup-v1/identity.txt").read_text()
 [AGE_RECIPIENT] = (word for word in AGE_IDENTITY.split() if word.startswith("age1"))
 
 
 class Options(unittest.TestCase):
+    def assert_alerts_use_exported_series(self, *pods: Pod) -> None:
+        exported = "".join(pod.get("/metrics")[1] for pod in pods)
+        used = re.findall(r"(\w+_\w+)\{", (CHART / "files/ringd-alerts.yaml").read_text())
+        # These exist only with quotas, roles, a replicator or an alarm.
+        optional = ("ringd_quota_", "ringd_cluster_members", "ringd_replicate_", "etcd_debugging_server_alarms")
+        self.assertEqual([name for name in used if f"\n{name}" not in exported and not name.startswith(optional)], [])
+
     def test_cluster_with_mutual_tls_on_ipv6_is_backed_up_and_another_starts_from_that(self) -> None:
         with Node(ip_version=6) as node:
             files = certificate("server", "DNS:*.ringd-headless.test.svc.cluster.local", node.directory)
@@ -31,9 +40,12 @@ class Options(unittest.TestCase):
             first[2].ringctl("put", "key", "kept")
             backup = first.start_backup()
             wait_until("the backup is complete", lambda: backup.metric("ringd_backup_age_seconds") < 60)
+            self.assert_alerts_use_exported_series(first[0], backup)
             backup.delete()
-            first.apply(replicaCount=1)
-            first.voters()
+            # The second member returns with the volume that it had before its removal.
+            for count in (1, 2):
+                first.apply(replicaCount=count)
+                first.voters()
 
             second = Release(node, "ringd-second")
             auth = {"rbac": rbac, "client": {"secureTransport": True}}
@@ -60,3 +72,32 @@ class Options(unittest.TestCase):
             second.apply(**values, startFromSnapshot=snapshot)
             self.assertEqual(second[0].ringctl("get", "key"), "key\nkept\n")
             self.assertIn('"revision":1000000002', second[0].ringctl("get", "key", "-wjson"))
+
+    def test_commands_of_the_bitnami_page_move_keys_leases_and_users(self) -> None:
+        with Node() as node:
+            old = "app-etcd-0.app-etcd-headless"
+            flags = ["--listen-client-urls=http://0.0.0.0:2379", f"--advertise-client-urls=http://{old}:2379"]
+            mounts = [{"name": "data", "mountPath": "/bitnami/etcd"}]
+            flags += ["--data-dir=/bitnami/etcd/data", "--bcrypt-cost=4"]
+            container = {"command": ["etcd", *flags], "volumeMounts": mounts}
+            spec = {"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]}
+            etcd = Pod(node, "app-etcd-0", spec, dns_name=old)
+            wait_until("etcd serves", lambda: etcd.ringctl("get", "key", "-wjson"))
+            lease = etcd.ringctl("lease", "grant", "3600").split()[1]
+            for command in (f"put key kept --lease={lease}", "user add root:secret", "user add app:a", "auth enable"):
+                etcd.ringctl(*command.split())
+            node.add_secret("ringd-root", {"etcd-root-password": "secret"})
+            release = Release(node)
+            release.apply(replicaCount=1, auth={"rbac": {"existingSecret": "ringd-root"}})
+
+            page = (ROOT / "docs/bitnami.md").read_text()
+            page = page.replace("$OLD", f"{old}:2379").replace("$NEW", f"{release.host(0)}:2379")
+            replicate, status, switchover = map(str.split, re.findall(r"exec ringd-0 -- ringctl ([^&\n]+)", page))
+            replicator = ThreadPoolExecutor().submit(release[0].ringctl, *replicate)
+            wait_until("it follows", lambda: replicator.done() or "kept" in release[0].ringctl("get", "key"))
+            self.assertIn("standby", release[0].ringctl(*status), replicator.done() and replicator.result())
+            release[0].ringctl(*switchover)
+            replicator.result()
+            self.assertIn('"revision":3', release[0].ringctl("put", "other", "new", "-wjson"))
+            self.assertIn("keys([key])", release[0].ringctl("lease", "timetolive", "--keys", lease))
+            self.assertEqual(release[0].ringctl("user", "list"), "app\nroot\n")
