@@ -51,12 +51,14 @@ pub fn key_lines(bytes: &[u8]) -> Vec<String> {
     lines.filter(|line| !line.is_empty()).map(String::from).collect()
 }
 
-/// The one line of a password file, without its line break. An error never quotes the content.
+/// The one line of a password file that is not blank. An error never quotes the content.
 pub fn secret(bytes: &[u8]) -> Result<String, String> {
-    match text(bytes)?.trim_end_matches(['\r', '\n']) {
-        "" => Err("the file is empty".to_string()),
-        lines if lines.contains(['\r', '\n']) => Err("the file has more than one line".to_string()),
-        line => Ok(line.to_string()),
+    let text = text(bytes)?;
+    let lines = text.split(['\r', '\n']).filter(|line| !line.trim().is_empty());
+    match Vec::from_iter(lines)[..] {
+        [] => Err("the file is empty".to_string()),
+        [line] => Ok(line.to_string()),
+        _ => Err("the file has more than one line".to_string()),
     }
 }
 

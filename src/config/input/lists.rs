@@ -10,8 +10,9 @@ pub fn comma_list(text: &str) -> Vec<String> {
 /// Splits URLs, addresses or keywords. The path of a Unix socket keeps its blanks, and so does a range such as `2 - 5`.
 pub fn list(text: &str) -> Vec<String> {
     split(text, |item, rest| {
-        let is_in_path =
-            ["unix:", "unixs:"].iter().any(|scheme| item.contains(scheme)) && !first_word(rest).contains(':');
+        let is_socket = |text: &str| text.contains("unix:") || text.contains("unixs:");
+        let next = first_word(rest);
+        let is_in_path = is_socket(item) && !is_socket(next) && !next.contains("://");
         !is_in_path && !item.ends_with('-') && !rest.starts_with('-')
     })
 }

@@ -1,3 +1,5 @@
+//! Examples and properties of the parsers.
+
 use super::*;
 use proptest::collection::vec;
 use proptest::{prop_assert_eq, proptest};
@@ -98,7 +100,10 @@ fn days_are_a_duration_but_not_one_of_go() {
 
 #[test]
 fn blanks_inside_an_item_do_not_split_it() {
-    assert_eq!(list("unix:///my dir/s http://a:1"), ["unix:///my dir/s", "http://a:1"]);
+    assert_eq!(
+        list("unix:///my dir/s:1 http://a:1"),
+        ["unix:///my dir/s:1", "http://a:1"]
+    );
     assert_eq!(list("2 - 5 7"), ["2 - 5", "7"]);
     assert_eq!(prefix_list("/my files/ /a;b c/ d/*"), ["/my files/", "/a;b c/", "d/*"]);
     let rates = pair_list("/a=b c/=10 MiB user:Ann Lee = 5;/b/=1 000", |value| size(value).is_ok());
@@ -127,7 +132,7 @@ fn commented_pem_blocks_stay_out() {
 
 #[test]
 fn secret_is_one_line_and_keeps_its_blanks() {
-    assert_eq!(secret("\u{feff} pä ss \r\n".as_bytes()).as_deref(), Ok(" pä ss "));
+    assert_eq!(secret("\u{feff} pä ss \r\n \r\n".as_bytes()).as_deref(), Ok(" pä ss "));
     for invalid in [&b"\n"[..], b"hunter2\nmore", b"hunter2\xe4"] {
         assert!(!secret(invalid).unwrap_err().contains("hunter2"));
     }

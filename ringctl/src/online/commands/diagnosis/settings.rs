@@ -84,10 +84,8 @@ impl Settings {
     }
 
     pub fn urls(&self, name: &str) -> Vec<String> {
-        let urls = self.get(name).unwrap_or_default().split(',');
-        urls.filter(|url| url.contains("://"))
-            .map(|url| url.trim().to_string())
-            .collect()
+        let urls = ringd_config::input::list(self.get(name).unwrap_or_default()).into_iter();
+        urls.filter(|url| url.contains("://")).collect()
     }
 
     /// In seconds.
