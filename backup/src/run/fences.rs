@@ -2,7 +2,7 @@
 
 use super::cluster::Member;
 use super::connection::Connection;
-use super::session::FailureLog;
+use super::failure_log::FailureLog;
 use crate::limits::{POLL_INTERVAL, STANDBY_CALL_TIMEOUT};
 use crate::safeguard::Safeguard;
 use crate::{Error, Result};

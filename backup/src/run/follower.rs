@@ -2,11 +2,12 @@
 
 use super::backlog::Backlog;
 use super::cluster::Member;
+use super::failure_log::FailureLog;
 use super::journal::{Interruption, Journal, Poll, check_poll};
 use super::leases::LeasePoller;
 use super::proof;
 use super::reader::{RevisionReader, closed, poll};
-use super::session::{BackupUploadSession, FailureLog};
+use super::session::BackupUploadSession;
 use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};

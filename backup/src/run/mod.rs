@@ -13,6 +13,7 @@ pub(crate) mod backlog;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod connection;
+pub(crate) mod failure_log;
 pub(crate) mod fences;
 mod follower;
 mod full;

@@ -3,12 +3,13 @@
 use super::Options;
 use super::clock::Clock;
 use super::cluster::{Cluster, Member};
+use super::failure_log::FailureLog;
 use super::metrics::Metrics;
 use crate::catalog::BackupTimeline;
 use crate::format::name::{self, FullBackupName};
 use crate::format::object::{BackupFileEncoder, BackupFileReader};
 use crate::format::{BackupPosition, FullBackupMetadata, TimelineOrigin};
-use crate::limits::{FAILURE_LOG_INTERVAL, INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
+use crate::limits::{INSPECTION_INTERVAL_MAX, QUEUE_BYTES, QUEUE_SEGMENTS, TARGET_RETRY_DELAY};
 use crate::safeguard::Safeguard;
 use crate::{BackupTarget, Error, Result};
 use bytes::Bytes;
@@ -98,23 +99,6 @@ impl BaseFullBackup {
     }
 }
 
-/// Limits how often a failure that is retried is logged.
-#[derive(Default)]
-pub struct FailureLog {
-    logged_at: Option<Instant>,
-}
-
-impl FailureLog {
-    /// Whether to log a failure now.
-    pub fn is_due(&mut self) -> bool {
-        let is_due = self.logged_at.is_none_or(|time| time.elapsed() >= FAILURE_LOG_INTERVAL);
-        if is_due {
-            self.logged_at = Some(Instant::now());
-        }
-        is_due
-    }
-}
-
 impl BackupContext {
     pub fn new(
         cluster: Box<dyn Cluster>,
@@ -199,7 +183,7 @@ impl BackupContext {
                     tokio::time::sleep(TARGET_RETRY_DELAY).await;
                 }
                 result => {
-                    if failures.logged_at.is_some() && result.is_ok() {
+                    if failures.has_logged() && result.is_ok() {
                         info!("the backup target works again");
                     }
                     self.metrics.target_up.set(result.is_ok().into());

@@ -21,7 +21,7 @@ pub use switchover::{FenceKind, Switchover, SwitchoverOptions, SwitchoverOutcome
 
 use crate::limits::{RECONNECT_DELAY, STANDBY_POLL_INTERVAL, TAKEOVER_DELAY};
 use crate::run::connection::Connection;
-use crate::run::session::FailureLog;
+use crate::run::failure_log::FailureLog;
 use crate::run::{metrics::serve, spool};
 use crate::{Error, Result};
 use bytes::Bytes;

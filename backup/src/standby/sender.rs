@@ -8,7 +8,7 @@ use super::outbox::{Batch, Outbox};
 use crate::Error;
 use crate::limits::{BATCHES_IN_FLIGHT, RECONNECT_DELAY, SMALL_BATCHES_IN_FLIGHT, STANDBY_APPEND_TIMEOUT};
 use crate::run::connection::Connection;
-use crate::run::session::FailureLog;
+use crate::run::failure_log::FailureLog;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use ringd_client::proto::admin::StandbyAppendRequest;

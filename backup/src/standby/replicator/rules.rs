@@ -4,8 +4,8 @@
 use super::Replicator;
 use crate::limits::{RECONNECT_DELAY, RULES_RECHECK_INTERVAL, STANDBY_CALL_TIMEOUT};
 use crate::run::connection::Connection;
+use crate::run::failure_log::FailureLog;
 use crate::run::fences::overlap;
-use crate::run::session::FailureLog;
 use crate::standby::clusters::{RoleStatus, change, is_transient};
 use crate::{Error, Result};
 use bytes::Bytes;

@@ -1,0 +1,25 @@
+//! Keeps a failure that persists from flooding the log.
+
+use crate::limits::FAILURE_LOG_INTERVAL;
+use tokio::time::Instant;
+
+/// Limits how often a failure that is retried is logged.
+#[derive(Default)]
+pub struct FailureLog {
+    logged_at: Option<Instant>,
+}
+
+impl FailureLog {
+    /// Whether to log a failure now.
+    pub fn is_due(&mut self) -> bool {
+        let is_due = self.logged_at.is_none_or(|time| time.elapsed() >= FAILURE_LOG_INTERVAL);
+        if is_due {
+            self.logged_at = Some(Instant::now());
+        }
+        is_due
+    }
+
+    pub fn has_logged(&self) -> bool {
+        self.logged_at.is_some()
+    }
+}
