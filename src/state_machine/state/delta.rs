@@ -20,7 +20,7 @@ use ringd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest};
 use ringd_proto::limits::DELTA_EXPANDED_BYTES_MAX;
-use ringd_proto::wire::{Value, take_bytes, take_field};
+use ringd_proto::wire::take_bytes;
 use ringd_storage::limits::pages::DECODE_PREFETCH_LINES;
 use ringd_storage::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
 use ringd_storage::pages::prefetch::prefetch_bytes;
@@ -116,27 +116,6 @@ pub fn find_version(keys: &impl KeyIndexReader, key: &[u8], revision: i64) -> Op
 pub fn with_value(delta: &DeltaEntry<'_>, value: &[u8]) -> Option<Bytes> {
     let fits = value.len() == delta.value_length && crc32c(value) == delta.checksum;
     fits.then(|| [delta.before, value, delta.after].concat().into())
-}
-
-/// Whether the delta entry was made from `entry`.
-pub fn is_original(delta: &DeltaEntry<'_>, entry: &[u8]) -> bool {
-    entry.len() == delta.expanded_length()
-        && entry.starts_with(delta.before)
-        && entry.ends_with(delta.after)
-        && crc32c(&entry[delta.value()]) == delta.checksum
-}
-
-/// The request ID of a delta entry that begins with its header, as those of the serve cores do.
-pub fn request_id(delta: &DeltaEntry<'_>) -> Option<u64> {
-    const HEADER_FIELD: u64 = 100;
-    const ID_FIELD: u64 = 1;
-    let (HEADER_FIELD, Value::Bytes(mut header)) = take_field(&mut { delta.before })? else {
-        return None;
-    };
-    match take_field(&mut header)? {
-        (ID_FIELD, Value::Number(id)) => Some(id),
-        _ => None,
-    }
 }
 
 /// The part of the base that the value's block number `block` may refer to.

@@ -121,10 +121,9 @@ impl DeltaExpansion {
         usable.contains(ClusterFeature::Deltas)
     }
 
-    /// Expands the next committed entry, if it is a delta entry. Its proposer has the `original`, and needs no base.
+    /// Expands the next committed entry, if it is a delta entry.
     pub fn expand_next<D: Disk>(
         &mut self,
-        original: Option<Bytes>,
         mut sources: DeltaSources<'_>,
         disk: &mut D,
     ) -> Result<NextEntry, FatalError> {
@@ -133,17 +132,14 @@ impl DeltaExpansion {
             return Ok(NextEntry::Plain);
         };
         let delta = parse(entry)?;
+        let base = find_base(state.keys(), delta.key(), delta.base_revision, NEWEST);
         let index = entry.index;
         let expanded = match self.from_peer.take() {
             Some((expanded, data)) if expanded == index => {
                 self.last_from_peer = index;
                 Ok(Some(data))
             }
-            _ if original.is_some() => Ok(original),
-            _ => {
-                let base = find_base(state.keys(), delta.key(), delta.base_revision, NEWEST);
-                self.expand(index, &delta, base, &mut sources, Some(disk))
-            }
+            _ => self.expand(index, &delta, base, &mut sources, Some(disk)),
         };
         match expanded {
             Ok(Some(data)) => {

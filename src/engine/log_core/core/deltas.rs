@@ -1,13 +1,9 @@
 //! Gives [`DeltaExpansion`] its sources, and carries out its decisions.
 
 use super::{FatalError, LogCore};
-use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::apply::deltas::{DeltaExpansion, DeltaSources, NextEntry};
-use bytes::Bytes;
 use raft::eraftpb::{Entry, MessageType};
 use ringd_base::io::disk::Disk;
-use ringd_proto::delta::DeltaEntry;
-use ringd_state_machine::state::delta::{is_original, request_id};
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
@@ -34,20 +30,10 @@ impl LogCore {
         }
     }
 
-    /// The original of the next committed entry, if that is a delta entry which this member has proposed.
-    fn original_of_next(&self) -> Option<Bytes> {
-        let entry = self.replica.node_ref().committed().next()?;
-        let delta = DeltaEntry::parse(&entry.data)?;
-        let (index, term) = (entry.index, entry.term);
-        let kept = (self.proposals.in_flight()).kept_payload(EntryIndexAndTerm { index, term }, || request_id(&delta));
-        kept.filter(|kept| is_original(&delta, kept)).cloned()
-    }
-
     /// Takes the next committed entry, expanded. `None` if there is none, or while its base is being read or fetched.
     pub(super) fn take_committed<D: Disk>(&mut self, disk: &mut D, now: Duration) -> Result<Option<Entry>, FatalError> {
-        let original = self.original_of_next();
         let (deltas, sources) = self.deltas_and_sources();
-        Ok(match deltas.expand_next(original, sources, disk)? {
+        Ok(match deltas.expand_next(sources, disk)? {
             NextEntry::Plain => self.replica.node().next_committed(),
             NextEntry::Expanded(data) => self.replica.node().next_committed().map(|entry| {
                 self.counters.count_delta(entry.data.len(), data.len());

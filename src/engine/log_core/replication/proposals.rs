@@ -115,11 +115,6 @@ impl Proposals {
         (proposal.deadline.unwrap_or(Duration::MAX)).min(proposal.since + self.timeout)
     }
 
-    /// The proposals that raft has.
-    pub fn in_flight(&self) -> &ProposalWaiters {
-        &self.in_flight
-    }
-
     /// Queues a client's proposal.
     pub fn add(&mut self, proposal: ClientProposal) {
         self.push(Proposal {

@@ -236,16 +236,6 @@ impl ProposalWaiters {
         None
     }
 
-    /// The payload that this member has kept for the entry at `position`, the next to be applied. `id` finds that
-    /// entry's request ID.
-    pub fn kept_payload(&self, position: EntryIndexAndTerm, id: impl FnOnce() -> Option<u64>) -> Option<&Bytes> {
-        match self.queue.front() {
-            Some(first) if first.position == position => Some(&first.kept.as_ref()?.payload),
-            _ if self.forwarded.is_empty() => None,
-            _ => Some(&self.forwarded.get(&id()?)?.bound.as_ref()?.payload),
-        }
-    }
-
     /// Takes the waiters of all appended proposals.
     pub fn take_appended(&mut self) -> Vec<Waiter> {
         let appended = std::mem::take(&mut self.queue);

@@ -223,34 +223,3 @@ fn delta_that_was_made_before_the_feature_went_off_is_not_proposed() {
     assert_eq!(newest_value(&cluster.up[&2]), value);
     assert_eq!(cluster.up[&2].core.counters.delta_entries, 0);
 }
-
-/// The delta is made against a base that no member has, so only the original gives the value.
-#[test]
-fn proposer_applies_its_original() {
-    for proposer in [1, 2] {
-        let (mut cluster, _) = Cluster::with_deltas();
-        let value = letters(1, LENGTH);
-        cluster.request(proposer, |token| {
-            let mut request = update("key", 2, &value);
-            let mut head = InternalRaftRequest {
-                header: request.header.take(),
-                ..Default::default()
-            };
-            head.header.as_mut().unwrap().id = token;
-            let payload = Bytes::from([head.encode_to_vec(), request.encode_to_vec()].concat());
-            Request::Propose {
-                token,
-                id: token,
-                delta: Some(encode(&payload, Some(&value)).unwrap()),
-                payload,
-                quota_bytes: 1,
-                deadline: None,
-                flow: None,
-                based_on: None,
-            }
-        });
-        cluster.settle();
-        assert_eq!(newest_value(&cluster.up[&proposer]), value);
-        assert_eq!(cluster.up[&3].core.state().readable().revision, 2);
-    }
-}
