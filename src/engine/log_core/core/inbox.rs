@@ -227,7 +227,9 @@ impl LogCore {
         if self.state.standby().freezes_lease(id, self.state.lessor()) {
             // The lease lives in another cluster (safety rule 49). If only a prefix has moved, it is reported as ended:
             // an error or a delay would also stop the renewals of the other leases on the client's stream.
-            let ttl_s = self.state.standby().role().allows(Operation::Write).then_some(0);
+            // A follower asks the leader, since the fence may be gone.
+            let has_moved = self.state.standby().role().allows(Operation::Write);
+            let ttl_s = (has_moved && self.leadership.is_established_leader()).then_some(0);
             let (Waiter { core, token }, renewer) = (waiter, None);
             return self.replies.send(core, Reply::Renewed { token, ttl_s, renewer });
         }
