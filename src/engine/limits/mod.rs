@@ -71,6 +71,8 @@ pub const RAFT_READ_RETRY_TICKS: u32 = 5;
 pub const READ_ROUNDS_MAX: usize = 32;
 /// How many ReadIndex rounds a core starts in the time that one takes.
 pub const READ_ROUNDS_PER_ROUND_TRIP: u32 = 16;
+/// The shortest ReadIndex round of one to two such periods is taken for the network's round trip.
+pub const READ_PACER_PERIOD: Duration = Duration::from_secs(1);
 /// The least time between the starts of overlapping ReadIndex rounds. Rounds overlap only if they take twice as long.
 pub const READ_ROUND_SPACING_MIN: Duration = Duration::from_millis(2);
 /// The most bytes of unapplied entries that a leader decodes to check one conditional proposal. Beyond that it refuses.

@@ -3,14 +3,16 @@
 //! With one round in flight, a read waits for up to two. That is the cheapest way while rounds are short. Between
 //! distant members they overlap instead, so that a read waits for little more than its own.
 
-use crate::limits::{READ_ROUND_SPACING_MIN, READ_ROUNDS_MAX, READ_ROUNDS_PER_ROUND_TRIP};
+use crate::limits::{READ_PACER_PERIOD, READ_ROUND_SPACING_MIN, READ_ROUNDS_MAX, READ_ROUNDS_PER_ROUND_TRIP};
 use std::time::Duration;
 
 /// The timing of one core's recent ReadIndex rounds.
 #[derive(Debug, Default)]
 pub struct ReadPacer {
-    /// How long the last rounds took. The shortest counts, so that a stall is not taken for distance.
-    recent: [Duration; 3],
+    /// The shortest round of the current period and of the one before. Under load most rounds are long too, and more
+    /// of them would only add to it.
+    shortest: [Option<Duration>; 2],
+    period_end: Duration,
     last_start: Duration,
 }
 
@@ -20,7 +22,7 @@ impl ReadPacer {
         if in_flight == 0 {
             return Some(Duration::ZERO);
         }
-        let round_trip = self.recent.into_iter().min()?;
+        let round_trip = self.shortest.into_iter().flatten().min()?;
         let overlaps = in_flight < READ_ROUNDS_MAX && round_trip >= 2 * READ_ROUND_SPACING_MIN;
         overlaps.then(|| self.last_start + READ_ROUND_SPACING_MIN.max(round_trip / READ_ROUNDS_PER_ROUND_TRIP))
     }
@@ -32,7 +34,30 @@ impl ReadPacer {
 
     /// Records the success of the round that began at `started_at`.
     pub fn confirmed(&mut self, started_at: Duration, now: Duration) {
-        self.recent.rotate_right(1);
-        self.recent[0] = now.saturating_sub(started_at);
+        if now >= self.period_end {
+            let is_adjacent = now < self.period_end + READ_PACER_PERIOD;
+            self.shortest = [None, self.shortest[0].filter(|_| is_adjacent)];
+            self.period_end = now + READ_PACER_PERIOD;
+        }
+        let took = now.saturating_sub(started_at);
+        self.shortest[0] = Some(self.shortest[0].map_or(took, |shortest| shortest.min(took)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_short_round_prevents_overlap_until_the_next_period_has_passed() {
+        let mut pacer = ReadPacer::default();
+        pacer.confirmed(Duration::ZERO, READ_ROUND_SPACING_MIN / 2);
+        let long = READ_PACER_PERIOD / 10;
+        let first = (1..30_u32).find(|round| {
+            pacer.confirmed(long * (round - 1), long * *round);
+            pacer.next_start(1).is_some()
+        });
+        assert_eq!(first, Some(21));
+        assert_eq!(pacer.next_start(READ_ROUNDS_MAX), None);
     }
 }
