@@ -44,6 +44,8 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Heartbeat interval on an idle stream, which keeps the peer's read from timing out.
 pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(CONNECTION_IO_TIMEOUT.as_nanos() as u64 / 3);
+/// A peer's connection reuses output buffers up to this size.
+pub const SPARE_OUTPUT_BYTES_MAX: usize = 16 << 10;
 /// Interval between probes of a peer. Same as etcd.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// A larger clock difference to a peer is logged, as in etcd.

@@ -49,10 +49,10 @@ impl PeerTransportCommands {
         counters: &mut LogCoreCounters,
         now: Duration,
     ) {
-        let messages = node.take_messages();
+        let mut messages = node.take_messages();
         self.time_heartbeats(&messages, node.is_leader(), counters, now);
-        let is_snapshot = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
-        let (snapshots, messages): (Vec<Message>, Vec<Message>) = messages.into_iter().partition(is_snapshot);
+        let is_snapshot = |message: &mut Message| message.get_msg_type() == MessageType::MsgSnapshot;
+        let snapshots: Vec<Message> = messages.extract_if(.., is_snapshot).collect();
         if !messages.is_empty() {
             self.commands.push(TransportCommand::Messages(messages));
         }

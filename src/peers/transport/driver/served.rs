@@ -1,7 +1,7 @@
 //! The server side of a connection that a peer has opened.
 
 use super::wait;
-use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SNAPSHOT_IO_TIMEOUT};
+use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SNAPSHOT_IO_TIMEOUT, SPARE_OUTPUT_BYTES_MAX};
 use bytes::Bytes;
 use ringd_rpc::http::http1::{Connection, Event, Request};
 use ringd_runtime::reactor::serve::SocketStream;
@@ -15,6 +15,8 @@ pub(super) struct IncomingConnection {
     pub stream: SocketStream,
     pub connection: Connection,
     clock: Instant,
+    /// The buffer of the previous output, if it is small.
+    spare: Vec<u8>,
     /// How long a read or write may make no progress.
     idle_timeout: Duration,
 }
@@ -57,6 +59,7 @@ impl IncomingConnection {
             stream,
             connection,
             clock,
+            spare: Vec::new(),
             idle_timeout: CONNECTION_IO_TIMEOUT,
         }
     }
@@ -136,8 +139,14 @@ impl IncomingConnection {
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        let output = self.connection.take_output(Vec::new(), self.clock.elapsed());
-        wait::send(&self.stream, &output, self.idle_timeout).await
+        let spare = std::mem::take(&mut self.spare);
+        let mut output = self.connection.take_output(spare, self.clock.elapsed());
+        wait::send(&self.stream, &output, self.idle_timeout).await?;
+        if output.capacity() <= SPARE_OUTPUT_BYTES_MAX {
+            output.clear();
+            self.spare = output;
+        }
+        Ok(())
     }
 }
 

@@ -357,7 +357,9 @@ impl Connection {
         if chunked && length > 0 && !self.is_head {
             assert_eq!(self.chunk_left, 0, "a chunk begins inside another");
             self.chunk_left = length;
-            self.output().extend_from_slice(format!("{length:x}\r\n").as_bytes());
+            let digit = |place: u32| b"0123456789abcdef"[(length >> (4 * place)) & 15];
+            self.output().extend((0..=length.ilog2() / 4).rev().map(digit));
+            self.output.extend_from_slice(b"\r\n");
         }
         Ok(())
     }
