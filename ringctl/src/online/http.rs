@@ -27,6 +27,7 @@ pub struct Origin {
 }
 
 pub struct HttpResponse {
+    status: u16,
     pub date: Option<String>,
     pub body: String,
 }
@@ -119,8 +120,17 @@ impl Origin {
         self.get_on(self.connect(connector).await?, path).await
     }
 
+    /// Fails unless the status is 200.
+    pub async fn get_on(&self, socket: Box<dyn Socket>, path: &str) -> io::Result<HttpResponse> {
+        let response = self.exchange(socket, path).await?;
+        match response.status {
+            200 => Ok(response),
+            status => Err(io::Error::other(format!("GET {path}: status {status}"))),
+        }
+    }
+
     /// Sends an HTTP/1.0 request, whose response is not chunked and ends with the connection.
-    pub async fn get_on(&self, mut socket: Box<dyn Socket>, path: &str) -> io::Result<HttpResponse> {
+    pub async fn exchange(&self, mut socket: Box<dyn Socket>, path: &str) -> io::Result<HttpResponse> {
         let host = self.dialed_host();
         let host = if host.contains(':') {
             format!("[{host}]")
@@ -142,14 +152,12 @@ impl Origin {
         let Ok(httparse::Status::Complete(length)) = head.parse(&bytes) else {
             return Err(io::Error::other(format!("GET {path}: no HTTP response")));
         };
-        if let Some(code) = head.code.filter(|code| *code != 200) {
-            return Err(io::Error::other(format!("GET {path}: status {code}")));
-        }
         let date = head
             .headers
             .iter()
             .find(|header| header.name.eq_ignore_ascii_case("date"));
         Ok(HttpResponse {
+            status: head.code.unwrap_or_default(),
             date: date.map(|header| String::from_utf8_lossy(header.value).into_owned()),
             body: String::from_utf8_lossy(&bytes[length..]).into_owned(),
         })

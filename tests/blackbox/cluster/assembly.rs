@@ -71,6 +71,15 @@ impl Pods {
         ringctl(&[&["--dial-timeout=60s", "--command-timeout=60s", &endpoints], arguments].concat())
     }
 
+    #[track_caller]
+    fn await_status(&self, pod: usize, part: &str) {
+        let endpoints = format!("--endpoints={}", self.0[pod].address());
+        wait::until(&format!("the status has {part:?}"), || {
+            let text = ringctl(&["status", "--command-timeout=5s", &endpoints]).output;
+            text.contains(part).then_some(()).ok_or(text)
+        });
+    }
+
     fn recover(&self, pod: usize) -> ProcessOutput {
         ringctl(&[
             "recover",
@@ -104,6 +113,7 @@ fn members_wait_for_all_replace_themselves_and_recover_only_on_request() {
     pods.start(0..2, 3);
     pods.await_readyz(0..2, &["503", "waiting for pod-2"]);
     assert!(pods.0[0].log().contains("waiting for pod-2"));
+    pods.await_status(0, "waiting for pod-2");
     pods.start(2..3, 3);
     pods.await_voters(3);
     pods.ringctl(0, &["put", "colour", "blue"]).expect(0, &["OK"]);
@@ -121,6 +131,7 @@ fn members_wait_for_all_replace_themselves_and_recover_only_on_request() {
     pods.await_readyz(0..2, &["503", "waiting for pod-2"]);
     pods.start(2..3, 3);
     pods.await_readyz(0..3, &["503", "majority of the volumes", "ringctl recover", "on pod-2"]);
+    pods.await_status(2, "pod-2: a majority of the volumes is lost");
     pods.recover(2).expect(0, &[]);
     pods.await_voters(3);
     let recovered = pods.identity(0);

@@ -16,6 +16,8 @@ use ringd_proto::keys::printable;
 use std::{fmt, io};
 use tokio::time::{Instant, timeout_at};
 
+const HEALTH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
+
 /// A fact, or why it is unknown.
 pub type Fact<T> = Result<T, Unknown>;
 
@@ -126,17 +128,29 @@ impl Access {
         join_all(scrapes).await.into_iter().flatten().next()
     }
 
-    /// Fails at once if the URL refuses the connection, which the client would retry until the deadline.
+    /// What a member without a leader waits for, if it assembles its cluster itself.
+    async fn obstacle(&self, origin: &Origin, deadline: Instant) -> Option<String> {
+        let socket = by(deadline, origin.connect(&self.connector)).await.ok()?;
+        let response = by(deadline, origin.exchange(socket, HEALTH)).await.ok()?;
+        let health: serde_json::Value = serde_json::from_str(&response.body).ok()?;
+        let reason = health["reason"].as_str()?;
+        (!matches!(reason, "" | "RAFT NO LEADER")).then(|| clean(reason))
+    }
+
+    /// Fails at once if the URL refuses the connection or its member has not joined, where the client would retry until
+    /// the deadline.
     pub async fn contact(&self, url: &str, deadline: Instant) -> Fact<Contact> {
         let origin = self.origin(url);
         let mut client = self.user.with_endpoint(url)?;
         let socket = by(deadline, origin.connect(&self.connector)).await?;
         let metrics = by(deadline, Scrape::fetch(&origin, socket)).await;
-        let is_leaderless = metrics
-            .as_ref()
-            .is_ok_and(|metrics| metrics.value("etcd_server_has_leader") == Some(0.0));
+        if is_leaderless(&metrics) && metrics.as_ref().is_ok_and(|metrics| metrics.member_id().is_none()) {
+            let obstacle = self.obstacle(&origin, deadline).await;
+            let cause = obstacle.as_deref().unwrap_or("its /readyz has the cause");
+            return Err(Unknown::new(format!("it runs, but has not joined; {cause}")));
+        }
         // A login there would wait for a leader, and the other members' calls would wait for that login.
-        if is_leaderless && self.logs_in() {
+        if is_leaderless(&metrics) && self.logs_in() {
             client = self.anonymous.with_endpoint(url)?;
         }
         Ok(Contact {
@@ -148,20 +162,33 @@ impl Access {
     }
 }
 
+fn is_leaderless(metrics: &Fact<Scrape>) -> bool {
+    metrics
+        .as_ref()
+        .is_ok_and(|metrics| metrics.value("etcd_server_has_leader") == Some(0.0))
+}
+
 impl Contact {
     /// Has a quorum confirm that the member is up to date, by a linearizable read that needs no permission.
     async fn confirm(&self, access: &Access, deadline: Instant) -> Fact<()> {
         let client = self.client.with_require_leader(true);
         // A slow login must not look like a lost quorum, and `/health` makes such a read without one.
-        let health = self
-            .origin
-            .get(&access.connector, "/health?exclude=NOSPACE&exclude=CORRUPT");
+        let health = self.origin.get(&access.connector, HEALTH);
         let is_healthy = async { access.logs_in() && by(deadline, health).await.is_ok() };
+        let obstacle = async {
+            if is_leaderless(&self.metrics) {
+                access.obstacle(&self.origin, deadline).await
+            } else {
+                None
+            }
+        };
         match tokio::join!(
             by(deadline, client.call(MemberListRequest { linearizable: true })),
-            is_healthy
+            is_healthy,
+            obstacle
         ) {
-            (Err(cause), is_healthy) if cause.reason.is_some() || !is_healthy => Err(cause),
+            (Err(cause), _, Some(message)) => Err(Unknown { message, ..cause }),
+            (Err(cause), is_healthy, None) if cause.reason.is_some() || !is_healthy => Err(cause),
             _ => Ok(()),
         }
     }
@@ -219,7 +246,7 @@ impl Probe {
         let scraped = contact.metrics.as_ref().ok().map(Scrape::member_id);
         match scraped {
             Some(Some(id)) if !members.contains(&id) => return Err(stranger(id)),
-            Some(None) => return Err(Unknown::new("it runs, but has not joined; its /readyz has the cause")),
+            Some(None) => return Err(Unknown::new("its metrics name no member")),
             _ => {}
         }
         let (status, confirmation, roles, standby) = tokio::join!(

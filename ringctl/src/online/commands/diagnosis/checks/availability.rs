@@ -20,7 +20,7 @@ const NO_QUORUM: Condition = Condition {
     severity: Severity::Critical,
     summary: "The cluster has no quorum",
     cure: "Start the members that are down, or restore the network between them. Only if a majority is lost for \
-           good, restart one survivor with --force-new-cluster.",
+           good, restart one survivor with --force-new-cluster, or run `ringctl recover` where the members ask for it.",
     runbook: "docs/clusters.md#lost-quorum",
 };
 const NO_MARGIN: Condition = Condition {
@@ -34,7 +34,7 @@ const UNHEALTHY: Condition = Condition {
     severity: Severity::Warning,
     summary: "A member is not healthy",
     cure: "Read its log, and start it if it is down. If its machine or its data is lost, run `ringctl member replace \
-           ID NAME --peer-urls URL`.",
+           ID NAME --peer-urls URL`; with --initial-cluster-state=auto, starting it empty is enough.",
     runbook: "docs/clusters.md#replace-a-member",
 };
 const ELECTIONS: Condition = Condition {
