@@ -129,7 +129,7 @@ impl Origin {
         }
     }
 
-    /// Sends an HTTP/1.0 request, whose response is not chunked and ends with the connection.
+    /// Sends an HTTP/1.0 request, whose response is not chunked.
     pub async fn exchange(&self, mut socket: Box<dyn Socket>, path: &str) -> io::Result<HttpResponse> {
         let host = self.dialed_host();
         let host = if host.contains(':') {
@@ -140,26 +140,47 @@ impl Origin {
         let request = format!("GET {path} HTTP/1.0\r\nHost: {host}:{}\r\n\r\n", self.port);
         socket.write_all(request.as_bytes()).await?;
         socket.flush().await?;
+        let mut socket = socket.take(RESPONSE_BYTES_MAX);
         let mut bytes = Vec::new();
-        // Not every server ends TLS with a close_notify.
-        if let Err(error) = socket.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes).await
-            && error.kind() != io::ErrorKind::UnexpectedEof
-        {
-            return Err(error);
+        loop {
+            let is_closed = match socket.read_buf(&mut bytes).await {
+                // Not every server ends TLS with a close_notify.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
+                length => length? == 0,
+            };
+            match HttpResponse::parse(&bytes, is_closed) {
+                Some(response) => return Ok(response),
+                None if is_closed => return Err(io::Error::other(format!("GET {path}: no HTTP response"))),
+                None => {}
+            }
         }
+    }
+}
+
+impl HttpResponse {
+    /// The response, if it is complete. etcd's peer port often closes the connection only seconds after that.
+    fn parse(bytes: &[u8], is_closed: bool) -> Option<HttpResponse> {
         let mut headers = [httparse::EMPTY_HEADER; RESPONSE_HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
-        let Ok(httparse::Status::Complete(length)) = head.parse(&bytes) else {
-            return Err(io::Error::other(format!("GET {path}: no HTTP response")));
+        let Ok(httparse::Status::Complete(start)) = head.parse(bytes) else {
+            return None;
         };
-        let date = head
-            .headers
-            .iter()
-            .find(|header| header.name.eq_ignore_ascii_case("date"));
-        Ok(HttpResponse {
-            status: head.code.unwrap_or_default(),
-            date: date.map(|header| String::from_utf8_lossy(header.value).into_owned()),
-            body: String::from_utf8_lossy(&bytes[length..]).into_owned(),
+        let field = |name: &str| {
+            let header = head
+                .headers
+                .iter()
+                .find(|header| header.name.eq_ignore_ascii_case(name));
+            header.map(|header| String::from_utf8_lossy(header.value).into_owned())
+        };
+        let body = match field("content-length") {
+            Some(length) => bytes[start..].get(..length.parse::<usize>().ok()?)?,
+            None if is_closed => &bytes[start..],
+            None => return None,
+        };
+        Some(HttpResponse {
+            status: head.code?,
+            date: field("date"),
+            body: String::from_utf8_lossy(body).into_owned(),
         })
     }
 }

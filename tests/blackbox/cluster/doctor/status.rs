@@ -4,9 +4,11 @@ use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, start};
 use crate::support::block_on;
 use crate::support::cli::CliProgram;
 use crate::support::cluster::{Cluster, STEADY};
+use crate::support::exited::ProcessOutput;
 use crate::support::server::{Program, ports::ReservedPort};
 use ringd::proto::ringdpb::standby_change_request::Action;
 use ringd::proto::ringdpb::{StandbyChangeRequest, StandbyChangeResponse};
+use std::io::Write;
 
 const OWN_VERSION: &str = concat!("ringd ", env!("CARGO_PKG_VERSION"));
 
@@ -127,6 +129,25 @@ fn port_for_grpc_alone_gives_a_status_and_the_doctor_needs_the_metrics_urls() {
     ringctl.prints("status", 0, &["leader healthy"]);
     ringctl.prints(DOCTOR, 2, &["UNCHECKED", "--metrics-urls"]);
     ringctl.with(&format!("--metrics-urls={url}")).finds_nothing();
+}
+
+/// etcd's peer port does this, but only at random.
+#[test]
+fn response_is_read_although_its_connection_stays_open() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoints = format!("--endpoints={}", listener.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        let mut open = Vec::new();
+        for mut socket in listener.incoming().map_while(Result::ok) {
+            let _ = socket.write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 25\r\n\r\netcd_server_has_leader 0\n");
+            open.push(socket);
+        }
+    });
+    let mut command = std::process::Command::new(crate::support::cli::ringctl_path());
+    command
+        .env_clear()
+        .args(["status", "--command-timeout=30s", &endpoints]);
+    ProcessOutput::of(command).expect(2, &["has not joined"]);
 }
 
 #[test]
