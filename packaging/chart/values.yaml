@@ -27,6 +27,8 @@ auth:
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
   token:
+    # With false, the tokens are simple.
+    enabled: true
     # jwt, or simple. A restarted member has forgotten the simple tokens.
     type: jwt
     signMethod: ES256

@@ -21,6 +21,9 @@ MISTAKES = {
     "auth: {rbac: {rootpassword: a}}": "rootpassword",
     "auth: {rbac: {create: 'false'}}": "create",
     "auth: {rbac: {create: false, rootPassword: a}}": "would be open",
+    "auth: {rbac: {enabled: false}}": "differs from auth.rbac.create",
+    "auth: {tls: {enabled: true}}": "secureTransport",
+    "service: {peerPort: 2390}": "peerPort",
     "auth: {client: {existingSecret: a}}": "secureTransport",
     "auth: {client: {secureTransport: true, enableAuthentication: true}}": "signs no clients",
     "auth: {peer: {existingSecret: a, issuerRef: {name: b}}}": "set either",
@@ -29,6 +32,15 @@ MISTAKES = {
     "startFromSnapshot: {enabled: true}": "snapshotFilename",
     "extraEnvVars: [{name: ETCD_NAME, value: a}]": "ETCD_NAME",
     "extraEnvVars: [{name: ETCD_CORES, value: 2}]": "value",
+}
+# What these charts set below `etcd`, as far as values.yaml lacks it. Their own templates read some of it.
+EMBEDDERS = {
+    "APISIX": """
+        {prefix: /apisix, timeout: 30, service: {port: 2379},
+         auth: {rbac: {create: false}, tls: {enabled: false, verify: true, sni: ""}}}""",
+    "Milvus": """
+        {name: etcd, service: {port: 2379, peerPort: 2380}, auth: {rbac: {enabled: false, create: false}},
+         persistence: {storageClass: null, accessMode: ReadWriteOnce}}""",
 }
 
 
@@ -99,3 +111,11 @@ class Templates(unittest.TestCase):
         self.assertLessEqual({"Service/app-etcd", "Service/app-etcd-headless", "Secret/app-etcd"}, objects.keys())
         [container] = pod_templates(objects)["StatefulSet/app-etcd"]["spec"]["containers"]
         self.assertRegex(container["image"], "^registry.example/ringd:")
+        for name, embedded in EMBEDDERS.items():
+            with self.subTest(name):
+                (parent / "values.yaml").write_text(json.dumps({"etcd": yaml.safe_load(embedded)}))
+                self.assertIn("StatefulSet/app-etcd", render({}, release="app", chart=parent))
+
+    def test_disabled_token_needs_no_key(self) -> None:
+        objects = render({"auth": {"token": {"enabled": False}}})
+        self.assertNotRegex(json.dumps(objects), "jwt-|--auth-token=jwt")

@@ -11,7 +11,7 @@
 - --listen-metrics-urls=http://0.0.0.0:2381
 {{- if $auth.rbac.create }}
 - --initial-root-password-file=/etc/ringd/root/password
-{{- if eq $auth.token.type "jwt" }}
+{{- if and $auth.token.enabled (eq $auth.token.type "jwt") }}
 - --auth-token=jwt,priv-key=/etc/ringd/token/key.pem,sign-method={{ $auth.token.signMethod }},ttl={{ $auth.token.ttl }}
 {{- end }}
 {{- end }}

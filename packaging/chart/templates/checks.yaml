@@ -14,6 +14,12 @@
 {{- if and (or $auth.rbac.rootPassword $auth.rbac.existingSecret) (not $auth.rbac.create) }}
 {{- fail "a root password needs auth.rbac.create; the cluster would be open" }}
 {{- end }}
+{{- if and (hasKey $auth.rbac "enabled") (ne $auth.rbac.enabled $auth.rbac.create) }}
+{{- fail "auth.rbac.enabled differs from auth.rbac.create; set both to true, or to false for an open cluster" }}
+{{- end }}
+{{- if and ($auth.tls).enabled (not $auth.client.secureTransport) }}
+{{- fail "auth.tls configures only the client of an embedding chart; set auth.client.secureTransport too" }}
+{{- end }}
 {{- range $side := list "peer" "client" }}
 {{- with get $auth $side }}
 {{- if and .existingSecret .issuerRef }}

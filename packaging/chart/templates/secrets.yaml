@@ -20,7 +20,7 @@ data: {{- $live.data | default (last .) | toYaml | nindent 2 }}
 {{- include "ringd.secret" (list . "" (dict "etcd-root-password" (b64enc $password))) }}
 {{- end }}
 
-{{- if and $auth.rbac.create (eq $auth.token.type "jwt") (not $auth.token.privateKey.existingSecret) }}
+{{- if and $auth.rbac.create $auth.token.enabled (eq $auth.token.type "jwt") (not $auth.token.privateKey.existingSecret) }}
 {{- $kind := get (dict "ES256" "ecdsa" "RS256" "rsa") $auth.token.signMethod }}
 {{- if not $kind }}{{ fail "this auth.token.signMethod needs auth.token.privateKey.existingSecret" }}{{ end }}
 {{- $suffix := include "ringd.tokenSecret" . | trimPrefix $name }}

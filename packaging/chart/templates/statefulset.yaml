@@ -1,7 +1,7 @@
 {{- $name := include "ringd.fullname" . }}
 {{- $auth := .Values.auth }}
 {{- $selector := include "ringd.selector" (list . "member") }}
-{{- $usesJwt := and $auth.rbac.create (eq $auth.token.type "jwt") -}}
+{{- $usesJwt := and $auth.rbac.create $auth.token.enabled (eq $auth.token.type "jwt") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "ringd.metadata" (list . "" "member") | nindent 2 }}
