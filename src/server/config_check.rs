@@ -4,15 +4,21 @@ use super::resources::check_listen_addresses;
 use super::security::TlsContexts;
 use super::{ServerError, requested_driver, system};
 use crate::api::auth::jwt;
+use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
 use ringd_config::log::LogOutput;
 use ringd_engine::budget::MemoryBudget;
+use ringd_engine::conversion::{self, SnapAndWalDirs};
+use ringd_engine::log_core::boot::directory::open_tracker;
+use ringd_runtime::backup_hash;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_runtime::reactor::lookup::retry_unresolved;
 use ringd_runtime::reactor::roles::{AvailableCpus, assign};
 use ringd_runtime::reactor::start::choose;
 use ringd_runtime::tls::{TlsContext, check_validity};
+use std::ops::ControlFlow;
+use std::path::Path;
 
 /// Returns the problems of a configuration that has been parsed, and logs its warnings.
 pub fn problems(config: &Config) -> Vec<ServerError> {
@@ -81,6 +87,10 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
     if has_log(&config.wal_directory) {
         return Ok(());
     }
+    check_no_wal_is_needed(config)?;
+    if let Some(snapshot) = &config.initial_contents.snapshot {
+        warn_of_unusable_snapshot(&snapshot.path);
+    }
     tracing::warn!(
         "wal-dir" = %config.wal_directory.display(),
         "found no WAL; this member would bootstrap or join a cluster"
@@ -94,4 +104,27 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
         _ => {}
     }
     Ok(())
+}
+
+/// Refuses a database whose WAL is missing. An assembling member would set its own aside, and join again.
+fn check_no_wal_is_needed(config: &Config) -> Result<(), ServerError> {
+    let (data, wal) = (&config.data_directory, &config.wal_directory);
+    let directories = SnapAndWalDirs::new(OsFileSystem, data, wal);
+    if directories.needs_import().unwrap_or(false) {
+        let compression = MemoryBudget::of(config).compression(config);
+        conversion::dry_run(&directories, compression, &mut |_, _| ControlFlow::Continue(()))?;
+    } else if !config.membership.assembles {
+        open_tracker(&mut OsFileSystem.disk(), data, wal)?;
+    }
+    Ok(())
+}
+
+/// Only the member that founds the cluster needs the file, so this is no error.
+fn warn_of_unusable_snapshot(path: &Path) {
+    let problem = match backup_hash::check(path, |_| drop::<u64>) {
+        Ok(true) => return,
+        Ok(false) => format!("{} does not end with a hash", path.display()),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!("--initial-snapshot: {problem}; this member could not found the cluster");
 }

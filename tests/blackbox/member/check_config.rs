@@ -79,3 +79,27 @@ fn mismatched_expired_and_missing_certificates_are_named() {
         }
     }
 }
+
+#[test]
+fn database_without_its_wal_is_refused() {
+    for program in [Program::Ringd, Program::Reference] {
+        let mut server = Server::start(program, &[]);
+        // etcd commits its database at the latest when it stops.
+        server.stop();
+        server.restart();
+        let unmounted = tempfile::tempdir().expect("a directory");
+        let flag = format!("--wal-dir={}", unmounted.path().display());
+        check(&server, &[&flag]).expect(1, &["--wal-dir and that its volume is mounted"]);
+        assert_eq!(fs::read_dir(unmounted.path()).expect("a directory").count(), 0);
+    }
+}
+
+#[test]
+fn truncated_or_missing_initial_snapshot_causes_a_warning() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let flag = format!("--initial-snapshot={}", file.path().display());
+    let server = Server::prepare(Program::Ringd, &["--initial-cluster-state=auto", &flag]);
+    check(&server, &[]).expect(0, &["could not found the cluster"]);
+    drop(file);
+    check(&server, &[]).expect(0, &["No such file", "could not found the cluster"]);
+}
