@@ -11,6 +11,7 @@ use crate::online::go;
 use crate::progress::Activity;
 use ringd_backup::KeySelection;
 use ringd_backup::revert::{CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter};
+use ringd_config::input::prefix_list;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -34,6 +35,7 @@ pub async fn run(
     let selection: KeySelection = parts().map(|(_, part)| part).collect();
     let (revision, earlier) = past.read(&selection).await?;
     let current = read_current(&past.client, &selection).await?;
+    check_spelling(past, prefixes, (&earlier, &current)).await?;
     let mut notes = check_matches(parts(), (&earlier, &current), revision)?;
     let progress = Activity::timed("planning");
     let mut plan = RevertPlan::new(&past.client, &selection, (&earlier, &current), leases).await?;
@@ -83,6 +85,32 @@ pub async fn run(
     report::conclude(&problems)
 }
 
+fn has_match(part: &KeySelection, (earlier, current): (&Listing, &CurrentKeys)) -> bool {
+    earlier.keys().chain(current.keys.keys()).any(|key| part.contains(key))
+}
+
+/// Refuses a prefix without keys if it is a list, or lacks only its leading slash.
+async fn check_spelling(past: &Past, prefixes: &[OsString], states: (&Listing, &CurrentKeys)) -> Result {
+    for text in prefixes.iter().filter_map(|prefix| prefix.to_str()) {
+        if text.is_empty() || has_match(&KeySelection::prefix(text), states) {
+            continue;
+        }
+        let refuse = |remedy: &str| Failure::error(format!("no key matches {}; {remedy}", go::quote(text.as_bytes())));
+        if prefix_list(text) != [text] {
+            return Err(refuse("give each prefix its own --prefix, without separators"));
+        }
+        if !text.starts_with('/') {
+            let rooted = KeySelection::prefix(format!("/{text}"));
+            let (_, earlier, _) = past.read_without_warnings(&rooted).await?;
+            let current = read_current(&past.client, &rooted).await?;
+            if has_match(&rooted, (&earlier, &current)) {
+                return Err(refuse("add the leading /"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Returns a note for each named part of the selection that matches no key.
 fn check_matches(
     parts: impl Iterator<Item = (String, KeySelection)>,
@@ -91,7 +119,7 @@ fn check_matches(
 ) -> Result<Vec<String>> {
     let mut notes = Vec::new();
     for (name, part) in parts {
-        if !earlier.keys().chain(current.keys.keys()).any(|key| part.contains(key)) {
+        if !has_match(&part, (earlier, current)) {
             let note = format!("key matches {name}, at revision {revision} or now");
             // An empty prefix is ordinary, but a key or pattern that matches nothing is mistyped.
             if !part.is_plain_prefix() {

@@ -114,3 +114,22 @@ fn key_flag_names_the_private_key_of_a_certificate_and_exact_keys() {
     assert_fails(attempt("--prefix /a --key /missing.key", &[]), &["open /missing.key"]);
     assert_fails(attempt(&format!("--key {key} --key {cert}"), &[]), &["--exact-key"]);
 }
+
+#[test]
+fn list_or_prefix_without_its_slash_is_refused_unless_it_has_keys() {
+    let server = Server::subject(&[]);
+    put(&server, "/a/1", "old");
+    let goal = put(&server, "/c,d/1", "old");
+    delete(&server, "/");
+    put(&server, "/b/1", "new");
+    let attempt = |prefix: &str| run(&server, &format!("revert --prefix {prefix} --to-revision {goal} --yes"));
+    for list in ["/a/,/b/", "/a/;/b/", "/a/,"] {
+        assert_fails(attempt(list), &["its own --prefix"]);
+    }
+    for prefix in ["a/", "b/"] {
+        assert_fails(attempt(prefix), &["add the leading /"]);
+    }
+    assert_succeeds(attempt("unused/"));
+    assert_succeeds(attempt("/c,d/"));
+    assert_eq!(contents(&server), ["/b/1=new", "/c,d/1=old"]);
+}
