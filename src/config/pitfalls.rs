@@ -27,9 +27,11 @@ pub(super) fn of_value(flag: &Flag, text: &str) -> Option<String> {
         return Some(format!("{item:?} is one item, as in etcd; separate items with commas"));
     }
     if matches!(flag.name, "audit-log-prefixes" | "metrics-prefixes") {
-        let prefix = input::prefix_list(text)
-            .into_iter()
-            .find(|prefix| is_suspect_prefix(prefix))?;
+        let prefixes = input::prefix_list(text);
+        if let Some(prefix) = prefixes.iter().find(|prefix| prefix.starts_with("registry/")) {
+            return Some(format!("{prefix:?} matches no key of Kubernetes; add the leading /"));
+        }
+        let prefix = prefixes.into_iter().find(|prefix| is_suspect_prefix(prefix))?;
         return Some(format!(
             "{prefix:?} is one prefix, in which only * is special and stays within one level; separate prefixes with \
              commas"
@@ -82,6 +84,7 @@ mod tests {
             ("host-whitelist", "a b", "a b", "is one item"),
             ("peer-cert-allowed-cn", "a;b", "a;b", "is one item"),
             ("peer-cert-allowed-cn", "etcd peer", "etcd peer", ""),
+            ("audit-log-prefixes", "/a,registry/b", "/a,registry/b", "leading /"),
             ("metrics-prefixes", "a b", "a b", "is one prefix"),
             ("audit-log-prefixes", "^/a/.*", "^/a/.*", "is one prefix"),
         ] {
