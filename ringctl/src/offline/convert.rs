@@ -121,6 +121,9 @@ fn report_nothing_to_import(
 ) -> Result<(), Box<dyn Error>> {
     let data = flags.data_dir.display();
     if !snap_directory(&flags.data_dir).join(PAGE_FILE).exists() {
+        if flags.data_dir.ends_with("member") {
+            return Err(format!("{data}: not etcd's data directory; pass the directory that contains member").into());
+        }
         let problem = format!(
             "{data}: not etcd's data directory: found neither its database, {}, nor a WAL of etcd in {}",
             directories.database().display(),

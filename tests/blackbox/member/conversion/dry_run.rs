@@ -50,3 +50,12 @@ fn scan_misses_no_key_when_etcd_reuses_the_pages_ahead_of_it() {
     };
     assert!(forecast.store.keys >= 199, "{forecast:?}");
 }
+
+#[test]
+fn member_directory_is_refused_with_the_remedy() {
+    let server = Server::start(Program::Reference, &[]);
+    let mut command = std::process::Command::new(ringctl(&server, &["import"]).get_program());
+    command.args(["import", "--dry-run", "--data-dir"]);
+    command.arg(server.data_directory().join("member"));
+    ProcessOutput::of(command).expect(1, &["the directory that contains member"]);
+}
