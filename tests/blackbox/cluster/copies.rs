@@ -4,7 +4,7 @@ use crate::autopilot::{add_member, start};
 use crate::support::{
     block_on,
     cluster::Cluster,
-    conversion::{export, ringctl},
+    conversion::{export, ringctl, switch_to_ringd},
     etcd::{TXN, operation, put},
     exited::ProcessOutput,
     incompressible,
@@ -92,6 +92,7 @@ fn restored_imported_and_replicated_copies_are_as_small_as_their_source() {
     server.stop();
     std::fs::copy(server.page_file(), &pages).expect("a page file");
     export(server, Program::Ringd);
+    switch_to_ringd(server);
     server.restart();
     copies.push(("import", size(&cluster, 0)));
     for (name, file) in [("restored page file", &pages), ("restored backup", &backup)] {

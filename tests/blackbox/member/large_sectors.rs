@@ -8,7 +8,7 @@ use ringd::proto::etcdserverpb as pb;
 use std::ops::Range;
 use std::process::Command;
 
-const OFFLINE_COMMANDS: [&str; 9] = [
+const OFFLINE_COMMANDS: [&str; 10] = [
     "verify --data-dir DIR",
     "dump-logs --data-dir DIR",
     "hashkv DIR/member/snap/db",
@@ -17,6 +17,7 @@ const OFFLINE_COMMANDS: [&str; 9] = [
     "snapshot restore salvaged.db --data-dir restored",
     "verify --data-dir restored",
     "export --data-dir DIR --etcd-version 3.7",
+    "import --dry-run --data-dir DIR",
     "import --data-dir DIR",
 ];
 
