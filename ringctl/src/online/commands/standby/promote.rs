@@ -52,7 +52,8 @@ impl Promote {
             );
             terminal::confirm(&question).await?;
         }
-        let alarms = client.maintenance().alarms().await?.alarms;
+        // They are only for a warning.
+        let alarms = client.maintenance().alarms().await.unwrap_or_default().alarms;
         let last = standby::promote(&client, status.state.epoch, bump).await?;
         terminal::write_line(format!(
             "The cluster is open. Its last revision was {last}; it continues at {}, where it is compacted",
