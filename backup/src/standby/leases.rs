@@ -4,7 +4,7 @@
 //! again whenever a record names the lease, and a few others are in every poll.
 
 use crate::limits::LEASE_RECHECKS;
-use ringd_client::proto::admin::ReplicatedLease;
+use ringd_client::proto::admin_latest::ReplicatedLease;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound::{Excluded, Unbounded};
 

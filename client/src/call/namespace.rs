@@ -1,6 +1,6 @@
 //! Adds a namespace's prefix to the keys of requests, and removes it from the keys of responses.
 
-use crate::{prefix_end, proto::admin::*, proto::*};
+use crate::{prefix_end, proto::*};
 use bytes::Bytes;
 
 /// A message that may contain keys. The trait cannot be named outside the crate, which seals `Request`.
@@ -129,10 +129,20 @@ macro_rules! untranslated {
     ($($message:ident)*) => {$(impl Namespaced for $message {})*};
 }
 
-untranslated! {
+macro_rules! untranslated_admin {
+    ($($message:ident)*) => {$(
+        impl Namespaced for admin::$message {}
+        impl Namespaced for admin_latest::$message {}
+    )*};
+}
+
+untranslated_admin! {
     QuotaSetRequest QuotaSetResponse QuotaDeleteRequest QuotaDeleteResponse QuotaListRequest QuotaListResponse
     StandbyStatusRequest StandbyStatusResponse StandbyChangeRequest StandbyChangeResponse
     StandbyAppendRequest StandbyAppendResponse AccountsExportRequest AccountsExportResponse
+}
+
+untranslated! {
     CompactionRequest CompactionResponse UnlockResponse ProclaimResponse ResignResponse
     LeaseGrantRequest LeaseGrantResponse LeaseRevokeRequest LeaseRevokeResponse LeaseTimeToLiveRequest
     LeaseKeepAliveRequest LeaseKeepAliveResponse LeaseLeasesRequest LeaseLeasesResponse

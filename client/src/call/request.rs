@@ -79,16 +79,6 @@ requests! {
         "RoleGrantPermission": AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse, write;
         "RoleRevokePermission": AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse, write;
     }
-    "ringdpb.Admin" {
-        "QuotaSet": admin::QuotaSetRequest => admin::QuotaSetResponse, write;
-        "QuotaDelete": admin::QuotaDeleteRequest => admin::QuotaDeleteResponse, write;
-        "QuotaList": admin::QuotaListRequest => admin::QuotaListResponse, read;
-        "StandbyStatus": admin::StandbyStatusRequest => admin::StandbyStatusResponse, read;
-        "StandbyChange": admin::StandbyChangeRequest => admin::StandbyChangeResponse, write;
-        // Retried like a read, because a repeated batch has no effect.
-        "StandbyAppend": admin::StandbyAppendRequest => admin::StandbyAppendResponse, read;
-        "AccountsExport": admin::AccountsExportRequest => admin::AccountsExportResponse, read;
-    }
     "v3lockpb.Lock" {
         "Lock": LockRequest => LockResponse, write;
         "Unlock": UnlockRequest => UnlockResponse, write;
@@ -100,6 +90,23 @@ requests! {
         "Resign": ResignRequest => ResignResponse, write;
     }
 }
+
+macro_rules! admin_requests {
+    ($($admin:ident),*) => {$(requests! {
+        "ringdpb.Admin" {
+            "QuotaSet": $admin::QuotaSetRequest => $admin::QuotaSetResponse, write;
+            "QuotaDelete": $admin::QuotaDeleteRequest => $admin::QuotaDeleteResponse, write;
+            "QuotaList": $admin::QuotaListRequest => $admin::QuotaListResponse, read;
+            "StandbyStatus": $admin::StandbyStatusRequest => $admin::StandbyStatusResponse, read;
+            "StandbyChange": $admin::StandbyChangeRequest => $admin::StandbyChangeResponse, write;
+            // Retried like a read, because a repeated batch has no effect.
+            "StandbyAppend": $admin::StandbyAppendRequest => $admin::StandbyAppendResponse, read;
+            "AccountsExport": $admin::AccountsExportRequest => $admin::AccountsExportResponse, read;
+        }
+    })*};
+}
+
+admin_requests!(admin, admin_latest);
 
 fn read<R>(_: &R, path: &'static str) -> Method {
     Method::read(path)

@@ -7,7 +7,7 @@ use crate::support::server::{Program, Server};
 use crate::support::{block_on, bump, conversion, incompressible, wait};
 use ringd_client::Reason;
 use ringd_client::proto::MemberAddRequest;
-use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin_latest::standby_change_request::Action;
 use std::process::Command;
 
 #[test]

@@ -7,7 +7,7 @@ use crate::support::{bump, wait};
 use prost::Message;
 use ringd::proto::leasepb::Lease;
 use ringd_client::Reason;
-use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin_latest::standby_change_request::Action;
 use ringd_client::proto::{LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest};
 
 #[test]

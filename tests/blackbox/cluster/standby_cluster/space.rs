@@ -4,7 +4,7 @@ use super::harness::*;
 use crate::support::server::{Program, Server};
 use crate::support::{incompressible, wait};
 use ringd_client::Reason;
-use ringd_client::proto::admin::StandbyStatusRequest;
+use ringd_client::proto::admin_latest::StandbyStatusRequest;
 use ringd_client::proto::{DeleteRangeRequest, PutRequest, StatusRequest, TxnRequest};
 
 const QUOTA: [&str; 1] = ["--quota-backend-bytes=4000000"];

@@ -2,7 +2,7 @@
 
 use ringd::api::method::Method;
 use ringd::state_table::ClusterRole;
-use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin_latest::standby_change_request::Action;
 
 use super::harness::{Replicator, change, pair};
 use crate::catching_up::served;

@@ -4,8 +4,8 @@ use super::harness::*;
 use crate::support::block_on;
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::server::{Program, Server};
-use ringd_client::proto::admin::StandbyChangeRequest;
-use ringd_client::proto::admin::standby_change_request::Action;
+use ringd_client::proto::admin_latest::StandbyChangeRequest;
+use ringd_client::proto::admin_latest::standby_change_request::Action;
 use ringd_client::proto::{DeleteRangeRequest, LeaseKeepAliveRequest, WatchCreateRequest};
 use ringd_client::{Client, Reason};
 

@@ -9,7 +9,7 @@ use crate::online::failure::Failure;
 use crate::online::http::Origin;
 use crate::online::roles::MemberRaftRoles;
 use futures_util::future::join_all;
-use ringd_client::proto::admin::StandbyStatusRequest;
+use ringd_client::proto::admin_latest::StandbyStatusRequest;
 use ringd_client::proto::{MemberListRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};
 use ringd_proto::keys::printable;
