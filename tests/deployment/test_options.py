@@ -95,6 +95,8 @@ class Options(unittest.TestCase):
             replicate, status, switchover = map(str.split, re.findall(r"exec ringd-0 -- ringctl ([^&\n]+)", page))
             replicator = ThreadPoolExecutor().submit(release[0].ringctl, *replicate)
             wait_until("it follows", lambda: replicator.done() or "kept" in release[0].ringctl("get", "key"))
+            role = 'ringd_cluster_role{role="standby"}'
+            wait_until("the copy is complete", lambda: replicator.done() or release[0].metric(role) == 1)
             self.assertIn("standby", release[0].ringctl(*status), replicator.done() and replicator.result())
             release[0].ringctl(*switchover)
             replicator.result()

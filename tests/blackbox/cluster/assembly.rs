@@ -2,7 +2,7 @@
 
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use crate::support::cli::ringctl_path;
-use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster};
+use crate::support::cluster::{CLUSTER_TIMEOUT, Cluster, STEADY};
 use crate::support::exited::ProcessOutput;
 use crate::support::server::{InitialCluster, Program, Server};
 use crate::support::{block_on, http, wait};
@@ -112,7 +112,7 @@ fn members_wait_for_all_replace_themselves_and_recover_only_on_request() {
     let mut pods = Pods::prepare(3, &[]);
     pods.start(0..2, 3);
     pods.await_readyz(0..2, &["503", "waiting for pod-2"]);
-    assert!(pods.0[0].log().contains("waiting for pod-2"));
+    wait::until("the log names pod-2", || pods.0[0].log().contains("waiting for pod-2"));
     pods.await_status(0, "waiting for pod-2");
     pods.start(2..3, 3);
     pods.await_voters(3);
@@ -168,7 +168,7 @@ fn under_load(endpoints: Vec<String>, action: impl FnOnce()) {
 
 #[test]
 fn list_grows_and_shrinks_and_removed_members_return() {
-    let mut pods = Pods::prepare(3, &[]);
+    let mut pods = Pods::prepare(3, &[STEADY]);
     pods.start(0..1, 1);
     pods.await_voters(1);
     pods.start(1..3, 3);
@@ -177,6 +177,11 @@ fn list_grows_and_shrinks_and_removed_members_return() {
     let prune = |pods: &Pods, list: &str| pods.ringctl(0, &["member", "prune", "--initial-cluster", list]);
     prune(&pods, "other").expect(1, &["lists no voter"]);
     prune(&pods, "").expect(128, &["--initial-cluster"]);
+    // Without this feature, a write can be lost while the leadership moves.
+    let failover = r#"ringd_cluster_feature_enabled{name="failover"} 1"#;
+    wait::until("failover is on", || {
+        pods.0.iter().all(|pod| pod.metrics().contains(failover))
+    });
     assert!(pods.0[2].stop().success());
     let leaving = format!("{:x}", pods.identity(1)[1]);
     // This fails harmlessly if an election has already moved the leadership.

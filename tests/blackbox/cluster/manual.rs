@@ -116,7 +116,7 @@ fn assembly_page_founds_and_shrinks_a_cluster() {
     run_page(
         "docs/assembly.md",
         &[],
-        &[],
+        &["export ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s\n"],
         &[],
         &["Removed member", "No unlisted member is left"],
     );

@@ -115,13 +115,19 @@ fn missing_tls_flags_are_named() {
             ),
             (&plain, " --cacert=ca.crt", ["TLS on this port", "deadline exceeded"]),
         ] {
-            let output = wait::until("the end of a dial", || {
+            // The timeout can end the command at any stage of its dial, before the cause is known.
+            let output = wait::until(expected[0], || {
                 let output = online(
                     server,
                     &files.path(""),
                     &format!("get k --command-timeout=300ms{flags}"),
                 );
-                (!output.output.contains("no response yet")).then_some(output)
+                output.expect(1, &[]);
+                if output.output.contains(expected[0]) {
+                    Ok(output)
+                } else {
+                    Err(output)
+                }
             });
             output.expect(1, &expected);
         }

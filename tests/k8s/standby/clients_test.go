@@ -24,9 +24,16 @@ const (
 )
 
 func start(t *testing.T, size int) cluster.Cluster {
-	members := cluster.Start(t, size, "--bcrypt-cost=4")
+	members := cluster.Start(t, size, "--bcrypt-cost=4", "--election-timeout=3000")
 	if !members[0].IsRingd(t) {
 		t.Skip("etcd has no standby clusters")
+	}
+	if size > 1 {
+		// Healthy members may not know yet that all of them can follow another cluster and fence a prefix.
+		for _, member := range members {
+			isOn := func() bool { return member.Metric(`ringd_cluster_feature_enabled{name="standby-cluster"}`) == 1 }
+			require.Eventually(t, isOn, patience, pollPeriod)
+		}
 	}
 	return members
 }

@@ -40,6 +40,9 @@ fn standby_with_the_same_or_a_lower_quota_follows_a_full_source_and_its_cure() {
         fill(&source);
         assert_converges(&source, &standby);
         if quota != QUOTA {
+            wait::until("the shortage", || {
+                !call(&standby, StandbyStatusRequest {}).shortage.is_empty()
+            });
             assert_fails(
                 switchover(&source, &standby, "--yes"),
                 &["NOSPACE", "--quota-backend-bytes"],

@@ -22,7 +22,7 @@ func Command(t *testing.T, endpoint string, arguments ...string) *exec.Cmd {
 	binary := os.Getenv("RINGCTL_BINARY")
 	require.NotEmpty(t, binary, "RINGCTL_BINARY is not set; use run.sh")
 	command := exec.Command(binary, arguments...)
-	command.Env = []string{"ETCDCTL_ENDPOINTS=" + endpoint, "ETCDCTL_COMMAND_TIMEOUT=60s"}
+	command.Env = []string{"ETCDCTL_ENDPOINTS=" + endpoint, "ETCDCTL_COMMAND_TIMEOUT=60s", "ETCDCTL_DIAL_TIMEOUT=60s"}
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return command
 }
