@@ -219,18 +219,34 @@ fn exhausted_quota_fires_alerts() {
         };
         expect(&members, &[], read).await;
         let before = MetricsScrape::all(&members);
-        let mut number = 0;
-        while put_hundred(&channel, number).await.is_ok() {
-            number += 1;
-        }
-        assert_eq!(put_concurrently(&members[0], 20, 1).await, 0);
+        let (mut number, mut member_id) = (0, 0);
         let expected = [
             "etcdHighNumberOfFailedGRPCRequests 1",
             "etcdHighNumberOfFailedGRPCRequests 5",
             "etcdDatabaseQuotaLowSpace",
             "etcdExcessiveDatabaseGrowth",
         ];
-        assert_eq!(firing_except_slow_requests(&before, &members), expected);
+        // The size of recent writes is an estimate. If a checkpoint lowers it, the quota has to be filled up again.
+        wait::until_async("the alerts of a full quota fire", async || {
+            let disarm = pb::AlarmRequest {
+                action: pb::alarm_request::AlarmAction::Deactivate as i32,
+                member_id,
+                alarm: pb::AlarmType::Nospace as i32,
+            };
+            if number > 0 {
+                let _: pb::AlarmResponse = channel.call(etcd::ALARM, &disarm).await.expect("a disarm");
+            }
+            while let Ok(response) = put_hundred(&channel, number).await {
+                member_id = response.header.expect("a header").member_id;
+                number += 1;
+            }
+            let accepted = put_concurrently(&members[0], 20, 1).await;
+            let fired = firing_except_slow_requests(&before, &members);
+            (accepted == 0 && fired == expected)
+                .then_some(())
+                .ok_or((accepted, fired))
+        })
+        .await;
         delete_all(&channel, "small/").await;
         expect(&members, &[], read).await;
     });

@@ -57,12 +57,21 @@ impl WellBehavedClient {
     fn start(server: &Server) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (address, stop_flag) = (server.address(), stop.clone());
-        let thread = thread::spawn(move || block_on(Self::run(address, stop_flag)));
+        let (connected, is_connected) = std::sync::mpsc::channel();
+        let thread = thread::spawn(move || {
+            block_on(async {
+                let channel = Channel::connect(&address).await.expect("a connection");
+                channel.put("well-behaved", "").await;
+                connected.send(()).expect("the test waits");
+                Self::run(channel, stop_flag).await
+            })
+        });
+        // Otherwise an attack could take the last descriptor first.
+        is_connected.recv().expect("the well-behaved client is served");
         Self { stop, thread }
     }
 
-    async fn run(address: String, stop: Arc<AtomicBool>) -> ClientStats {
-        let channel = Channel::connect(&address).await.expect("a connection");
+    async fn run(channel: Channel, stop: Arc<AtomicBool>) -> ClientStats {
         let mut stats = ClientStats {
             requests: 0,
             slowest: Duration::ZERO,
