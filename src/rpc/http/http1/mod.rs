@@ -166,6 +166,11 @@ impl Connection {
             self.input.advance(2);
             self.scanned = 0;
         }
+        // A TLS handshake has no blank line to wait for.
+        if self.input.starts_with(b"\x16\x03") {
+            self.refuse(400, "this port does not use TLS");
+            return None;
+        }
         let Some(end) = self.find_head() else {
             if self.input.len() > HTTP1_HEAD_BYTES {
                 self.refuse(431, "request header fields too large");

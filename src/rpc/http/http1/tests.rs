@@ -159,6 +159,7 @@ fn malformed_requests_get_an_error_and_close_the_connection() {
     let with = |fields: &str| format!("POST / HTTP/1.1\r\nHost: a\r\n{fields}\r\n");
     let chunked = with("Transfer-Encoding: chunked\r\n");
     for (bytes, status) in [
+        ("\x16\x03\x01".to_string(), 400),
         ("\x16\x03\x01\r\n\r\n".to_string(), 400),
         ("GET /\r\n\r\n".to_string(), 400),
         ("GET / HTTP/1.1\r\n\r\n".to_string(), 400),
