@@ -1,5 +1,5 @@
 # Three members on one machine, for development: without TLS and authentication, at 127.0.0.1:2379, :22379 and :32379.
-# Load the image first; see docs/install.md. A member whose volume is deleted joins again by itself.
+# Load the image first; see docs/start/install.md. A member whose volume is deleted joins again by itself.
 name: ringd
 
 x-member: &member

@@ -1,4 +1,4 @@
-# A continuous backup of a kubeadm cluster's ringd or etcd to S3; see docs/backup.md. Set the image and the URL, and
+# A continuous backup of a kubeadm cluster's ringd or etcd to S3; see docs/operating/backup.md. Set the image and the URL, and
 # create the secret first:
 #
 #   kubectl -n kube-system create secret generic ringd-backup \

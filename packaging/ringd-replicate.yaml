@@ -1,4 +1,4 @@
-# Replicates a ringd or etcd cluster to a standby cluster; see docs/standby-cluster.md. Delete it after a switchover.
+# Replicates a ringd or etcd cluster to a standby cluster; see docs/operating/standby-cluster.md. Delete it after a switchover.
 # Set the image and the endpoints, and create the secrets first:
 #
 #   kubectl create secret generic ringd-source --from-file=ca.crt --from-file=client.crt --from-file=client.key

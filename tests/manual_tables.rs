@@ -18,13 +18,13 @@ use std::path::Path;
 
 /// Pages on which nearly every flag is one of ringd's.
 const ABOUT_FLAGS: &[&str] = &[
-    "docs/clusters.md",
-    "docs/compatibility.md",
-    "docs/configuration.md",
-    "docs/limits.md",
-    "docs/operations.md",
-    "docs/tls.md",
-    "docs/sizing.md",
+    "docs/operating/clusters.md",
+    "docs/reference/compatibility.md",
+    "docs/reference/configuration.md",
+    "docs/reference/limits.md",
+    "docs/operating/monitoring.md",
+    "docs/operating/tls.md",
+    "docs/operating/sizing.md",
 ];
 /// Flags on the `ABOUT_FLAGS` pages that are not ringd server flags.
 const OTHER_FLAGS: &[&str] = &["etcd-servers-overrides", "help", "rev"];
@@ -46,7 +46,7 @@ fn rows(page: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn all_rpcs_are_listed() {
-    let rows = rows("docs/compatibility.md");
+    let rows = rows("docs/reference/compatibility.md");
     let listed = rows
         .iter()
         .filter(|row| row[0].starts_with('`') && row[0].contains('.'));
@@ -59,7 +59,7 @@ fn all_rpcs_are_listed() {
 
 #[test]
 fn all_gates_are_listed_with_their_defaults() {
-    let rows = rows("docs/configuration.md");
+    let rows = rows("docs/reference/configuration.md");
     for (gate, _, is_enabled) in FeatureGates::default()
         .all()
         .filter(|(name, ..)| !name.starts_with("All"))
@@ -71,7 +71,7 @@ fn all_gates_are_listed_with_their_defaults() {
 
 #[test]
 fn limits_are_as_listed() {
-    let rows = rows("docs/limits.md");
+    let rows = rows("docs/reference/limits.md");
     for (name, limit) in [
         ("pending proposals", PROPOSALS_PENDING_MAX),
         ("writes in flight, all clients", WRITES_IN_FLIGHT_MAX),
@@ -115,7 +115,7 @@ fn documented_flags_exist() {
 fn table_of_states_matches_the_code() {
     let mut headings = Vec::from_iter(MemberState::ALL.iter().map(|state| state.letter().to_string()));
     headings.extend(ClusterRole::ALL.map(|role| role.name().to_string()));
-    let rows = rows("docs/safety.md");
+    let rows = rows("docs/internals/safety.md");
     let rows = Vec::from_iter(rows.iter().filter(|row| row.len() == headings.len() + 1));
     assert_eq!(rows[0][1..], headings);
     let sign = |permit| match permit {

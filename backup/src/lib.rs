@@ -2,7 +2,7 @@
 //!
 //! [`run`] follows a cluster as a client and writes immutable objects to a [`BackupTarget`]. [`catalog`] derives the
 //! restorable revisions and times from the objects' names, [`restore`] replays the objects, and [`revert`] writes an
-//! earlier state of a prefix back to a cluster. `docs/backup-format.md` describes the stored format.
+//! earlier state of a prefix back to a cluster. `docs/internals/backup-format.md` describes the stored format.
 //! [`standby`] follows a cluster in the same way, and keeps a second one equal to it.
 
 #![deny(unsafe_code, clippy::unwrap_used)]

@@ -47,7 +47,7 @@ def usage() -> str:
     return (
         f"usage: scripts/bench NAME [ARGUMENTS]\n\n{rows}\n"
         f"`scripts/bench NAME --help` lists a benchmark's arguments. Without a name, `{DEFAULT}` runs.\n"
-        "`cargo bench` runs the microbenchmarks. docs/benchmarking.md describes the method."
+        "`cargo bench` runs the microbenchmarks. docs/internals/benchmarking.md describes the method."
     )
 
 

@@ -29,7 +29,7 @@ from .machine import ROOT, TARGET, Failure
 COMMAND_HEADINGS = ["command", "commit", "rounds", "cores busy before", "checks that hold"]
 # The groups that keep their workloads in a part of the results of their own.
 GROUPS = (apiserver.NAME, leader_faults.NAME, objects.NAME, everyday.NAME, neighbours.NAME)
-# The tables of docs/measurements.md, by a string that only their command contains.
+# The tables of docs/internals/measurements.md, by a string that only their command contains.
 OWN_TABLES = {
     "--tls": "Calls with TLS",
     "--one-core": "Server and load on one core",
@@ -155,14 +155,14 @@ def with_options(comparisons: list[Json], *options: str) -> list[Json]:
 
 
 def update(root: pathlib.Path = ROOT, target: pathlib.Path = TARGET) -> list[str]:
-    """Rewrites the marked regions of PERF.md, README.md and docs/measurements.md. Returns lines for the terminal."""
+    """Rewrites the marked regions of PERF.md, README.md and docs/internals/measurements.md. Returns lines for the terminal."""
     comparisons = stored_results(target / "compare")
     main = select(with_options(comparisons))
     variants = {
         f"--{option.replace('_', '-')}": select(with_options(comparisons, option)) for option in ("tls", "one_core")
     }
     refusals = [f"refused: {line}" for each in (main, *variants.values()) for line in each.refusals]
-    perf, readme, measurements = root / "PERF.md", root / "README.md", root / "docs/measurements.md"
+    perf, readme, measurements = root / "PERF.md", root / "README.md", root / "docs/internals/measurements.md"
     own_region = {name: text for name in OWN_REGIONS if (text := region_of(name, target, refusals))}
     if own_region and not main.parts:
         perf.write_text(replaced(perf.read_text(), **own_region))
@@ -262,7 +262,7 @@ def figures_part(selection: Selection) -> str:
 
 
 def with_supplementary_tables(text: str, variants: dict[str, Selection], others: dict[str, list[Json]]) -> str:
-    """docs/measurements.md with the tables that were measured; the others are kept, with their commands."""
+    """docs/internals/measurements.md with the tables that were measured; the others are kept, with their commands."""
     found, sources = [], []
     for option, selection in variants.items():
         names = (each.name for stage in scenarios.STAGES for each in stage.scenarios)

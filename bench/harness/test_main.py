@@ -21,7 +21,7 @@ def run_script(name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 class EntryPoint(unittest.TestCase):
     def test_help_and_manual_list_every_benchmark(self) -> None:
         usage = run_script("bench", "--help").stdout
-        manual = (ROOT / "docs/benchmarking.md").read_text()
+        manual = (ROOT / "docs/internals/benchmarking.md").read_text()
         for name in BENCHMARKS:
             self.assertIn(f"\n  {name} ", usage)
             self.assertIn(f"scripts/bench {name}", manual)

@@ -14,7 +14,7 @@ STORED = pathlib.Path(__file__).resolve().parent / "testdata/results.json"
 REGION = "<!-- {0}: written by scripts/compare.sh --update-perf -->\n<!-- end of {0} -->\n"
 DOCUMENTS = {
     "README.md": f"# ringd\n{REGION.format('reads')}Text between.\n{REGION.format('load')}{REGION.format('faults')}",
-    **{name: (ROOT / name).read_text() for name in ("PERF.md", "docs/measurements.md")},
+    **{name: (ROOT / name).read_text() for name in ("PERF.md", "docs/internals/measurements.md")},
 }
 SERVERS = ["ringd", "ringd on epoll", "etcd 3.7.5"]
 
@@ -133,7 +133,7 @@ class Documents(unittest.TestCase):
         found = {"ringd": {"most": 1000, "points": [point]}, SERVERS[-1]: {"most": 100, "points": []}}
         self.keep(results(found={"puts": found}), "overload")
         self.assertNotIn("| Durable puts, 512 in flight |", self.written())
-        text = self.written("docs/measurements.md")
+        text = self.written("docs/internals/measurements.md")
         self.assertRegex(text, r"### Calls with TLS\n\n.*\n\n.*\n.*\n\| Durable puts, 512 in flight \|")
         self.assertIn("| puts: with 5 × the peak offered | 900/s | broke down above 0 × |", text)
 
@@ -143,7 +143,7 @@ class Documents(unittest.TestCase):
         self.keep(results(found=found), "stages", command="scripts/stages --keys 7")
         self.written()
         next(self.root.glob("target/stages/*/results.json")).unlink()
-        text = self.written("docs/measurements.md")
+        text = self.written("docs/internals/measurements.md")
         self.assertIn("| index | 1.00 |", text)
         self.assertEqual(re.findall(r"^\| `(scripts/stages.*)`", text, re.MULTILINE), ["scripts/stages --keys 7"])
 

@@ -1,4 +1,4 @@
-//! The client's fixed intervals and bounds. `docs/client.md` states those that users can observe.
+//! The client's fixed intervals and bounds. `docs/reference/client.md` states those that users can observe.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-# docs/helm.md explains the chart. A value that Bitnami's etcd chart has too means the same here.
+# docs/start/helm.md explains the chart. A value that Bitnami's etcd chart has too means the same here.
 
 # Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3

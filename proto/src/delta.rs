@@ -1,6 +1,6 @@
 //! The layout of a delta entry: a log entry whose one large value is compressed against the key's previous value.
 //!
-//! `docs/wal.md` describes the format, and `state::delta` compresses and expands the value.
+//! `docs/internals/wal.md` describes the format, and `state::delta` compresses and expands the value.
 
 use super::wire::take_bytes;
 use crate::limits::DELTA_EXPANDED_BYTES_MAX;

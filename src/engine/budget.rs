@@ -1,4 +1,5 @@
-//! Derives the memory pool and the log core's limits from `--memory-budget`. `docs/sizing.md` has them as a table.
+//! Derives the memory pool and the log core's limits from `--memory-budget`. `docs/operating/sizing.md` has them as a
+//! table.
 
 use crate::limits::{
     CACHES_SLACK_BYTES, CHECKPOINT_DIRTY_BYTES, CHECKPOINT_EARLY_BYTES, DICTIONARIES_SMALL_BUDGET_BYTES,

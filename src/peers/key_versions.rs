@@ -1,6 +1,6 @@
 //! The encoding of the peer endpoint `/members/key-versions`, by which members compare a disputed base.
 //!
-//! `docs/replication.md` describes it.
+//! `docs/internals/replication.md` describes it.
 
 use super::messages::{VersionQuery, VersionReply};
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 //!
 //! These functions block, so they run on background threads with their own `Disk`. Until the page file is renamed to
 //! [`INSTALLING_FILE`], a failure or crash leaves the member on its current state, and startup deletes the partial
-//! files (safety rule 9 in docs/safety.md).
+//! files (safety rule 9 in docs/internals/safety.md).
 
 use super::messages::{ReceivedSnapshot, SnapshotStagingResult};
 use crate::limits::{SNAPSHOT_REMOVE_BYTES, SNAPSHOT_REMOVE_PAUSE_MAX, SNAPSHOT_REMOVE_PAUSES, SNAPSHOT_WRITE_BYTES};

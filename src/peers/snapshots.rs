@@ -3,7 +3,7 @@
 //! The sender exports a pinned version of the store in etcd's database format, rate-limited and in short steps so that
 //! the thread keeps serving clients. The receiver accepts such a database from ringd or etcd. Blocking threads write it
 //! to a file, import it into a page file and sync that (`peers::snapshot_receiver`); only then is the log core notified
-//! (rule 9 in docs/safety.md). Memory use is bounded on both sides, regardless of the snapshot's size.
+//! (rule 9 in docs/internals/safety.md). Memory use is bounded on both sides, regardless of the snapshot's size.
 
 use crate::limits::{
     SNAPSHOT_READ_AHEAD_MISSES_MAX, SNAPSHOT_READS_AHEAD, SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Pages whose commands are benchmarks that take minutes, so no test runs them.
-const BENCHMARK_PAGES: &[&str] = &["docs/benchmarking.md", "PERF.md"];
+const BENCHMARK_PAGES: &[&str] = &["docs/internals/benchmarking.md", "PERF.md"];
 
 /// The Markdown files in the repository root and in `docs/`.
 fn documents() -> Vec<String> {
@@ -75,7 +75,7 @@ fn readme_links_to_every_page() {
 
 #[test]
 fn scripts_and_test_variables_are_documented() {
-    let page = read("docs/development.md") + &read("docs/testing.md");
+    let page = read("docs/internals/development.md") + &read("docs/internals/testing.md");
     let mut names: BTreeSet<String> = list("scripts").into_iter().collect();
     for source in rust_files(&["tests"]) {
         let words = source.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');

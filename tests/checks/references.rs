@@ -10,11 +10,11 @@ use std::fs;
 /// The design documents.
 const PAGES: &[&str] = &[
     "ARCHITECTURE.md",
-    "docs/safety.md",
-    "docs/replication.md",
-    "docs/wal.md",
-    "docs/pages.md",
-    "docs/bbolt.md",
+    "docs/internals/safety.md",
+    "docs/internals/replication.md",
+    "docs/internals/wal.md",
+    "docs/internals/pages.md",
+    "docs/internals/bbolt.md",
 ];
 
 /// The file of a module in the crate whose sources are in `directory`.
@@ -97,7 +97,8 @@ fn architecture_lists_every_crate_with_its_dependencies() {
     assert_eq!(listed.collect::<BTreeMap<_, BTreeSet<_>>>(), crates.collect());
 }
 
-/// The table rows of docs/safety.md that define a rule, as the rule's number and the cell that lists its tests.
+/// The table rows of docs/internals/safety.md that define a rule, as the rule's number and the cell that lists its
+/// tests.
 fn safety_rules(text: &str) -> Vec<(u32, &str)> {
     let rules = rows(text).filter_map(|row| match row[..] {
         [number, _rule, _code, tests] => Some((number.parse().ok()?, tests)),
@@ -121,19 +122,21 @@ fn safety_rules_and_their_tests_match() {
         .flat_map(test_names)
         .collect();
     assert!(!test_exists(&tests, "rule_") && !test_exists(&tests, "no_such_test…"));
-    let safety = read("docs/safety.md");
+    let safety = read("docs/internals/safety.md");
     let rules = safety_rules(&safety);
     let mut problems = Vec::new();
     for (rule, cell) in &rules {
         let missing = code_spans(cell).filter(|name| !name.contains('.') && !test_exists(&tests, name));
-        problems.extend(missing.map(|name| format!("docs/safety.md: rule {rule} lists {name}, which is not a test")));
+        problems.extend(
+            missing.map(|name| format!("docs/internals/safety.md: rule {rule} lists {name}, which is not a test")),
+        );
     }
     for test in tests.iter().filter(|test| test.starts_with("rule_")) {
         let number = test.split('_').nth(1).and_then(|number| number.parse().ok());
         let lists_test =
             |(rule, cell): &(u32, &str)| Some(*rule) == number && cell.contains(&format!("`rule_{rule}_…`"));
         if !rules.iter().any(lists_test) {
-            problems.push(format!("docs/safety.md: no rule lists {test}"));
+            problems.push(format!("docs/internals/safety.md: no rule lists {test}"));
         }
     }
     assert_none(problems);
@@ -169,7 +172,7 @@ fn cited_rules(comments: &[&str]) -> Vec<u32> {
 
 #[test]
 fn rules_and_pages_cited_in_comments_exist() {
-    let safety = read("docs/safety.md");
+    let safety = read("docs/internals/safety.md");
     let rules: Vec<u32> = safety_rules(&safety).iter().map(|(number, _)| *number).collect();
     assert!(
         rules.iter().copied().eq(1..=rules.len() as u32),

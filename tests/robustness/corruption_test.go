@@ -22,7 +22,7 @@ var (
 	garbage     = bytes.Repeat([]byte{0xaa}, 64)
 )
 
-// corruptFiles covers the first four rows of the table in docs/repair.md.
+// corruptFiles covers the first four rows of the table in docs/operating/repair.md.
 func corruptFiles(c *cluster) {
 	const repairs, rewrites = "ringd_repairs_total", `ringd_corruption_rewrites_total{file="wal"}`
 	faults := []struct {

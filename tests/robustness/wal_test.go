@@ -145,7 +145,7 @@ func deflateEntry(entry *raftpb.Entry) (err error) {
 	return err
 }
 
-// expandDelta rebuilds the request of a delta entry (docs/wal.md). It does not decompress the value, but takes the one
+// expandDelta rebuilds the request of a delta entry (docs/internals/wal.md). It does not decompress the value, but takes the one
 // that a client has sent with that key, length and checksum. So the expected value owes nothing to ringd's delta code.
 func expandDelta(data []byte) ([]byte, error) {
 	number := func() int {

@@ -1,4 +1,5 @@
-//! The storage format of continuous backups, as described in `docs/backup-format.md`. It is a stable interface.
+//! The storage format of continuous backups, as described in `docs/internals/backup-format.md`. It is a stable
+//! interface.
 
 pub mod digest;
 pub mod encryption;

@@ -4,7 +4,7 @@ use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_engine::budget::MemoryBudget;
 use ringd_engine::conversion::{ImportForecast, SpaceForExport};
 
-/// `docs/sizing.md` recommends a memory budget of this many times the index.
+/// `docs/operating/sizing.md` recommends a memory budget of this many times the index.
 const BUDGET_PER_INDEX_BYTE: u64 = 3;
 
 fn mebibytes(bytes: u64) -> String {

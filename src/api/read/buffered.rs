@@ -181,7 +181,8 @@ fn respond_to_write_within(
         };
         return after_load(core, caller, view, (address, id), failure_after_apply, retry);
     }
-    // Pin the revision before dropping `hold`, which keeps compaction off these records (`docs/safety.md`, rule 13).
+    // Pin the revision before dropping `hold`, which keeps compaction off these records (`docs/internals/safety.md`,
+    // rule 13).
     let reads_at = write.answer.reads_at();
     reads_at.into_iter().for_each(|at_main| core.pins.pin(at_main));
     drop(hold);

@@ -1,4 +1,5 @@
-//! `--initial-cluster-state=auto`: members with the same flags found, grow and mend their cluster (`docs/assembly.md`).
+//! `--initial-cluster-state=auto`: members with the same flags found, grow and mend their cluster
+//! (`docs/operating/assembly.md`).
 //!
 //! A member without data is a *candidate*. It draws a member ID and keeps it on its volume, so that an ID is lost
 //! together with the votes and entries that belong to it. A candidate, and a member without a leader, asks each listed

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The costs of the index, as in `docs/sizing.md`.
+/// The costs of the index, as in `docs/operating/sizing.md`.
 const INDEX_KEY_BYTES: u64 = 95;
 const INDEX_REVISION_BYTES: u64 = 32;
 const INDEX_LEASE_BYTES: u64 = 256;

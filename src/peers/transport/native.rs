@@ -1,4 +1,4 @@
-//! The messages of a native snapshot's transfer. All are JSON; see `docs/replication.md`.
+//! The messages of a native snapshot's transfer. All are JSON; see `docs/internals/replication.md`.
 //!
 //! The leader repeats an *offer* until the receiver has installed a snapshot. The receiver *fetches* the page stream
 //! from one of the offer's sources.

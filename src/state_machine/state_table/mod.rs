@@ -1,7 +1,7 @@
 //! The table of what a member may do in each of its states, and in each role of its cluster.
 //!
 //! Each row has a cell for every state and role, so neither a state nor an operation compiles without its cells.
-//! `docs/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
+//! `docs/internals/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
 
 mod roles;
 mod states;

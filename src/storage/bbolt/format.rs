@@ -1,4 +1,5 @@
-//! The bytes of a bbolt file's pages: headers, elements, meta pages (`docs/bbolt.md`). All integers are little endian.
+//! The bytes of a bbolt file's pages: headers, elements, meta pages (`docs/internals/bbolt.md`). All integers are
+//! little endian.
 
 /// The page size of written files. The reader uses the size in the meta page.
 pub(super) const PAGE_BYTES: usize = 4096;

@@ -1,4 +1,4 @@
-//! The meta page, which identifies the file's committed state. See `docs/pages.md` for the layout.
+//! The meta page, which identifies the file's committed state. See `docs/internals/pages.md` for the layout.
 //!
 //! A meta page consists of 16 sectors of 512 bytes, each with its own checksum and the commit's generation. That
 //! distinguishes a torn write (valid sectors of two commits) from corruption (an invalid sector). Only a torn write

@@ -1,4 +1,4 @@
-//! A tree node: one page of sorted entries. See `docs/pages.md` for the layout.
+//! A tree node: one page of sorted entries. See `docs/internals/pages.md` for the layout.
 //!
 //! A node is checked as a whole when it is loaded (`Node::check`); after that its accessors rely on the structure.
 

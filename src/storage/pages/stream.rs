@@ -1,4 +1,5 @@
-//! A page stream: the live pages of one commit as the contents of a new page file without holes. See `docs/pages.md`.
+//! A page stream: the live pages of one commit as the contents of a new page file without holes. See
+//! `docs/internals/pages.md`.
 //!
 //! The stream is that file from its first data page on, followed by its meta page. Values are copied as they are
 //! stored, and keep the checksums that they got when they were first written. Only the page numbers change, and with

@@ -4,7 +4,7 @@
 //! are the record's length; its top byte is 0x80 | padding if there is padding, else 0. A field of 0 ends the written
 //! data. A record's `crc` is the CRC-32C of the data of all records so far, so each record also verifies those before
 //! it. A checksum record carries the running value without changing it. etcd ignores such a record's data; ringd uses
-//! it, tagged by its first byte (`docs/wal.md`):
+//! it, tagged by its first byte (`docs/internals/wal.md`):
 //!
 //! * `F`: the **format** record, which ends the head of a segment written by ringd and holds the key of its marks.
 //! * `M`: the **mark** that opens each batch. It holds a check value over key, segment, offset and running checksum, so

@@ -108,13 +108,13 @@ fn run_page(page: &str, headings: &[&str], before: &[&str], after: &[&str], expe
 #[test]
 fn standby_cluster_page_switches_over() {
     let expected = &["The destination is open at revision 2", "is fenced, at revision 2"];
-    run_page("docs/standby-cluster.md", &[], &[MEMBER], &[], expected);
+    run_page("docs/operating/standby-cluster.md", &[], &[MEMBER], &[], expected);
 }
 
 #[test]
 fn assembly_page_founds_and_shrinks_a_cluster() {
     run_page(
-        "docs/assembly.md",
+        "docs/operating/assembly.md",
         &[],
         &["export ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s\n"],
         &[],
@@ -131,7 +131,7 @@ fn readme_commands_succeed() {
 #[test]
 fn tutorial_commands_succeed() {
     let expected = &["good day", "bye", "remaining(", "ann may not write", "green"];
-    run_page("docs/tutorial.md", &[], &[], &[], expected);
+    run_page("docs/start/tutorial.md", &[], &[], &[], expected);
 }
 
 #[test]
@@ -148,13 +148,19 @@ fn cluster_commands_succeed() {
         "has replaced",
         "Downgrade cancel success",
     ];
-    run_page("docs/clusters.md", &[], &[put], &[alone, KEPT, counted], expected);
+    run_page(
+        "docs/operating/clusters.md",
+        &[],
+        &[put],
+        &[alone, KEPT, counted],
+        expected,
+    );
 }
 
 #[test]
 fn backup_commands_succeed() {
     let restored = "export ETCDCTL_ENDPOINTS=http://127.0.0.1:3379\n";
-    let page = "docs/operations.md";
+    let page = "docs/operating/monitoring.md";
     run_page(page, &["## Backups"], &[MEMBER, PUT], &[restored, KEPT], &["REVISION"]);
     let backup = "etcdctl snapshot save backup.db\nkill $member; wait $member\n";
     let expected = &["revision 1000000002", "one/member/wal: sound", "put\tkept\there"];
@@ -167,14 +173,26 @@ fn backup_commands_succeed() {
         "## Defragment a directory",
         "## Dump the contents",
     ];
-    run_page("docs/ringctl.md", offline, &[MEMBER, PUT, backup], &[KEPT], expected);
+    run_page(
+        "docs/reference/ringctl.md",
+        offline,
+        &[MEMBER, PUT, backup],
+        &[KEPT],
+        expected,
+    );
     let expected = &["SUCCESS", "holding /locks/report/"];
-    run_page("docs/ringctl.md", &["## Online commands"], &[MEMBER], &[], expected);
+    run_page(
+        "docs/reference/ringctl.md",
+        &["## Online commands"],
+        &[MEMBER],
+        &[],
+        expected,
+    );
 }
 
 #[test]
 fn continuous_backup_commands_restore_a_deleted_prefix() {
-    let page = "docs/backup.md";
+    let page = "docs/operating/backup.md";
     let recipe = commands(page, &["## Somebody deleted a prefix ten minutes ago"]);
     assert!(recipe.lines().count() <= 3 && recipe.contains("\"11m ago\""));
     let accident = "\
@@ -199,7 +217,7 @@ ringctl() { command ringctl \"$@\" <<<y; }
 #[test]
 fn quota_commands_succeed() {
     run_page(
-        "docs/tenants.md",
+        "docs/operating/tenants.md",
         &[],
         &[MEMBER],
         &[],
@@ -209,14 +227,20 @@ fn quota_commands_succeed() {
 
 #[test]
 fn migration_commands_succeed() {
-    // The test `cluster_faults::migration` runs the other sections of `docs/migration.md`.
+    // The test `cluster_faults::migration` runs the other sections of `docs/start/migration.md`.
     let parts = &["## From a backup"];
-    run_page("docs/migration.md", parts, &[ETCD, PUT], &[KEPT], &["restored etcd.db"]);
+    run_page(
+        "docs/start/migration.md",
+        parts,
+        &[ETCD, PUT],
+        &[KEPT],
+        &["restored etcd.db"],
+    );
 }
 
 #[test]
 fn health_alarm_and_tracing_commands_succeed() {
-    let page = "docs/operations.md";
+    let page = "docs/operating/monitoring.md";
     let expected = &["[+]linearizable_read ok", "compacted revision"];
     run_page(page, &["## Health", "## Alarms"], &[MEMBER, PUT], &[KEPT], expected);
     let serves = "until etcdctl endpoint health; do sleep 1; done\n";
@@ -225,7 +249,7 @@ fn health_alarm_and_tracing_commands_succeed() {
 
 #[test]
 fn full_database_recipe_and_diagnostic_commands_succeed() {
-    let (page, recipe) = ("docs/diagnostics.md", &["## The database is full"]);
+    let (page, recipe) = ("docs/operating/diagnostics.md", &["## The database is full"]);
     assert!(commands(page, recipe).lines().count() <= 3);
     let member = MEMBER.replace("--data-dir", "--quota-backend-bytes=8000000 --data-dir");
     let fill = "for n in $(seq 99); do head -c 500000 /dev/urandom | etcdctl put /registry/events/$n || break; done\n";
@@ -244,17 +268,23 @@ fn full_database_recipe_and_diagnostic_commands_succeed() {
 
 #[test]
 fn configuration_tls_user_and_json_commands_succeed() {
-    run_page("docs/configuration.md", &[], &[], &[PUT, KEPT], &["is healthy"]);
-    run_page("docs/tls.md", &[], &[], &[], &["is healthy", "\nok"]);
     run_page(
-        "docs/users.md",
+        "docs/reference/configuration.md",
+        &[],
+        &[],
+        &[PUT, KEPT],
+        &["is healthy"],
+    );
+    run_page("docs/operating/tls.md", &[], &[], &[], &["is healthy", "\nok"]);
+    run_page(
+        "docs/operating/users.md",
         &[],
         &[MEMBER, PUT],
         &[KEPT],
         &["blue", "Authentication Disabled"],
     );
     run_page(
-        "docs/json.md",
+        "docs/reference/json.md",
         &[],
         &[MEMBER, PUT],
         &[KEPT],

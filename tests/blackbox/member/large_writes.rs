@@ -9,7 +9,7 @@ use ringd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 
 pub const VALUE_BYTES: usize = 100_000;
-/// The smallest memory budget, plus the memory that docs/limits.md lists outside the budget with `--cores=1`.
+/// The smallest memory budget, plus the memory that docs/reference/limits.md lists outside the budget with `--cores=1`.
 pub const MEMORY_MAX: u64 = (64 + 25) << 20;
 
 pub fn start_small() -> Server {

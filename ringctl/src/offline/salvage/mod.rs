@@ -1,4 +1,5 @@
-//! `salvage`: writes a backup of what is intact in a corrupt member, and lists the rest. See `docs/salvage.md`.
+//! `salvage`: writes a backup of what is intact in a corrupt member, and lists the rest. See
+//! `docs/runbooks/salvage.md`.
 //!
 //! `file`, `trees` and `checkpoint` read the page file, and `segment` and `log` the WAL. `replay` joins the two while
 //! `doubts` and `access` follow what each loss affects. The member's files are only read.

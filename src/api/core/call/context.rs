@@ -143,8 +143,8 @@ impl ApiCore {
     /// Runs a read at revision `at_main` as a task.
     ///
     /// A compaction may have passed that revision since `view` was taken, and begun to remove records. The read then
-    /// fails as if it had arrived after the compaction (rule 10 in `docs/safety.md`). If the store was replaced in the
-    /// meantime, it fails with a status that clients retry.
+    /// fails as if it had arrived after the compaction (rule 10 in `docs/internals/safety.md`). If the store was
+    /// replaced in the meantime, it fails with a status that clients retry.
     pub(in crate::api) fn spawn_read<F>(
         &mut self,
         net: &mut Net,

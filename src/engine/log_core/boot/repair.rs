@@ -1,5 +1,6 @@
 //! Prepares a data directory in which startup has found corruption, so that the next startup can be repaired by the
-//! cluster. See `docs/repair.md`. Each step can be repeated after a crash, and none deletes the only copy of anything.
+//! cluster. See `docs/operating/repair.md`. Each step can be repeated after a crash, and none deletes the only copy of
+//! anything.
 
 use super::directory::{GUARD_FILE, PAGE_FILE, snap_directory};
 use super::options::{BootOptions, LostState};

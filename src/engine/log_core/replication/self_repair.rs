@@ -1,4 +1,4 @@
-//! Decides on the repair of a corrupt page file, and the recovery of lost entries. See `docs/repair.md`.
+//! Decides on the repair of a corrupt page file, and the recovery of lost entries. See `docs/operating/repair.md`.
 
 use super::connectivity::ConnectedPeers;
 use super::new_term::NewTermRequests;
@@ -233,7 +233,7 @@ impl SelfRepair {
             self.report_at = now + LOST_ENTRIES_REPORT_INTERVAL;
             tracing::error!(
                 "this member has lost WAL entries, and needs a quorum of the others to elect a leader; start them, \
-                 or see \"A majority is corrupt\" in docs/repair.md"
+                 or see \"A majority is corrupt\" in docs/operating/repair.md"
             );
         }
     }

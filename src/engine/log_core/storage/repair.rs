@@ -1,4 +1,4 @@
-//! The phases in which a member replaces its corrupt page file by a peer's. See `docs/repair.md`.
+//! The phases in which a member replaces its corrupt page file by a peer's. See `docs/operating/repair.md`.
 
 use crate::limits::repair::{HOPELESS_ATTEMPTS, RETRY_ELECTIONS_MAX};
 use crate::log_core::fatal::FatalError;

@@ -1,4 +1,4 @@
-//! The quotas' rows in the page file's `Meta` tree. `docs/pages.md` describes them.
+//! The quotas' rows in the page file's `Meta` tree. `docs/internals/pages.md` describes them.
 
 use super::{Pattern, PrefixQuotas, TrackedQuota};
 use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTAS_MAX};

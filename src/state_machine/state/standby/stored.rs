@@ -1,4 +1,5 @@
-//! The rows of a standby cluster and of fences in the page file's `Meta` tree. `docs/pages.md` describes them.
+//! The rows of a standby cluster and of fences in the page file's `Meta` tree. `docs/internals/pages.md` describes
+//! them.
 
 use super::StandbyTracker;
 use crate::limits::standby::STANDBY_NUMBER_MAX;

@@ -1,4 +1,4 @@
-//! The WAL's safety rules (`docs/safety.md`), each tested by the failure that it prevents.
+//! The WAL's safety rules (`docs/internals/safety.md`), each tested by the failure that it prevents.
 
 use super::*;
 use crate::wal::frame::BatchMarkerSecret;

@@ -1,5 +1,5 @@
-//! Runs `docs/migration.md` as written, while clients write, read and watch: three members move from etcd to ringd,
-//! back, and to ringd again.
+//! Runs `docs/start/migration.md` as written, while clients write, read and watch: three members move from etcd to
+//! ringd, back, and to ringd again.
 
 use std::{fs, path::Path, rc::Rc, thread, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::support::{
 };
 
 const ADDRESSES: [&str; 3] = ["127.0.1.1:2379", "127.0.1.2:2379", "127.0.1.3:2379"];
-/// The sections of `docs/migration.md`, each with whether the members run ringd after it.
+/// The sections of `docs/start/migration.md`, each with whether the members run ringd after it.
 const SECTIONS: [(&str, bool); 4] = [
     ("## A cluster to practise on", false),
     ("## Switch to ringd", true),
@@ -31,14 +31,14 @@ const SECTIONS: [(&str, bool); 4] = [
     ("## Finish the migration", true),
 ];
 
-/// The commands of `docs/migration.md` as a script. After each section it creates `done-N` in `signals`, and waits for
-/// `checked-N`.
+/// The commands of `docs/start/migration.md` as a script. After each section it creates `done-N` in `signals`, and
+/// waits for `checked-N`.
 fn script(signals: &Path) -> String {
     // Three members share the machine. etcd ignores these variables.
     let mut script = String::from("export ETCD_CORES=1 ETCD_MEMORY_BUDGET=128MiB\n");
     script += "trap 'tail -n 15 /tmp/cluster/*.log' EXIT\n";
     for (number, (heading, _)) in SECTIONS.iter().enumerate() {
-        script += &manual::commands("docs/migration.md", &[heading]);
+        script += &manual::commands("docs/start/migration.md", &[heading]);
         let signals = signals.display();
         script += &format!("touch {signals}/done-{number}\n");
         script += &format!("until test -e {signals}/checked-{number}; do sleep 0.1; done\n");
