@@ -14,46 +14,46 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          manual: docs/operating/clusters.md#replace-a-member
+          manual: docs/runbooks/member-down.md
       - alert: RingdNoLeader
         expr: etcd_server_has_leader{job!=""} == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no leader, or waits to join; /readyz has the reason"
-          manual: docs/operating/clusters.md#lost-quorum
+          manual: docs/runbooks/lost-quorum.md
       - alert: RingdApplyStalled
         expr: ringd_apply_stalled{job!=""} == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has applied no write for a minute"
-          manual: docs/operating/monitoring.md#health
+          manual: docs/runbooks/member-down.md
       - alert: RingdAlarmRaised
         expr: etcd_debugging_server_alarms{job!=""} > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports an alarm"
-          manual: docs/operating/monitoring.md#alarms
+          manual: docs/runbooks/README.md
       - alert: RingdDiskFull
         expr: ringd_disk_full{job!=""} == 1
         labels: {severity: critical}
         annotations:
           summary: "the disk of {{ $labels.instance }} is full"
-          manual: docs/operating/monitoring.md#alarms
+          manual: docs/runbooks/disk-full.md
       - alert: RingdOutOfSpace
         expr: ringd_out_of_space{job!=""} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is out of space, which raises no alarm on a learner"
-          manual: docs/operating/monitoring.md#alarms
+          manual: docs/runbooks/database-full.md
       - alert: RingdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its quota"
-          manual: docs/operating/diagnostics.md#the-database-is-full
+          manual: docs/runbooks/database-full.md
       - alert: RingdPrefixQuotaNearlyFull
         expr: >-
           ringd_quota_used_bytes{job!=""} / ringd_quota_limit_bytes{job!=""} > 0.9
@@ -62,33 +62,33 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.prefix }} uses over 90 % of its quota"
-          manual: docs/operating/tenants.md#monitoring
+          manual: docs/runbooks/prefix-full.md
       - alert: RingdMemoryLow
         expr: ringd_memory_used_bytes{job!="", share=~"index|answers|reads"} / ringd_memory_limit_bytes{job!=""} > 0.9
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses over 90 % of the memory for {{ $labels.share }}"
-          manual: docs/operating/sizing.md#memory-budget
+          manual: docs/runbooks/memory-low.md
       - alert: RingdDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job!=""}[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "one WAL sync in a hundred takes over 100 ms on {{ $labels.instance }}"
-          manual: docs/start/install.md#measure-a-disk
+          manual: docs/runbooks/slow-disk.md
       - alert: RingdCorruptionFound
         expr: increase(ringd_scrub_findings_total{job!=""}[1d]) > 0
         labels: {severity: warning}
         annotations:
           summary: "the scrubber has found corruption on {{ $labels.instance }}"
-          manual: docs/operating/scrubbing.md
+          manual: docs/runbooks/corrupt-member.md
       - alert: RingdMemberRepaired
         expr: increase(ringd_repairs_total{job!=""}[1d]) > 0 or ringd_repair_in_progress{job!=""} == 1
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} was repaired, or waits for a repair"
-          manual: docs/operating/repair.md
+          manual: docs/runbooks/corrupt-member.md
       - alert: RingdScrubOverdue
         expr: >-
           time() - ringd_scrub_last_pass_timestamp_seconds{job!=""} > 86400
@@ -96,7 +96,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has completed no scrub for a day"
-          manual: docs/operating/scrubbing.md
+          manual: docs/runbooks/corrupt-member.md
       - alert: RingdNoStandbyLearnerLeft
         expr: >-
           max by (namespace, job) (max_over_time(ringd_cluster_members{job!="", role="standby"}[7d])) > 0
@@ -105,7 +105,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} had a standby learner, and has none now"
-          manual: docs/operating/clusters.md#roles
+          manual: docs/runbooks/lost-member.md
   - name: ringd-copies
     rules:
       - alert: RingdBackupStale
@@ -114,7 +114,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the backup of {{ $labels.job }} is over a minute old"
-          manual: docs/operating/backup.md#monitoring
+          manual: docs/runbooks/backup-stale.md
       - alert: RingdBackupMissing
         expr: >-
           count by (namespace, job) (count_over_time(ringd_backup_age_seconds{job!=""}[7d]))
@@ -123,20 +123,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the backup process of {{ $labels.job }} is gone"
-          manual: docs/operating/backup.md#monitoring
+          manual: docs/runbooks/backup-stale.md
       - alert: RingdBackupHistoryBroke
         expr: ringd_backup_break_age_seconds{job!=""} < 3600
         labels: {severity: warning}
         annotations:
           summary: "the backup of {{ $labels.job }} began a new timeline; the cluster may have lost its data"
-          manual: docs/operating/backup.md#monitoring
+          manual: docs/runbooks/backup-stale.md
       - alert: RingdStandbyClusterLags
         expr: min by (namespace, job) (ringd_replicate_lag_seconds{job!=""}) > 60
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "the standby cluster of {{ $labels.job }} is over a minute behind"
-          manual: docs/operating/standby-cluster.md#monitoring
+          manual: docs/runbooks/standby-lag.md
       - alert: RingdReplicatorMissing
         expr: >-
           count by (namespace, job) (count_over_time(ringd_replicate_lag_seconds{job!=""}[7d]))
@@ -145,11 +145,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the replicators of {{ $labels.job }} are gone"
-          manual: docs/operating/standby-cluster.md#monitoring
+          manual: docs/runbooks/standby-lag.md
       - alert: RingdSourceFenced
         expr: ringd_backup_source_fenced{job!=""} > 0 or ringd_replicate_source_fenced{job!=""} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "keys that {{ $labels.instance }} follows have moved to another cluster"
-          manual: docs/operating/standby-cluster.md#monitoring
+          manual: docs/runbooks/fenced.md

@@ -43,11 +43,12 @@ states! {
     /// A repair waits for the other members to elect a leader without it.
     Silent 'Q' "this member is about to discard its corrupt files; use another member";
     /// It has started on an empty page file, in place of one that it cannot open.
-    WithoutPageFile 'P' "this member has started without its page file; use another member, or see docs/runbooks/salvage.md";
+    WithoutPageFile 'P'
+        "this member has started without its page file; use another member, or see docs/runbooks/salvage.md";
     /// It has lost entries that it may have acknowledged (safety rule 41).
     WithoutLog 'L'
         "this member has lost WAL entries, and has not recovered them from a leader yet; start it in its cluster, or \
-         see \"A majority is corrupt\" in docs/operating/repair.md";
+         see docs/runbooks/corrupt-majority.md";
     /// The next entry needs a value that it cannot read, or that only a peer has.
     Halted 'H' "this member cannot apply the next entry";
     /// A snapshot is replacing its page file (safety rule 9).

@@ -233,7 +233,7 @@ impl SelfRepair {
             self.report_at = now + LOST_ENTRIES_REPORT_INTERVAL;
             tracing::error!(
                 "this member has lost WAL entries, and needs a quorum of the others to elect a leader; start them, \
-                 or see \"A majority is corrupt\" in docs/operating/repair.md"
+                 or see docs/runbooks/corrupt-majority.md"
             );
         }
     }

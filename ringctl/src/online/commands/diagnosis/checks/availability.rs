@@ -14,42 +14,42 @@ const NO_RESPONSE: Condition = Condition {
     severity: Severity::Critical,
     summary: "No member responds",
     cure: "Check --endpoints, --cacert, --cert and --key, and that the members run.",
-    runbook: "docs/operating/clusters.md#troubleshooting",
+    runbook: "docs/runbooks/member-down.md",
 };
 const NO_QUORUM: Condition = Condition {
     severity: Severity::Critical,
     summary: "The cluster has no quorum",
     cure: "Start the members that are down, or restore the network between them. Only if a majority is lost for \
            good, restart one survivor with --force-new-cluster, or run `ringctl recover` where the members ask for it.",
-    runbook: "docs/operating/clusters.md#lost-quorum",
+    runbook: "docs/runbooks/lost-quorum.md",
 };
 const NO_MARGIN: Condition = Condition {
     severity: Severity::Warning,
     summary: "No margin: one more failure loses the quorum",
     cure: "Stop no other member. Bring back the voters that are not healthy, or add a third voter to two with \
            `ringctl member add`.",
-    runbook: "docs/operating/clusters.md#add-a-member",
+    runbook: "docs/runbooks/member-down.md",
 };
 const UNHEALTHY: Condition = Condition {
     severity: Severity::Warning,
     summary: "A member is not healthy",
     cure: "Read its log, and start it if it is down. If its machine or its data is lost, run `ringctl member replace \
            ID NAME --peer-urls URL`; with --initial-cluster-state=auto, starting it empty is enough.",
-    runbook: "docs/operating/clusters.md#replace-a-member",
+    runbook: "docs/runbooks/member-down.md",
 };
 const ELECTIONS: Condition = Condition {
     severity: Severity::Warning,
     summary: "Elections are frequent",
     cure: "Look for crashes, stalled disks, CPU limits and packet loss in the members' logs. If the delays cannot be \
            avoided, restart each member with a higher --election-timeout.",
-    runbook: "docs/operating/failover.md#faults-of-the-leader",
+    runbook: "docs/runbooks/frequent-elections.md",
 };
 const LIMITED: Condition = Condition {
     severity: Severity::Warning,
     summary: "A flow is being limited",
     cure: "Find the client with `ringctl top --cluster` and slow it down, or give it more in --flow-rate-limits or \
            --flow-weights.",
-    runbook: "docs/operating/flow-control.md#weights-and-rate-limits",
+    runbook: "docs/runbooks/overload.md",
 };
 
 pub fn quorum(exam: &Examination, outcome: &mut Outcome) {

@@ -16,52 +16,52 @@ const DIVERGED: Condition = Condition {
     summary: "The members' hashes differ",
     cure: "Stop the member that differs from the majority, keep a copy of its directory, and run `ringctl member \
            replace ID NAME --peer-urls URL`.",
-    runbook: "docs/operating/clusters.md#compare-members",
+    runbook: "docs/runbooks/corrupt-member.md",
 };
 const NOSPACE: Condition = Condition {
     severity: Severity::Critical,
     summary: "The NOSPACE alarm refuses writes",
     cure: "Delete keys, or raise the limit that was reached. Then run `ringctl compaction latest`, `ringctl defrag \
            --cluster` and `ringctl alarm disarm`.",
-    runbook: "docs/operating/monitoring.md#alarms",
+    runbook: "docs/runbooks/database-full.md",
 };
 const CORRUPT: Condition = Condition {
     severity: Severity::Critical,
     summary: "The CORRUPT alarm refuses writes",
     cure: "Replace or salvage the member, then run `ringctl alarm disarm`.",
-    runbook: "docs/operating/monitoring.md#corrupt-data",
+    runbook: "docs/runbooks/corrupt-member.md",
 };
 const FENCE: Condition = Condition {
     severity: Severity::Warning,
     summary: "A CORRUPT alarm that names no member refuses writes",
     cure: "After a switchover this is the fence: keep it, and stop this cluster once its clients have moved. Only if \
            the ID is that of a removed member, run `ringctl alarm disarm`.",
-    runbook: "docs/operating/standby-cluster.md#from-etcd",
+    runbook: "docs/runbooks/fenced.md",
 };
 const DISK_FULL: Condition = Condition {
     severity: Severity::Critical,
     summary: "A disk is full",
     cure: "Free space on it, or delete keys and run `ringctl compaction latest`. Writes resume by themselves.",
-    runbook: "docs/operating/monitoring.md#alarms",
+    runbook: "docs/runbooks/disk-full.md",
 };
 const QUOTA: Condition = Condition {
     severity: Severity::Warning,
     summary: "The database has nearly filled its quota",
     cure: "Delete keys, then run `ringctl compaction latest` and `ringctl defrag --cluster`; or raise \
            --quota-backend-bytes. `ringctl usage` shows what takes the space.",
-    runbook: "docs/operating/diagnostics.md#the-database-is-full",
+    runbook: "docs/runbooks/database-full.md",
 };
 const PREFIX_QUOTA: Condition = Condition {
     severity: Severity::Warning,
     summary: "A prefix has nearly filled its quota",
     cure: "Find it with `ringctl quota list`. Delete keys there, or raise the limit with `ringctl quota set`.",
-    runbook: "docs/operating/tenants.md#set-a-quota",
+    runbook: "docs/runbooks/prefix-full.md",
 };
 const UNCOMPACTED: Condition = Condition {
     severity: Severity::Warning,
     summary: "The history is not being compacted",
     cure: "Run `ringctl compaction latest`, and start the members with --auto-compaction-retention=1h.",
-    runbook: "docs/reference/configuration.md#automatic-compaction",
+    runbook: "docs/runbooks/database-full.md",
 };
 
 pub fn hashes(exam: &Examination, outcome: &mut Outcome) {

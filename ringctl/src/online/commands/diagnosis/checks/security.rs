@@ -9,7 +9,7 @@ const EXPIRING: Condition = Condition {
     severity: Severity::Warning,
     summary: "A certificate expires soon",
     cure: "Issue a new certificate, and replace the file. Members reload their own without a restart.",
-    runbook: "docs/operating/tls.md#certificate-files",
+    runbook: "docs/runbooks/certificate-expiry.md",
 };
 const EXPIRED: Condition = Condition {
     severity: Severity::Critical,
@@ -21,14 +21,14 @@ const OPEN_TO_CLIENTS: Condition = Condition {
     summary: "The client port is open: whoever reaches it can read and write all keys",
     cure: "Run `ringctl user add root` and `ringctl auth enable`, or use https with --client-cert-auth and \
            --trusted-ca-file. If a firewall protects it, pass --skip=client-port.",
-    runbook: "docs/operating/tls.md#clients",
+    runbook: "docs/runbooks/open-port.md",
 };
 const OPEN_TO_PEERS: Condition = Condition {
     severity: Severity::Warning,
     summary: "The peer port is open: whoever reaches it can act as a member",
     cure: "Use https peer URLs with --peer-client-cert-auth and --peer-trusted-ca-file. If a firewall protects it, \
            pass --skip=peer-port.",
-    runbook: "docs/operating/tls.md#peers",
+    runbook: "docs/runbooks/open-port.md",
 };
 
 pub fn certificates(exam: &Examination, outcome: &mut Outcome) {

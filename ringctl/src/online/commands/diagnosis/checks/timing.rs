@@ -13,21 +13,21 @@ const SLOW_DISK: Condition = Condition {
     summary: "A disk is slow for the election timeout",
     cure: "Give the WAL a faster disk or one of its own (--wal-dir), or raise --election-timeout on all members to \
            more than ten syncs.",
-    runbook: "docs/operating/failover.md#slow-disks",
+    runbook: "docs/runbooks/slow-disk.md",
 };
 const SLOW_PEERS: Condition = Condition {
     severity: Severity::Warning,
     summary: "The peers are slow for the election timeout",
     cure: "Check the network between the members and their CPU load, or raise --election-timeout on all members to \
            more than ten round trips.",
-    runbook: "docs/operating/failover.md#faults-of-the-leader",
+    runbook: "docs/runbooks/frequent-elections.md",
 };
 const SKEW: Condition = Condition {
     severity: Severity::Warning,
     summary: "The members' clocks differ",
     cure: "Synchronize the machines' clocks, for example with `timedatectl set-ntp true`. Tokens, certificates and \
            the times in logs depend on them.",
-    runbook: "docs/operating/diagnostics.md#findings",
+    runbook: "docs/runbooks/clock-skew.md",
 };
 
 fn against_timeout(seen: &Observation, evidence: String) -> String {
