@@ -1,0 +1,28 @@
+//! The commands of `docs/start`.
+
+use super::{ETCD, KEPT, MEMBER, PUT, run_page};
+
+#[test]
+fn readme_commands_succeed() {
+    let expected = &["good day", "hello", "\"health\":\"true\""];
+    run_page("README.md", &[], &[MEMBER], &[], expected);
+}
+
+#[test]
+fn tutorial_commands_succeed() {
+    let expected = &["good day", "bye", "remaining(", "ann may not write", "green"];
+    run_page("docs/start/tutorial.md", &[], &[], &[], expected);
+}
+
+#[test]
+fn migration_commands_succeed() {
+    // The test `cluster_faults::migration` runs the other sections of `docs/start/migration.md`.
+    let parts = &["## From a backup"];
+    run_page(
+        "docs/start/migration.md",
+        parts,
+        &[ETCD, PUT],
+        &[KEPT],
+        &["restored etcd.db"],
+    );
+}
