@@ -1,7 +1,6 @@
 """Runs the alert rules under promtool, as the packages ship them and as the chart renders them."""
 
 import json
-import re
 import tempfile
 import unittest
 from pathlib import Path
@@ -102,10 +101,8 @@ class Alerts(unittest.TestCase):
         fault = ("ringd_disk_full", "1+0x20")
         check(rules, [scenario(*fault, "DiskFull"), scenario(*fault, "BackupMissing", namespace="other")])
 
-    def test_each_rule_has_a_case_the_job_matcher_and_a_section_of_the_manual(self) -> None:
+    def test_each_rule_has_a_case_the_job_matcher_and_a_runbook(self) -> None:
         for rule in (rule for group in RULES["groups"] for rule in group["rules"]):
             self.assertIn(rule["alert"], [f"Ringd{alert}" for _, _, alert in CASES])
             self.assertNotRegex(rule["expr"], r'\b(up|(ringd|etcd|process)_\w+)\b(?!\{job!="")')
-            page, _, anchor = rule["annotations"]["manual"].partition("#")
-            headings = re.findall("^#+ (.*)", (ROOT / page).read_text(), re.MULTILINE)
-            self.assertIn(anchor, ["", *(heading.lower().replace(" ", "-") for heading in headings)])
+            self.assertIn(ROOT / rule["annotations"]["manual"], list(ROOT.glob("docs/runbooks/*.md")))

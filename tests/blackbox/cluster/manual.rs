@@ -1,5 +1,5 @@
-//! Executes the manual's commands verbatim. Blocks marked `sh` run in order in one shell, with their own directory,
-//! network namespace and PID namespace.
+//! Executes the manual's commands verbatim. Blocks marked `sh` run in order in one shell, with their own directory
+//! and their own network, mount and PID namespaces.
 
 mod operating;
 mod reference;
@@ -36,6 +36,11 @@ until etcdctl endpoint health; do sleep 1; done
 
 /// The shell commands of a manual page, or of its sections with these headings.
 pub(super) fn commands(page: &str, headings: &[&str]) -> String {
+    blocks(page, headings).concat()
+}
+
+/// The same commands, block by block.
+fn blocks(page: &str, headings: &[&str]) -> Vec<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
     let text = fs::read_to_string(file).expect("a page of the manual");
     let part = |heading: &&str| {
@@ -48,11 +53,22 @@ pub(super) fn commands(page: &str, headings: &[&str]) -> String {
         [] => vec![text.clone()],
         headings => headings.iter().map(part).collect(),
     };
-    let blocks = parts.iter().flat_map(|part| part.split("\n```sh\n").skip(1));
-    let blocks = blocks.filter_map(|block| Some(format!("{}\n", block.split("\n```").next()?)));
-    let commands: String = blocks.collect();
-    assert!(!commands.is_empty(), "no commands in {page}, {headings:?}");
-    commands
+    let blocks: Vec<String> = parts.iter().flat_map(|part| sh_blocks(part)).collect();
+    assert!(!blocks.is_empty(), "no commands in {page}, {headings:?}");
+    blocks
+}
+
+/// The `sh` blocks of a Markdown text. One in a list loses the indentation of its fence.
+fn sh_blocks(text: &str) -> Vec<String> {
+    let mut blocks = Vec::new();
+    let mut lines = text.lines();
+    while let Some(fence) = lines.find(|line| line.trim_start() == "```sh") {
+        let indentation = fence.trim_end_matches("```sh");
+        let body = lines.by_ref().take_while(|line| line.trim_start() != "```");
+        let body = body.flat_map(|line| [line.strip_prefix(indentation).unwrap_or(line), "\n"]);
+        blocks.push(body.collect::<String>());
+    }
+    blocks
 }
 
 /// Runs a script, which must succeed and print every string of `expected`.
@@ -88,7 +104,8 @@ fn run_script(etcd: Program, etcdctl: PathBuf, script: &str, expected: &[&str]) 
     // All child processes die with the PID namespace. `unshare` itself ignores SIGTERM.
     let ended = Command::new("timeout")
         .args(["--signal=KILL", TIMEOUT_SECONDS])
-        .args(["unshare", "--pid", "--fork", "--kill-child", "bash", "-euc", &script])
+        .args(["unshare", "--mount", "--pid", "--fork", "--kill-child"])
+        .args(["bash", "-euc", &script])
         .current_dir(directory.path())
         .env("PATH", path.expect("directories without colons"))
         .stdin(Stdio::null())

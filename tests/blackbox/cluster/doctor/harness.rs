@@ -76,12 +76,8 @@ impl Ringctl {
     pub fn finds(&self, texts: &[&str]) -> String {
         let report = self.prints(DOCTOR, 1, texts);
         for link in report.split(' ').filter(|word| word.starts_with("docs/")) {
-            let (page, anchor) = link.split_once('#').expect("an anchor");
-            let page = std::fs::read_to_string(format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR"))).expect(link);
-            assert!(
-                page.to_lowercase().replace(' ', "-").contains(&format!("#-{anchor}\n")),
-                "{link}"
-            );
+            let page = std::fs::read_to_string(format!("{}/../../{link}", env!("CARGO_MANIFEST_DIR"))).expect(link);
+            assert!(page.contains("\n## Commands\n"), "{link} is not a runbook");
         }
         report
     }
