@@ -113,21 +113,34 @@ fn documented_flags_exist() {
 
 #[test]
 fn table_of_states_matches_the_code() {
-    let mut headings = Vec::from_iter(MemberState::ALL.iter().map(|state| state.letter().to_string()));
-    headings.extend(ClusterRole::ALL.map(|role| role.name().to_string()));
     let rows = rows("docs/internals/safety.md");
-    let rows = Vec::from_iter(rows.iter().filter(|row| row.len() == headings.len() + 1));
-    assert_eq!(rows[0][1..], headings);
-    let sign = |permit| match permit {
-        Permit::Allowed => "✓",
-        Permit::Delayed => "wait",
-        Permit::Refused => "–",
-    };
-    for (row, &operation) in rows[1..].iter().zip(Operation::ALL) {
-        let states = (MemberState::ALL.iter()).map(|state| sign(MemberStates::from(*state).permit(operation)));
-        let roles = ClusterRole::ALL.map(|role| if role.allows(operation) { "✓" } else { "–" });
-        assert_eq!(row[0], format!("`{operation:?}`"));
-        assert_eq!(row[1..], Vec::from_iter(states.chain(roles)), "{operation:?}");
+    for state in MemberState::ALL {
+        let letter = state.letter().to_string();
+        assert!(rows.iter().any(|row| row[0] == letter), "{state:?} is not listed");
     }
-    assert_eq!(rows.len(), Operation::ALL.len() + 1);
+    let mut listed = Vec::new();
+    for row in rows.iter().filter(|row| row[0].starts_with('`')) {
+        for operation in row[0].split(", ") {
+            listed.push([operation.to_string(), row[1].clone(), row[2].clone()]);
+        }
+    }
+    let mut expected = Vec::new();
+    for &operation in Operation::ALL {
+        let (mut refused, mut delayed) = (Vec::new(), Vec::new());
+        for &state in MemberState::ALL {
+            match MemberStates::from(state).permit(operation) {
+                Permit::Allowed => {}
+                Permit::Delayed => delayed.push(state.letter().to_string()),
+                Permit::Refused => refused.push(state.letter().to_string()),
+            }
+        }
+        let roles = ClusterRole::ALL.into_iter().filter(|role| !role.allows(operation));
+        refused.extend(roles.map(|role| role.name().to_string()));
+        if !refused.is_empty() || !delayed.is_empty() {
+            expected.push([format!("`{operation:?}`"), refused.join(", "), delayed.join(", ")]);
+        }
+    }
+    listed.sort();
+    expected.sort();
+    assert_eq!(listed, expected);
 }

@@ -15,6 +15,7 @@ const PAGES: &[&str] = &[
     "docs/internals/wal.md",
     "docs/internals/pages.md",
     "docs/internals/bbolt.md",
+    "docs/internals/backup-format.md",
 ];
 
 /// The file of a module in the crate whose sources are in `directory`.
@@ -45,9 +46,10 @@ fn path_exists(path: &str) -> Option<bool> {
 /// The code spans in `text` that name a module, item or file that does not exist.
 fn dangling_names(text: &str) -> Vec<&str> {
     let is_path_character = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let is_file = |span: &str| ["src/", "tests/", "backup/"].iter().any(|top| span.starts_with(top));
     let is_dangling = |span: &&str| match span.split_once("::") {
         Some((_, rest)) => !rest.is_empty() && rest.chars().all(is_path_character) && path_exists(span) == Some(false),
-        None => (span.starts_with("src/") || span.starts_with("tests/")) && !root().join(span).exists(),
+        None => is_file(span) && !root().join(span).exists(),
     };
     code_spans(text).filter(is_dangling).collect()
 }
@@ -97,14 +99,21 @@ fn architecture_lists_every_crate_with_its_dependencies() {
     assert_eq!(listed.collect::<BTreeMap<_, BTreeSet<_>>>(), crates.collect());
 }
 
-/// The table rows of docs/internals/safety.md that define a rule, as the rule's number and the cell that lists its
-/// tests.
+/// The rules of docs/internals/safety.md, as the number of each list item and what follows `Tests:` in its second
+/// paragraph. That is empty if the rule names no tests.
 fn safety_rules(text: &str) -> Vec<(u32, &str)> {
-    let rules = rows(text).filter_map(|row| match row[..] {
-        [number, _rule, _code, tests] => Some((number.parse().ok()?, tests)),
-        _ => None,
+    let paragraphs: Vec<&str> = text.split("\n\n").collect();
+    let rules = paragraphs.windows(2).filter_map(|pair| {
+        let number = pair[0].split_once(". ")?.0.parse().ok()?;
+        Some((number, pair[1].split_once("Tests: ").map_or("", |(_, tests)| tests)))
     });
     rules.collect()
+}
+
+#[test]
+fn safety_rule_without_tests_does_not_take_those_of_the_next() {
+    let text = "## A\n\n1. One.\n\n2. Two.\n\n   Code: `a`.\n   Tests: `b`.";
+    assert_eq!(safety_rules(text), [(1, ""), (2, "`b`.")]);
 }
 
 /// Whether `name` is one of `tests`. A name that ends with an ellipsis is a prefix.
@@ -125,8 +134,9 @@ fn safety_rules_and_their_tests_match() {
     let safety = read("docs/internals/safety.md");
     let rules = safety_rules(&safety);
     let mut problems = Vec::new();
-    for (rule, cell) in &rules {
-        let missing = code_spans(cell).filter(|name| !name.contains('.') && !test_exists(&tests, name));
+    for (rule, listed) in &rules {
+        assert!(code_spans(listed).next().is_some(), "rule {rule} lists no test");
+        let missing = code_spans(listed).filter(|name| !name.contains('.') && !test_exists(&tests, name));
         problems.extend(
             missing.map(|name| format!("docs/internals/safety.md: rule {rule} lists {name}, which is not a test")),
         );
@@ -134,7 +144,7 @@ fn safety_rules_and_their_tests_match() {
     for test in tests.iter().filter(|test| test.starts_with("rule_")) {
         let number = test.split('_').nth(1).and_then(|number| number.parse().ok());
         let lists_test =
-            |(rule, cell): &(u32, &str)| Some(*rule) == number && cell.contains(&format!("`rule_{rule}_…`"));
+            |(rule, listed): &(u32, &str)| Some(*rule) == number && listed.contains(&format!("`rule_{rule}_…`"));
         if !rules.iter().any(lists_test) {
             problems.push(format!("docs/internals/safety.md: no rule lists {test}"));
         }
