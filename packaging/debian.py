@@ -2,12 +2,18 @@
 
 import hashlib
 from collections.abc import Mapping
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 from archive import Archive, compressed
 
 HERE = Path(__file__).resolve().parent
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+# Documents with a second name in /usr/share/doc/ringd: the one that Debian requires, and paths that scripts use.
+COPIES = {
+    "copyright": "LICENSE",
+    "seccomp-ringd.json": "docs/seccomp-ringd.json",
+    "grafana-ringd.json": "docs/grafana-ringd.json",
+}
 
 CONTROL = """\
 Package: ringd
@@ -40,8 +46,9 @@ def package(
         files[f"usr/lib/systemd/system/{unit}"] = ((HERE / unit).read_bytes(), 0o644)
     files["etc/default/ringd"] = ((HERE / "ringd.default").read_bytes(), 0o644)
     for name, content in documents.items():
-        inside = "copyright" if name == "LICENSE" else PurePosixPath(name).name
-        files[f"usr/share/doc/ringd/{inside}"] = (content, 0o644)
+        files[f"usr/share/doc/ringd/{name}"] = (content, 0o644)
+    for name, original in COPIES.items():
+        files[f"usr/share/doc/ringd/{name}"] = (documents[original], 0o644)
     data = Archive(time)
     for name, (content, mode) in sorted(files.items()):
         data.add(name, content, mode)

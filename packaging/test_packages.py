@@ -31,6 +31,7 @@ ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 ETCDCTL = TARGET / "reference/etcdctl"
 DATA = "var/lib/ringd"
+DOCUMENTS = "usr/share/doc/ringd"
 SECONDS_TO_START = 30
 PLATFORM = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
 
@@ -153,6 +154,39 @@ class Packages(unittest.TestCase):
         run("chroot", root, "install", "-d", "-o", user, "-m", service["StateDirectoryMode"], f"/{DATA}")
         self.serves(["chroot", f"--userspec={user}:{user}", root, *shlex.split(service["ExecStart"])], environment)
         self.assertIn("sound; revision 2,", run("chroot", root, "ringctl", "verify", "--data-dir", f"/{DATA}"))
+
+    def assert_manual_is_complete(self, root: Path, units: Path) -> None:
+        """That every page and image is installed, and that the links of the pages and of the units resolve."""
+        installed = root / DOCUMENTS
+        for file in filter(Path.is_file, ROOT.glob("docs/**/*")):
+            self.assertTrue((installed / file.relative_to(ROOT)).is_file(), file)
+        for unit in ROOT.glob("packaging/*.service"):
+            [path] = re.findall(r"^Documentation=file:///(.+)", (units / unit.name).read_text(), re.MULTILINE)
+            self.assertTrue((root / path).is_file(), path)
+        broken = [
+            f"{page.relative_to(installed)}: {link}"
+            for page in installed.rglob("*.md")
+            for link in re.findall(r'(?:\]\(|src=")([^\s#)"]+)', page.read_text())
+            if ":" not in link and not (page.parent / link).exists()
+        ]
+        self.assertFalse(broken)
+
+    def test_tarball_has_the_manual_with_working_links(self) -> None:
+        root = self.directory / self._testMethodName
+        (root / DOCUMENTS).mkdir(parents=True)
+        tarball = self.package(f"ringd-*-linux-{platform.machine()}.tar.gz")
+        run("tar", "xf", tarball, "-C", root / DOCUMENTS, "--strip-components=1")
+        self.assert_manual_is_complete(root, root / DOCUMENTS)
+
+    def test_debian_package_has_the_manual_with_working_links_and_the_released_paths(self) -> None:
+        need("dpkg")
+        root = self.directory / self._testMethodName
+        # Not --install: on a minimal system, dpkg is configured to leave out /usr/share/doc.
+        run("dpkg", "--extract", self.package(f"ringd_*_{PLATFORM}.deb"), root)
+        for name in ("seccomp-ringd.json", "grafana-ringd.json"):
+            self.assertEqual((root / DOCUMENTS / name).read_bytes(), (ROOT / "docs" / name).read_bytes())
+        self.assertTrue((root / DOCUMENTS / "copyright").is_file())
+        self.assert_manual_is_complete(root, root / "usr/lib/systemd/system")
 
     def test_a_tarball(self) -> None:
         root = self.machine()
