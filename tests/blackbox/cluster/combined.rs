@@ -5,6 +5,7 @@
 //! repeats the faults of a run.
 
 mod load;
+mod upgrade;
 
 use crate::repair::random::{await_clean_pass, corrupt};
 use crate::support::certificates::{CertificateAuthority, TlsFiles, as_args};
@@ -18,6 +19,7 @@ use load::{Load, StoredObject};
 use ringd::io::medium::SeededRng;
 use ringd::proto::authpb::permission::Type;
 use ringd::proto::{etcdserverpb as pb, ringdpb};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -63,13 +65,14 @@ struct CombinedCluster {
 }
 
 impl CombinedCluster {
-    fn start(authority: &CertificateAuthority) -> Option<CombinedCluster> {
+    fn start(authority: &CertificateAuthority, binary: &Path) -> Option<CombinedCluster> {
         let disks: Vec<_> = (0..3).map(|_| PassThroughFuseMount::mount()).collect::<Option<_>>()?;
         let files = TlsFiles::of(authority, &authority.certify("control-plane"));
         let tls = [files.for_clients(), files.for_peers()].concat();
         let flags = [&as_args(&tls)[..], &KUBEADM, &ACCELERATED].concat();
         let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &flags);
-        for (member, disk) in cluster.members.iter().zip(&disks) {
+        for (member, disk) in cluster.members.iter_mut().zip(&disks) {
+            member.set_ringd_binary(binary);
             let data = disk.path().join("data");
             fs::create_dir(&data).expect("a directory");
             std::os::unix::fs::symlink(data, member.data_directory()).expect("a link");
@@ -247,12 +250,12 @@ async fn verify(members: &[Channel], mut objects: Vec<StoredObject>) {
     .await;
 }
 
-#[test]
-fn all_features_together_lose_no_write_and_need_no_operator_under_random_faults() {
-    let authority = CertificateAuthority::new("etcd-ca");
-    let Some(mut combined) = CombinedCluster::start(&authority) else {
-        return;
-    };
+/// Runs the clients until `disturb` returns, and then verifies the members.
+fn run_under_load(
+    combined: &mut CombinedCluster,
+    authority: &CertificateAuthority,
+    disturb: impl FnOnce(&mut CombinedCluster, &Load),
+) {
     let addresses = combined.cluster.addresses();
     let [root, user] = ["root", load::USER].map(|name| authority.client(Some(&authority.certify(name))));
     let connect = async |address: &String| Channel::connect_with_tls(address, &root).await.expect("a connection");
@@ -262,10 +265,19 @@ fn all_features_together_lose_no_write_and_need_no_operator_under_random_faults(
     let objects = thread::scope(|scope| {
         let clients = scope.spawn(|| block_on(load.run()));
         let ending = load.end_on_drop();
-        combined.inject_all(&load);
+        disturb(combined, &load);
         drop(ending);
         clients.join().expect("no client fails")
     });
     block_on(async { verify(&futures::future::join_all(addresses.iter().map(connect)).await, objects).await });
     combined.assert_none_has_exited();
+}
+
+#[test]
+fn all_features_together_lose_no_write_and_need_no_operator_under_random_faults() {
+    let authority = CertificateAuthority::new("etcd-ca");
+    let Some(mut combined) = CombinedCluster::start(&authority, &Program::Ringd.path()) else {
+        return;
+    };
+    run_under_load(&mut combined, &authority, CombinedCluster::inject_all);
 }

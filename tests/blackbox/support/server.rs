@@ -112,6 +112,8 @@ fn ringd_path() -> PathBuf {
 /// A running server, or one that was killed and can be started again on the same directory and ports.
 pub struct Server {
     program: Program,
+    /// Another build of ringd than the one under test.
+    ringd_binary: Option<PathBuf>,
     arguments: Vec<String>,
     /// Flags that come last, and so replace the usual ones.
     overrides: Vec<String>,
@@ -147,6 +149,7 @@ impl Server {
     pub fn prepare_in(parent: &Path, program: Program, arguments: &[&str]) -> Self {
         Self {
             program,
+            ringd_binary: None,
             arguments: arguments.iter().map(|argument| argument.to_string()).collect(),
             overrides: Vec::new(),
             directory: tempfile::Builder::new()
@@ -186,6 +189,11 @@ impl Server {
     /// Sets the program for the next startup.
     pub fn set_program(&mut self, program: Program) {
         self.program = program;
+    }
+
+    /// Selects the build of ringd for the next startup.
+    pub fn set_ringd_binary(&mut self, binary: &Path) {
+        self.ringd_binary = Some(binary.to_path_buf());
     }
 
     /// Sets flags that override the usual ones for the next startup.
@@ -295,7 +303,8 @@ impl Server {
 
     /// The command that runs `program` on this server's directory and ports, with the usual flags and its own.
     pub fn command(&self, program: Program) -> Command {
-        let mut command = bound_to_this_thread(program.path());
+        let binary = self.ringd_binary.clone().filter(|_| program == Program::Ringd);
+        let mut command = bound_to_this_thread(binary.unwrap_or_else(|| program.path()));
         let (clients, peers) = (self.scheme("--cert-file="), self.scheme("--peer-cert-file="));
         command
             .arg("--data-dir")
