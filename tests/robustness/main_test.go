@@ -1,4 +1,9 @@
 // Package robustness runs the traffic and the validation of etcd's robustness tests against ringd. See run.sh.
+//
+// Kills, partitions and member replacement stand for etcd's failpoints of those names. Whole connections are held or
+// dropped, not packets. Its gofail hooks and downgrades cannot apply; random kills, pauses and the simulations take
+// their place. The traffic is light, has no TLS and fills no WAL segment. A validation that is skipped or times out
+// is a failure. The canary sets RINGD_INJECTED_BUG, which only a debug build with the feature `testing` reads.
 package robustness
 
 import (

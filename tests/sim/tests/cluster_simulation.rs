@@ -33,6 +33,9 @@ fn cluster_invariants_hold() {
         });
 }
 
+/// Where features meet: each seed decides on each of them independently, and takes backups and exports. Two
+/// combinations are restricted. While the membership can change, only one member is corrupt at a time, and only among
+/// at least three voters, or four with the autopilot. A member diverges under load, but after the other faults.
 #[test]
 fn cluster_invariants_hold_with_everything() {
     let percentages = [
@@ -81,6 +84,8 @@ fn cluster_invariants_hold_with_the_autopilot() {
         });
 }
 
+/// Volumes are lost, and the list changes between one and five members. No second cluster may be bootstrapped, and all
+/// listed members must vote in the end, unless a quorum's volumes are lost.
 #[test]
 fn cluster_invariants_hold_with_assembly() {
     simulate(12, &[(Assembly, 100), (OlderFounder, 0), (OlderFourth, 0)])
@@ -122,6 +127,7 @@ fn cluster_invariants_hold_with_delta_entries() {
     .covers_in_long_runs(counters! { expanded_deltas dropped_deltas joined installed });
 }
 
+/// Any file of a minority is corrupted, except for the last batch of a segment. The membership is fixed.
 #[test]
 fn cluster_invariants_hold_with_corruption() {
     simulate(12, &[(Corruption, 100), (NativeSnapshots, 75), (Membership, 0)])
