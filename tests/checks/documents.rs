@@ -2,7 +2,7 @@
 //!
 //! `tests/manual_tables.rs` has the checks that need values from the ringd library.
 
-use crate::sources::{assert_none, list, read, root, rust_files};
+use crate::sources::{assert_none, files, list, read, root, rust_files};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,9 +10,12 @@ use std::fs;
 /// Pages whose commands are benchmarks that take minutes, so no test runs them.
 const BENCHMARK_PAGES: &[&str] = &["docs/internals/benchmarking.md", "PERF.md"];
 
+/// The length of all documents together, as `wc -w` counts it.
+const WORDS_MAX: usize = 45_000;
+
 /// The Markdown files in the repository root and in `docs/`.
 fn documents() -> Vec<String> {
-    let paths = list(".").into_iter().chain(list("docs"));
+    let paths = list(".").into_iter().chain(files(&["docs"], ".md"));
     let paths = paths.filter(|path| path.ends_with(".md"));
     paths.map(|path| path.trim_start_matches("./").to_string()).collect()
 }
@@ -66,35 +69,65 @@ fn planted_broken_links_are_found() {
 }
 
 #[test]
-fn readme_links_to_every_page() {
-    let readme = read("README.md");
-    let is_linked = |page: &String| page == "README.md" || readme.contains(&format!("]({page})"));
-    let missing = documents().into_iter().filter(|page| !is_linked(page));
-    assert_none(missing.map(|page| format!("README.md does not link to {page}")));
+fn every_page_is_linked_from_the_readme_of_a_folder_above_it() {
+    let pages = documents();
+    let folders: Vec<&str> = pages.iter().filter_map(|page| page.strip_suffix("README.md")).collect();
+    let links = |folder: &str, page: &str| {
+        let index = read(&format!("{folder}README.md"));
+        page.strip_prefix(folder)
+            .is_some_and(|target| index.contains(&format!("]({target})")))
+    };
+    let is_linked = |page: &str| page == "README.md" || folders.iter().any(|folder| links(folder, page));
+    let missing = pages.iter().filter(|page| !is_linked(page));
+    assert_none(missing.map(|page| format!("no index links to {page}")));
 }
 
 #[test]
-fn scripts_and_test_variables_are_documented() {
-    let page = read("docs/internals/development.md") + &read("docs/internals/testing.md");
-    let mut names: BTreeSet<String> = list("scripts").into_iter().collect();
-    for source in rust_files(&["tests"]) {
-        let words = source.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
-        names.extend(words.filter(|word| word.starts_with("RINGD_")).map(str::to_string));
-    }
-    let missing = names.iter().filter(|name| !page.contains(&name[..]));
-    assert_none(missing.map(|name| format!("neither development.md nor testing.md mentions {name}")));
+fn documents_stay_within_their_length() {
+    let words: usize = documents()
+        .iter()
+        .map(|page| read(page).split_whitespace().count())
+        .sum();
+    assert!(
+        words <= WORDS_MAX,
+        "the documents have {words} words, and may have {WORDS_MAX}"
+    );
+}
+
+#[test]
+fn scripts_are_documented() {
+    let page = read("CONTRIBUTING.md") + &read("docs/internals/testing.md");
+    let names = list("scripts");
+    let is_alias = |name: &str| read(name).contains(r#"exec "$(dirname "$0")/bench" "#);
+    let missing = names.iter().filter(|name| !page.contains(&name[..]) && !is_alias(name));
+    assert_none(missing.map(|name| format!("CONTRIBUTING.md does not mention {name}")));
     let commands = code_spans(&page).filter(|span| span.starts_with("scripts/"));
     let scripts = commands.filter_map(|command| command.split_whitespace().next());
-    let unknown = scripts.filter(|script| !names.contains(*script));
+    let unknown = scripts.filter(|script| !names.iter().any(|name| name == script));
     assert_none(unknown.map(|script| format!("the manual mentions {script}, which does not exist")));
 }
 
 #[test]
+fn test_variables_are_documented() {
+    let mut described = read("docs/internals/testing.md") + &read("scripts/soak");
+    let mut names = BTreeSet::new();
+    for source in rust_files(&["tests"]) {
+        described.extend(source.text.lines().filter(|line| line.trim_start().starts_with("//")));
+        let words = source.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
+        names.extend(words.filter(|word| word.starts_with("RINGD_")).map(str::to_string));
+    }
+    let missing = names.iter().filter(|name| !described.contains(&name[..]));
+    assert_none(missing.map(|name| format!("no comment, nor testing.md or scripts/soak, mentions {name}")));
+}
+
+#[test]
 fn every_page_with_sh_blocks_is_executed_by_a_test() {
-    let test = read("tests/blackbox/cluster/manual.rs");
+    let tests = rust_files(&["tests/blackbox/cluster/manual"]);
+    let is_named = |name: &str| tests.iter().any(|test| test.text.contains(&format!("\"{name}\"")));
     let mut pages = documents();
-    pages.retain(|page| !BENCHMARK_PAGES.contains(&&page[..]) && read(page).contains("\n```sh\n"));
-    pages.retain(|page| !test.contains(&format!("\"{page}\"")));
+    pages.retain(|page| !BENCHMARK_PAGES.contains(&&page[..]) && read(page).contains("```sh\n"));
+    pages
+        .retain(|page| !is_named(page) && !is_named(page.trim_start_matches("docs/runbooks/").trim_end_matches(".md")));
     assert_none(
         pages
             .iter()

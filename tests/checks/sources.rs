@@ -45,17 +45,26 @@ fn is_build_output(path: &str) -> bool {
     path.ends_with("/target") && root().join(path).with_file_name("Cargo.toml").exists()
 }
 
-/// Every `.rs` file below the directories, except for cargo's build output.
-pub fn rust_files(directories: &[&str]) -> Vec<RustSourceFile> {
-    let mut files = Vec::new();
+/// The paths of the files with this ending below the directories, except for cargo's build output.
+pub fn files(directories: &[&str], ending: &str) -> Vec<String> {
+    let mut found = Vec::new();
     for path in directories.iter().flat_map(|directory| list(directory)) {
-        if path.ends_with(".rs") {
-            files.push(RustSourceFile::new(&path, &read(&path)));
+        if path.ends_with(ending) {
+            found.push(path);
         } else if root().join(&path).is_dir() && !is_build_output(&path) {
-            files.extend(rust_files(&[&path]));
+            found.extend(files(&[&path], ending));
         }
     }
-    files
+    found
+}
+
+/// Every `.rs` file below the directories.
+pub fn rust_files(directories: &[&str]) -> Vec<RustSourceFile> {
+    let paths = files(directories, ".rs");
+    paths
+        .iter()
+        .map(|path| RustSourceFile::new(path, &read(path)))
+        .collect()
 }
 
 /// Fails with one line per problem, so that a single run shows all of them.
