@@ -11,7 +11,7 @@
 //!
 //! * A watch gets its events in revision order, exactly once, with no gaps unless it is canceled.
 //! * The events of one main revision are in one message, or in fragments if the watch allows them.
-//! * A message's header revision is at least every revision in the message.
+//! * A message's header revision is at least every revision in the message, and below the watch's next event.
 //! * A progress message with revision R follows all events up to R of the watch (with watch id -1, of every watch of
 //!   the stream).
 //! * Progress never goes backwards: a progress response is never below an earlier response, event or notification on

@@ -391,7 +391,9 @@ impl WatchHub {
             batch.restart(next, next - 1, self.next_serial);
             return EventBatchProgress::Done;
         }
-        batch.assemble(Some(context.view.revision));
+        // Not the store's revision: etcd's grpc-proxy takes the header as the watch's position, and would skip the
+        // rest of the backlog.
+        batch.assemble(Some(batch.end() - 1));
         EventBatchProgress::Done
     }
 

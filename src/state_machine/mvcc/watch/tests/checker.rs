@@ -87,7 +87,7 @@ impl ClientWatch {
     }
 
     /// Checks the events of a complete message.
-    fn take_events(&mut self, world: &TestStore, events: Vec<mvccpb::Event>) -> Result<(), String> {
+    fn take_events(&mut self, world: &TestStore, events: Vec<mvccpb::Event>, header: i64) -> Result<(), String> {
         let last = {
             let mut due = self.due(&world.history);
             let mut last = 0;
@@ -98,10 +98,13 @@ impl ClientWatch {
                 self.check_event(world, event, record)?;
                 last = record.id.main;
             }
-            if due.next().is_some_and(|record| record.id.main == last) {
-                return Err(format!("main revision {last} is split"));
+            match due.next().map(|record| record.id.main) {
+                Some(next) if next == last => return Err(format!("main revision {last} is split")),
+                Some(next) if next <= header => {
+                    return Err(format!("header {header} where an event of {next} was expected"));
+                }
+                _ => last,
             }
-            last
         };
         self.seen = self.seen.max(last);
         Ok(())
@@ -218,7 +221,7 @@ impl WatchOutputChecker {
             };
         }
         let events = std::mem::take(&mut watch.partial);
-        watch.take_events(world, events)
+        watch.take_events(world, events, header)
     }
 
     fn take_created(&mut self, stream: StreamId, response: &WatchResponse, header: i64) -> Result<(), String> {

@@ -215,10 +215,8 @@ fn a_message_holds_a_thousand_revisions() {
         sent.iter().map(|response| response.events.len()).collect::<Vec<_>>(),
         [0, 1000, 1000, 500]
     );
-    assert!(
-        sent.iter()
-            .all(|response| response.header.as_ref().unwrap().revision == 2501)
-    );
+    let revisions = sent.iter().map(|response| response.header.as_ref().unwrap().revision);
+    assert_eq!(Vec::from_iter(revisions), [2501, 1001, 2001, 2501]);
 }
 
 #[test]
