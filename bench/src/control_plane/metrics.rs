@@ -2,7 +2,7 @@
 
 use super::options::Options;
 use super::resource::KubeResourceKind;
-use super::{Nanos, SECOND};
+use super::{APISERVERS, Nanos, SECOND};
 use crate::load::process::{cpu_time, resident_bytes};
 use crate::load::series::histogram;
 use crate::objects::usage::percentiles;
@@ -85,6 +85,8 @@ pub struct Metrics {
     /// The first and the latest sample of the measured period.
     samples: Option<(CpuSample, CpuSample)>,
     series: Vec<Value>,
+    /// Whether `--abort-p99` applied at the last point of the time series.
+    pub has_missed_p99: bool,
 }
 
 impl Metrics {
@@ -104,6 +106,7 @@ impl Metrics {
             recent_events: histogram()?,
             samples: None,
             series: Vec::new(),
+            has_missed_p99: false,
         })
     }
 
@@ -150,10 +153,22 @@ impl Metrics {
             point["rss_bytes"] = json!(resident.map(|(total, _)| total));
             point["data_bytes"] = json!(options.data_dir.as_deref().map(directory_bytes));
             self.series.push(point);
+            self.has_missed_p99 = options.abort_p99 > 0.0 && self.misses_p99(options);
         }
         self.recent_heartbeats.reset();
         self.recent_events.reset();
         Ok(())
+    }
+
+    /// Whether more than a hundredth of all planned heartbeats, or of all planned events, have already been too slow.
+    fn misses_p99(&self, options: &Options) -> bool {
+        let limit = (options.abort_p99 * SECOND) as Nanos;
+        let slow = |stats: &LatencyStats| stats.latency_ns.count_between(limit, u64::MAX) as f64;
+        let allowed = |resource: KubeResourceKind| options.write_rate(resource) * options.seconds / 100.0;
+        let slow_events: f64 = self.event_delays.iter().map(slow).sum();
+        let allowed_per_watch: f64 = KubeResourceKind::ALL.into_iter().map(allowed).sum();
+        slow(&self.writes[KubeResourceKind::Leases as usize]) > allowed(KubeResourceKind::Leases)
+            || slow_events > allowed_per_watch * APISERVERS as f64
     }
 
     pub fn report(&self, options: &Options) -> io::Result<Value> {

@@ -31,6 +31,8 @@ flags:
   --event-ttl 120            seconds until an Event expires
   --limit 10000              keys in a page of a list
   --abort-after 30           ends the run early when a request is this many seconds late
+  --abort-p99 0              ends it once the p99 of heartbeats or of the event delay over all of --seconds is certain
+                             to exceed this many seconds; 0 for never
   --max-request-bytes N      the server's limit, for --faulty (1572864)
   --incompressible           random bytes in every version, as with encryption at rest
   --seed 1                   of keys and values; a store can be reused only with the seed that loaded it
@@ -61,6 +63,7 @@ pub struct Options {
     pub event_ttl: f64,
     pub limit: u64,
     pub abort_after: f64,
+    pub abort_p99: f64,
     pub max_request_bytes: usize,
     pub incompressible: bool,
     pub seed: u64,
@@ -85,6 +88,7 @@ impl Options {
             event_ttl: 120.0,
             limit: 10_000,
             abort_after: 30.0,
+            abort_p99: 0.0,
             max_request_bytes: 1_572_864,
             incompressible: false,
             seed: 1,
@@ -123,6 +127,7 @@ impl Options {
             "--event-ttl" => self.event_ttl = seconds(flag, value)?,
             "--limit" => self.limit = number(flag, value)?,
             "--abort-after" => self.abort_after = seconds(flag, value)?,
+            "--abort-p99" => self.abort_p99 = seconds(flag, value)?,
             "--max-request-bytes" => self.max_request_bytes = number(flag, value)?,
             "--incompressible" => self.incompressible = switch(flag, value)?,
             "--kubernetes" => self.kubernetes = KubernetesVersion::parse(value)?,
@@ -152,6 +157,7 @@ impl Options {
             (in_range(self.event_ttl), "--event-ttl: 0.1 to 1000000"),
             (self.limit > 0, "--limit: at least 1"),
             (in_range(self.abort_after), "--abort-after: 0.1 to 1000000"),
+            ((0.0..=1e6).contains(&self.abort_p99), "--abort-p99: 0 to 1000000"),
             (
                 (4096..=1 << 30).contains(&self.max_request_bytes),
                 "--max-request-bytes: 4096 to 1073741824",

@@ -118,6 +118,9 @@ impl<'a> ControlPlane<'a> {
         self.check_lateness(self.traffic.next_due(), now);
         self.follow_relist(now);
         self.metrics.sample(self.options, now)?;
+        if self.metrics.has_missed_p99 && self.aborted.is_none() {
+            self.abort(format!("the p99 exceeds {} s", self.options.abort_p99), now);
+        }
         let is_running = self.aborted.is_none();
         self.traffic.send(
             clients,
