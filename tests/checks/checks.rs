@@ -7,6 +7,7 @@ mod cycles;
 mod documents;
 mod layering;
 mod references;
+mod runbooks;
 mod sources;
 mod syntax;
 mod tidy;

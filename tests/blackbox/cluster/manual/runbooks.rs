@@ -1,47 +1,163 @@
-//! The commands of `docs/runbooks`.
+//! The commands of `docs/runbooks`. For each page, the script of the same name in `incidents/` causes the incident,
+//! runs the page's blocks, and checks the outcome. `incidents/harness.sh` describes what the scripts can use.
 
-use super::{KEPT, MEMBER, PUT, commands, run, run_page};
-use crate::support::confined;
+use super::{blocks, run};
+use crate::support::{clock, confined};
 
-#[test]
-fn continuous_backup_commands_restore_a_deleted_prefix() {
-    let page = "docs/operating/backup.md";
-    let recipe = commands(page, &["## Somebody deleted a prefix ten minutes ago"]);
-    assert!(recipe.lines().count() <= 3 && recipe.contains("\"11m ago\""));
-    let accident = "\
-before=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)
-etcdctl del --prefix /app/
-until ringctl backup list /var/backups/ringd | grep ' to 3 '; do sleep 1; done
-ringctl() { command ringctl \"$@\" <<<y; }
-";
-    let script = [
-        MEMBER,
-        "etcdctl put /app/config precious\n",
-        &commands(page, &["## Start a backup"]),
-        accident,
-        &recipe.replace("11m ago", "$before"),
-        "test \"$(etcdctl get /app/config --print-value-only)\" = precious\n",
-        &commands(page, &["## Restore the whole store"]),
-    ];
-    let script = script.concat().replace("/var/backups/ringd", "backups");
-    confined::in_network_namespace(move || run(&script, &["Reverted 1 of 1 keys", "Restored revision 2 "]));
+/// A shell function for each block of a runbook, named like `lost-member/commands-2`. Its paths lead into the directory
+/// of the current machine.
+fn functions(name: &str) -> String {
+    let page = format!("docs/runbooks/{name}.md");
+    let mut functions = Vec::new();
+    for section in ["Check", "Commands", "Verification"] {
+        let heading = format!("## {section}");
+        for (index, block) in blocks(&page, &[heading.as_str()]).iter().enumerate() {
+            let body = block
+                .replace("/var/lib/ringd", "$machine/data")
+                .replace("/etc/", "$machine/etc/");
+            functions.push(format!(
+                "{name}/{}-{}() {{\n{body}}}\n",
+                section.to_lowercase(),
+                index + 1
+            ));
+        }
+    }
+    assert_eq!(
+        functions.len(),
+        blocks(&page, &[]).len(),
+        "{page} has a block in another section"
+    );
+    functions.concat()
+}
+
+fn rehearse(name: &str) {
+    rehearse_after("", name);
+}
+
+fn rehearse_after(prelude: &str, name: &str) {
+    let incidents = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/manual/incidents");
+    let functions = functions(name);
+    let script =
+        format!("{prelude}{functions}page={name}\n. '{incidents}/harness.sh'\n. '{incidents}/{name}.sh'\nfinish\n");
+    confined::in_network_namespace(move || run(&script, &["the incident is over"]));
 }
 
 #[test]
-fn full_database_recipe_and_diagnostic_commands_succeed() {
-    let (page, recipe) = ("docs/operating/diagnostics.md", &["## The database is full"]);
-    assert!(commands(page, recipe).lines().count() <= 3);
-    let member = MEMBER.replace("--data-dir", "--quota-backend-bytes=8000000 --data-dir");
-    let fill = "for n in $(seq 99); do head -c 500000 /dev/urandom | etcdctl put /registry/events/$n || break; done\n";
-    let writable = "until head -c 500000 /dev/urandom | etcdctl put again; do sleep 1; done\n";
-    let expected = &[
-        "database space exceeded",
-        "    /registry/events/ ",
-        "compacted revision",
-    ];
-    run_page(page, recipe, &[&member, PUT, fill], &[writable, KEPT], expected);
-    let others = &["## Status", "## Usage by prefix", "## Live load", "## Audit log"];
-    let expected = &["\"largest_keys\"", "LAGGING WATCH", "\"key\":\"/apps/\""];
-    let patience = "export ETCDCTL_COMMAND_TIMEOUT=60s\n";
-    run_page(page, others, &[MEMBER, PUT, patience], &[], expected);
+fn member_with_an_unmounted_wal_returns() {
+    rehearse("member-down");
+}
+
+#[test]
+fn lost_member_is_replaced() {
+    rehearse("lost-member");
+}
+
+#[test]
+fn survivor_of_a_lost_quorum_continues_alone() {
+    rehearse("lost-quorum");
+}
+
+#[test]
+fn longer_timeout_ends_frequent_elections() {
+    rehearse("frequent-elections");
+}
+
+#[test]
+fn wal_moves_off_a_slow_disk() {
+    rehearse("slow-disk");
+}
+
+#[test]
+fn rate_limit_is_set_and_raised() {
+    rehearse("overload");
+}
+
+#[test]
+fn full_database_takes_writes_again() {
+    rehearse("database-full");
+}
+
+#[test]
+fn full_disk_takes_writes_again() {
+    rehearse("disk-full");
+}
+
+#[test]
+fn full_prefix_takes_writes_again() {
+    rehearse("prefix-full");
+}
+
+#[test]
+fn full_index_takes_writes_again() {
+    rehearse("memory-low");
+}
+
+#[test]
+fn corrupt_member_is_replaced() {
+    rehearse("corrupt-member");
+}
+
+#[test]
+fn corrupt_majority_is_salvaged_and_restored() {
+    rehearse_after(&functions("restore-cluster"), "corrupt-majority");
+}
+
+#[test]
+fn single_member_with_a_corrupt_or_lost_wal_is_salvaged() {
+    rehearse("salvage");
+}
+
+#[test]
+fn deleted_keys_return() {
+    rehearse("deleted-keys");
+}
+
+#[test]
+fn deleted_namespace_returns() {
+    rehearse("deleted-namespace");
+}
+
+#[test]
+fn cluster_with_a_history_is_restored() {
+    rehearse("restore-cluster");
+}
+
+#[test]
+fn stale_backup_catches_up() {
+    rehearse("backup-stale");
+}
+
+#[test]
+fn lagging_standby_catches_up_or_is_rebuilt() {
+    rehearse("standby-lag");
+}
+
+#[test]
+fn standby_of_a_lost_site_is_promoted() {
+    rehearse("lost-site");
+}
+
+#[test]
+fn fenced_source_is_reopened() {
+    rehearse("fenced");
+}
+
+#[test]
+fn expiring_certificate_is_replaced() {
+    rehearse("certificate-expiry");
+}
+
+#[test]
+fn open_client_port_gets_authentication() {
+    rehearse("open-port");
+}
+
+#[test]
+fn skewed_clock_is_set() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [(_, library), (_, offset)] = clock::environment(directory.path());
+    rehearse_after(
+        &format!("clock_library='{library}' clock_offset='{offset}'\n"),
+        "clock-skew",
+    );
 }

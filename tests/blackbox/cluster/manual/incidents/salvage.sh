@@ -1,0 +1,24 @@
+# A single member finds an entry of its WAL corrupt. Later it loses the whole WAL.
+cluster 1
+put victim precious
+put later write
+put last write
+crash
+corrupt precious m1/data/member/wal/*.wal
+fails systemctl start ringd
+check 'corrupt'
+step 1 || test $? = 7
+step 2
+verify 'is healthy' 'Authentication Status: false'
+eventually has later write
+test "$(revision)" -gt 1000000000
+
+put newer write
+systemctl stop ringd
+rm -r m1/data/member/wal m1/data.* snapshot.db
+fails systemctl start ringd
+logged 'the WAL is missing'
+step 1 || test $? = 7
+grep ^entries losses.txt
+step 2
+eventually has newer write
