@@ -1,30 +1,34 @@
-//! The commands of `docs/reference`.
+//! The commands of `docs/reference`, and its generated pages.
 
-use super::{KEPT, MEMBER, PUT, commands, run_page};
+use super::{KEPT, MEMBER, PUT, run, run_page};
+use crate::support::confined;
 
 #[test]
-fn backup_commands_succeed() {
-    let restored = "export ETCDCTL_ENDPOINTS=http://127.0.0.1:3379\n";
-    let page = "docs/operating/monitoring.md";
-    run_page(page, &["## Backups"], &[MEMBER, PUT], &[restored, KEPT], &["REVISION"]);
+fn generated_pages_match_the_programs() {
+    let script = concat!(
+        "RINGD_BINARY=$(command -v ringd) RINGCTL_BINARY=$(command -v ringctl) '",
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../scripts/reference' --check"
+    );
+    confined::in_network_namespace(move || run(script, &["up to date"]));
+}
+
+#[test]
+fn offline_ringctl_commands_succeed() {
     let backup = "etcdctl snapshot save backup.db\nkill $member; wait $member\n";
+    let headings = &["## Restore", "## Inspect files"];
     let expected = &["revision 1000000002", "one/member/wal: sound", "put\tkept\there"];
-    let offline = &[
-        "## Restore a backup",
-        "## Restore a page file",
-        "## Inspect a backup",
-        "## Compare histories",
-        "## Verify a directory",
-        "## Defragment a directory",
-        "## Dump the contents",
-    ];
     run_page(
         "docs/reference/ringctl.md",
-        offline,
+        headings,
         &[MEMBER, PUT, backup],
         &[KEPT],
         expected,
     );
+}
+
+#[test]
+fn online_ringctl_commands_succeed() {
     let expected = &["SUCCESS", "holding /locks/report/"];
     run_page(
         "docs/reference/ringctl.md",
@@ -36,7 +40,7 @@ fn backup_commands_succeed() {
 }
 
 #[test]
-fn configuration_tls_user_and_json_commands_succeed() {
+fn configuration_and_json_commands_succeed() {
     run_page(
         "docs/reference/configuration.md",
         &[],
@@ -44,19 +48,6 @@ fn configuration_tls_user_and_json_commands_succeed() {
         &[PUT, KEPT],
         &["is healthy"],
     );
-    run_page("docs/operating/tls.md", &[], &[], &[], &["is healthy", "\nok"]);
-    run_page(
-        "docs/operating/users.md",
-        &[],
-        &[MEMBER, PUT],
-        &[KEPT],
-        &["blue", "Authentication Disabled"],
-    );
-    run_page(
-        "docs/reference/json.md",
-        &[],
-        &[MEMBER, PUT],
-        &[KEPT],
-        &["\"created\":true", "\"events\""],
-    );
+    let expected = &["\"created\":true", "\"events\""];
+    run_page("docs/reference/json.md", &[], &[MEMBER, PUT], &[KEPT], expected);
 }
