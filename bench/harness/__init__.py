@@ -20,10 +20,7 @@ Python's standard library only. The modules of `compare`, each using only those 
   tables     the figures of one run as text and as Markdown
   charts     SVG
   report     the HTML page
-  small_values  the published tables of small values
-  headlines  the tables of README.md
   zones      round trips, wakeups and the CPU time of three members: runs, table
   footprint  memory and disk after fixed work, and the cost of many cores: runs, tables
-  publish    which results may be published, and the documents with them
   compare    the command line of `scripts/bench compare`
 """

@@ -17,7 +17,8 @@ class Benchmark:
 
 
 BENCHMARKS = {
-    "compare": Benchmark("compare", "ringd against etcd: the workloads of PERF.md, with a report"),
+    "release": Benchmark("release", "the figures of PERF.md and the README, in one run", ("taskset", "openssl")),
+    "compare": Benchmark("compare", "ringd against etcd on many more workloads, with a report"),
     "large-cluster": Benchmark("large_cluster", "the control plane of a large Kubernetes cluster"),
     "goals": Benchmark("goals", "puts, gets and watches against etcd 3.5.1, with goals for the ratios"),
     "overload": Benchmark("overload", "throughput and latency at up to five times the peak rate"),

@@ -1,4 +1,9 @@
-"""Reads and updates through Kubernetes' own storage layer, by the Go benchmark in tests/k8s/bench."""
+"""Reads and updates through Kubernetes' own storage layer, by the Go benchmark in tests/k8s/bench.
+
+One resource is written continuously while a client reads a quiet one. In the case `isolated`, reads are at least 150 ms
+apart, so the apiserver requests progress at once. In `busy`, the written resource is read, whose events advance the
+cache. A failed call or a stale read fails the run.
+"""
 
 import contextlib
 import json

@@ -1,4 +1,8 @@
-"""Three members as in a cloud: a delay between them, and a limit on each one's disk."""
+"""Three members as in a cloud: a delay between them, and a limit on each one's disk.
+
+The proxies that add the delay share the load generator's core, so they can add more under load. Clients connect
+directly. The limits need root, and add no latency to the shared device. Cgroup v1 does not limit background writeback.
+"""
 
 import contextlib
 import os

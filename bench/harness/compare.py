@@ -5,7 +5,7 @@ durability, in rounds A B A B A B. That the work was really done is checked on e
 nothing failed. Without --etcd the reference is etcd 3.7.5, built from its Go module; --quick and --full add etcd 3.5.1
 from PyPI.
 
-Without options it measures what PERF.md shows, in about 80 minutes. The groups can run separately: --only apiserver,
+Without options it measures all six groups, in about 80 minutes. The groups can run separately: --only apiserver,
 --only objects, --only everyday, --only neighbours, --only leader-faults, --only small. A group runs its default
 workloads, marked with * below, or with --full all of them.
 
@@ -25,16 +25,19 @@ import subprocess
 import sys
 import time
 
-from . import apiserver, everyday, grpc, leader_faults, neighbours, network, objects, publish, replica, report
+from . import apiserver, everyday, grpc, leader_faults, neighbours, network, objects, replica, report
 from . import footprint, scenarios, standby_cluster, tables, zones
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
+from .release import publish
 from .runs import Comparison, Settings, TemporaryDirectory, probe
 from .server import ONE_CORE, NotAvailable
 
 # The scenarios that print a table of their own.
 ALONE = {replica.NAME: replica, standby_cluster.NAME: standby_cluster}
+# Those that also measure etcd, and store their results in a folder of their name.
+OWN_RESULTS = {footprint.NAME: footprint, zones.NAME: zones}
 FORMS = {
     # Seconds of a run, rounds, and the most seconds to wait for quiet before a run.
     "quick": (0.3, 1, 0.5),
@@ -82,7 +85,7 @@ def parse():
     parser.add_argument("--rounds", type=int, help="of each server in turn (3)")
     parser.add_argument("--keys", type=int, help="at most so many keys or pods")
     parser.add_argument(
-        "--minutes", type=float, help="shortens the runs of small values to fit; shortened runs are not published"
+        "--minutes", type=float, help="shortens the runs of small values to fit"
     )
     parser.add_argument("--sweep-minutes", type=float, default=45, help="for each sweep, at most (45)")
     parser.add_argument(
@@ -99,7 +102,7 @@ def parse():
         "--render", type=pathlib.Path, metavar="RESULTS", help="only the report of an earlier results.json"
     )
     parser.add_argument(
-        "--update-perf", action="store_true", help="only write the stored results into PERF.md and README.md"
+        "--update-perf", action="store_true", help="only publish the newest run of `scripts/bench release`"
     )
     arguments = parser.parse_args()
     if arguments.tls and arguments.one_core:
@@ -111,11 +114,11 @@ def parse():
     names |= {each.name for stage in scenarios.STAGES for each in stage.scenarios}
     names |= {f"{each.name}-curve" for stage in scenarios.STAGES for each in stage.curves}
     names |= {f"{each.name}-sweep" for each in scenarios.SWEEPS} | {scenarios.FAILOVER_NAME} | objects.NAMES
-    names |= {*ALONE, *publish.OWN_REGIONS, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
+    names |= {*ALONE, *OWN_RESULTS, scenarios.SMALL_NAME} | apiserver.NAMES | leader_faults.NAMES
     names |= everyday.NAMES | neighbours.NAMES
     if arguments.no_etcd and (arguments.etcd or not set(arguments.only or [""]) <= everyday.NAMES | neighbours.NAMES):
         parser.error("--no-etcd needs --only with workloads of everyday or neighbours, and excludes --etcd")
-    for name in {*ALONE, *publish.OWN_REGIONS}.intersection(arguments.only):
+    for name in {*ALONE, *OWN_RESULTS}.intersection(arguments.only):
         if len(arguments.only) > 1 or arguments.tls:
             parser.error(f"--only {name} prints a table of its own: run it alone, and without --tls")
     for name in arguments.only:
@@ -285,7 +288,7 @@ def compare_kubernetes(comparison, apiserver_bench):
     comparison.progress.began = time.monotonic()
 
 
-def compare_own_region(
+def compare_alone(
     arguments: argparse.Namespace, ringd: pathlib.Path, etcd: pathlib.Path, loader: pathlib.Path, work: pathlib.Path
 ) -> int:
     settings, (name,) = settings_of(arguments), arguments.only
@@ -299,7 +302,7 @@ def compare_own_region(
         results["found"] = footprint.Footprint(settings, programs, loader, work).run()
     path = results_folder(name, arguments.output) / "results.json"
     path.write_text(json.dumps(results))
-    print(f"{publish.OWN_REGIONS[name].markdown(results['found'])}\n\nresults: {path}")
+    print(f"{OWN_RESULTS[name].markdown(results['found'])}\n\nresults: {path}")
     return 0
 
 
@@ -313,8 +316,8 @@ def compare(arguments):
         with TemporaryDirectory(work) as directory:
             return ALONE[name].run(arguments, ringd, loader, directory)
     others = references(arguments)
-    if publish.OWN_REGIONS.keys() & arguments.only:
-        return compare_own_region(arguments, ringd, others[-1], loader, work)
+    if OWN_RESULTS.keys() & arguments.only:
+        return compare_alone(arguments, ringd, others[-1], loader, work)
     apiserver_bench = build_apiserver_bench(arguments, settings)
     output = results_folder("compare", arguments.output)
     (output / "hdr").mkdir(exist_ok=True)
@@ -367,7 +370,7 @@ def main():
         os.environ[ONE_CORE] = "1"
     try:
         if arguments.update_perf:
-            print(*publish.update(), sep="\n")
+            print(publish.write_newest())
             return 0
         return compare(arguments)
     except (Failure, NotAvailable, grpc.CallFailed) as failure:

@@ -14,7 +14,7 @@ busy all the time with fewer calls, the row says so and proves nothing. On a vir
 the other core is busy, whatever it does; so with many in flight ringd-bench runs a second time beside a program that
 keeps its core busy, and a tool that needs more CPU than ours has to come out between the two. There the best round of
 each counts: other machines' work only ever slows a round down. h2load makes one call over and over. Ends with 1 when a
-row differs, or when the store's revision did not rise by exactly the puts of either. What h2load saw is kept for PERF.md
+row differs, or when the store's revision did not rise by exactly the puts of either. What h2load saw is kept
 in target/cross-check/<time>/results.json.
 """
 

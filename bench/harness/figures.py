@@ -93,12 +93,3 @@ def extent(workloads: Sequence[Json]) -> str:
     seconds = {each["seconds"] for each in workloads if "seconds" in each}
     rounds = "1 round" if counts == {1} else f"{' or '.join(map(str, sorted(counts))) or 'no'} rounds"
     return f"{rounds} of {' or '.join(f'{each:g}' for each in sorted(seconds))} s" if seconds else rounds
-
-
-def shortfall(rounds: int, seconds: float | None) -> str | None:
-    """Why a measurement is too short to be published. A size or a one-off duration has no `seconds`."""
-    if rounds < ROUNDS_MIN:
-        return f"{rounds} of at least {ROUNDS_MIN} rounds"
-    if seconds is not None and seconds < SECONDS_MIN:
-        return f"rounds of {seconds:.3g} s instead of at least {SECONDS_MIN:g}"
-    return None

@@ -113,10 +113,6 @@ class Footprint:
             return dict(server.load("heartbeats", *flags, seconds_max=self.settings.seconds + LOAD_SECONDS_MAX))
 
 
-def extent(found: Json) -> str:
-    return figures.extent([{"runs": found["cpu"]}])
-
-
 def markdown(found: Json) -> str:
     """The tables of what `Footprint.run` has returned."""
     servers = found["servers"]

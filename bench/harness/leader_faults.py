@@ -1,4 +1,8 @@
-"""What clients notice when the leader of three members fails, by etcd's Go client in tests/k8s/steady."""
+"""What clients notice when the leader of three members fails, by etcd's Go client in tests/k8s/steady.
+
+The members have default timeouts and no TLS. A client begins 200 puts of 256 bytes and 200 linearizable gets a second,
+on a schedule that no slow call delays. All its puts go to one key, whose version shows a lost or repeated put.
+"""
 
 import contextlib
 import json
@@ -209,14 +213,3 @@ def tables(group: Json) -> list[Table]:
             rows += figures.problem_rows(client.title, about["problems"], servers)
     method = f"{figures.extent(list(group['workloads'].values()))}, with a fresh cluster and one fault in each round."
     return [Table(TITLE, method, figures.headings(servers), rows)] if rows else []
-
-
-def headline_rows(parts: Json, servers: list[str]) -> list[list[str]]:
-    """For the README: the worst round of each server, as `failed writes; slowest call`."""
-
-    def cell(runs: list[Json]) -> str:
-        worst = {figure.path: max(run[figure.path] for run in runs) for figure in (FAILED, SLOWEST)}
-        return f"{figures.cell([worst], FAILED)}; {figures.cell([worst], SLOWEST)}"
-
-    measured = (client for client in CLIENTS if client.workload in parts)
-    return [[each.title, *(cell(parts[each.workload]["runs"][name]) for name in servers)] for each in measured]

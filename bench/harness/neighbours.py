@@ -1,4 +1,9 @@
-"""What a quiet flow notices of a flood on another resource. Each is a process of `ringd-bench flow`."""
+"""What a quiet flow notices of a flood on another resource. Each is a process of `ringd-bench flow`.
+
+Both use the same member, without TLS. The flood is an open loop at five times the server's own peak, which a closed
+loop measures just before. A call that is due while all streams are in use counts as not sent. No call is repeated, and
+errors are figures, not failed checks. Nothing is compacted, so rounds of a minute can reach the quota.
+"""
 
 import contextlib
 import json

@@ -1,4 +1,12 @@
-"""The runs of the tables of Kubernetes-sized objects. Only one server runs at a time."""
+"""The runs of the tables of Kubernetes-sized objects. Only one server runs at a time.
+
+`ringd-bench objects` updates random pods on 3 connections with 64 requests in flight each. Beside them run 3 watches of
+all pods, 200 heartbeats a second and compactions, all of which count into the CPU time per update. The event delay
+includes the write's latency. Events are verified by key, revision, version and length, but not by the value's bytes.
+
+Disk bytes come from /proc/PID/io, which overstates buffered writes such as etcd's, and from the device's counter, which
+covers the whole machine. Restarts keep the kernel's page cache, which holds etcd's file but not ringd's.
+"""
 
 import contextlib
 import functools
@@ -38,7 +46,7 @@ QUICK_FLAGS = ("--streams", "4", "--heartbeat-rate", "20")
 READ_SECONDS_MAX, OVERRUN_SECONDS_MAX = 120, 900
 # They measure restarts, and share one loaded data directory for each server.
 STORED = (objects.STORE, objects.IMPORT)
-ON_THREE_MEMBERS = (objects.CLUSTER, objects.CLOUD, *everyday.WORKLOADS)
+ON_THREE_MEMBERS = (objects.CLUSTER, objects.CLUSTER_INCOMPRESSIBLE, objects.CLOUD, *everyday.WORKLOADS)
 
 
 @dataclass(frozen=True)

@@ -54,6 +54,9 @@ CLUSTER = Workload(
     (*FULL_LOAD, CPU, LOAD_BUSY),
     keys=10_000,
 )
+CLUSTER_INCOMPRESSIBLE = dataclasses.replace(
+    CLUSTER, name="objects-cluster-incompressible", flags=("--incompressible", "1")
+)
 CLOUD = Workload(
     "objects-cloud", "{keys} pods of {size}, full load", (UPDATES, UPDATE_P99, HEARTBEAT_P99), keys=CLUSTER.keys
 )

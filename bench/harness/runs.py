@@ -228,7 +228,7 @@ class Comparison:
 
     @contextlib.contextmanager
     def noting_failed_checks(self, name):
-        """A group with a failed check is not published."""
+        """Lists a group with a failed check in the results."""
         before = len(self.results["checks"])
         try:
             yield

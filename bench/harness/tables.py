@@ -2,7 +2,6 @@
 
 from . import apiserver, everyday, leader_faults, neighbours, objects, summary
 from .scenarios import METRICS, OF_SOME
-from .summary import reached
 
 
 def number(value, digits=3):
@@ -233,39 +232,6 @@ def markdown(results):
     parts.append("## Checks\n\n" + "\n".join([said, *(f"* FAILED: {text}" for text in failed)]))
     parts.append("## Commands\n\n```sh\n" + "\n".join(commands(results)) + "\n```")
     return "\n\n".join(part.rstrip("\n") for part in parts) + "\n"
-
-
-def h2load_headings(results):
-    etcd = f"etcd {results.get('etcd', '')}".strip()
-    return ["one key, best round", "ringd", etcd, "ringd over etcd", "h2load busy with ringd"]
-
-
-def h2load_rows(results):
-    """A row to each call, with throughput and the server's CPU time in a cell."""
-    found, keys = [], ("rate", "server_cpu_us")
-    for name, seen in results["found"].items():
-        ours, theirs = seen["ringd"], seen["etcd"]
-        cells = [", ".join(show(run[key], key) for key in keys) for run in (ours, theirs)]
-        ratios = ", ".join(reached(summary.ratio(ours, theirs, key)) for key in keys)
-        found.append([name, *cells, ratios, f"{ours['busy']:.0%}"])
-    return found
-
-
-def overload_rows(results):
-    """For each load what a server does at most, when the most is offered, and how long keep-alives wait then."""
-    found = []
-    for name, servers in results["found"].items():
-        most = max(point["share"] for about in servers.values() for point in about["points"])
-        columns = []
-        for about in (servers[server] for server in summary.servers(results)):
-            last = about["points"][-1] if about["points"] else {"share": 0}
-            over = [f"broke down above {last['share']:g} ×", "–"]
-            if last["share"] == most:
-                over = [show(last["rate"], "rate"), show(last["renewals_p99_us"], "p99_us")]
-            columns.append([show(about["most"], "rate"), *over])
-        titles = ["peak", f"with {most:g} × the peak offered", "p99 of keep-alives meanwhile"]
-        found += [[f"{name}: {title}", *cells] for title, *cells in zip(titles, *columns, strict=True)]
-    return found
 
 
 def backup_rows(results):

@@ -2,7 +2,7 @@
 
 import unittest
 
-from . import crosscheck, others, tables
+from . import crosscheck, others
 
 SUMMARY = """
 Watch creation summary:
@@ -88,11 +88,6 @@ class Verdicts(unittest.TestCase):
         self.assertIn("agree", text)
         self.assertFalse(differs)
         self.assertEqual(row.kind, "alone")
-
-    def test_h2load_has_a_row_in_perf(self):
-        seen = {"etcd": {"rate": 1e4, "server_cpu_us": 80.0}, "ringd": {"rate": 2e5, "server_cpu_us": 2.0, "busy": 0.9}}
-        row = ["get", "200 000/s, 2 µs", "10 000/s, 80 µs", "20 ×, 1/40", "90%"]
-        self.assertEqual(tables.h2load_rows({"found": {"get": seen}}), [row])
 
 
 if __name__ == "__main__":

@@ -8,12 +8,12 @@ import unittest
 from xml.etree import ElementTree
 
 from .large_cluster import report
-from .large_cluster.__main__ import PERF_PLOT, publish
-from .large_cluster.results import merged, publishable
+from .large_cluster.results import merged
 from .large_cluster.search import RESOLUTION, bracket, is_sustained, search
-from .machine import ROOT, TARGET, Failure
+from .machine import ROOT, TARGET
 from .network import ISOLATED
 from .objects import Json
+from .server import Server
 
 RINGDS = ("ringd", "ringd on epoll")
 
@@ -64,12 +64,6 @@ class SearchTest(unittest.TestCase):
 
 
 class ReportTest(unittest.TestCase):
-    def test_only_the_marked_section_is_replaced(self) -> None:
-        perf = f"before\n{report.BEGIN_MARK}\nold\n{report.END_MARK}\nafter\n"
-        self.assertEqual(report.with_section(perf, "new \\1\n"), perf.replace("old", "\nnew \\1\n"))
-        with self.assertRaisesRegex(Failure, "end of large-cluster"):
-            report.with_section("no marks", "new")
-
     def test_merging_keeps_the_last_search_of_each_server_and_all_fixed_sizes(self) -> None:
         first, second = {"ringd": model_rounds(0, 10, 20), "etcd": model_rounds(0, 5)}, {"ringd": model_rounds(99, 20)}
         both = merged([model_results(search=first, fixed=first), model_results(search=second, fixed=second)])
@@ -96,38 +90,22 @@ class ReportTest(unittest.TestCase):
         self.assertEqual(report.cell([*rounds, rounds[0] | {"aborted": "late"}], "gets.p99_us", "ms"), "–")
 
 
-class PublicationTest(unittest.TestCase):
-    def test_too_little_is_refused(self) -> None:
-        rounds = model_rounds(10, 10)
-        for results in (
-            model_results(fixed=dict.fromkeys(RINGDS, rounds[:2])),
-            model_results(fixed=dict.fromkeys(RINGDS, [run | {"planned_seconds": 9} for run in rounds])),
-            model_results(fixed={"ringd": rounds}),
-            model_results("the host's loopback", fixed=dict.fromkeys(RINGDS, rounds)),
-        ):
-            with self.assertRaisesRegex(Failure, "--update-perf"):
-                publishable(results)
-
-    def test_short_rounds_are_refused_before_measuring(self) -> None:
-        for flag in ("--rounds=2", "--step-seconds=9", "--minutes=0.1"):
-            command = [str(ROOT / "scripts/large-cluster"), "--update-perf", "--ringd=/nonexistent", flag]
-            run = subprocess.run(command, capture_output=True, text=True, check=False)
-            self.assertIn("needs at least 3 rounds of at least 10 s", run.stderr)
-
-    def test_earlier_figures_the_plot_and_sizes_with_too_few_rounds_are_dropped(self) -> None:
-        fixed = dict.fromkeys(RINGDS, [*model_rounds(10, 10), model_run(777, 777)])
-        with tempfile.TemporaryDirectory() as path:
-            perf, image = pathlib.Path(path, "PERF.md"), pathlib.Path(path, PERF_PLOT)
-            perf.write_text(f"{report.BEGIN_MARK}\nstale ![]({PERF_PLOT})\n{report.END_MARK}\n")
-            image.parent.mkdir()
-            image.touch()
-            publish(model_results(fixed=fixed, steady=dict.fromkeys(RINGDS, [model_run(888, 888)])), perf)
-            self.assertFalse(image.exists())
-            self.assertIn("| ringd, 10 nodes | ringd on epoll, 10 nodes |", perf.read_text())
-            self.assertNotRegex(perf.read_text(), "stale|svg|777|888|Not for publication")
-
-
 class SmokeTest(unittest.TestCase):
+    def test_run_ends_early_only_if_its_p99_is_missed(self) -> None:
+        with tempfile.TemporaryDirectory(dir=TARGET) as path:
+            server = Server("ringd", TARGET / "debug/ringd", pathlib.Path(path), TARGET / "debug/ringd-bench")
+            try:
+                server.await_ready()
+                load = ("control-plane", "--nodes", 100, "--warm-up", 0)
+                missed = server.load(*load, "--seconds", 200, "--abort-p99", 1e-6)
+                met = server.load(*load, "--seconds", 2, "--abort-p99", 30)
+            finally:
+                server.stop()
+        self.assertIn("the p99 exceeds", missed["aborted"])
+        # A hundredth of the calls are due in the first two seconds.
+        self.assertTrue(1.9 < missed["seconds"] < 200, missed["seconds"])
+        self.assertIsNone(met["aborted"])
+
     def test_every_part_runs_and_is_reported(self) -> None:
         with tempfile.TemporaryDirectory(dir=TARGET) as path:
             folder = pathlib.Path(path)

@@ -33,11 +33,6 @@ class Group(unittest.TestCase):
         exact = [leader_faults.is_exact(OUTPUT | {"applied_puts": applied}) for applied in (97, 98, 100, 101)]
         self.assertEqual(exact, [False, True, True, False])
 
-    def test_readme_has_the_worst_round(self) -> None:
-        runs = {"ringd": [OUTPUT, OUTPUT | {"failed_puts": 0, "slowest_us": 1_200_000}]}
-        rows = leader_faults.headline_rows({"leader-frozen": {"runs": runs}}, ["ringd"])
-        self.assertEqual(rows, [["The leader is frozen", "2; 1 200 ms"]])
-
     def test_only_a_mount_point_is_frozen(self) -> None:
         with tempfile.TemporaryDirectory() as directory, mock.patch("subprocess.run") as run:
             cluster = mock.Mock(**{"leader.data": pathlib.Path(directory, "data")})

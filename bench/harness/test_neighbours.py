@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from unittest import mock
 
-from . import everyday, neighbours, network, publish
+from . import everyday, neighbours, tables
 from .figures import Json
 from .object_runs import Extent
 
@@ -69,20 +69,16 @@ class Groups(unittest.TestCase):
         self.assertEqual(started, (["ringd"] * 4 + ["etcd"] * 4) * 3)
         self.assertEqual(neighbours.tables(results["neighbours"])[0].rows[-1][1], neighbours.DIED.title)
 
-    def test_both_groups_are_published_without_epoll_and_only_beside_etcd(self) -> None:
+    def test_both_groups_have_tables_without_epoll(self) -> None:
         runs = {"ringd": [OUTPUT] * 3, "etcd": [OUTPUT | {"p50_us": 2000}] * 3}
+        workloads = {"everyday-500": {"keys": 3000, "seconds": 10, "runs": runs, "problems": []}}
         results = self.measured(True)[0] | {
-            "everyday": {"workloads": {"everyday-500": {"keys": 3000, "seconds": 10, "runs": runs, "problems": []}}},
-            "machine": {"time": "now", "network": network.ISOLATED},
-            "settings": {"form": "default", "debug": False, "command": "compare"},
-            "scenarios": [],
-            "sweeps": [],
+            "everyday": {"servers": ["ringd", "ringd on epoll", "etcd"], "workloads": workloads}
         }
-        text = publish.figures_part(publish.select([results]))
+        text = "\n".join(tables.titled(table, "#") for table in tables.kubernetes_tables(results))
         self.assertIn("500 updates/s offered | update p50 | 1 ms (1–1) | 2 ms (2–2) | 0.5× |", text)
         self.assertIn("|  | flood refused | 50 % (50–50) | 50 % (50–50) | – |", text)
         self.assertNotIn("epoll", text)
-        self.assertEqual(publish.select([results | {"references": []}]).parts, {})
 
     def test_a_smoke_run_has_them_only_by_name(self) -> None:
         for group, name, count in ((everyday, "everyday-100", 3), (neighbours, "neighbours-three-lists", 8)):

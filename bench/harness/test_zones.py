@@ -1,16 +1,11 @@
-"""Tests of the scenario `zones`: its reading of threads, and its region of PERF.md."""
+"""Tests of the scenario `zones`: its reading of threads, and its table."""
 
-import json
 import os
-import pathlib
-import tempfile
 import time
 import unittest
 from types import SimpleNamespace
 
-from . import publish, zones
-from .machine import ROOT
-from .test_publish import results
+from . import zones
 
 
 class Zones(unittest.TestCase):
@@ -24,17 +19,7 @@ class Zones(unittest.TestCase):
         self.assertGreaterEqual(after[key] - before[key], 10)
         self.assertEqual({figure for figure, _ in after}, {"cpu_us", "wakeups"})
 
-    def test_publishing_changes_only_its_region(self) -> None:
+    def test_table_has_the_ratio(self) -> None:
         runs = {name: [{"cpu_us": cpu, "wakeups": 100}] for name, cpu in (("ringd", 5000), ("etcd", 20000))}
-        stored = results(found={"servers": list(runs), "scale": 1, "rows": {zones.IDLE: runs}})
-        stored["settings"]["seconds"] = 10
-        before = (ROOT / "PERF.md").read_text()
-        with tempfile.TemporaryDirectory() as name:
-            root = pathlib.Path(name)
-            (root / zones.NAME / "run").mkdir(parents=True)
-            (root / zones.NAME / "run/results.json").write_text(json.dumps(stored))
-            (root / "PERF.md").write_text(before)
-            publish.update(root, root)
-            after = (root / "PERF.md").read_text()
-        self.assertIn("| Idle | CPU per second | 5 ms | 20 ms | 0.25× |", after)
-        self.assertEqual(publish.replaced(after, zones=""), publish.replaced(before, zones=""))
+        text = zones.markdown({"servers": list(runs), "rows": {zones.IDLE: runs}})
+        self.assertIn("| Idle | CPU per second | 5 ms | 20 ms | 0.25× |", text)

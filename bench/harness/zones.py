@@ -1,4 +1,8 @@
-"""`scripts/compare.sh --only zones`: three members as they run in three zones, with the clients at a follower."""
+"""`scripts/compare.sh --only zones`: three members as they run in three zones, with the clients at a follower.
+
+The members share one core and have no TLS. Only the rows that name a distance have a proxy, which adds that round trip
+between members. Wakeups are the voluntary context switches of all threads of all members.
+"""
 
 import contextlib
 import os
@@ -183,10 +187,6 @@ class Zones:
             store.create()
             flood = next(each for each in neighbours.FLOODS if each.calls == "writes")
             yield FLOOD, store.measure(flood, self.settings.settle_seconds)
-
-
-def extent(found: Json) -> str:
-    return figures.extent([{"runs": runs} for runs in found["rows"].values()])
 
 
 def markdown(found: Json) -> str:

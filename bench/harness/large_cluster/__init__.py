@@ -6,7 +6,7 @@ Each module uses only those before it:
   store     a server with a store that grows from run to run
   scaling   restart, backup, catch-up and compaction at one size
   parts     the order of the measurements, and the stores that they share
-  results   merging results, and selecting those that may be published
+  results   merging results
   report    Markdown tables
   plot      SVG
   __main__  the command line

@@ -8,7 +8,7 @@
   search      the most nodes with heartbeat and event delay p99 below 100 ms, for ringd and for etcd
   heartbeats  --heartbeat-nodes nodes with heartbeats and their watches alone
 
-Every part has --rounds rounds, and runs ringd on both I/O drivers. Only scaling can be published with --no-epoll.
+Every part has --rounds rounds, and runs ringd on both I/O drivers.
 
 Prints Markdown, and writes results.json, tables.md and large-cluster.svg to target/large-cluster/<time>/. Exits with 1
 if a part failed, for example because an event was lost; a load that is not sustained is not a failure.
@@ -21,19 +21,19 @@ import re
 import signal
 import sys
 
-from ..figures import ROUNDS_MIN, SECONDS_MIN
-from ..machine import ROOT, TARGET, Failure, command_line, machine, results_folder
-from ..network import ISOLATED, enter_namespace
+from ..figures import ROUNDS_MIN
+from ..machine import TARGET, Failure, command_line, machine, results_folder
+from ..network import enter_namespace
 from ..objects import Json
+from ..release import publish
 from ..server import exit_code
 from . import plot, report
 from .parts import PARTS, Measurement
-from .results import merged, publishable
+from .results import merged
 from .search import NODES_MAX, NODES_MIN
 from .store import PODS_PER_NODE, log
 
 PLOT_NAME = "large-cluster.svg"
-PERF, PERF_PLOT = ROOT / "PERF.md", f"docs/{PLOT_NAME}"
 QUICK_DEFAULTS = {
     "rounds": 1,
     "fixed_nodes": [100],
@@ -99,7 +99,7 @@ def parse() -> argparse.Namespace:
     add(
         "--render", type=path, nargs="+", metavar="FILE", help="reports earlier results.json files instead of measuring"
     )
-    add("--update-perf", action="store_true", help=f"also writes the tables into PERF.md and the plot to {PERF_PLOT}")
+    add("--update-perf", action="store_true", help="only publishes the newest run of `scripts/bench release`")
     if parser.parse_args().quick:
         parser.set_defaults(**QUICK_DEFAULTS)
     arguments = parser.parse_args()
@@ -108,15 +108,7 @@ def parse() -> argparse.Namespace:
     if arguments.rounds < 1:
         parser.error("--rounds must be at least 1")
     arguments.only = arguments.only or PARTS
-    is_enough = arguments.rounds >= ROUNDS_MIN and shortest_round_seconds(arguments) >= SECONDS_MIN
-    if arguments.update_perf and not arguments.render and not is_enough:
-        parser.error(f"--update-perf needs at least {ROUNDS_MIN} rounds of at least {SECONDS_MIN:g} s")
     return arguments
-
-
-def shortest_round_seconds(arguments: argparse.Namespace) -> float:
-    seconds = {"steady": arguments.minutes * 60, "faulty": arguments.seconds, "heartbeats": 2 * arguments.seconds}
-    return float(min(seconds.get(part, arguments.step_seconds) for part in arguments.only))
 
 
 def measure(arguments: argparse.Namespace, folder: pathlib.Path) -> Json:
@@ -127,8 +119,6 @@ def measure(arguments: argparse.Namespace, folder: pathlib.Path) -> Json:
         if not getattr(arguments, option).is_file():
             raise Failure(f"{getattr(arguments, option)} does not exist; run `{command}`, or pass --{option}")
     network = enter_namespace()
-    if arguments.update_perf and network != ISOLATED:
-        raise Failure("--update-perf needs a network namespace")
     invocation = {
         "command": PATH_OPTIONS.sub("", command_line("scripts/large-cluster")),
         "machine": machine(folder),
@@ -153,23 +143,10 @@ def read_results(path: pathlib.Path) -> Json:
         raise Failure(f"{path} is not a results.json of scripts/large-cluster: {error!r}") from error
 
 
-def publish(results: Json, perf: pathlib.Path) -> None:
-    """Replaces the whole section and the plot, so that no figure of an earlier measurement remains."""
-    kept = publishable(results)
-    for part in (part for part in PARTS if part in results and part not in kept):
-        log(f"{perf.name} leaves out {part}, which lacks rounds")
-    image, image_path = plot.svg(kept) if "steady" in kept else None, perf.parent / PERF_PLOT
-    perf.write_text(report.with_section(perf.read_text(), report.markdown(kept, PERF_PLOT if image else None)))
-    if image:
-        image_path.write_text(image)
-    else:
-        image_path.unlink(missing_ok=True)
-
-
 def run(arguments: argparse.Namespace) -> int:
     if arguments.update_perf:
-        # Missing marks must fail before the measurement, not after it.
-        report.with_section(PERF.read_text(), "")
+        print(publish.write_newest())
+        return 0
     folder = results_folder("large-cluster", arguments.output)
     results = merged(list(map(read_results, arguments.render))) if arguments.render else measure(arguments, folder)
     image = plot.svg(results)
@@ -178,8 +155,6 @@ def run(arguments: argparse.Namespace) -> int:
     (folder / "tables.md").write_text(tables)
     if image:
         (folder / PLOT_NAME).write_text(image)
-    if arguments.update_perf:
-        publish(results, PERF)
     return int(bool(results["failures"]))
 
 

@@ -1,20 +1,16 @@
 """The results as Markdown: one table per part, with its conditions above it. Pure functions."""
 
 import math
-import re
 from collections.abc import Callable
 from statistics import fmean
 
 from ..figures import ROUNDS_MIN, SECONDS_MIN, digits, median_and_range
-from ..machine import Failure
 from ..objects import Json
 from .parts import ETCD, PARTS
 from .results import has_enough_rounds
 from .search import P99_LIMIT_US, bracket, by_size, is_sustained, ratio_bounds
 from .store import PODS_PER_NODE
 
-BEGIN_MARK = "<!-- large-cluster: written by scripts/large-cluster --update-perf -->"
-END_MARK = "<!-- end of large-cluster -->"
 SCALES = {"ms": 1e-3, "MiB": 2**-20, "%": 100}
 RUN_TEXTS = {
     "fixed": "Fixed sizes. Each round begins with a compaction, but is too short for memory and disk to level off.",
@@ -235,12 +231,3 @@ def markdown(results: Json, plot_path: str | None) -> str:
     blocks += [f"Not measured: {reason}." for reason in results["skipped"]]
     blocks += [f"**Failed**: {failure.splitlines()[0]}" for failure in results["failures"]]
     return "\n\n".join(blocks) + "\n"
-
-
-def with_section(perf: str, section: str) -> str:
-    """The text of PERF.md with a new section between the marks."""
-    pattern = f"{re.escape(BEGIN_MARK)}.*?{re.escape(END_MARK)}"
-    text, count = re.subn(pattern, lambda _: f"{BEGIN_MARK}\n\n{section}\n{END_MARK}", perf, flags=re.DOTALL)
-    if count != 1:
-        raise Failure(f"PERF.md needs one section between these lines:\n{BEGIN_MARK}\n{END_MARK}")
-    return text

@@ -1,10 +1,8 @@
-"""Merges the results of several invocations, and selects the figures that may be published. Pure functions."""
+"""Merges the results of several invocations. Pure functions."""
 
 from ..figures import ROUNDS_MIN, SECONDS_MIN
-from ..machine import Failure
-from ..network import ISOLATED
 from ..objects import Json
-from .parts import PARTS, RINGD, RINGD_ON_EPOLL
+from .parts import PARTS, RINGD
 from .search import by_size
 from .store import PODS_PER_NODE
 
@@ -37,20 +35,3 @@ def merged(files: list[Json]) -> Json:
 
 def has_enough_rounds(rounds: list[Json]) -> bool:
     return len(rounds) >= ROUNDS_MIN and all(run.get("planned_seconds", 0) >= SECONDS_MIN for run in rounds)
-
-
-def publishable(results: Json) -> Json:
-    """The results without the sizes that have too few or too short rounds, and without load parts that lack epoll."""
-    if any(invocation.get("network") != ISOLATED for invocation in results["invocations"]):
-        raise Failure("--update-perf takes only figures from a network namespace of the benchmark's own")
-    kept = {field: value for field, value in results.items() if field not in PARTS}
-    for part in (part for part in PARTS if part in results):
-        servers = {
-            name: [run for rounds in by_size(runs).values() if has_enough_rounds(rounds) for run in rounds]
-            for name, runs in results[part].items()
-        }
-        if servers.get(RINGD) and (servers.get(RINGD_ON_EPOLL) or part == "scaling"):
-            kept[part] = {name: runs for name, runs in servers.items() if runs}
-    if not any(part in kept for part in PARTS):
-        raise Failure(f"--update-perf needs {ROUNDS_MIN} rounds of {SECONDS_MIN:g} s of {RINGD} and {RINGD_ON_EPOLL}")
-    return kept

@@ -1,0 +1,179 @@
+"""The results as Markdown. Pure functions."""
+
+import statistics
+from dataclasses import dataclass
+
+from .. import figures, tables
+from ..figures import OURS, OURS_ON_EPOLL, SCALES, Figure, Json, digits
+from ..large_cluster.search import is_sustained
+from . import ladder, plan
+
+
+@dataclass(frozen=True)
+class Group:
+    """The rows of one workload."""
+
+    step: str
+    title: str
+    figures: tuple[Figure, ...]
+    ours: str = OURS
+
+
+@dataclass(frozen=True)
+class Headline:
+    """A row of the README and a panel of the chart."""
+
+    step: str
+    figure: Figure
+    condition: str
+    is_higher_better: bool = False
+
+
+def fault_figures(client: str) -> tuple[Figure, ...]:
+    return Figure("failed writes", f"{client}.failed_puts", ""), Figure("slowest call", f"{client}.slowest_us", "ms")
+
+
+def percentiles(prefix: str = "") -> tuple[Figure, ...]:
+    return tuple(Figure(name, f"{prefix}{name}_us", "ms") for name in ("p50", "p99"))
+
+
+RATE = Figure("updates", "rate", "/s")
+STORED = f"{digits(plan.STORED_PODS)} pods"
+# By the name of their region in PERF.md.
+GROUPS = {
+    "load": (
+        Group("reads", "Consistent GET, one quiet resource", (Figure("p50", "get.read_p50_us", "ms"),)),
+        Group("reads", "With 50 resources, three apiservers", (Figure("p50", "many.read_p50_us", "ms"),)),
+        Group("pods", f"{digits(plan.PODS)} pods, full load", (RATE, Figure("p99", "p99_us", "ms"))),
+        Group("pods", "With ringd on epoll", (RATE,), OURS_ON_EPOLL),
+        Group("incompressible", "With incompressible pods", (RATE,)),
+        Group("everyday", "100 pod updates/s", (*percentiles(), Figure("CPU", "server_busy", "%"))),
+    ),
+    "faults": (
+        Group("killed", "Leader killed, a follower's client", fault_figures("follower")),
+        Group("killed", f"Its own client, restart after {plan.DOWN_SECONDS} s", fault_figures("own")),
+        Group("frozen", "Leader frozen, a follower's client", fault_figures("follower")),
+        Group("rolling", "Rolling restart, three endpoints", fault_figures("all")),
+    ),
+    "member": (
+        Group("put", "One 256-byte put at a time", percentiles()[:1]),
+        Group("flood", "Quiet client's updates, alone", percentiles("none.")),
+        Group("flood", "Beside a flood of writes", percentiles("writes.")),
+        Group(
+            "store",
+            STORED,
+            (
+                Figure("RSS after restart and reads", "rss_bytes", "MiB"),
+                Figure("disk without WAL", "store_bytes", "MiB"),
+                Figure("restart", "start_seconds", "s"),
+                Figure("first start on etcd's data", "import.start_seconds", "s"),
+            ),
+        ),
+    ),
+}
+LARGE_FIGURES = (
+    Figure("nodes sustained", "node_count", ""),
+    Figure("heartbeat p99", "heartbeats.p99_us", "ms"),
+    Figure("event delay p99", "event_delay.p99_us", "ms"),
+    Figure("CPU", "server_busy", "%"),
+    Figure("peak RSS", "rss_bytes", "MiB"),
+    Figure("peak disk", "data_bytes", "MiB"),
+)
+WITH_TLS = "three members, mutual TLS"
+HEADLINES = (
+    Headline("three", Figure("Simulated nodes sustained", "node_count", ""), f"{WITH_TLS}, one ten-minute run", True),
+    Headline("pods", Figure("Updates of 10 KB pods", "rate", "/s"), f"{WITH_TLS}, full load", True),
+    Headline("everyday", Figure("Pod update, p50", "p50_us", "ms"), f"{WITH_TLS}, 100 updates/s"),
+    Headline("reads", Figure("Consistent GET, p50", "many.read_p50_us", "ms"), "three apiservers, 50 resources"),
+    Headline("killed", Figure("Slowest call, leader killed", "follower.slowest_us", "ms"), "a follower's client"),
+    Headline("put", Figure("Small put, p50", "p50_us", "ms"), "one member, one put at a time"),
+    Headline("store", Figure("Resident memory", "rss_bytes", "MiB"), f"one member, {STORED}, restarted and read"),
+    Headline("store", Figure("First start on etcd's data", "import.start_seconds", "s"), f"ringd imports {STORED}"),
+)
+
+
+def servers(results: Json) -> list[str]:
+    return [OURS, results["references"][-1]]
+
+
+def counted_runs(results: Json, step: str, server: str) -> list[Json]:
+    """The rounds of a finished step, or the long run that was sustained."""
+    runs: list[Json] = results["steps"].get(step, {}).get(server, [])
+    if any(step == large.name for large in plan.LARGE):
+        passed = ladder.sustained(runs)
+        return [passed] if passed else []
+    return runs if step in results["finished"] else []
+
+
+def medians(results: Json) -> dict[Headline, list[float]]:
+    """Each server's median in the figure's unit, for the headlines that both servers have."""
+    found = {}
+    for each in HEADLINES:
+        values = [figures.values(counted_runs(results, each.step, name), each.figure.path) for name in servers(results)]
+        if all(values):
+            found[each] = [statistics.median(rounds) * SCALES.get(each.figure.unit, 1) for rounds in values]
+    return found
+
+
+def headline_table(results: Json) -> str:
+    rows = [
+        [each.figure.title, each.condition, *(figures.median_and_range([value], each.figure.unit) for value in values)]
+        for each, values in medians(results).items()
+    ]
+    return str(tables.markdown_table(["figure", "condition", *servers(results)], rows))
+
+
+def group_table(results: Json, groups: tuple[Group, ...]) -> str:
+    rows = []
+    for group in groups:
+        runs = [counted_runs(results, group.step, name) for name in (group.ours, servers(results)[-1])]
+        for figure in group.figures if all(runs) else ():
+            rows.append([group.title, figure.title, *(figures.cell(each, figure) for each in runs)])
+    return str(tables.markdown_table(["workload", "figure", *servers(results)], rows))
+
+
+def failure_cell(trials: list[Json]) -> str:
+    failed = ladder.smallest_failure(trials)
+    if not failed:
+        return "none tried"
+    extent = f"tried {failed['seconds']:.0f} s" if failed["seconds"] >= 1 else "failed at once"
+    return f"{digits(failed['node_count'])} ({extent})"
+
+
+def probe_cell(trials: list[Json]) -> str:
+    passed = [trial["node_count"] for trial in trials if not trial["is_long"] and is_sustained(trial)]
+    return digits(max(passed)) if passed else "none"
+
+
+def large_table(results: Json, step: plan.Large) -> str:
+    names = servers(results)
+    trials = [results["steps"].get(step.name, {}).get(name, []) for name in names]
+    size, *usage = (
+        [figure.title, *(figures.cell(counted_runs(results, step.name, name), figure) for name in names)]
+        for figure in LARGE_FIGURES
+    )
+    bounds = [
+        ["largest probe passed", *map(probe_cell, trials)],
+        ["smallest not sustained", *map(failure_cell, trials)],
+    ]
+    return str(tables.markdown_table([step.title, *names], [size, *usage, *bounds]))
+
+
+def machine_list(results: Json) -> str:
+    machine = results["machine"]
+    run = f"{machine['time'][:10]}, {results['version']}, {tables.commit_of(results)}"
+    run += f"; {machine['load_at_start']:.1f} cores busy beforehand"
+    lines = [*tables.hardware_lines(results)[:2], run + ("; resumed" if len(results["commands"]) > 1 else "")]
+    if unfinished := [step.name for step in plan.STEPS if step.name not in results["finished"]]:
+        lines.append(f"unfinished steps: {', '.join(unfinished)}")
+    if results["failures"]:
+        lines.append(f"attempts that ended in an error: {', '.join(each['title'] for each in results['failures'])}")
+    return "\n".join(f"* {line}" for line in lines)
+
+
+def perf_regions(results: Json) -> dict[str, str]:
+    return {
+        "machine": machine_list(results),
+        **{name: group_table(results, groups) for name, groups in GROUPS.items()},
+        "large": "\n\n".join(large_table(results, step) for step in plan.LARGE),
+    }

@@ -1,0 +1,173 @@
+"""Tests of `scripts/bench release`: the choice of sizes on model servers, the runner, and what is published."""
+
+import argparse
+import json
+import pathlib
+import re
+import tempfile
+import unittest
+from collections.abc import Callable
+from unittest import mock
+from xml.etree import ElementTree
+
+from .figures import Json
+from .machine import ROOT, Failure
+from .network import ISOLATED
+from .release import ladder, plan, publish, report, runner
+from .runs import Comparison, Settings
+
+ETCD = "etcd 3.7.5"
+README = "before\n<!-- headlines: written by scripts/bench release -->\nstale\n<!-- end of headlines -->\nafter\n"
+
+
+def trial(nodes: int, is_long: bool, p99_ms: float = 10) -> Json:
+    latency = {"calls": 1, "p99_us": p99_ms * 1000}
+    return {
+        "node_count": nodes,
+        "is_long": is_long,
+        "seconds": 600 if is_long else 15,
+        "heartbeats": latency,
+        "event_delay": latency,
+        "series": [{"heartbeat_p99_us": p99_ms * 1000}],
+        "aborted": None,
+        **dict.fromkeys(("watches_cancelled", "compactions", "stolen", "server_busy", "rss_bytes", "data_bytes"), 0),
+    }
+
+
+def search(p99_ms: Callable[[int, bool], float]) -> list[Json]:
+    trials: list[Json] = []
+    while choice := ladder.choose(trials):
+        nodes = ladder.nodes_at(1000, choice.rung)
+        trials.append(trial(nodes, choice.is_long, p99_ms(nodes, choice.is_long)) | {"rung": choice.rung})
+    return trials
+
+
+def model_round(value: float) -> Json:
+    run: Json = {}
+    for figure in (figure for groups in report.GROUPS.values() for group in groups for figure in group.figures):
+        parent, _, field = figure.path.rpartition(".")
+        (run.setdefault(parent, {}) if parent else run)[field] = value
+    return run
+
+
+def model_results() -> Json:
+    stored = json.loads((ROOT / "bench/harness/testdata/results.json").read_text())
+    factors = {"ringd": 4, "ringd on epoll": 3, ETCD: 1}
+    rounds = {name: [model_round(value * factor) for value in (900, 100, 200)] for name, factor in factors.items()}
+    trials = {"ringd": search(lambda nodes, _: nodes / 40), ETCD: search(lambda nodes, _: nodes / 9)}
+    return {
+        "format": publish.FORMAT,
+        "quick": False,
+        "machine": stored["machine"] | {"network": ISOLATED},
+        "version": "ringd-0.3.0",
+        "references": [ETCD],
+        "commands": ["scripts/bench release"],
+        "steps": {step.name: trials if step in plan.LARGE else rounds for step in plan.STEPS},
+        "finished": [step.name for step in plan.STEPS],
+        "failures": [],
+    }
+
+
+class Ladder(unittest.TestCase):
+    def test_long_run_takes_the_largest_size_with_a_margin(self) -> None:
+        trials = search(lambda nodes, _: nodes / 25)
+        self.assertEqual([each["node_count"] for each in trials], [1000, 1500, 2200, 3400, 1500])
+        self.assertIs(ladder.sustained(trials), trials[-1])
+        self.assertEqual((report.probe_cell(trials), report.failure_cell(trials)), ("2 200", "3 400 (tried 15 s)"))
+
+    def test_probes_descend_from_a_size_that_is_too_large(self) -> None:
+        self.assertEqual([each["node_count"] for each in search(lambda nodes, _: nodes / 6)], [1000, 670, 440, 440])
+
+    def test_failed_long_run_overrules_its_probe(self) -> None:
+        trials = search(lambda nodes, is_long: 200 if nodes > (1000 if is_long else 1500) else 10)
+        self.assertEqual(ladder.sustained(trials)["node_count"], 1000)
+        self.assertEqual(report.failure_cell(trials), "1 500 (tried 600 s)")
+
+    def test_probes_and_aborted_runs_are_never_sustained(self) -> None:
+        self.assertIsNone(ladder.sustained(search(lambda _, is_long: 200 if is_long else 10)))
+        self.assertIsNone(ladder.sustained([trial(1000, True) | {"aborted": "late"}]))
+
+    def test_stalled_probe_is_repeated_once(self) -> None:
+        calm = trial(1000, False) | {"rung": 0}
+        stalled = calm | {"heartbeats": {"calls": 1, "p99_us": 300_000}}
+        choices = [ladder.choose(trials).rung for trials in ([stalled], [stalled, stalled], [stalled, calm])]
+        self.assertEqual(choices, [0, -1, 1])
+        self.assertIsNone(ladder.smallest_failure([stalled, calm]))
+
+
+class InDirectory(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.root = pathlib.Path(folder.name)
+
+
+class Running(InDirectory):
+    def run_steps(self, results: Json, rounds: mock.Mock, minutes: float = 0) -> Json:
+        settings = Settings("default", 0, 0, None, 0, minutes=minutes)
+        comparison = Comparison(settings, {}, None, self.root, self.root, results)
+        arguments = argparse.Namespace(quick=False, probe=False, apiserver_bench=None, three_nodes=(1000, 1000))
+        trials = mock.MagicMock()
+        trials().__enter__().run = lambda nodes, is_long: trial(nodes, is_long, nodes / 25)
+        with mock.patch.multiple(runner, Rounds=lambda *_: rounds, Trials=trials, os=mock.Mock(), sys=mock.Mock()):
+            runner.Runner(comparison, arguments).run([plan.Short("reads", 1), plan.THREE, plan.Short("put", 1)])
+        return publish.read(self.root / "results.json")
+
+    def test_resume_runs_only_the_steps_that_failed_or_had_no_time(self) -> None:
+        rounds = mock.Mock(**{"reads.side_effect": OSError("broken"), "put.return_value": {"rate": 1}})
+        results = self.run_steps(model_results() | {"steps": {}, "finished": []}, rounds, minutes=9)
+        self.assertEqual(results["finished"], ["put"])
+        rounds.reads = lambda _: {"rate": 1}
+        results = self.run_steps(results, rounds)
+        self.assertEqual(results["finished"], ["put", "reads", "three"])
+        self.assertEqual([call.args[0] for call in rounds.put.call_args_list], ["ringd", ETCD] * 3)
+        self.assertIn("error: reads on ringd", report.machine_list(results))
+
+
+class Publishing(InDirectory):
+    def setUp(self) -> None:
+        super().setUp()
+        self.original = (ROOT / "PERF.md").read_text()
+        self.perf, self.readme = self.root / "PERF.md", self.root / "README.md"
+        self.perf.write_text(self.original)
+        self.readme.write_text(README)
+
+    def test_regions_get_medians_and_the_text_around_them_stays(self) -> None:
+        publish.write(model_results(), self.root)
+        self.assertIn("epoll | updates | 600/s (300–2 700) | 200/s (100–900) |", self.perf.read_text())
+        self.assertIn("| nodes sustained | 2 200 | 670 |", self.perf.read_text())
+        self.assertIn("full load | 800/s | 200/s |", self.readme.read_text())
+        region = re.compile(r"<!-- (\w+): written by scripts/bench release.*?end of \1 -->", re.DOTALL)
+        for path, before in ((self.perf, self.original), (self.readme, README)):
+            self.assertEqual(region.sub("", path.read_text()), region.sub("", before))
+
+    def test_bars_are_proportional_to_their_figures(self) -> None:
+        publish.write(model_results(), self.root)
+        panels = ElementTree.parse(self.root / publish.CHART).findall("{*}g")
+        self.assertEqual(len(panels), len(report.HEADLINES))
+        ours, theirs = (float(bar.attrib["width"]) for bar in panels[1].findall("{*}rect"))
+        self.assertEqual(ours / theirs, 4)
+
+    def test_unfinished_step_is_named_and_loses_its_earlier_figures(self) -> None:
+        results = model_results()
+        publish.write(results, self.root)
+        results["finished"].remove("pods")
+        publish.write(results, self.root)
+        self.assertIn("unfinished steps: pods", self.perf.read_text())
+        self.assertNotIn("full load |", self.perf.read_text() + self.readme.read_text())
+
+    def test_refusal_changes_no_document(self) -> None:
+        self.readme.write_text("# ringd\n")
+        changes = {"smoke test": {"quick": True}, "namespace": {"machine": {"network": "host"}}, "no region": {}}
+        for reason, change in changes.items():
+            self.assertRaisesRegex(Failure, reason, publish.write, model_results() | change, self.root)
+        self.assertEqual(self.perf.read_text(), self.original)
+
+    def test_update_perf_takes_the_newest_complete_run(self) -> None:
+        self.assertRaisesRegex(Failure, "no complete run", publish.write_newest, self.root, self.root)
+        for day, change in enumerate(({}, {}, {"quick": True}, {"finished": ["put"]}), 1):
+            results, folder = model_results() | change, self.root / publish.FOLDER / str(day)
+            results["machine"]["time"] = f"2026-01-0{day}"
+            folder.mkdir(parents=True)
+            (folder / "results.json").write_text(json.dumps(results))
+        self.assertIn("2026-01-02", publish.write_newest(self.root, self.root))
