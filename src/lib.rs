@@ -2,7 +2,7 @@
 //!
 //! This crate has the services, the peer transport and startup, and re-exports the modules of the crates below it. None
 //! of them has a stable API: they are public only for this repository's tools and tests. `ARCHITECTURE.md` describes
-//! the crates. A comment that cites "rule 5" refers to row 5 of `docs/internals/safety.md`.
+//! the crates. A comment that cites "rule 5" refers to that rule in `docs/internals/safety.md`.
 
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]

@@ -3,6 +3,12 @@
 //! Whatever is in the log stays in order, so it delays every later write. The window therefore holds only what the log
 //! completes within a target latency, which is enough to keep the disk, the network and the CPU busy. As in TCP Vegas,
 //! the target is the lowest latency seen plus an allowance for queueing, and the size changes once per round trip.
+//!
+//! *L* is the latency from admission until apply. With *B* the lowest *L* seen, the target is *T* = *B* + max(*B*, 10
+//! ms). Once per round trip the window moves halfway to *T*/*L* times its size. By Little's law it settles at the log's
+//! rate times *T*. *B* rises if even the smallest window misses *T*, and a brief cut every 5 s lets it fall. A flow
+//! with nothing queued may exceed the window by half. While the log completes nothing, there is nothing to learn from,
+//! so it may hold two WAL batches.
 
 use crate::limits::{
     WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_PROBE_INTERVAL, WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,

@@ -1,6 +1,9 @@
 //! The encoding of the peer endpoint `/members/key-versions`, by which members compare a disputed base.
 //!
-//! `docs/internals/replication.md` describes it.
+//! The request is a POST to `/members/key-versions` with the cluster's ID. Its body has three varints (the base's
+//! revision, the revision that the entry would write, and the CRC-32C of the sender's base) and then the key. The
+//! response has the applied index as a varint, and for each of the two revisions a presence byte, a length and the
+//! value. Status 409 means that the peer has not reached the base yet.
 
 use super::messages::{VersionQuery, VersionReply};
 use bytes::Bytes;

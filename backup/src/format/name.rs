@@ -1,4 +1,10 @@
 //! The names of backup objects. They hold all that is needed to plan a restore, so planning reads only a listing.
+//!
+//! Expired objects are removed even by a process that fails to write `writer`, because the target may be full.
+//!
+//! Backups of 0.1.0 have no clock periods. Their times never go back: after the clock was set back, they stand still
+//! until it has caught up. A restore by time warns if the next revision's `time` equals its `not_before`, or its
+//! segment's `SYNCED` equals `SEALED`.
 
 use crate::target::{FULL_EXTENSION, SEGMENT_EXTENSION};
 use crate::{Moment, Timestamp};

@@ -3,6 +3,33 @@
 //! The first frame is a JSON header, each further frame is a block, and an empty frame ends the object. A frame's
 //! checksum continues that of the previous one, so frames cannot be dropped or reordered unnoticed. Checksums and
 //! headers are not encrypted, so the backup process can verify and continue a backup without the private key.
+//!
+//! # Metadata
+//!
+//! `docs/internals/backup-format.md` has the byte layout. Backups of 0.1.0 lack the fields marked with \*.
+//!
+//! * `writer`: a random string. Blocks: none.
+//! * `head`: a `position`, and the path of the newest `full` backup or null. Blocks: none.
+//! * full backup: `auth_enabled`, `auth_revision` and `auth_changes`\*, as polled before it; `users`\*; `runtime`\*.
+//!   Blocks: rows.
+//! * segment: the position at its end. Blocks: revisions and changes of leases, or none.
+//!
+//! A position has `cluster_id`, `raft_term`, `revision`, `compact_revision`, `synced`, `next_sequence`, `recipients`,
+//! `keys`\*, `auth`\*, `auth_changes`\*, `runtime`\* and `origin`\*. In 0.1.0 it has a `witness`, which is ignored.
+//!
+//! * `recipients`: the first 8 bytes of the SHA-256 of the sorted, concatenated public keys, in hexadecimal; or null.
+//! * `keys`: the digest of all keys at `revision`, as 16 hexadecimal digits: the sum modulo 2⁶⁴ of one u64 for each
+//!   key. That is the start of the SHA-256 of the public keys, the key's create revision, mod revision, version, lease
+//!   and length (each i64), the key and its value.
+//! * `users`: the first 16 bytes of the SHA-256 of the public keys, followed by the length (u64) and bytes of the
+//!   bucket, key and value of each row of `authRoles` and `authUsers`, in hexadecimal.
+//! * `auth`: `auth_enabled` and `auth_revision` at the last poll.
+//! * `auth_changes`: how often users or roles may have changed in the timeline. Each increase has a segment without
+//!   blocks, whose `SYNCED` is the last poll before the change.
+//! * `runtime`: for how many microseconds backup processes have run on the target, by their monotonic clocks.
+//! * `origin`: the `reason` why the previous timeline ended, and the `runtime` at which this one started; or null.
+//!
+//! For a backup of 0.1.0, `keys` is computed from the stored objects. If those are encrypted, a new timeline starts.
 
 use super::encryption::Identities;
 use super::record::{BackupRecord, decode_block};

@@ -1,4 +1,22 @@
 //! The contents of a block of a backup object: protobuf records, compressed with zstd and optionally encrypted.
+//!
+//! ```text
+//! message Record { oneof record { Row row = 1; Revision revision = 2; LeaseChanges leases = 3; } }
+//!
+//! // A pair of etcd's database. The bucket "key" comes last, in order.
+//! message Row { bytes bucket = 1; bytes key = 2; bytes value = 3; }
+//!
+//! // Committed between not_before and time. The index of a change is its sub revision.
+//! message Revision { int64 revision = 1; int64 time = 2; int64 not_before = 3; repeated Change changes = 4; }
+//! // key_value is an mvccpb.KeyValue as etcd stores it: a tombstone has only its key.
+//! message Change { bool tombstone = 1; bytes key_value = 2; }
+//!
+//! // If is_complete, every lease that is not in alive has ended.
+//! message LeaseChanges {
+//!   int64 time = 1; repeated leasepb.Lease granted = 2; repeated int64 ended = 3;
+//!   bool is_complete = 4; repeated int64 alive = 5;
+//! }
+//! ```
 
 use super::encryption::{Identities, Recipients};
 use crate::{Error, Result};

@@ -4,6 +4,10 @@
 //! and is recognized by the missing header. A member that has membership flags (such as `--learner-role`) or is out of
 //! space polls its peers and asks them to poll back. Any other member polls only while it knows such a peer, so a
 //! healthy cluster without membership flags never polls.
+//!
+//! The header is `X-Ringd-Profile`, with JSON, and `/version?ringd=announce` asks a peer to poll back. A manual
+//! promotion first requests the learner's profile, so that it is refused even for a new replica, or for a learner that
+//! has just run out of space.
 
 use crate::api::core::ApiCore;
 use crate::api::http::response::Response;

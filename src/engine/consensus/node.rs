@@ -7,6 +7,9 @@
 //! * Proposals that raft drops are reported immediately.
 //! * Batches are acknowledged to raft only by `persisted`, in order.
 //! * A message that implies durable state is released only once that state is persisted.
+//!
+//! raft-rs can batch entries into an append message that they are not contiguous with. etcd's raft panics on such a
+//! message, so ringd corrects it before sending.
 
 mod catch_up;
 mod conf_changes;

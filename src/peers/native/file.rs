@@ -1,8 +1,8 @@
 //! The disk side of receiving a native snapshot: verifies the page stream and writes it, once, as a page file.
 //!
-//! These functions block, so they run on background threads with their own `Disk`. [`PARTIAL_FILE`] is never synced
-//! and never trusted: whoever opens it again verifies it like a stream, and resumes after the valid part. It becomes
-//! [`RECEIVED_FILE`] when it is complete, and is then installed like any other snapshot (safety rules 9 and 36).
+//! These functions block, so they run on background threads with their own `Disk`. [`PARTIAL_FILE`] is never synced and
+//! never trusted: whoever opens it again verifies it like a stream, and resumes after the valid part. It becomes
+//! [`RECEIVED_FILE`] when it is complete, and is then installed like any other snapshot (safety rules 9 and 37).
 
 use crate::limits::SNAPSHOT_WRITE_BYTES;
 use crate::limits::snapshots::DICTIONARIES_EXCESS_PERCENT;

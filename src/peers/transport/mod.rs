@@ -1,6 +1,19 @@
 //! etcd's peer protocol (rafthttp), which carries raft messages between members.
 //!
 //! `peer_protocol` has the encodings. The reference is etcd 3.7's `server/etcdserver/api/rafthttp`.
+//!
+//! The connections, all HTTP/1.1, and what they carry:
+//!
+//! * msgapp stream: log entries.
+//! * message stream: votes, heartbeats and all other messages, so that they never queue behind entries.
+//! * pipeline: one message per HTTP request, while a stream is down.
+//! * `/raft/deltas`: the pipeline's messages that have delta entries.
+//! * `/raft/snapshot`: a snapshot message, followed by the bbolt database.
+//! * `/raft/native` and below: native snapshots.
+//! * `/raft/probing`: probes that measure a peer's round-trip time and clock drift.
+//!
+//! A connection that goes silent is closed and redialed. If there are too many non-stream connections, the oldest is
+//! closed. Progress hints travel on the message stream, if its request has `X-Ringd-Accepts: progress-hints`.
 
 pub mod counters;
 mod driver;

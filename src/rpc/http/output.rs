@@ -2,6 +2,8 @@
 //!
 //! The kernel or the TLS layer reads a long response from the buffer in which it was queued, and a large watch event
 //! from one buffer for all watchers.
+//!
+//! Whatever the socket does not accept is copied, so a slow client keeps no batch alive.
 
 use bytes::Bytes;
 use std::io::IoSlice;

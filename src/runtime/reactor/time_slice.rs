@@ -1,5 +1,7 @@
 //! The scheduler time slice of a thread. Since Linux 6.12, a thread that wakes up preempts one with a longer slice. Its
 //! share of the CPU does not change, so no privilege is needed. Older kernels ignore the setting.
+//!
+//! A log core that shares its CPU gets a short slice, so that it starts the next WAL write at once.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! compaction keeps its newest version, so the marker stays in every hash until a later restore adds another. That
 //! restore also compacts at its own marker, which takes the older one out of the hashes at once. So ringd stores only
 //! the newest marker, outside the history, and merges it in wherever the history is hashed or exported.
+//!
+//! A page file without `bumpMarker` has no marker, and none is inferred from a gap in the revisions. 0.1.0 ignores and
+//! preserves the key, so it needs no new page file format.
 
 use super::revision::Revision;
 

@@ -4,6 +4,9 @@
 //! the key's value at N. If the compare holds at apply, the base is the key's live version, which every member has and
 //! no compaction removes. If it does not, the value is never used, and zeros take its place. Either way the state
 //! machine gets an ordinary entry of the original length, so permissions, quotas and alarms see no difference.
+//!
+//! Bounds on memory and on bytes in flight count the expanded size. The receiving member applies `--max-request-bytes`
+//! to the request, and no member expands an entry past 1.5 MiB, whatever its flags.
 
 use crate::limits::deltas::{
     DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_RANDOM_DISTINCT_BYTES, DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS,

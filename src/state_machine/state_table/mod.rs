@@ -2,6 +2,10 @@
 //!
 //! Each row has a cell for every state and role, so neither a state nor an operation compiles without its cells.
 //! `docs/internals/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
+//!
+//! `api::method` gives each RPC its row. A member that has found no leader within an election timeout uses
+//! `LeaderlessBackup` for `Backup`. For the offline commands, a page file that is named by itself stands for its last
+//! checkpoint in any state.
 
 mod roles;
 mod states;

@@ -1,5 +1,28 @@
-//! The bytes of a bbolt file's pages: headers, elements, meta pages (`docs/internals/bbolt.md`). All integers are
-//! little endian.
+//! The bytes of a bbolt file's pages: headers, elements, meta pages. All integers are little endian.
+//!
+//! A file is a sequence of equal-sized pages; the meta pages give the size. ringd writes 4096-byte pages, and reads
+//! page sizes from 1024 to 65 536 bytes. A page whose contents do not fit is followed by *overflow* pages.
+//!
+//! ```text
+//! offset size   page header
+//! 0      8      page number
+//! 8      2      type: 1 branch, 2 leaf, 4 meta, 16 free list
+//! 10     2      number of elements
+//! 12     4      number of overflow pages
+//! ```
+//!
+//! * **Meta** (pages 0 and 1). The header is followed by `magic u32 (0xed0cdaed)`, `version u32 (2)`, `page size u32`,
+//!   `flags u32 (0)`, `root u64`, `sequence u64`, `free list u64`, `pages u64`, `transaction u64` and `checksum u64`.
+//!   *Root* is the root page of the root bucket, *pages* is the first unused page number, and *free list* is the free
+//!   list's page or 2^64-1. The checksum is the FNV-1a of the preceding 56 bytes. The valid meta page with the higher
+//!   transaction ID is current.
+//! * **Leaf**: 16-byte elements, `flags u32 (1: a bucket), position u32, key length u32, value length u32`, followed by
+//!   the keys and values. A position is relative to its element, and the value follows the key.
+//! * **Branch**: 16-byte elements, `position u32, key length u32, page u64`. The key is the child's first key.
+//! * **Free list**: 8-byte page numbers in ascending order.
+//!
+//! Keys are 1 to 32 768 bytes long and sorted bytewise. A bucket's value is `root u64, sequence u64`. Root 0 means an
+//! inline bucket: a small leaf, including its header, follows in the value itself.
 
 /// The page size of written files. The reader uses the size in the meta page.
 pub(super) const PAGE_BYTES: usize = 4096;

@@ -1,8 +1,8 @@
 //! The bbolt file format, which etcd uses for its database, and so for backups and raft snapshots.
 //!
 //! A file is written sequentially, in two passes and with only a few pages in memory ([`FileSizingPass`], [`Writer`]).
-//! It is read in key order and treated as untrusted input. This module does not interpret the buckets.
-//! `docs/internals/bbolt.md` describes the format and the subset that is written.
+//! It is read in key order and treated as untrusted input. This module does not interpret the buckets. `format`
+//! describes the layout, and `docs/internals/bbolt.md` gives an overview.
 
 mod error;
 mod format;

@@ -3,6 +3,9 @@
 //! The file is untrusted. Page IDs, page types, bounds and key order are checked as they are read, so corruption causes
 //! an error, never an endless loop or a panic. Requiring keys to ascend and to lie between their parents' keys also
 //! prevents visiting a page repeatedly.
+//!
+//! The free list and unreachable pages are not read. Memory holds part of each page on the path from the root to the
+//! leaf, and one value.
 
 pub(super) mod cursor;
 

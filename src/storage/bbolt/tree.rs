@@ -4,6 +4,11 @@
 //! are still needed. A page gets its ID when it is flushed, so the file is written sequentially.
 //!
 //! A branch always has at least two children, which bbolt assumes when it deletes.
+//!
+//! * A leaf holds up to 32 KiB, using overflow pages, because values of half a page or more would leave single pages
+//!   largely empty. It is written when the next element does not fit. A larger element gets its own leaf.
+//! * A branch is one page. When it is full, it is written without its last child.
+//! * An empty bucket is stored inline.
 
 use super::format::{BranchElement, ELEMENT, LEAF_BYTES, LeafElement, PAGE_BYTES, PAGE_HEADER, PageHeader, PageKind};
 

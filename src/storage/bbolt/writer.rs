@@ -3,6 +3,9 @@
 //! The meta pages come first and refer to the last page, and a receiver needs the length before the first byte. So the
 //! contents are processed twice: [`FileSizingPass`] takes keys and value lengths and produces a [`FileLayout`];
 //! [`Writer`] takes keys and values and produces the bytes. Both buffer only a few pages, however large the file is.
+//!
+//! The order is two meta pages, an empty free list (page 2), the buckets in name order, and finally the root bucket.
+//! The two meta pages have the transaction IDs 2 and 1, and point to the same tree.
 
 use super::format::{
     BUCKET_FLAG, BUCKET_HEADER, FIRST_DATA_PAGE, FREE_LIST_PAGE, META_PAGES, Meta, PAGE_BYTES, PAGE_HEADER, PageHeader,

@@ -3,6 +3,24 @@
 //! A value depends on its dictionary and on no other record. So reading any revision costs one block, and a compaction
 //! drops or moves values without decoding them. Dictionaries are stored in a tree of their own, are always in memory,
 //! and are deleted with the last record that uses them.
+//!
+//! * **A key's family** is the key up to its last `-` or `/`, which the pods of a ReplicaSet share. For values of 2 KiB
+//!   or more, one value of the family becomes its dictionary once it has proved to pay for its own size. A clearly
+//!   larger value replaces it, since objects gain fields as they age.
+//! * **A key's class** is its first two path segments, such as `/registry/pods/`. Values without a family dictionary
+//!   use their class's, which is several samples, at most 64 KiB. From time to time the encoder tries that dictionary
+//!   plus the current value on the next 16 values, and adopts it if it saves 8 %. It tracks 128 classes.
+//! * **All dictionaries are in memory.** None is added once they fill their share of the budget.
+//! * **Encrypted or already compressed values** do not shrink by the required eighth. After eight failures in a row a
+//!   class tries only every sixteenth value. These still take part in trials, since small objects such as Leases
+//!   compress only with a dictionary.
+//! * **The value checksum** lets the hash of a compaction skip reading values. `HashKV` requests still decode all of
+//!   them.
+//!
+//! The value that introduces a dictionary is always compressed with it. A separate thread compresses a checkpoint's
+//! values before the checkpoint begins. It groups the values that share a family's dictionary, in batches of 8192, so
+//! that it hashes that dictionary once per batch. A checkpoint with less than 256 KiB of such values compresses them
+//! itself, in small steps.
 
 mod class;
 mod dictionaries;

@@ -3,6 +3,12 @@
 //! A page freed by commit G is still part of the tree of G-1. It is `pending` until the meta pages on disk are G and a
 //! later commit, and no live root older than G references it; then it becomes `available`. The free list stored with a
 //! commit has two parts: the pages that are free in both meta pages, and the pages that this commit freed.
+//!
+//! The free list is an extent with two lists of runs, each `count varint, (gap since the end of the last run varint,
+//! length varint)...`.
+//!
+//! Punching holes and truncating the file wait like reuse. The log core can expire a root: its readers then get an
+//! error, and its pages count as free.
 
 use super::page::FIRST_DATA_PAGE;
 use super::runs::PageRangeSet;

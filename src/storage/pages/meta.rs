@@ -1,8 +1,48 @@
-//! The meta page, which identifies the file's committed state. See `docs/internals/pages.md` for the layout.
+//! The meta page, which identifies the file's committed state.
 //!
 //! A meta page consists of 16 sectors of 512 bytes, each with its own checksum and the commit's generation. That
 //! distinguishes a torn write (valid sectors of two commits) from corruption (an invalid sector). Only a torn write
 //! lets startup fall back to the older meta page.
+//!
+//! # Layout
+//!
+//! Pages 0 and 1 are the meta pages. Each sector has:
+//!
+//! ```text
+//! offset size
+//! 0      4     checksum of bytes 4..512
+//! 4      1     number of the sector, 0 to 15
+//! 5      3     16, 0, 0
+//! 8      8     generation
+//! 16     496   payload
+//! ```
+//!
+//! The payloads, concatenated: `"ringdpgs"`, format u32 (see `docs/internals/formats.md`), page size u32, revision,
+//! compact revision, applied index, term (u64 each), length of the file in pages u32, length of the free list in bytes
+//! u32, its extent (page, pages, generation, checksum; zeros if there is none), eight trees (height u8, root: page,
+//! highest, generation, checksum; zeros if empty), length of the membership u32, membership (at most 4096 bytes),
+//! zeros.
+//!
+//! The membership is JSON: `voters` and `learners` are lists of ids. From the member's own first checkpoint on, `owner`
+//! has the ids of `member` and `cluster`, so that another member's WAL is refused. The field is optional, and readers
+//! that do not know it ignore it.
+//!
+//! Commits alternate between the two meta pages. A new file has commit 1 in page 0 and zeros in page 1.
+//!
+//! Once the WAL has a delta entry, the stored number is the format plus 200. A page stream does not carry that.
+//!
+//! # Startup
+//!
+//! * Both valid. Startup uses the newer.
+//! * One valid; the other has valid sectors of several commits, one of them newer. Startup uses the valid one: the
+//!   other is a torn write.
+//! * One valid; the other has corrupt sectors, and all its valid ones are older. Startup uses the valid one, with a
+//!   warning.
+//! * Commit 1; the other is all zeros. Startup uses it.
+//! * Anything else. Startup begins a repair or fails, and names the page, offset and reason.
+//!
+//! A file that ends before a page in use is corrupt. Free pages at the end may be missing or in excess, because they
+//! are added and removed without a commit.
 
 use super::codec::{take, take_u8, take_u32, take_u64};
 use super::page::{ExtentRef, FIRST_DATA_PAGE, NODE_REF_BYTES, NodeRef, TREE_COUNT};

@@ -2,6 +2,12 @@
 //!
 //! Nothing about a migration is stored: the startup scan sees which records are left, so a crash at any point only
 //! makes it resume.
+//!
+//! A file becomes format 2 with the first commit that writes a value of more than 384 bytes while `--value-compression`
+//! is on. Migration is online. The startup scan finds the values of more than 512 bytes that have no checksum, and
+//! checkpoints rewrite them, 16 MiB at a time and at most ten times a second, but not on a full disk. The old copies
+//! count against the quota for two more commits, so a step takes at most an eighth of the quota that is left (at least
+//! about 1 MiB).
 
 use super::record::{KeyVersionHeader, RecordId};
 use crate::limits::pages::{INLINE_VALUE_MAX_BYTES, MIGRATION_GAP_RECORDS, MIGRATION_RANGE_BYTES, PAGE_BYTES};

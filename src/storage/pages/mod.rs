@@ -2,8 +2,8 @@
 //!
 //! Stores every record of the history by revision, and small trees for leases, users, roles, members, alarms and other
 //! metadata. A checkpoint adds a batch of changes and commits atomically with one write of a meta page. Readers use a
-//! [`Root`] with their own [`PageCache`]; see `docs/internals/pages.md` for the format and its rules. This module does
-//! not interpret records, uses no clock, and accesses the disk only through `io::disk`.
+//! [`Root`] with their own [`PageCache`]; see `docs/internals/pages.md` for an overview. This module does not interpret
+//! records, uses no clock, and accesses the disk only through `io::disk`.
 
 mod boot;
 mod builder;

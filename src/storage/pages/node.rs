@@ -1,6 +1,44 @@
-//! A tree node: one page of sorted entries. See `docs/internals/pages.md` for the layout.
+//! A tree node: one page of sorted entries.
 //!
 //! A node is checked as a whole when it is loaded (`Node::check`); after that its accessors rely on the structure.
+//!
+//! # Layout
+//!
+//! A leaf has level 0.
+//!
+//! ```text
+//! offset size
+//! 0      4     checksum of bytes 4..8192
+//! 4      1     1: a node
+//! 5      1     tree: 0 records, 1 leases, 2 users, 3 roles, 4 members, 5 alarms, 6 metadata, 7 dictionaries
+//! 6      1     level
+//! 7      1     0
+//! 8      8     page number
+//! 16     8     generation
+//! 24     2     count of entries, at least 1
+//! 26     2     end of the last entry
+//! 28     4     0
+//! 32     2 x count   offset of each entry
+//! ...          entries, without gaps, keys strictly ascending; zeros to the end of the page
+//! ```
+//!
+//! Leaf entry: `key length u16, head length u16 (bit 15: has an overflow part), key, head, [overflow]`. The overflow
+//! part has 28 bytes: `extent page u32, extent pages u32, extent generation u64, extent checksum u32, offset u32,
+//! length u32`. It locates the rest of the entry's value in an extent.
+//!
+//! Inner entry: `key length u16, key, child page u32, highest page u32, child generation u64, child checksum u32`. The
+//! key is a lower bound of the child's keys, except in the first entry, where it is ignored. *Highest* is the highest
+//! page number in the subtree, extents included.
+//!
+//! Keys have at most 1024 bytes.
+//!
+//! # Extents
+//!
+//! An extent is a run of pages that holds only values, padded with zeros. It has no header: its number, generation and
+//! checksum (over all of its pages) are in the leaf. Stored values of up to 16 KiB share extents of up to 32 KiB. An
+//! extent belongs to exactly one leaf. When a leaf is rewritten and less than half of a shared extent is live, the live
+//! values are repacked. For an extent of one page, that happens only if the leaf loses a quarter of its bytes, so that
+//! the values can join those of the next leaves.
 
 use super::codec::{take_u16, take_u32, take_u64};
 use super::page::{EXTENT_REF_BYTES, ExtentRef, NODE_REF_BYTES, NodeRef, PageAddress, StoredPageKind, checksum};

@@ -2,6 +2,9 @@
 //!
 //! Nodes and extents go to two separate streams of consecutive pages, so that leaves are contiguous, in key order, and
 //! written with few operations.
+//!
+//! Writes that make the file system allocate blocks go to the disk one at a time, because each locks the file. While
+//! checkpoints fall behind, values therefore extend the file in writes of 2 MiB instead of 256 KiB.
 
 use super::compression::CheckpointValueWriter;
 use super::defragmentation::{DefragmentationWork, PageOwner};

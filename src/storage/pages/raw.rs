@@ -1,6 +1,6 @@
 //! Decodes single pages without opening the store, for a tool that reads around corruption.
 //!
-//! Nothing here reads from a disk. `docs/internals/pages.md` has the layouts.
+//! Nothing here reads from a disk. `meta`, `node` and `record` have the layouts.
 
 use super::compression::{DictionaryTable, NO_DICTIONARY, decompress};
 use super::free::decode_runs;

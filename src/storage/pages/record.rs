@@ -2,6 +2,27 @@
 //!
 //! The head of a leaf entry holds what the index needs: the user key and metadata. A short value follows inline; a long
 //! one overflows into an extent. A user key that is too long for a leaf also goes into the extent, before the value.
+//!
+//! A record's key is its revision: `main u64, sub u32`, both big-endian, so that byte order is revision order. Its
+//! head:
+//!
+//! ```text
+//! flags u8          1 tombstone, 2 has a lease, 4 user key overflows, 8 value overflows,
+//!                   16 has a value checksum (format 2), 32 value is compressed (format 2; requires 16)
+//! varint            create revision
+//! varint            version
+//! u64               lease, if flag 2 is set
+//! u32               checksum of the original value, if flag 16 is set
+//! varint, varint    length of the original value, and dictionary id (0: none), if flag 32 is set
+//! varint            length of the user key
+//! bytes             the user key, unless flag 4 is set
+//! bytes             the stored value, unless flag 8 is set
+//! ```
+//!
+//! The mod revision is the key's `main`. A stored value of more than 512 bytes overflows. A user key of more than 1024
+//! bytes overflows too, in front of the value. All fields of etcd's `mvccpb.KeyValue` are present, so its exact
+//! encoding can be rebuilt. Small trees map keys to values; a value of up to 512 bytes is the head, and a longer one
+//! overflows.
 
 use super::codec::{take, take_u8, take_u32, take_u64};
 use super::compression::{Dictionaries, EXPANSION_MAX, decompress};

@@ -9,6 +9,13 @@
 //!
 //! The sweep evicts no tree nodes while they take at most half of the capacity. Every compaction reads nearly all
 //! leaves but few values, and with large values the leaves are a small part of the store.
+//!
+//! Backups and hashes add no pages. Within the memory pool, the capacity is the largest of:
+//!
+//! * a quarter of the uncompressed size of the current keys and values, at least 4 MiB, which holds Kubernetes' objects
+//! * four times the distinct pages read in a minute; once reads end, this halves every minute
+//! * after startup, the whole store, which one serve core preloads in the background, the newest part if it does not
+//!   fit; this halves likewise
 
 use super::cache::CacheUsage;
 use super::page::{PageAddress, StoredPageKind};

@@ -2,6 +2,18 @@
 //!
 //! The newest segment always has the full length, with a hole after its capacity. So recovery, also that of older
 //! releases, detects a truncated file without a record of its size.
+//!
+//! A closed segment is truncated to the multiple of 4 MiB that it has used. The volume's size is read at startup. The
+//! capacity in each situation:
+//!
+//! * a new segment: about two seconds of the recent writes, in steps of 4 MiB: at most 1/32 of the volume, and at least
+//!   one request.
+//! * `--max-wals` or `--wal-pad-batches` is given: always the largest.
+//! * the load has risen, the last batch took 20 ms, or the next segment is not ready: a full segment is extended, which
+//!   saves the three syncs of a rotation.
+//! * the load has fallen to less than half: the preallocated segment shrinks, and the next batch starts it.
+//! * the disk has no space for the wanted capacity: the smallest.
+//! * after a restart: the end of the records, rounded up to 4 MiB.
 
 use super::Options;
 use crate::limits::{WAL_RECENT_SECONDS, WAL_RECENT_SEGMENTS};

@@ -4,14 +4,25 @@
 //! are the record's length; its top byte is 0x80 | padding if there is padding, else 0. A field of 0 ends the written
 //! data. A record's `crc` is the CRC-32C of the data of all records so far, so each record also verifies those before
 //! it. A checksum record carries the running value without changing it. etcd ignores such a record's data; ringd uses
-//! it, tagged by its first byte (`docs/internals/wal.md`):
+//! it, tagged by its first byte:
 //!
-//! * `F`: the **format** record, which ends the head of a segment written by ringd and holds the key of its marks.
-//! * `M`: the **mark** that opens each batch. It holds a check value over key, segment, offset and running checksum, so
-//!   that no client data can look like one.
-//! * `P`: **padding** to the end of a block.
-//! * `V`: the **version** of the rest of the segment, if that is above 1. Its complement follows, since no
-//!   checksum covers these records.
+//! * `F 1 key[8]`: *format record*: ends the header of a segment written by ringd. `1` is the version, and `key` is a
+//!   random number, little-endian.
+//! * `M check[4]`: *batch marker*: starts a batch. `check` is the CRC-32C of the key, the segment number, the frame's
+//!   offset (8 bytes each) and the running CRC (4 bytes). All are little-endian. So no client data can look like a
+//!   marker.
+//! * `V version complement`: *version record*: the rest of the segment has this version. The third byte is the bitwise
+//!   complement of the second, so that corruption does not look like a later version.
+//! * `P zeros`: *padding* to a multiple of 4096 bytes (`--wal-pad-batches`, and the end of a converted WAL). During
+//!   recycling it has any length and any data. If the two extra bytes do not fit, a checksum record without data is the
+//!   padding. A gap of 8 bytes is padded to the end of the next block.
+//!
+//! A version record precedes a segment's first delta entry, in a batch of its own (rule 48). It is repeated after a
+//! restart. A segment of a later version fails startup, and starts no repair.
+//!
+//! Frames are 8-byte aligned, so a length field never spans two sectors. The running CRC continues across segments. A
+//! **batch** is one group commit: a marker followed by the queued appends in order, each with its entries and then its
+//! hard state.
 
 use super::record::{RawRecord, RecordKind};
 use ringd_base::io::buffer::is_zero;

@@ -2,6 +2,10 @@
 //!
 //! A file system delays other writes while it frees blocks: with online discard, by tens of milliseconds for a whole
 //! segment. So a segment stays open while its name is removed, and its blocks are then freed in small, paced steps.
+//!
+//! Segments are removed oldest first, one at a time, with a directory sync after each. Only segments below `release_to`
+//! are removed; the log core calls it after a checkpoint is durable. A segment that has another hard link or is open
+//! elsewhere is left whole.
 
 use super::Error;
 use super::segment::SegmentName;

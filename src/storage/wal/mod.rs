@@ -4,9 +4,9 @@
 //! provide the [`Writer`] that continues it. The writer is a state machine over [`ringd_base::io::disk::Disk`]: appends
 //! queue up while a batch is in flight, and each batch is one aligned, durable write.
 //!
-//! etcd's tools read ringd's WAL, and ringd reads etcd's. `docs/internals/wal.md` describes the format, the invariants
-//! and the assumptions about the disk. This module knows nothing about raft's rules or the page store, and about entry
-//! payloads only which of them are delta entries.
+//! etcd's tools read ringd's WAL, and ringd reads etcd's. `docs/internals/wal.md` gives an overview, and the
+//! assumptions about the disk. This module knows nothing about raft's rules or the page store, and about entry payloads
+//! only which of them are delta entries.
 
 mod capacity;
 mod error;

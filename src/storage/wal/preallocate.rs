@@ -11,6 +11,9 @@
 //!
 //! Large batches are bound by the device's bandwidth, of which zeroing would take as much again. While they fill the
 //! WAL, the rest of the segment is only allocated, which also reads as zeros.
+//!
+//! Zeroing stops early while the WAL is being filled by large batches (192 KiB, or entries of 2 KiB on average), and is
+//! skipped if such batches filled half of the previous segment at 1 MB/s or more.
 
 use super::{Error, Options};
 use crate::limits::{

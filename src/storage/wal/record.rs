@@ -3,6 +3,16 @@
 //! The messages are proto2: fields that etcd's generated code always sets are always written, zero or not, and in the
 //! order of their numbers. Unknown fields are skipped, as protobuf asks. Sources: etcd 3.7 `walpb/record.proto`,
 //! `etcdserverpb/etcdserver.proto` (`Metadata`), raft 3.7 `raftpb/raft.proto`.
+//!
+//! A **record** is the protobuf message `walpb.Record`: `kind` = 1 (varint), `crc` = 2 (varint), `data` = 3 (bytes,
+//! omitted when empty). `kind` and `crc` are always written. No checksum covers `kind`, which is a weakness of the
+//! format. So recovery also refuses an entry that reads like a hard state, and the reverse. The kinds and their data:
+//!
+//! * 1 metadata: `NodeID` = 1, `ClusterID` = 2, always written.
+//! * 2 entry: `raftpb.Entry`: `Type` = 1, `Term` = 2, `Index` = 3 always written, `Data` = 4 unless empty.
+//! * 3 hard state: `raftpb.HardState`: `term` = 1, `vote` = 2, `commit` = 3, always written.
+//! * 4 checksum: empty, or one of ringd's extensions.
+//! * 5 snapshot: `walpb.Snapshot`: `index` = 1, `term` = 2 always written, `conf_state` = 3 whenever index > 0.
 
 use bytes::Bytes;
 use ringd_base::limits::DELTA_TAG;

@@ -4,6 +4,21 @@
 //! are read. Only the tail of the last segment may be truncated, and only if a torn write explains the corruption and
 //! no mark follows it. That tail is zeroed, and the end of the WAL rewritten and synced, before the writer is created
 //! (`repair`). Any other corruption fails startup with the file and offset.
+//!
+//! `docs/internals/wal.md` defines a torn write. Reading starts at the last segment whose index is not above the
+//! requested one. From there on, sequence numbers must be consecutive, and each header must carry the previous
+//! segment's running CRC and the same metadata. A last segment that is all zeros and has its full length is dropped.
+//! Every other named segment needs a valid header. For entries that the page file already holds, only index and term
+//! are kept in memory. If a follower needs those entries, they are read from disk.
+//!
+//! The records are replayed by these rules:
+//!
+//! * An entry at or below the last index truncates the log there; the replaced entries were never committed.
+//! * A gap between entries is corruption, unless a snapshot record accounts for it.
+//! * Snapshot records above the last commit index are ignored.
+//! * A snapshot record that was above the commit index when written, and that a hard state in the same batch commits,
+//!   means that another member's snapshot was installed. The log restarts after it, and earlier entries are not
+//!   contiguous with it.
 
 mod reader;
 pub(super) mod repair;

@@ -1,4 +1,23 @@
 //! WAL segments: their names, their head records, and validating their contents.
+//!
+//! **File names** are `%016x-%016x.wal`: the segment's sequence number, counted from 0 without gaps, and the expected
+//! raft index of its first entry (0 for segment 0). `0.tmp` and `1.tmp` are segments being preallocated, of which
+//! startup reuses one and zeroes it again, so that a restart does not give up its disk space. With padded batches both
+//! are removed. Other files are ignored.
+//!
+//! A segment is a file of 64 000 000 bytes, of which only the `capacity` is preallocated. A batch that does not fit
+//! goes into the next segment. A segment grows only for a batch that does not fit into an empty one. The last frame is
+//! always followed by zeros to the end of the file.
+//!
+//! The **segment header** fits in the first sector and consists of:
+//!
+//! 1. a checksum record with the running CRC (0 in segment 0)
+//! 2. the metadata record
+//! 3. in segment 0 the snapshot record (0, 0); in later segments the hard state, unless it is empty
+//! 4. ringd's format record
+//!
+//! A segment without a format record was written by etcd. ringd never appends to such a segment; it starts a new one
+//! for its first batch.
 
 use super::frame::{
     BatchMarkerSecret, ChecksumRecordKind, DELTAS_VERSION, FrameReadResult, FrameWriter, claimed_length, find_mark,

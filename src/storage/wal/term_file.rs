@@ -4,6 +4,9 @@
 //! knows the last term in which it can have promised anything. It is written while the WAL batch with that term is, so
 //! that a vote takes the time of one sync. The name ends with `.tmp`, so that older releases, which would let the copy
 //! go out of date, delete it at startup.
+//!
+//! The name is `term-%016x-%016x-%016x-%d.tmp`. The fields are the cluster ID, the member ID, the term, and 1 if the
+//! other voters form a quorum without this member. If the disk is too full for the rename, the file is removed.
 
 use super::name_file::NameFile;
 use super::record::Metadata;

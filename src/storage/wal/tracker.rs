@@ -7,6 +7,13 @@
 //!
 //! The name is only a lower bound: a release without the tracker, or a full disk, leaves it behind or absent, and the
 //! writer catches up later.
+//!
+//! The file is `member/snap/last-wal-%016x-%016x-%08x`. The fields are the segment's number, its index, and a
+//! fingerprint of the key in its format record.
+//!
+//! Startup checks the tracker before it modifies anything. It rejects a WAL that has no segments, that ends before the
+//! tracked segment, or whose tracked segment has an incomplete header or a different key. A member of a cluster can
+//! repair all but a missing or foreign WAL.
 
 use super::Error;
 use super::frame::BatchMarkerSecret;

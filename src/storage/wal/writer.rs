@@ -11,6 +11,12 @@
 //! The caller routes completions by token to [`Writer::completed`], and calls `submit` after each one and at
 //! [`Writer::deadline`]. An error from `completed` is fatal: it is unknown what is durable, nothing is retried, and the
 //! member must stop.
+//!
+//! A batch collects up to 1 MiB, or 3 MiB if the previous one took 100 ms or more. An append is acknowledged when the
+//! batch with its last record is durable (`PersistedBatch::through`).
+//!
+//! Running out of space for the next segment is not an error. Meanwhile records fill the current segment, and then wait
+//! until there is space or the segment is recycled.
 
 mod extension;
 mod full_disk;

@@ -42,7 +42,7 @@ fn page_file(server: &Server) -> Vec<u8> {
     std::fs::read(server.page_file()).expect("the page file")
 }
 
-/// The higher page format version of the page file's two meta pages. The offsets are those of docs/internals/pages.md.
+/// The higher page format version of the page file's two meta pages. The offsets are those of `pages::meta`.
 pub fn page_format(server: &Server) -> u32 {
     let file = page_file(server);
     let format = |page: usize| u32::from_le_bytes(file[page * PAGE_BYTES + 24..][..4].try_into().expect("four bytes"));

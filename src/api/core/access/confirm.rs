@@ -4,6 +4,11 @@
 //! Apply rejects a put, deletion or transaction whose auth revision is old, but not other entries, and it cannot be
 //! stricter than on etcd members. So other calls make a conditional proposal, which the leader checks
 //! (`log_core::replication::conditions`), or else wait for a ReadIndex round first.
+//!
+//! If the leader refuses the proposal, the member runs a ReadIndex round, checks the permission again and proposes
+//! without a condition. It starts with that round under a leader without the feature `conditions`, in a standby or
+//! fenced cluster, and for a request above 32 KiB. So do a leadership transfer, a defragmentation, a downgrade, a
+//! change of the cluster's role, and a promotion that a follower forwards.
 
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;

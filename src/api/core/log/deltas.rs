@@ -1,4 +1,19 @@
 //! Makes the delta entry for a client's guarded put, from the base in this serve core's memory.
+//!
+//! The entry for each kind of write:
+//!
+//! * a guarded put whose base is in the member's memory: a delta against the base.
+//! * a creation, or a guarded put whose base is compacted or only on disk: the value compressed by itself.
+//! * a value under 1 KiB, a request over 1.5 MiB, or one that would shrink by less than a quarter: unchanged.
+//! * a value that looks encrypted or compressed, by a sample of 128 bytes: unchanged.
+//! * any other write, and a proposal that is sent again: unchanged.
+//!
+//! The values of `--value-deltas`:
+//!
+//! * `auto` (default): delta entries while the feature is on, unless the member is alone.
+//! * `always`: also as the only member, where they save only WAL bytes.
+//! * `never`: the member does not advertise the feature, which turns it off for the cluster. No delta entry reaches its
+//!   WAL, but it replays those that are there.
 
 use crate::api::core::ApiCore;
 use crate::api::core::call::caller::Caller;

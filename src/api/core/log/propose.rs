@@ -1,7 +1,19 @@
 //! The one way from a client's call into the log.
 //!
-//! Whatever its method, a proposal passes the backpressure on its flow, gets a deadline, and is tied to the call, whose
-//! end withdraws it. Writes of keys come here directly, and everything else from a task.
+//! Whatever its method, a proposal passes the backpressure on its flow. Writes of keys come here directly, and
+//! everything else from a task.
+//!
+//! Each proposal gets:
+//!
+//! * **A permission check**, so that a denied call costs the log nothing. A denial counts only after a ReadIndex round;
+//!   if users or roles have changed by then, apply decides. Apply remains the only check that permits a write of keys.
+//! * **A flow and a rate limit.** A small proposal that adds no data is *urgent* while its flow has little in flight:
+//!   it bypasses the log core's queue, and takes space that the queue leaves free.
+//! * **A deadline**: the client's, or else the request timeout.
+//! * **A link to its call**, whose end withdraws it. Until the input behind it is read, it stays in
+//!   `api::core::log::outbox`. After that the log core gets `Request::Withdraw` (`log_core::replication::withdrawals`),
+//!   and passes it to raft no more. The waiter remains, because the audit log and locks need the outcome of a copy that
+//!   raft already has.
 
 use super::client::{Denial, Proposal};
 use super::outbox::UnsentProposal;

@@ -1,4 +1,10 @@
 //! The responses that raft can do without, or that can wait. At everyday rates, a member's CPU time goes to wakeups.
+//!
+//! * A follower does not respond to an append that only raises the commit index. A write through a follower takes seven
+//!   messages.
+//! * While a leader has committed and sent all its entries, the slower follower's acknowledgement and the responses to
+//!   heartbeats wait in the log core's mailbox until it wakes for another reason, at the latest for its next tick.
+//! * A follower's tick, and the serve cores' periodic tasks, share the wakeup of the next heartbeat.
 
 use super::Node;
 use raft::eraftpb::{Message, MessageType};

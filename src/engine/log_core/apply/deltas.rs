@@ -5,6 +5,11 @@
 //! looks at the entries that it sends, not at the feature. It expands them for a member without support, which keeps a
 //! quorum that depends on that member committing. If the base of an applied entry is compacted or only on disk, the
 //! member gets a snapshot instead.
+//!
+//! Until a member's support is known, the transport drops messages with delta entries: a stream carries them only if
+//! its request named the feature, and etcd and 0.1.0 respond to `/raft/deltas` with 404.
+//!
+//! A base that is only on disk at apply is read first, together with those of the next committed entries.
 
 use super::loader::ApplyPageLoader;
 use crate::consensus::node::Node;

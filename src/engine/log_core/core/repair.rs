@@ -1,4 +1,9 @@
 //! Gives [`SelfRepair`] its facts, and carries out its actions.
+//!
+//! A corrupt page fails the call that reads it, and begins a repair or raises the CORRUPT alarm. Every reader on a
+//! serve core reports it through `reactor::serve::corruption`, and those reports and the log core's own end here. So
+//! does an error of the medium, but without a repair it fails only that call; watches, checkpoints and compactions
+//! retry. The process exits only if an entry cannot be applied without the record, and no repair is possible.
 
 use super::{LogCore, Readiness};
 use crate::log_core::replication::self_repair::{RepairAction, RepairFacts, SelfRepair};

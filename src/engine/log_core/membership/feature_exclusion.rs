@@ -5,6 +5,17 @@
 //! a member until it has advertised the feature. The leader then confirms it in the log, so that members that restart
 //! need not wait for that again. After the last use, a member without support gets a snapshot in place of the entries
 //! up to that one: it would accept the writes among them that were refused.
+//!
+//! For the quotas, that works as follows:
+//!
+//! * A quota is set or deleted by a normal entry with the field `prefix_quota` and an empty `lease_checkpoint`, which
+//!   is all that etcd applies. It lists the members that its proposer knows to support quotas. The first quota is
+//!   refused unless those are all.
+//! * While there are quotas, each member's JSON has `quotas`: `confirmed`, or `unknown` for one that was added or
+//!   restored since. The leader confirms a member by another such entry once it has advertised the feature.
+//! * Raft messages to and from a member are dropped unless it has advertised the feature, or is confirmed and has
+//!   advertised nothing yet. A stream request without the feature gets status 412. A joining member opens no stream
+//!   yet, and advertises its features in the 404 with which it refuses the others' streams.
 
 use super::features::FeatureSupport;
 use crate::consensus::node::Node;

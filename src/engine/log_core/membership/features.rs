@@ -6,6 +6,11 @@
 //!
 //! A member that has run as etcd or an older release may have lost the set while the others kept it. It then proposes
 //! the set again.
+//!
+//! The `ConfChange` has `clusterFeatures` in its context. The context lists the members too, and the entry is ignored
+//! if there is another by then. The set is stored as `features` in every member's JSON, so checkpoints and snapshots
+//! have it; etcd and 0.1.0 ignore that field. If a member is replaced in place by an older one, the others stop using
+//! what it lacks when it connects, and the leader then turns that off.
 
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use ringd_state_machine::state::members::Members;

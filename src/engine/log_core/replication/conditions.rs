@@ -9,6 +9,9 @@
 //! serve core then runs the round, checks again and proposes without a condition.
 //!
 //! A conditional `MsgProp` has the lowest index of its proposals in `commit`.
+//!
+//! The message's type on the wire is 1003, and only the leader needs the feature `conditions`. The entry of a refusal
+//! is an empty lease checkpoint.
 
 use crate::consensus::node::Node;
 use crate::limits::{CONDITION_SCAN_BYTES_MAX, CONDITION_SCAN_ENTRIES_MAX};

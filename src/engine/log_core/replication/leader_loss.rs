@@ -3,6 +3,9 @@
 //! A follower that finds the leader's connections closed and its port refusing forgets the leader for a short time. It
 //! then grants pre-votes, and asks for them in its turn. The other voters ignore it while they have a leader, so an
 //! election begins only if a quorum has seen the same.
+//!
+//! An election takes one round. Of two pre-candidates whose requests cross, one withdraws. A follower that refuses a
+//! pre-vote because its own log is longer campaigns at once, if it has lost the leader too.
 
 use crate::consensus::node::Node;
 use crate::limits::{LEADER_LOSS_TURN, LEADER_LOSS_WINDOW};

@@ -1,4 +1,18 @@
 //! Tracks the current leader and performs leadership transfers.
+//!
+//! A leader gives up its leadership in these cases:
+//!
+//! * If its WAL write is stalled for an election timeout, or longer if its followers are slow, while a quorum has
+//!   persisted more than it has, it transfers leadership to the most up-to-date of those members. It stays leader if
+//!   all disks are stalled.
+//! * If it has no disk space for the checkpoint that apply is waiting for, it transfers leadership to the next member
+//!   by ID that has caught up and has no CORRUPT alarm, preferably a fit one.
+//! * If it has found a corrupt page, or a CORRUPT alarm names it, so that it could not send a good snapshot, or serve
+//!   during its repair, it transfers leadership to a member that has caught up and has no CORRUPT alarm, and tries the
+//!   next one by ID after two election timeouts. It stays leader while there is none.
+//! * If it has not heard from a quorum, it steps down, and asks a follower, which may still receive its messages, to
+//!   campaign immediately.
+//! * If it is shutting down, it transfers leadership first.
 
 use super::connectivity::ConnectedPeers;
 use super::follower_latency::FollowerLatency;

@@ -2,6 +2,9 @@
 //!
 //! A client's get and its watch may reach different cores or members. Hints bypass raft, and may be lost. Without
 //! subscribers, as in a cluster whose clients never wait for a watch, the serve cores send none.
+//!
+//! A core or member stays subscribed for ten minutes after one of its clients has requested progress. A member that
+//! lags keeps a hint until it has applied the revision.
 
 use super::outgoing::PeerTransportCommands;
 use crate::limits::PROGRESS_HINT_SUBSCRIPTION;

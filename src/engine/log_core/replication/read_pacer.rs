@@ -2,6 +2,9 @@
 //!
 //! With one round in flight, a read waits for up to two. That is the cheapest way while rounds are short. Between
 //! distant members they overlap instead, so that a read waits for little more than its own.
+//!
+//! Each core has one round in flight if one of the last second or two took less than 4 ms. Otherwise rounds overlap:
+//! the next may start after a sixteenth of the shortest, and at least 2 ms.
 
 use crate::limits::{READ_PACER_PERIOD, READ_ROUND_SPACING_MIN, READ_ROUNDS_MAX, READ_ROUNDS_PER_ROUND_TRIP};
 use std::time::Duration;

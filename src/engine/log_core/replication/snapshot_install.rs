@@ -8,6 +8,8 @@
 //! 4. The new page file replaces the old one.
 //!
 //! The log core then restarts, and its startup (`boot::install`) performs steps 3 and 4, exactly as after a crash.
+//!
+//! As in etcd, a request whose entry is covered by the snapshot times out.
 
 use crate::log_core::fatal::FatalError;
 use crate::peer_protocol::messages::SnapshotStagingResult;

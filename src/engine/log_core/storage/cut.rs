@@ -3,6 +3,8 @@
 //! A compaction may remove a record before any checkpoint has stored it. If it is a put, it is never written. A
 //! tombstone is written anyway: a checkpoint may leave deletions to the next one, and without its tombstone an older
 //! record that is still stored would be live again after a restart.
+//!
+//! On a full disk every second attempt omits these tombstones too, and in return makes all deletions in one commit.
 
 use crate::limits::{CHECKPOINT_DELETES_MAX, CHECKPOINT_REMOVED_MAX};
 use bytes::Bytes;

@@ -6,6 +6,21 @@
 //! Each change of this state is conditional on the *epoch*, which is the log index of the previous change. Batches name
 //! the epoch too, so a change displaces the replicator and voids whatever else is in flight. A cluster that has neither
 //! a source nor a fence is in the default state, epoch included: a member that has run as etcd in between must agree.
+//!
+//! The feature `standby-cluster` is gated like the quotas, with `standbyCluster` in each member's JSON and the entry
+//! field `standby`. The first use also counts a member that is down as a supporter if the feature is on in the log.
+//!
+//! * **A batch** has a number within its epoch, so it applies once and in order. Up to 16 are in flight. It holds
+//!   encoded changes, or a part of them: records with their own revisions, leases, users and a compaction. Parts are
+//!   stored until the last one arrives. Apply verifies all records first, and then writes them in slices.
+//! * **Copied fences** have an entry of their own, which keeps the epoch and needs the feature `copied-fences` on every
+//!   member. 0.2.0 enforces the stored result, so such a member that is added later gets a snapshot in place of the
+//!   entry.
+//! * **Space** is decided when a batch is proposed, because under NOSPACE apply refuses every batch. A full member
+//!   still proposes one that compacts or puts nothing, and the replicator adds the source's last compaction to a
+//!   refused one. A member raises the alarm only if its index is 40 % beyond its share.
+//! * **Revisions have gaps** with prefixes, and after a bump. A bump leaves a marker, which keeps the revision in
+//!   etcd's database format.
 
 mod check;
 mod error;

@@ -1,5 +1,8 @@
-//! The rows of a standby cluster and of fences in the page file's `Meta` tree. `docs/internals/pages.md` describes
-//! them.
+//! The rows of a standby cluster and of fences in the page file's `Meta` tree.
+//!
+//! * `ringdStandby`: `StandbyState` of ringd.proto; absent if the cluster has neither a source nor a fence.
+//! * `ringdStandby/` and a u32, big-endian, from 0: the parts of changes whose last part has not arrived.
+//! * `ringdStandbyEnded`: u64, big-endian: the raft index at which the cluster last ceased to have either, or 0.
 
 use super::StandbyTracker;
 use crate::limits::standby::STANDBY_NUMBER_MAX;

@@ -6,6 +6,23 @@
 //!
 //! The first pass counts the values of each *group* (a key family or class) and samples as many groups as fit in
 //! memory. Further passes, if any, sample the largest of the other groups.
+//!
+//! 1. The survey counts the values of each family and class, and keeps a random sample: 8 of a family, 256 or 256 KiB
+//!    of a class. The longest value is always among them.
+//! 2. It builds each class's dictionary, then those of its families. A sample joins a dictionary if that lowers the
+//!    estimated size of all values plus the dictionary, by 1 % for a class and 4 % for a family.
+//! 3. If the dictionaries exceed their memory, it drops what saves the least for its size: all but the first sample of
+//!    a dictionary, or the whole of it.
+//! 4. The encoder adopts each dictionary with the first value that needs it. Classes, and families of at least 32
+//!    values, go on learning as in a running store, with the memory that is left.
+//!
+//! The samples are compressed, and take at most as much memory as the dictionaries may, or 4 MiB. Families whose
+//! samples did not fit are sampled in up to three more passes, the largest first. Of more than 400 000 families the
+//! smallest are forgotten.
+//!
+//! A member gives a copy's dictionaries its own share of the budget, so a copy can be larger than a source that has
+//! more memory for them. `ringctl snapshot restore` and `ringctl import` take the share of `ETCD_MEMORY_BUDGET`.
+//! Without the variable they take that of the machine's default budget, and at least 64 MiB.
 
 use super::class::class_of;
 use super::dictionaries::Dictionary;

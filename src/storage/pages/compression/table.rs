@@ -1,4 +1,9 @@
 //! The store's dictionaries with their reference counts, and their encoding in the dictionary tree.
+//!
+//! **Tree 7** has two entries for each dictionary; a key is one byte and the id (u32, big-endian). Byte 0: the number
+//! of records that use it, u64. Byte 1: `name length u8, name of the class or family, content length u32, content as an
+//! LZ4 block`. Ids only grow, so contents are appended and share extents like records. The commit that deletes a
+//! dictionary's last record deletes the dictionary.
 
 use super::dictionaries::{Dictionaries, Dictionary, NO_DICTIONARY};
 use super::lz4::decompress;

@@ -1,4 +1,15 @@
 //! An integrity check of the newest commit: every page is valid, referenced once and not free, and no page is leaked.
+//!
+//! It verifies these invariants:
+//!
+//! * Every page is a meta page, in use exactly once, pending or free.
+//! * A meta's generation is below 2^63, and its file has at least the two meta pages.
+//! * A child's generation is at most its parent's; a key is within the bounds of all its ancestors; levels descend by
+//!   one.
+//! * An extent belongs to one leaf, and its entries are consecutive among those that have an overflow part.
+//! * *Highest* is exact.
+//! * All leaves of a tree are at level 0; an empty tree has no node.
+//! * Every value decodes to its recorded length and checksum, and every dictionary's count is exact.
 
 use crate::pages::compression::NO_DICTIONARY;
 use crate::pages::failure::FatalStoreError;

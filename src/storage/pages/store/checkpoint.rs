@@ -3,6 +3,17 @@
 //! The order is data, barrier, meta page, barrier. Nothing of the newest commit is modified before the meta page is
 //! written, so a checkpoint that runs out of space aborts and leaves the store unchanged. From the meta write on there
 //! is no rollback: a failure is fatal.
+//!
+//! Sizes and budgets are in `limits::pages`. A step of a checkpoint does a bounded number of leaf merges or appends,
+//! and needs one page or extent in its cache at a time, so it makes progress with any memory budget. Four pieces of
+//! work are not sliced: encoding the free list and planning which blocks to return (about a millisecond for 15 000
+//! runs), checking that a checkpoint's deletes ascend, and removing freed pages from the resident set. Neither is the
+//! upkeep of a defragmentation's map.
+//!
+//! New records wait for a checkpoint's deletions, so a large compaction is spread over many checkpoints. Each deletes
+//! at most 65 536 records plus twice as many as it adds, and stops deleting after 4096 pages written or 512 disk reads.
+//! On a full disk only the limit on pages applies. The limit on reads is also lifted while an earlier compaction is
+//! still being deleted.
 
 use crate::limits::pages::{
     CATCH_UP_WRITING_BYTES, DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES,

@@ -3,6 +3,20 @@
 //! It works in place, so readers keep their file, and it needs space for only a few steps. A step is an ordinary commit
 //! that repeats the stored state, so a crash loses nothing but the progress. Other checkpoints run between the steps.
 //! The phases are `defragmentation::sweep`, `defragmentation::packing` and `erase`.
+//!
+//! A step rewrites a sixteenth of the pages in use, from 512 KiB to 8 MiB, and at least one value. Packing runs only if
+//! more than 3 % of the file is free.
+//!
+//! * **The result** is at most 1.1 times the size in use, for any mix of sizes; a file of less than 1 MiB can keep a
+//!   few more free pages. Concurrent writes and compactions make new holes, and the file slides at most three times.
+//! * **Disk space** is borrowed for about three steps, first from the reserve. The quota does not count it.
+//! * **On a full disk** steps are smaller, and each that runs out of space halves the next. Writes are not refused for
+//!   that. If eight fail while packing, the phase is skipped with a warning, and the holes stay; their blocks are
+//!   already back in the file system. If eight fail in the sweep, the defragmentation fails. Erasing needs no space,
+//!   except on a copy-on-write file system.
+//! * **Memory.** A map from pages to keys takes about 50 bytes for each node and extent. During the sweep, old and new
+//!   dictionaries together can take twice their share of the budget. If the old ones exceed the share, the new ones may
+//!   take as much as they do, so that the values stay compressed.
 
 use crate::limits::pages::{
     CHUNK_PAGES, DEFRAGMENT_ABORTS_MAX, DEFRAGMENT_READER_WAIT_MS, DEFRAGMENT_STEP_PAGES_MAX,

@@ -10,6 +10,31 @@
 //!   because they are scattered, their blocks are moved to the end of the file.
 //! * After a commit, everything beyond the reserve goes back to the file system, however scattered, since the WAL needs
 //!   space for its next segment.
+//!
+//! # Reclaiming space
+//!
+//! When a fifth of the pages below the last used one are free, a checkpoint moves pages from the end of the file into
+//! the holes (the *highest page* of inner entries leads to them), at most half of the free pages beyond the reserve.
+//! Then free pages beyond the reserve and some headroom are truncated from the file, and holes are punched in long free
+//! runs, both within a bound for each checkpoint. So the reserve ends up after the used pages. The quota counts the
+//! file up to its last used page, without the reserve. This size approaches the size in use by at most 4 MiB of moved
+//! pages per checkpoint. An idle member runs checkpoints for this only near its quota or after a migration. It stops at
+//! a value that fits into no hole; only a defragmentation closes those.
+//!
+//! Truncating and punching wait while heavy writes continue (about 2 MiB/s), unless a defragmentation asks for them.
+//! Those writes would fill the space again, a punch locks the file against reads, and its discards can stall the disk.
+//!
+//! # The reserve
+//!
+//! Some free pages are preallocated for *urgent* checkpoints, which run when the disk is full or the file has reached
+//! its limit. The reserve covers the writes that may be waiting for a checkpoint, and a tombstone for every live key,
+//! since deletions are accepted on a full disk. A compaction on a full disk proceeds in batches of at most 2 MiB; pages
+//! that a batch frees can be written two commits later. The file does not record which free pages have blocks. After a
+//! restart the longest free runs are preallocated again, and the file grows only if it has too few free pages. On a
+//! full disk, those with blocks are found by `fallocate`, which succeeds only for them.
+//!
+//! On a full disk, an urgent checkpoint writes to free pages that have blocks before it uses holes or grows the file.
+//! If the disk is nearly full at startup and the reserve is incomplete, writes are refused from the start.
 
 use crate::limits::pages::{
     DEFRAGMENT_STEP_PAGES_MAX, HEADROOM_PAGES, PAGE_BYTES, PREALLOCATE_OPERATIONS, PUNCH_MIN_PAGES, PUNCH_OPERATIONS,

@@ -7,6 +7,10 @@
 //! So whatever may not have reached the disk is rewritten from the bytes that were read, and synced. That is the last
 //! batch, since each earlier one was durable before the next began, and zeros after it as far as a torn batch could
 //! reach.
+//!
+//! * A segment written by etcd has no batch markers, so all of it is rewritten.
+//! * With padded batches, a block that holds acknowledged bytes must not be overwritten, so the segment is replaced by
+//!   a copy. This step is skipped if the disk has no space for another segment.
 
 use crate::limits::{WAL_PIECE_BYTES, WAL_TORN_BYTES_MAX};
 use crate::wal::capacity::ENTRY_OVERHEAD;

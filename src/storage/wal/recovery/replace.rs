@@ -1,4 +1,7 @@
 //! Reads what a corrupt WAL still tells about its member, and replaces it by an empty one.
+//!
+//! The new WAL is one segment whose sequence number leaves a gap, so it replaces the old segments atomically: recovery
+//! ignores those before a gap.
 
 use super::reader::Segment;
 use super::repair::torn_tail;

@@ -1,4 +1,10 @@
 //! Keeps the WAL going when its only segment is used up and the disk has no space for another (safety rule 44).
+//!
+//! The WAL is *blocked* if the next batch does not fit and there is no space for another segment. Checkpoints then do
+//! not wait for their commit index, which could not be written. Once both meta pages contain every acknowledged entry,
+//! older segments are removed. If there is still no space, the only segment is emptied in place, and keeps its name
+//! (`recycle`). Its new header has the hard state and the checkpoint's snapshot record. The queued records follow,
+//! including any part of an unacknowledged append that was already written.
 
 use super::{QueuedRecord, WalWriterIoState, Writer};
 use crate::wal::payload::WalRecordPayload;

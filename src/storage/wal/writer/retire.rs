@@ -2,6 +2,13 @@
 //!
 //! No entry is written again. Replay truncates the log at a repeated index, so a crash in the middle of such a rewrite
 //! would lose acknowledged entries.
+//!
+//! 1. If it is the active segment, the writer starts the next one, whose header has the hard state.
+//! 2. Checkpoints run until both meta pages contain the last entry before the next segment.
+//! 3. A snapshot record is written, so that the later segments say where the log ends even if they have no entry.
+//! 4. The segment and all older ones are removed, whatever `--max-wals` and lagging followers would retain.
+//!
+//! Step 1 waits for disk space, and step 2 for a quorum to commit the entries, or as many that replace them.
 
 use super::{AppendDurabilityTicket, Writer};
 use crate::wal::record::Snapshot;

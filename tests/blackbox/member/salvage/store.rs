@@ -265,7 +265,7 @@ pub fn segment(server: &Server) -> PathBuf {
     (server.data_directory()).join("member/wal/0000000000000000-0000000000000000.wal")
 }
 
-/// The offsets of the nodes of one tree and level, including those of earlier commits. See docs/internals/pages.md.
+/// The offsets of the nodes of one tree and level, including those of earlier commits. See `pages::node`.
 pub fn nodes(pages: &[u8], tree: u8, level: u8) -> Vec<usize> {
     let is_node = |at: &usize| pages[at + 4..at + 7] == [1, tree, level] && number(pages, at + 8) == at / PAGE;
     let found = Vec::from_iter((2 * PAGE..pages.len()).step_by(PAGE).filter(is_node));

@@ -12,6 +12,9 @@
 //!
 //! The only state that outlives a leader is `Member::replaces`, which the log replicates. So a new leader finishes a
 //! replacement that its predecessor began.
+//!
+//! The `ConfChange` that removes a replaced voter has the context `{"standby":ID}`, which etcd ignores. Applying it
+//! adds `"replaces":ID` to the standby's member JSON, and the next new voter clears that.
 
 mod applicants;
 mod backoff;

@@ -1,4 +1,7 @@
 //! Bounds the memory of uncheckpointed changes: throttles writes while checkpoints lag, then pauses apply.
+//!
+//! Apply pauses when too much data is uncheckpointed, except while checkpoints fail on a full disk: then it must
+//! continue in order to reach the delete and the compaction that free space.
 
 use super::CheckpointScheduler;
 use crate::consensus::node::Node;

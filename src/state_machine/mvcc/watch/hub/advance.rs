@@ -1,4 +1,15 @@
 //! Event delivery: sends new events to the synced watches, lets unsynced ones catch up, and reports progress.
+//!
+//! Unsynced watchers catch up in slices, between which the core polls its sockets. Within a flow, cursors take turns,
+//! the oldest and the newest most often, and merge when they meet (`mvcc::watch::hub::waiting`). Events written in the
+//! meantime are not sliced, so that the watchers eventually become synced. A burst of 16 or more revisions is sent in
+//! one response per watcher (`mvcc::watch::batch::responses`). Large events are sent in rounds of about 512 KiB,
+//! between which responses and new writes go first, so that delivery fills the time in which writes wait for the disk.
+//!
+//! A stream that only waits for the next flush pauses its batch for one loop iteration. A stream whose socket or
+//! flow-control window is full makes its watchers unsynced. `mvcc::watch::hub::backlog` distinguishes the two kinds of
+//! lag, and only lag that the server causes throttles writes. A stalled watcher has no time limit; `net::stalled`
+//! bounds the memory of all of them.
 
 use crate::limits::{WATCH_CONCURRENT_LOADS_CACHE_BYTES, WATCH_SHORT_BATCH_BYTES, WATCH_SLICE_BYTES};
 use crate::mvcc::view::View;
