@@ -16,6 +16,8 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+
+	"ringd.test/robustness/internal/ports"
 )
 
 const callTimeout = time.Second
@@ -58,8 +60,8 @@ func newMember(c *cluster, index int, isEtcd bool) *member {
 		m.name = fmt.Sprintf("etcd-%d", index)
 	}
 	m.dataDirectory = filepath.Join(c.directory, m.name)
-	m.clientURL = "http://" + reserveAddress(c.t)
-	m.peerAddress = reserveAddress(c.t)
+	m.clientURL = "http://" + ports.Reserve(c.t)
+	m.peerAddress = ports.Reserve(c.t)
 	m.peerURL = "http://" + m.peerAddress
 	reconnect := grpc.ConnectParams{
 		Backoff:           backoff.Config{BaseDelay: pollInterval, Multiplier: 1, MaxDelay: pollInterval},

@@ -43,6 +43,11 @@ fn robustness_checker_of_etcd_finds_no_violation() {
 }
 
 #[test]
+fn proxies_and_client_recipes_of_etcd_work() {
+    run("tests/robustness/run.sh ./recipes");
+}
+
+#[test]
 fn benchmark_comparison_completes() {
     let output = tempfile::tempdir().expect("a directory");
     let programs = r#"--ringd "$RINGD_BINARY" --loader "$LOADER""#;

@@ -1,4 +1,5 @@
-package robustness
+// Package ports reserves addresses for the servers of a test.
+package ports
 
 import (
 	"fmt"
@@ -7,9 +8,9 @@ import (
 	"testing"
 )
 
-// reserveAddress returns a loopback address that stays free while its member restarts. Its port is below Linux's
+// Reserve returns a loopback address that stays free while its member restarts. Its port is below Linux's
 // default ephemeral range, and is reserved by the same abstract socket as in tests/blackbox/support/ports.rs.
-func reserveAddress(t *testing.T) string {
+func Reserve(t *testing.T) string {
 	const first, end = 10_000, 32_768
 	for range 1000 {
 		port := first + rand.IntN(end-first)
