@@ -20,6 +20,7 @@ BENCHMARKS = {
     "release": Benchmark("release", "the figures of PERF.md and the README, in one run", ("taskset", "openssl")),
     "compare": Benchmark("compare", "ringd against etcd on many more workloads, with a report"),
     "large-cluster": Benchmark("large_cluster", "the control plane of a large Kubernetes cluster"),
+    "endurance": Benchmark("endurance", "an hour with every feature on and a fault every minute", ("iptables", "ss")),
     "goals": Benchmark("goals", "puts, gets and watches against etcd 3.5.1, with goals for the ratios"),
     "overload": Benchmark("overload", "throughput and latency at up to five times the peak rate"),
     "growth": Benchmark("growth", "how costs grow from 1 to 30 million keys"),

@@ -1,0 +1,140 @@
+"""Three members with every feature on, a continuous backup, and a standby cluster of one member with its replicator."""
+
+import os
+import subprocess
+from pathlib import Path
+
+from .. import grpc
+from ..certificates import EXTENSIONS, NEW_CERTIFICATE
+from ..machine import Failure
+from ..server import tls_flags
+from .process import PATIENCE_SECONDS, Process, until
+
+MEMBERS = ("m1", "m2", "m3")
+# The ports are free, because the run has its own network namespace.
+FIRST_PORT = 20_000
+PASSWORD = "endurance"
+# The common names of the certificates: of the harness and ringctl, and of the load.
+OPERATOR, APISERVER = "bench", "apiserver"
+
+SERVER_FLAGS = ("--memory-budget=256MiB", "--cores=2", "--bcrypt-cost=4")
+# Deltas and compression are on by default. Periods and retentions are short, so that an hour has many cycles of each.
+MEMBER_FLAGS = (
+    "--initial-cluster-state=auto",
+    "--auto-promote-learners",
+    "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true,LeaseCheckpoint=true",
+    "--snapshot-count=10000",
+    "--watch-progress-notify-interval=5s",
+    "--corrupt-check-time=2m",
+    "--scrub-interval=15s",
+    "--self-repair-limit=1000",
+    f"--flow-weights=/registry/leases/=4,user:{APISERVER}=2",
+    "--metrics=extensive",
+    "--metrics-prefixes=/registry/*/",
+    '--audit-log-rotation-config-json={"maxsize": 1, "maxbackups": 2}',
+)
+BACKUP_FLAGS = ("--full-interval=2m", "--retention=4m")
+SETUP = (
+    f"user add {OPERATOR} --no-password",
+    f"user grant-role {OPERATOR} root",
+    f"user add {APISERVER} --no-password",
+    f"role add {APISERVER}",
+    f"role grant-permission {APISERVER} --prefix readwrite /registry/",
+    f"user grant-role {APISERVER} {APISERVER}",
+    "quota set /registry/*/ --bytes 2GiB --keys 1000000",
+)
+
+
+def client_tls_flags(side: str = "") -> list[str]:
+    files = {"cacert": grpc.CA, "cert": grpc.CERT, "key": grpc.KEY}
+    return [f"--{side}{flag}={os.environ[variable]}" for flag, variable in files.items()]
+
+
+def identity_flags(server: Process, cluster: list[Process]) -> list[str]:
+    return [
+        f"--name={server.name}",
+        f"--data-dir={server.data}",
+        f"--initial-advertise-peer-urls={server.peer_url}",
+        "--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in cluster),
+    ]
+
+
+class Deployment:
+    """Needs the certificates of `mutual_tls` in `directory`."""
+
+    def __init__(self, ringd: Path, ringctl: Path, directory: Path, logs: Path) -> None:
+        self.ringd = ringd
+        self.ringctl = ringctl
+        self.directory = directory
+        names = (*MEMBERS, "standby", "backup", "replicator", "restored")
+        self.processes = {name: Process(directory / name, logs, FIRST_PORT + 10 * n) for n, name in enumerate(names)}
+        *self.members, self.standby, self.backup, self.replicator, self.restored = self.processes.values()
+
+    def start(self) -> None:
+        password = self.directory / "password"
+        password.write_text(PASSWORD)
+        for member in self.members:
+            files = [f"--initial-root-password-file={password}", f"--audit-log={member.directory}/audit.log"]
+            self.start_server(member, self.members, *MEMBER_FLAGS, *files)
+        self.start_server(self.standby, [self.standby])
+        until("the servers are ready", lambda: all(each.http("/readyz") for each in (*self.members, self.standby)))
+        for command in SETUP:
+            self.control(self.members, f"--user=root:{PASSWORD}", *command.split())
+        destination = [f"--to=https://{self.standby.address}", *client_tls_flags("dest-")]
+        for process, arguments in (
+            (self.backup, ["backup", "run", str(self.backup.data), *BACKUP_FLAGS]),
+            (self.replicator, ["replicate", *destination]),
+        ):
+            arguments += [f"--spool-dir={process.directory}", f"--listen-metrics={process.metrics_address}"]
+            process.command = self.control_command(self.members) + arguments
+            process.start()
+        self.await_healthy()
+
+    def start_server(self, server: Process, cluster: list[Process], *flags: str) -> None:
+        urls = [f"--{kind}-client-urls=https://{server.address}" for kind in ("listen", "advertise")]
+        urls += [f"--listen-peer-urls={server.peer_url}", f"--listen-metrics-urls=http://{server.metrics_address}"]
+        server.command = [str(self.ringd), *identity_flags(server, cluster), *urls, *tls_flags(), *SERVER_FLAGS, *flags]
+        server.start()
+
+    def stop(self) -> None:
+        for process in self.processes.values():
+            process.kill()
+
+    def running(self) -> list[Process]:
+        return [process for process in self.processes.values() if process.is_wanted]
+
+    def control_command(self, servers: list[Process]) -> list[str]:
+        endpoints = ",".join(f"https://{server.address}" for server in servers)
+        return [str(self.ringctl), f"--endpoints={endpoints}", *client_tls_flags()]
+
+    def control(self, servers: list[Process], *arguments: str) -> str:
+        """Runs ringctl, and returns its output. An offline command has no servers."""
+        online = [*self.control_command(servers), "--dial-timeout=20s", "--command-timeout=60s"]
+        command = [*(online if servers else [str(self.ringctl)]), *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+        if done.returncode != 0:
+            raise Failure(f"ringctl {' '.join(arguments)}: {done.stderr.strip()}")
+        return done.stdout
+
+    def certify_apiserver(self) -> list[str]:
+        """Makes the load's certificate, and returns its connection flags."""
+        certificate, key = (str(self.directory / f"{APISERVER}.{suffix}") for suffix in ("pem", "key"))
+        command = [*NEW_CERTIFICATE, "-subj", f"/CN={APISERVER}", "-out", certificate, "-keyout", key]
+        command += ["-CA", os.environ[grpc.CA], "-CAkey", str(self.directory / "ca.key")]
+        command += [word for extension in EXTENSIONS for word in ("-addext", extension)]
+        subprocess.run(command, check=True, capture_output=True)
+        endpoints = ",".join(f"https://{member.address}" for member in self.members)
+        return [f"-endpoints={endpoints}", f"-cacert={os.environ[grpc.CA]}", f"-cert={certificate}", f"-key={key}"]
+
+    def await_healthy_members(self) -> None:
+        until("the members vote and serve", lambda: all(member.http("/readyz") for member in self.members))
+        until("no alarm is raised", lambda: all(member.http("/health") for member in self.members))
+
+    def await_healthy(self) -> None:
+        self.await_healthy_members()
+        revision = self.revision()
+        until("the standby cluster has caught up", lambda: grpc.revision(self.standby.address) >= revision)
+        until("the backup has caught up", lambda: self.backup.metrics()["ringd_backup_revision"] >= revision)
+
+    def revision(self) -> int:
+        return int(until("the cluster serves a read", lambda: grpc.revision(self.members[0].address)))

@@ -1,0 +1,130 @@
+"""Tests of the endurance run's plan, supervision, verdicts and publication."""
+
+import contextlib
+import io
+import itertools
+import json
+import random
+import signal
+import tempfile
+import unittest
+from pathlib import Path
+from xml.etree import ElementTree
+
+from .endurance import faults, journal
+from .endurance.__main__ import publish, render
+from .endurance.comparison import fingerprint
+from .endurance.journal import Record
+from .endurance.process import Process
+from .endurance.verdicts import COPIES, MIB, PLOT_PATH, PROCESSES, Results, passage
+from .machine import Failure
+
+BEGIN, END = "<!-- endurance: written by scripts/bench endurance -->", "<!-- end of endurance -->"
+
+
+def healthy_run(seconds: int = 3600) -> Results:
+    """Its resources rise during the warm-up, and then follow a sawtooth."""
+    records: list[Record] = [{"kind": "start", "time": 0, "nodes": 1000, "machine": {"cores": 2}}]
+    for at in range(10, seconds + 1, 10):
+        size = (min(at, 600) // 10 + at % 70) * MIB
+        processes = {name: {"pid": 1, "memory": size, "disk": size, "descriptors": 40} for name in PROCESSES}
+        records.append({"kind": "sample", "time": at, "processes": processes})
+        has_fault = at % 60 == 20
+        latency = 2_000_000 if has_fault else 8000
+        window = {"calls": 100, "failed": int(has_fault), "p99_us": latency, "histogram_us": {str(latency): 100}}
+        records.append({"kind": "window", "time": at, **window})
+        if has_fault:
+            records.append({"kind": "fault", "began": at - 8, "time": at})
+    copy = {"kind": "copy", "time": seconds, "keys": 5, "sha256": "a", "hash": 1, "compact_revision": 2}
+    records += [{"name": name, **copy} for name in COPIES]
+    records.append({"kind": "verified", "time": seconds, "acknowledged": 500_000, "unknown": 3})
+    return Results([*records, {"kind": "end", "time": seconds}])
+
+
+class Endurance(unittest.TestCase):
+    def setUp(self) -> None:
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.folder = Path(directory.name)
+
+    def exit_code(self, records: list[Record]) -> int:
+        lines = "".join(json.dumps(record) + "\n" for record in records)
+        (self.folder / journal.FILE_NAME).write_text(lines + '{"kind": "sam')
+        with contextlib.redirect_stdout(io.StringIO()):
+            return render(self.folder, publishes=False)
+
+    def test_warm_up_and_sawtooth_pass(self) -> None:
+        self.assertEqual(self.exit_code(healthy_run().records), 0)
+
+    def test_planted_leak_fails(self) -> None:
+        for resource, per_minute in (("memory", MIB / 2), ("disk", MIB / 2), ("descriptors", 0.2)):
+            results = healthy_run()
+            for sample in results.of("sample"):
+                sample["processes"]["m1"][resource] += per_minute * sample["time"] / 60
+            self.assertEqual([(each.process, each.resource) for each in results.growing()], [("m1", resource)])
+            self.assertEqual(self.exit_code(results.records), 1)
+            self.assertIn(f"except m1's {resource}", passage(results).replace("\n", " "))
+
+    def test_planted_difference_fails(self) -> None:
+        for name, field in (("m3", "hash"), ("standby", "sha256"), ("restored", "sha256")):
+            results = healthy_run()
+            results.of("copy")[COPIES.index(name)][field] *= 2
+            self.assertEqual(results.failures(), [f"{name} differs from m1 in {field}"])
+            self.assertEqual(self.exit_code(results.records), 1)
+
+    def test_fingerprint_covers_every_field(self) -> None:
+        entry = {"key": "YQ==", "value": "Yg==", "create_revision": 2, "mod_revision": 3, "version": 2, "lease": 7}
+        entries = [entry, *({**entry, field: 9} for field in entry)]
+        self.assertEqual(len({fingerprint(json.dumps({"kvs": [each]}))["sha256"] for each in entries}), len(entries))
+
+    def test_missing_evidence_fails(self) -> None:
+        for kind in ("sample", "copy", "verified", "end"):
+            self.assertEqual(self.exit_code([each for each in healthy_run().records if each["kind"] != kind]), 1, kind)
+
+    def test_failure_fails_and_warning_does_not(self) -> None:
+        for kind, status in (("failure", 1), ("warning", 0)):
+            self.assertEqual(self.exit_code([*healthy_run().records, {"kind": kind, "message": "x"}]), status)
+
+    def test_p99_is_reported_with_and_without_faults(self) -> None:
+        self.assertEqual(healthy_run().p99(with_faults=False), "8 → 8 ms")
+        self.assertEqual(healthy_run().p99(with_faults=True), "2000 → 2000 ms")
+
+    def test_plan_is_seeded_covers_both_roles_and_spares_the_survivor(self) -> None:
+        plan, again, other = (list(itertools.islice(faults.plan(seed), 60)) for seed in (1, 1, 2))
+        self.assertEqual(plan, again)
+        self.assertNotEqual(plan, other)
+        wanted = {("kill", None), *itertools.product(faults.INJECTIONS, (True, False))}
+        self.assertEqual({(fault.name, fault.on_leader) for fault in plan}, wanted)
+        self.assertEqual({fault.name for fault in plan if fault.victim == faults.SURVIVOR}, {"freeze", "partition"})
+
+    def test_corruption_hits_only_blocks_with_data(self) -> None:
+        file = self.folder / "file"
+        file.write_bytes(bytes(8192) + b"\xff" * 8192)
+        faults.flip_bits(file, 4, random.Random(1))
+        self.assertEqual([file.read_bytes().count(byte) for byte in (0, 0xFF)], [8192, 8190])
+
+    def test_only_an_unplanned_exit_is_a_failure(self) -> None:
+        process = Process(self.folder / "sleeper", self.folder, 0)
+        process.command = ["sleep", "600"]
+        process.start()
+        self.addCleanup(process.kill)
+        with process.stopped(signal.SIGKILL):
+            process.supervise()
+            self.assertIsNone(process.sample())
+        process.child.kill()
+        process.child.wait()
+        self.assertRaisesRegex(Failure, "exited by itself", process.supervise)
+        self.assertIsNotNone(process.sample())
+
+    def test_publish_replaces_only_its_passage(self) -> None:
+        document = self.folder / "PERF.md"
+        document.write_text(f"before\n{BEGIN}\nstale\n{END}\nafter\n")
+        results = healthy_run()
+        publish(results, self.folder)
+        self.assertEqual(document.read_text(), f"before\n{BEGIN}\n\n{passage(results)}\n\n{END}\nafter\n")
+        self.assertLessEqual(len(passage(results).split()), 110)
+        self.assertEqual(len(ElementTree.parse(self.folder / PLOT_PATH).findall("{*}polyline")), 3 * len(PROCESSES))
+
+    def test_short_or_failed_run_is_not_published(self) -> None:
+        for results in (healthy_run(300), Results(healthy_run().records[:-1])):
+            self.assertRaisesRegex(Failure, "cannot be published", publish, results, self.folder)
