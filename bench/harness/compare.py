@@ -30,9 +30,9 @@ from . import footprint, scenarios, standby_cluster, tables, zones
 from .figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, SECONDS_MIN
 from .machine import ROOT, TARGET, Failure, command_line, disk, memory_bytes, results_folder
 from .object_runs import Extent, ObjectRuns
-from .release import publish
 from .runs import Comparison, Settings, TemporaryDirectory, probe
 from .server import ONE_CORE, NotAvailable
+from .update_perf import update_perf
 
 # The scenarios that print a table of their own.
 ALONE = {replica.NAME: replica, standby_cluster.NAME: standby_cluster}
@@ -370,7 +370,7 @@ def main():
         os.environ[ONE_CORE] = "1"
     try:
         if arguments.update_perf:
-            print(publish.write_newest())
+            print(update_perf(TARGET / "compare"))
             return 0
         return compare(arguments)
     except (Failure, NotAvailable, grpc.CallFailed) as failure:

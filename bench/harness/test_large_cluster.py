@@ -1,12 +1,16 @@
 """Tests of scripts/large-cluster: the search on a model of a server, the report, and a smoke run of every part."""
 
+import contextlib
+import io
 import json
 import pathlib
 import subprocess
 import tempfile
 import unittest
+from unittest import mock
 from xml.etree import ElementTree
 
+from .large_cluster import __main__ as command_line
 from .large_cluster import report
 from .large_cluster.results import merged
 from .large_cluster.search import RESOLUTION, bracket, is_sustained, search
@@ -14,6 +18,7 @@ from .machine import ROOT, TARGET
 from .network import ISOLATED
 from .objects import Json
 from .server import Server
+from .update_perf import update_perf
 
 RINGDS = ("ringd", "ringd on epoll")
 
@@ -88,6 +93,19 @@ class ReportTest(unittest.TestCase):
         rounds: list[Json] = [{"gets": {"p99_us": p99}} for p99 in (9000, 1000, 2000)]
         self.assertEqual(report.cell(rounds, "gets.p99_us", "ms"), "2 ms (1–9)")
         self.assertEqual(report.cell([*rounds, rounds[0] | {"aborted": "late"}], "gets.p99_us", "ms"), "–")
+
+
+class UpdatePerfTest(unittest.TestCase):
+    def test_it_measures_and_succeeds_without_a_release_run(self) -> None:
+        measure = mock.Mock(return_value=model_results(fixed=dict.fromkeys(RINGDS, model_rounds(10, 10))))
+        with (
+            tempfile.TemporaryDirectory() as path,
+            mock.patch("sys.argv", ["large-cluster", "--update-perf", "--output", path]),
+            mock.patch.multiple(command_line, measure=measure, update_perf=lambda out: update_perf(out, out, out)),
+            contextlib.redirect_stdout(io.StringIO()),
+        ):
+            self.assertEqual(command_line.run(command_line.parse()), 0)
+            self.assertIn("| ringd, 10 nodes |", pathlib.Path(path, "tables.md").read_text())
 
 
 class SmokeTest(unittest.TestCase):

@@ -15,6 +15,7 @@ from .machine import ROOT, Failure
 from .network import ISOLATED
 from .release import ladder, plan, publish, report, runner
 from .runs import Comparison, Settings
+from .update_perf import update_perf
 
 ETCD = "etcd 3.7.5"
 README = "before\n<!-- headlines: written by scripts/bench release -->\nstale\n<!-- end of headlines -->\nafter\n"
@@ -162,6 +163,16 @@ class Publishing(InDirectory):
         for reason, change in changes.items():
             self.assertRaisesRegex(Failure, reason, publish.write, model_results() | change, self.root)
         self.assertEqual(self.perf.read_text(), self.original)
+
+    def test_update_perf_after_a_comparison_needs_no_release_run(self) -> None:
+        folders = (self.root / "compare", self.root, self.root)
+        self.assertRaisesRegex(Failure, "no complete run", update_perf, *folders)
+        tables, release = self.root / "compare/1/tables.md", self.root / publish.FOLDER / "1/results.json"
+        for path, outcome in ((tables, "PERF.md is unchanged"), (release, "wrote the run")):
+            self.assertEqual(self.perf.read_text(), self.original)
+            path.parent.mkdir(parents=True)
+            path.write_text(json.dumps(model_results()))
+            self.assertIn(outcome, update_perf(*folders))
 
     def test_update_perf_takes_the_newest_complete_run(self) -> None:
         self.assertRaisesRegex(Failure, "no complete run", publish.write_newest, self.root, self.root)

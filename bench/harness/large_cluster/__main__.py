@@ -25,8 +25,8 @@ from ..figures import ROUNDS_MIN
 from ..machine import TARGET, Failure, command_line, machine, results_folder
 from ..network import enter_namespace
 from ..objects import Json
-from ..release import publish
 from ..server import exit_code
+from ..update_perf import update_perf
 from . import plot, report
 from .parts import PARTS, Measurement
 from .results import merged
@@ -99,7 +99,7 @@ def parse() -> argparse.Namespace:
     add(
         "--render", type=path, nargs="+", metavar="FILE", help="reports earlier results.json files instead of measuring"
     )
-    add("--update-perf", action="store_true", help="only publishes the newest run of `scripts/bench release`")
+    add("--update-perf", action="store_true", help="also publishes the newest run of `scripts/bench release`, if any")
     if parser.parse_args().quick:
         parser.set_defaults(**QUICK_DEFAULTS)
     arguments = parser.parse_args()
@@ -144,9 +144,6 @@ def read_results(path: pathlib.Path) -> Json:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    if arguments.update_perf:
-        print(publish.write_newest())
-        return 0
     folder = results_folder("large-cluster", arguments.output)
     results = merged(list(map(read_results, arguments.render))) if arguments.render else measure(arguments, folder)
     image = plot.svg(results)
@@ -155,6 +152,8 @@ def run(arguments: argparse.Namespace) -> int:
     (folder / "tables.md").write_text(tables)
     if image:
         (folder / PLOT_NAME).write_text(image)
+    if arguments.update_perf:
+        log(update_perf(folder))
     return int(bool(results["failures"]))
 
 
