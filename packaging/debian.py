@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from archive import Archive, compressed
+from documentation import redirects
 
 HERE = Path(__file__).resolve().parent
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -45,7 +46,7 @@ def package(
     for unit in ("ringd-backup.service", "ringd-replicate.service"):
         files[f"usr/lib/systemd/system/{unit}"] = ((HERE / unit).read_bytes(), 0o644)
     files["etc/default/ringd"] = ((HERE / "ringd.default").read_bytes(), 0o644)
-    for name, content in documents.items():
+    for name, content in {**redirects("."), **documents}.items():
         files[f"usr/share/doc/ringd/{name}"] = (content, 0o644)
     for name, original in COPIES.items():
         files[f"usr/share/doc/ringd/{name}"] = (documents[original], 0o644)

@@ -176,6 +176,7 @@ class Packages(unittest.TestCase):
         (root / DOCUMENTS).mkdir(parents=True)
         tarball = self.package(f"ringd-*-linux-{platform.machine()}.tar.gz")
         run("tar", "xf", tarball, "-C", root / DOCUMENTS, "--strip-components=1")
+        self.assertTrue((root / DOCUMENTS / "docs/operations.md").is_file())
         self.assert_manual_is_complete(root, root / DOCUMENTS)
 
     def test_debian_package_has_the_manual_with_working_links_and_the_released_paths(self) -> None:
@@ -185,7 +186,8 @@ class Packages(unittest.TestCase):
         run("dpkg", "--extract", self.package(f"ringd_*_{PLATFORM}.deb"), root)
         for name in ("seccomp-ringd.json", "grafana-ringd.json"):
             self.assertEqual((root / DOCUMENTS / name).read_bytes(), (ROOT / "docs" / name).read_bytes())
-        self.assertTrue((root / DOCUMENTS / "copyright").is_file())
+        for name in ("copyright", "operations.md", "backup.md", "standby-cluster.md"):
+            self.assertTrue((root / DOCUMENTS / name).is_file(), name)
         self.assert_manual_is_complete(root, root / "usr/lib/systemd/system")
 
     def test_a_tarball(self) -> None:
