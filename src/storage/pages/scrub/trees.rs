@@ -87,12 +87,13 @@ impl TreeScrubber {
     }
 
     /// Requests the first of the pending pages. A suspect is read alone, since a merged read may fail in any page.
+    /// So are the nodes on the way to it: a later page that failed beside them would displace it, again and again.
     fn read_next(&mut self) -> PageScrubStep {
-        let suspect = self.suspect.as_ref().map(|suspect| suspect.page.1);
+        let suspect = self.suspect.as_ref().map(|suspect| &suspect.page);
         let mut bytes = 0;
-        let together = self.pending.iter().take_while(|(_, address)| {
+        let together = self.pending.iter().take_while(|(key, address)| {
             bytes += address.length();
-            bytes <= SCRUB_STEP_BYTES && Some(*address) != suspect
+            bytes <= SCRUB_STEP_BYTES && suspect.is_none_or(|page| page.0 != *key && page.1 != *address)
         });
         let count = together.count().max(1);
         self.keys = self
