@@ -63,6 +63,17 @@ pub fn trim() {
     }
 }
 
+/// For a program that uses the C library's allocator instead: makes it unmap large buffers when they are freed. By
+/// default glibc learns to keep those of up to 32 MiB, in each of up to eight arenas for every CPU.
+pub fn unmap_large_buffers() {
+    #[cfg(target_env = "gnu")]
+    {
+        const LARGE_BUFFER_BYTES: std::ffi::c_int = 256 << 10;
+        // SAFETY: this only sets a parameter, which later allocations read.
+        unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE_BUFFER_BYTES) };
+    }
+}
+
 /// Detects the end of a burst of work, after which [`trim`] is worthwhile.
 pub struct WorkBurstEndDetector {
     /// The minimum number of bytes processed that counts as a burst of work.

@@ -7,6 +7,7 @@ mod encryption;
 mod faults;
 pub mod harness;
 mod history;
+mod memory;
 mod progress;
 mod renewal;
 mod replaced;

@@ -96,8 +96,12 @@ impl BackupFixture {
         }
     }
 
+    pub fn process_id(&self) -> u32 {
+        self.process.as_ref().unwrap().id()
+    }
+
     pub fn stop(&mut self) {
-        let id = self.process.as_ref().unwrap().id().to_string();
+        let id = self.process_id().to_string();
         assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
         assert!(self.wait_for_exit().success());
     }

@@ -54,6 +54,8 @@ impl BackupRunArgs {
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
         };
+        // Blocks are compressed on changing threads, each of which would keep its buffers.
+        ringd_runtime::reactor::allocator::unmap_large_buffers();
         let target = self.target.open(url)?;
         let (connector, _) = invocation.connector()?;
         let client = connector.connect_lazily()?;
