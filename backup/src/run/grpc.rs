@@ -138,7 +138,13 @@ impl Member for GrpcConnection {
     async fn watch(&self, request: WatchCreateRequest) -> Result<Box<dyn Watch>> {
         let mut watch = self.open_watch(request).await?;
         let timed_out = |_| Error::Cluster("timed out creating a watch".to_string());
-        match timeout(CALL_TIMEOUT, watch.next()).await.map_err(timed_out)?? {
+        let created = timeout(CALL_TIMEOUT, watch.next()).await.map_err(timed_out)?;
+        if created.is_err() {
+            // A stale token cancels a watch without failing its call, so the client would keep the token. A read
+            // makes it log in again for the next attempt.
+            let _ = self.client.get(count_at(0)).await;
+        }
+        match created? {
             response if response.created && !response.canceled => Ok(Box::new(watch)),
             _ => Err(Error::Cluster("the member did not create the watch".to_string())),
         }

@@ -56,3 +56,17 @@ fn polls_of_users_write_nothing_to_an_idle_cluster_and_miss_no_change() {
         assert_eq!(control(&backup.serve(Program::Ringd, &[]), "role list"), "reader\n");
     }
 }
+
+#[test]
+fn backup_with_a_password_continues_after_its_token_is_forgotten() {
+    for program in [Program::Ringd, Program::Reference, Program::Etcd351] {
+        let mut server = Server::start(program, &["--bcrypt-cost=4"]);
+        control(&server, "user add root:secret");
+        control(&server, "auth enable");
+        let backup = BackupFixture::of(&server, &["--user=root:secret"]);
+        server.stop();
+        server.restart();
+        control(&server, "put key value --user=root:secret");
+        backup.wait_for_revision(2);
+    }
+}
