@@ -12,7 +12,7 @@ from ..figures import Json
 from ..large_cluster.search import NODES_MAX, NODES_MIN, P99_LIMIT_US, by_size, is_sustained
 
 FACTOR = 1.5
-PROBES_MAX, LONG_RUNS_MAX = 7, 3
+PROBES_MAX, LONG_RUNS_MAX = 7, 6
 PROBE_P99_MAX_US = 0.75 * P99_LIMIT_US
 # One stall of the machine decides a probe's p99. A probe whose median second is this fast gets a second chance.
 CALM_P99_US = 0.4 * P99_LIMIT_US
