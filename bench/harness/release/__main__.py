@@ -1,4 +1,4 @@
-"""Measures every published comparison with etcd in one run of about 50 minutes, on an otherwise idle machine.
+"""Measures every published comparison with etcd in one run of about an hour, on an otherwise idle machine.
 
 A complete run is written into PERF.md, README.md and docs/images/headlines.svg. Every run leaves results.json, which is
 saved after each round, tables.md and headlines.svg in target/release-figures/<time>/. A round that ends in an error is
@@ -52,7 +52,7 @@ def parse() -> argparse.Namespace:
     for step in plan.LARGE:
         text = f"the sizes of the first probes of the step {step.name} %(default)s"
         add(f"--{step.name}-nodes", type=size_pair, default=step.first_nodes, metavar="RINGD,ETCD", help=text)
-    add("--minutes", type=float, default=52, help="skips what would end later; 0 for no limit (%(default)s)")
+    add("--minutes", type=float, default=0, help="skips what would end later; 0 for no limit (%(default)s)")
     add("--only", action="append", choices=[step.name for step in plan.STEPS], help="a step; may be repeated")
     add("--probe", action="store_true", help="only probes the sizes of the large clusters")
     add("--quick", action="store_true", help="a smoke test of every step, which is never published")
