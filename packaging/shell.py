@@ -71,4 +71,4 @@ def of_this_machine() -> dict[str, bytes]:
 if __name__ == "__main__":
     if packages := asyncio.run(fetch(sys.argv[1], Path(sys.argv[2]))):
         print(f"conda-forge has no {', '.join(packages)} for {sys.argv[1]}", file=sys.stderr)
-        sys.exit(UNAVAILABLE)
+    system.exit_after_fetch(UNAVAILABLE if packages else 0)

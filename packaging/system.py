@@ -4,10 +4,12 @@ As a program, `system.py ARCHITECTURE DIRECTORY`, it fetches them, and needs py-
 """
 
 import asyncio
+import os
 import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import NoReturn
 
 GLIBC = "2.28"
 # Packages of conda-forge, which keeps every build.
@@ -55,5 +57,12 @@ def of_this_machine(programs: list[Path]) -> dict[str, bytes]:
     return {name.removeprefix("/"): Path(name).read_bytes() for name in re.findall(r"(/\S+) \(0x", loaded)}
 
 
+def exit_after_fetch(code: int) -> NoReturn:
+    """Skips the interpreter's finalization, during which a thread of py-rattler can abort the process."""
+    sys.stderr.flush()
+    os._exit(code)
+
+
 if __name__ == "__main__":
     asyncio.run(fetch(sys.argv[1], Path(sys.argv[2])))
+    exit_after_fetch(0)
