@@ -41,8 +41,8 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
         core.respond(net, caller, &response(Some(header), stored_hash));
         return Ok(());
     }
-    core.queue_scan(caller, move |core, net, turn| {
-        hash_history(core, net, caller, turn, request.revision, move |header, hash| {
+    core.queue_scan(caller, move |core, turn| {
+        hash_history(core, caller, turn, request.revision, move |header, hash| {
             encode(&response(header, hash))
         })
     });
@@ -53,8 +53,8 @@ pub(super) fn hash_kv(core: &mut ApiCore, net: &mut Net, caller: Caller, message
 /// these later than they change, so a member's hash would differ after a restart.
 pub(super) fn hash(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let _: HashRequest = decode(message).map_err(|error| error::status(&error.into()))?;
-    core.queue_scan(caller, move |core, net, turn| {
-        hash_history(core, net, caller, turn, 0, |header, KvHash { hash, .. }| {
+    core.queue_scan(caller, move |core, turn| {
+        hash_history(core, caller, turn, 0, |header, KvHash { hash, .. }| {
             encode(&HashResponse { header, hash })
         })
     });
@@ -69,32 +69,22 @@ pub(super) fn source(core: &ApiCore) -> StoreReader {
 /// Responds with the hash of the key-value history up to `revision`, or of the whole history if `revision` is 0.
 fn hash_history(
     core: &mut ApiCore,
-    net: &mut Net,
     caller: Caller,
     turn: ScanTurn,
     revision: i64,
     encode_response: impl FnOnce(Option<ResponseHeader>, KvHash) -> Bytes + 'static,
 ) -> Result<(), Status> {
-    let view = core.reads.index.clone().pin().view().clone();
+    let hasher_of = |view: &View| KvHasher::new(revision, all_readable(view)).map_err(|error| error::status(&error));
+    let (view, pin, hasher) = core.pin_history(hasher_of)?;
     let header = Some(core.settings.identity.header_of(&view));
-    let hasher = KvHasher::new(revision, all_readable(&view)).map_err(|error| error::status(&error))?;
-    // Pin the compact revision: the hash needs the key index to tell which records the last compaction kept.
-    let at_main = view.compact_revision.max(0);
-    core.spawn_read(
-        net,
-        caller,
-        view,
-        at_main,
-        TaskPriority::Long,
-        move |cx, view| async move {
-            let check_open = || cx.check_open();
-            let pages = cx.pages.for_scan();
-            let history = KvHistoryReader::new(&pages, &cx.index, &check_open);
-            let hash = history.hash_kv(&view, hasher).await?;
-            drop((view, pages, turn));
-            cx.send_whole(encode_response(header, hash)).await
-        },
-    );
+    core.spawn_read(caller, pin, TaskPriority::Long, move |cx| async move {
+        let check_open = || cx.check_open();
+        let pages = cx.pages.for_scan();
+        let history = KvHistoryReader::new(&pages, &cx.index, &check_open);
+        let hash = history.hash_kv(&view, hasher).await?;
+        drop((view, pages, turn));
+        cx.send_whole(encode_response(header, hash)).await
+    });
     Ok(())
 }
 

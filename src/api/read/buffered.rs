@@ -92,18 +92,14 @@ fn serve_read_txn(
         }
         _ => {}
     }
-    let view = view.clone();
+    let Some(pin) = core.pin_read(view, lowest_revision(&request, view)) else {
+        return serve_read_txn(core, net, caller, request, loads);
+    };
+    let header = core.settings.identity.header_of(view);
     drop(pinned);
-    let at_main = lowest_revision(&request, &view);
-    let header = core.settings.identity.header_of(&view);
-    core.spawn_read(
-        net,
-        caller,
-        view,
-        at_main,
-        TaskPriority::Long,
-        move |task, _| async move { long_txn::send(&task, &header, readable, request).await },
-    );
+    core.spawn_read(caller, pin, TaskPriority::Long, move |task| async move {
+        long_txn::send(&task, &header, readable, request).await
+    });
     Ok(())
 }
 

@@ -18,24 +18,14 @@ use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use ringd_proto::wire::EncodedResponseHeader;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Net;
-use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::range::RangeEvaluator;
 use ringd_state_machine::state::validate;
 
-/// Continues a range in a long task, because it is long or needs the disk.
-pub(in crate::api) fn spawn_range(core: &mut ApiCore, net: &mut Net, caller: Caller, view: View, run: &RangeEvaluator) {
-    let (at_main, mut run) = (run.at_main(), run.restarted());
-    core.reads.remainders.continue_list(&mut run, &core.reads.index.pin());
-    let header = core.settings.identity.header(view.revision, view.term);
+/// Sends a range from a long task, because it is long or needs the disk.
+pub(super) async fn send_range(cx: Context, header: ResponseHeader, mut run: RangeEvaluator) -> Result<(), TaskExit> {
+    (cx.connections).with(|core, _| core.reads.remainders.continue_list(&mut run, &cx.index.pin()));
     let response = StreamedResponse::of_range(&header, run);
-    core.spawn_read(
-        net,
-        caller,
-        view,
-        at_main,
-        TaskPriority::Long,
-        move |task, _| async move { response.send(&task, SortMemory::new(&task)).await },
-    );
+    response.send(&cx, SortMemory::new(&cx)).await
 }
 
 pub(in crate::api) fn range_stream(
@@ -50,13 +40,12 @@ pub(in crate::api) fn range_stream(
         core.enqueue_read(net, PendingRead::RangeStream { caller, request });
         return Ok(());
     }
-    range_stream_now(core, net, caller, &request)
+    range_stream_now(core, caller, &request)
 }
 
 /// Serves a `RangeStream` from the published view.
 pub(in crate::api) fn range_stream_now(
     core: &mut ApiCore,
-    net: &mut Net,
     caller: Caller,
     request: &RangeRequest,
 ) -> Result<(), Status> {
@@ -66,14 +55,12 @@ pub(in crate::api) fn range_stream_now(
     let (at_main, run) = (run.at_main(), run.restarted());
     let header = core.settings.identity.header(view.revision, view.term);
     let chunk_bytes = core.settings.max_request_bytes / 2;
-    core.spawn_read(
-        net,
-        caller,
-        view,
-        at_main,
-        TaskPriority::Long,
-        move |task, _| async move { send_stream(&task, &header, SortedRange::new(run), at_main, chunk_bytes).await },
-    );
+    let Some(pin) = core.pin_read(&view, at_main) else {
+        return range_stream_now(core, caller, request);
+    };
+    core.spawn_read(caller, pin, TaskPriority::Long, move |task| async move {
+        send_stream(&task, &header, SortedRange::new(run), at_main, chunk_bytes).await
+    });
     Ok(())
 }
 

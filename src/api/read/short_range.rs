@@ -4,7 +4,7 @@
 use crate::api::core::{ApiCore, Caller, Context, KeyReadingRequest, TaskExit, TaskPriority};
 use crate::api::encode::{self, Identity, TxnRangeResolver};
 use crate::api::error;
-use crate::api::read::long_range::spawn_range;
+use crate::api::read::long_range::send_range;
 use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SHORT_LOADS, API_WHOLE_ROWS};
 use ringd_proto::etcdserverpb::RangeRequest;
@@ -102,16 +102,25 @@ pub(in crate::api) fn serve_range(
     let is_new = run.at_main() == view.revision;
     let rows = (!found).then(|| RangeEvaluator::rows_at_most(request, pinned, view.revision));
     let is_whole = is_new && rows.is_some_and(|rows| rows <= API_WHOLE_ROWS);
-    let held = view.clone();
-    match short {
-        ShortRange::Miss(address, _) if is_small_page(&address) => {
-            spawn_short_range(core, net, caller, held, run, TaskPriority::Foreground);
+    let Some(pin) = core.pin_read(view, run.at_main()) else {
+        let index = core.reads.index.clone();
+        return serve_range(core, net, caller, request, &index.pin());
+    };
+    let identity = core.settings.identity;
+    let (priority, run, loads) = match short {
+        ShortRange::Miss(address, _) if is_small_page(&address) => (TaskPriority::Foreground, run, API_SHORT_LOADS),
+        // Every retry after a page load looks up all key-values again, which is too expensive for many key-values.
+        ShortRange::SlowPath if is_whole => (TaskPriority::Long, run.restarted(), 1),
+        _ => {
+            let (header, run) = (identity.header(view.revision, view.term), run.restarted());
+            core.spawn_read(caller, pin, TaskPriority::Long, move |cx| send_range(cx, header, run));
+            return Ok(());
         }
-        ShortRange::SlowPath if is_whole => {
-            spawn_short_range(core, net, caller, held, run.restarted(), TaskPriority::Long);
-        }
-        _ => spawn_range(core, net, caller, held, &run),
-    }
+    };
+    let view = view.clone();
+    core.spawn_read(caller, pin, priority, move |cx| {
+        send_short_range(cx, run, view, identity, loads)
+    });
     Ok(())
 }
 
@@ -121,28 +130,8 @@ pub(in crate::api) fn is_small_page(address: &PageAddress) -> bool {
 }
 
 /// Continues a short range in a task, because it needs the disk or more time.
-pub(in crate::api) fn spawn_short_range(
-    core: &mut ApiCore,
-    net: &mut Net,
-    caller: Caller,
-    view: View,
-    run: RangeEvaluator,
-    priority: TaskPriority,
-) {
-    let (at_main, identity) = (run.at_main(), core.settings.identity);
-    core.spawn_read(net, caller, view, at_main, priority, move |task, view| async move {
-        // Every retry after a page load looks up all key-values again, which is too expensive for many key-values.
-        let loads = if priority == TaskPriority::Foreground {
-            API_SHORT_LOADS
-        } else {
-            1
-        };
-        send_short_range(&task, run, view, identity, loads).await
-    });
-}
-
 async fn send_short_range(
-    cx: &Context,
+    cx: Context,
     mut run: RangeEvaluator,
     view: View,
     identity: Identity,
@@ -152,7 +141,7 @@ async fn send_short_range(
     for _ in 0..loads {
         let short = encode_short_range(&run, &cx.index.pin(), &view, &cx.pages, identity);
         match short {
-            ShortRange::Response(bytes) if has_memory(cx, bytes.len()) => return reply(cx, &bytes),
+            ShortRange::Response(bytes) if has_memory(&cx, bytes.len()) => return reply(&cx, &bytes),
             ShortRange::Miss(address, id) if is_small_page(&address) => {
                 cx.pages.load_with_read_ahead(&view, &address, id).await?
             }
@@ -160,10 +149,8 @@ async fn send_short_range(
         }
         cx.check_open()?;
     }
-    let caller = cx.caller;
-    cx.connections
-        .with(|core, net| spawn_range(core, net, caller, view, &run));
-    Err(TaskExit::HandedOver)
+    let (header, run) = (identity.header(view.revision, view.term), run.restarted());
+    Err(cx.continue_long(move |cx| send_range(cx, header, run)))
 }
 
 /// Whether the response may be buffered whole. Otherwise it is encoded under flow control.

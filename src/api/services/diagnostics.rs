@@ -43,26 +43,16 @@ pub(super) async fn settings(cx: &Context, _: SettingsRequest) -> Result<Setting
 
 pub(super) fn usage(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: UsageRequest = decode(message).map_err(|error| error::status(&error.into()))?;
-    core.queue_scan(caller, move |core, net, turn| {
-        start_usage(core, net, caller, turn, &request)
-    });
+    core.queue_scan(caller, move |core, turn| start_usage(core, caller, turn, &request));
     Ok(())
 }
 
-fn start_usage(
-    core: &mut ApiCore,
-    net: &mut Net,
-    caller: Caller,
-    turn: ScanTurn,
-    request: &UsageRequest,
-) -> Result<(), Status> {
-    let mut tally = KeyspaceUsageTotals::new(request).map_err(|error| invalid(&error.to_string()))?;
-    let view = core.reads.index.pin().view().clone();
+fn start_usage(core: &mut ApiCore, caller: Caller, turn: ScanTurn, request: &UsageRequest) -> Result<(), Status> {
+    let tally_of = |_: &View| KeyspaceUsageTotals::new(request).map_err(|error| invalid(&error.to_string()));
+    let (view, pin, mut tally) = core.pin_history(tally_of)?;
     let header = Some(core.settings.identity.header_of(&view));
     let db_size_quota = core.settings.quota_reported;
-    // Pin the compact revision: the scan needs the key index to tell which records the last compaction kept.
-    let at_main = view.compact_revision.max(0);
-    let respond = move |cx: Context, view: View| async move {
+    let respond = move |cx: Context| async move {
         let (mut memory, permit) = (turn.memory, turn.permit);
         scan_pages(&cx, &view, &mut tally).await?;
         scan_window(&cx, &view, &mut tally).await?;
@@ -80,7 +70,7 @@ fn start_usage(
         memory.shrink(encoded.len());
         cx.send_whole(encoded.into()).await
     };
-    core.spawn_read(net, caller, view, at_main, TaskPriority::Long, respond);
+    core.spawn_read(caller, pin, TaskPriority::Long, respond);
     Ok(())
 }
 

@@ -152,7 +152,7 @@ fn serve_reads(core: &mut ApiCore, net: &mut Net, reads: Vec<PendingRead>) {
                 ranges.push((caller, request));
             }
             PendingRead::RangeStream { caller, request } => {
-                let result = long_range::range_stream_now(core, net, caller, &request);
+                let result = long_range::range_stream_now(core, caller, &request);
                 core.fail_if(net, caller, result);
             }
             PendingRead::Txn { caller, request } => {

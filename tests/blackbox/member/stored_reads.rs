@@ -122,3 +122,41 @@ fn concurrent_reads_from_the_page_file_return_every_value() {
         assert!(!log.contains("\"response\":\"size:0\""), "a response was not measured");
     }
 }
+
+/// A range of few keys with large values changes tasks midway, and must keep its store and revision when it does.
+#[test]
+fn ranges_at_the_current_revision_survive_concurrent_compactions() {
+    const LISTED: usize = 30;
+    let server = Server::subject(&["--unsafe-no-fsync"]);
+    block_on(async {
+        let channel = server.channel().await;
+        for number in 0..LISTED {
+            channel.put(key(number), vec![b'v'; 3000]).await;
+        }
+        let mut readers = tokio::task::JoinSet::new();
+        let reading = Channel::connect(&server.address()).await.expect("a connection");
+        for channel in std::iter::repeat_n(reading, READERS) {
+            readers.spawn(async move {
+                for _ in 0..READS {
+                    let listed = channel
+                        .call::<pb::RangeResponse>(etcd::RANGE, &etcd::get_prefix("stored/"))
+                        .await;
+                    assert_eq!(listed.expect("a range").kvs.len(), LISTED);
+                }
+            });
+        }
+        while !readers.is_empty() {
+            let put = etcd::put(key(0), "new");
+            let written: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
+            let (revision, physical) = (written.header.expect("a header").revision, false);
+            let request = pb::CompactionRequest { revision, physical };
+            channel
+                .call::<pb::CompactionResponse>(etcd::COMPACT, &request)
+                .await
+                .expect("a compaction");
+            while let Some(reader) = readers.try_join_next() {
+                reader.expect("every range succeeds");
+            }
+        }
+    });
+}

@@ -65,6 +65,10 @@ pub struct Context {
     overdue: Rc<Cell<i64>>,
 }
 
+/// A main revision that is pinned against compaction. The read task that takes it unpins it.
+#[must_use]
+pub(in crate::api) struct ReadPin(i64);
+
 /// The turn of a scan of the whole store, and the read memory that it has reserved.
 pub struct ScanTurn {
     pub(in crate::api) memory: ReadMemoryReservation,
@@ -140,35 +144,45 @@ impl ApiCore {
         }
     }
 
-    /// Runs a read at revision `at_main` as a task.
+    /// Pins the revision `at_main` of `view` against compaction, for [`Self::spawn_read`].
     ///
-    /// A compaction may have passed that revision since `view` was taken, and begun to remove records. The read then
-    /// fails as if it had arrived after the compaction (rule 10 in `docs/internals/safety.md`). If the store was
-    /// replaced in the meantime, it fails with a status that clients retry.
+    /// `None` if the store was replaced since `view` was taken, or a compaction has passed that revision and may have
+    /// removed records. The read must then start again from the newest view (rule 10 in `docs/internals/safety.md`).
+    pub(in crate::api) fn pin_read(&mut self, view: &View, at_main: i64) -> Option<ReadPin> {
+        self.pins.pin(at_main);
+        if !self.reads.store.owns(view) || self.reads.compact_revision() > at_main.max(view.compact_revision) {
+            self.pins.unpin(at_main);
+            return None;
+        }
+        Some(ReadPin(at_main))
+    }
+
+    /// The newest view, with its compact revision pinned: a scan of the history needs the key index to tell which
+    /// records the last compaction kept. Nothing is pinned if `prepare` fails.
+    pub(in crate::api) fn pin_history<T>(
+        &mut self,
+        prepare: impl Fn(&View) -> Result<T, Status>,
+    ) -> Result<(View, ReadPin, T), Status> {
+        loop {
+            let view = self.reads.index.pin().view().clone();
+            let prepared = prepare(&view)?;
+            if let Some(pin) = self.pin_read(&view, view.compact_revision.max(0)) {
+                return Ok((view, pin, prepared));
+            }
+        }
+    }
+
+    /// Runs a read as a task.
     pub(in crate::api) fn spawn_read<F>(
         &mut self,
-        net: &mut Net,
         caller: Caller,
-        view: View,
-        at_main: i64,
+        ReadPin(at_main): ReadPin,
         priority: TaskPriority,
-        body: impl FnOnce(Context, View) -> F + 'static,
+        body: impl FnOnce(Context) -> F + 'static,
     ) where
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
-        if !self.reads.store.owns(&view) {
-            return self.fail(net, caller, &error::expired());
-        }
-        self.pins.pin(at_main);
-        if self.reads.compact_revision() > at_main.max(view.compact_revision) {
-            self.pins.unpin(at_main);
-            return self.fail(net, caller, &error::status(&StateError::Compacted));
-        }
-        let start = |task: Context| async move {
-            task.check_in_time()?;
-            body(task, view).await
-        };
-        self.spawn_task(caller, priority, Some(at_main), start);
+        self.spawn_task(caller, priority, Some(at_main), |task| task.start_in_time(body));
     }
 
     /// Spawns a task, unless the call is closed or this thread is shutting down. `reads_at` is a revision that the
@@ -186,7 +200,14 @@ impl ApiCore {
             reads_at.into_iter().for_each(|at_main| self.pins.unpin(at_main));
             return;
         };
-        let (connections, reads_at) = (task.connections.clone(), task.reads_at.clone());
+        self.run_task(task, priority, body);
+    }
+
+    fn run_task<F>(&mut self, task: Context, priority: TaskPriority, body: impl FnOnce(Context) -> F)
+    where
+        F: Future<Output = Result<(), TaskExit>> + 'static,
+    {
+        let (connections, caller, reads_at) = (task.connections.clone(), task.caller, task.reads_at.clone());
         let body = body(task);
         let task = async move {
             let result = body.await;
@@ -206,13 +227,13 @@ impl ApiCore {
     pub(in crate::api) fn queue_scan(
         &mut self,
         caller: Caller,
-        start: impl FnOnce(&mut ApiCore, &mut Net, ScanTurn) -> Result<(), Status> + 'static,
+        start: impl FnOnce(&mut ApiCore, ScanTurn) -> Result<(), Status> + 'static,
     ) {
         self.spawn_task(caller, TaskPriority::Long, None, |cx| async move {
             let turn = cx.scan_turn(ScanKind::Summary).await?;
             // The view may have advanced past a change of permissions during the wait.
             cx.authorize(Permission::Root)?;
-            cx.connections.with(|core, net| start(core, net, turn))?;
+            cx.connections.with(|core, _| start(core, turn))?;
             Err(TaskExit::HandedOver)
         });
     }
@@ -286,6 +307,31 @@ pub async fn forward_corruption(connections: Connections<ApiCore>) {
 }
 
 impl Context {
+    /// Continues the read in a long task. That keeps the store and the pinned revision, so a raft snapshot or a
+    /// compaction since the start of the read cannot fail it.
+    pub(in crate::api) fn continue_long<F>(mut self, body: impl FnOnce(Context) -> F + 'static) -> TaskExit
+    where
+        F: Future<Output = Result<(), TaskExit>> + 'static,
+    {
+        self.connections.clone().with(|core, _| {
+            if core.connections.is_none() {
+                return error::stopped().into();
+            }
+            // The exit of this task unpins what is left in the old cell.
+            self.reads_at = Rc::new(Cell::new(self.reads_at.take()));
+            core.run_task(self, TaskPriority::Long, |task| task.start_in_time(body));
+            TaskExit::HandedOver
+        })
+    }
+
+    async fn start_in_time<F>(self, body: impl FnOnce(Context) -> F) -> Result<(), TaskExit>
+    where
+        F: Future<Output = Result<(), TaskExit>>,
+    {
+        self.check_in_time()?;
+        body(self).await
+    }
+
     /// A client for in-process calls on the caller's behalf. These calls stay authorized after the caller's token
     /// expires.
     pub(in crate::api) fn client(&self) -> InProcessGrpcClient<ApiCore> {
