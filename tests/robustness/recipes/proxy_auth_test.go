@@ -10,7 +10,13 @@ import (
 
 func TestProxyWithMutualTLSEnforcesPermissions(t *testing.T) {
 	onBothServers(t, newIdentity(t), func(t *testing.T, c *cluster) {
-		ctx, proxy := bounded(t), c.proxy(t)
+		behind := *c
+		if c.server == "etcd" {
+			// The client logs in again for each watch stream, and the proxy spreads calls over the members. An etcd
+			// member rejects a token whose login it has not applied yet. A ringd member waits for it.
+			behind.endpoints = c.endpoints[:1]
+		}
+		ctx, proxy := bounded(t), behind.proxy(t)
 		anonymous := proxy.connect(t)
 		for _, name := range []string{"root", "app"} {
 			try(anonymous.RoleAdd(ctx, name)).or(t)
