@@ -12,6 +12,8 @@ use std::collections::{BinaryHeap, VecDeque};
 struct Lane<T> {
     flow: Flow,
     virtual_time: u64,
+    /// Like `virtual_time`, but including what has bypassed the queue. It does not affect the order.
+    total_time: u64,
     /// The items with their ranks, in ascending order.
     items: VecDeque<(u64, T)>,
 }
@@ -91,9 +93,25 @@ impl<T> FairQueue<T> {
 
     /// Records that `flow` was served.
     pub fn charge(&mut self, flow: Flow, cost: u64) {
-        self.lane(flow).virtual_time += cost.div_ceil(flow.weight.into());
+        let (lane, time) = (self.lane(flow), cost.div_ceil(flow.weight.into()));
+        lane.virtual_time += time;
+        lane.total_time += time;
         // Without this, a steady stream of new flows would hold the clock, and starve all others.
         self.clock += cost.div_ceil(self.weights + u64::from(flow.weight));
+    }
+
+    /// Lets an item pass the waiting ones, unless its flow is ahead of its share by more than `burst`.
+    pub fn try_bypass(&mut self, flow: Flow, cost: u64, burst: u64) -> bool {
+        if self.is_empty() {
+            return true;
+        }
+        let limit = self.clock + burst / u64::from(flow.weight);
+        let lane = self.lane(flow);
+        let is_within_share = lane.total_time <= limit;
+        if is_within_share {
+            lane.total_time += cost.div_ceil(flow.weight.into());
+        }
+        is_within_share
     }
 
     /// Removes the items that `is_expired` accepts.
@@ -120,16 +138,18 @@ impl<T> FairQueue<T> {
     fn lane(&mut self, flow: Flow) -> &mut Lane<T> {
         let clock = self.clock;
         if self.lanes.len() == self.lanes.capacity() && !self.lanes.contains_key(&flow.id) {
-            (self.lanes).retain(|_, lane| !lane.items.is_empty() || lane.virtual_time > clock);
+            (self.lanes).retain(|_, lane| !lane.items.is_empty() || lane.total_time > clock);
             self.lanes.reserve(self.lanes.len());
         }
         let lane = self.lanes.entry(flow.id).or_insert_with(|| Lane {
             flow,
             virtual_time: 0,
+            total_time: 0,
             items: VecDeque::new(),
         });
         if lane.items.is_empty() {
             lane.virtual_time = lane.virtual_time.max(clock);
+            lane.total_time = lane.total_time.max(clock);
         }
         lane
     }

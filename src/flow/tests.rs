@@ -244,6 +244,36 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
 }
 
 #[test]
+fn flows_that_fit_into_the_headroom_get_only_their_share() {
+    for (busy_flows, concurrency) in [(1, 10), (1, 16), (3, 5)] {
+        let mut log = FloodedLog::new(MS);
+        let (mut owners, mut verdicts) = (vec![0], Vec::new());
+        let (mut incomplete, mut served) = (vec![0; 1 + busy_flows], vec![0; 1 + busy_flows]);
+        for _ in 0..1000 {
+            // Flow 0 floods. The others send a write for each that completes.
+            for (id, incomplete) in incomplete.iter_mut().enumerate().rev() {
+                while *incomplete < if id == 0 { 100 } else { concurrency } {
+                    *incomplete += 1;
+                    owners.push(id);
+                    verdicts.extend(log.arrive(flow(id as u64)));
+                }
+            }
+            verdicts.extend(std::iter::from_fn(|| log.scheduler.poll()));
+            for verdict in verdicts.drain(..) {
+                let Verdict::Admit(token) = verdict else {
+                    panic!("a write was refused")
+                };
+                log.scheduler.completed((0, token), true).unwrap();
+                incomplete[owners[token as usize]] -= 1;
+                served[owners[token as usize]] += 1;
+            }
+        }
+        let is_fair = |count: &u32| count.abs_diff(served[0]) < served[0] / 20;
+        assert!(served.iter().all(is_fair), "{served:?}");
+    }
+}
+
+#[test]
 fn window_recovers_when_the_disk_becomes_slower_and_faster() {
     let mut log = FloodedLog::new(MS);
     log.run(1000);

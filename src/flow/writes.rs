@@ -121,13 +121,14 @@ impl<T> WriteScheduler<T> {
 
     /// Takes a new write. Returns `None` if it has to wait. Unless `has_capacity`, the log takes no write now.
     pub fn arrive(&mut self, flow: Flow, write: PendingWrite<T>, has_capacity: bool) -> Option<Verdict<T>> {
-        // A flow with nothing queued is below its share. It has headroom in the window and in the queue.
+        // A flow with nothing queued has headroom in the window and in the queue. All writes of a busy client may fit
+        // into that, so beyond a burst it passes the queue only within its share.
         let is_light = !self.queue.contains(flow);
         let is_below = |used: u64, limit: u64| used < limit + u64::from(is_light) * limit / 2;
         let is_open = has_capacity && self.throttle.reason().is_none();
         let fits =
             || is_below(self.window.in_flight, self.window.size) || is_below(self.in_flight_cost, self.silence_bytes());
-        if is_open && is_light && fits() {
+        if is_open && is_light && fits() && self.queue.try_bypass(flow, write.cost(), self.window.size / 2) {
             self.throttle.admitted(write.cost());
             return Some(self.admit(write.since, write));
         }

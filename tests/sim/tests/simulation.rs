@@ -45,6 +45,12 @@ fn flows_get_their_shares_under_overload() {
     ]);
 }
 
+/// With this seed, all incomplete writes of the single connection fit into the write window's headroom.
+#[test]
+fn flow_that_never_queues_gets_only_its_share() {
+    overload::run(751_776_272, OverloadBug::None).unwrap_or_else(|failure| panic!("{}", failure.reason));
+}
+
 #[test]
 fn each_overload_checker_detects_its_bug() {
     for (bug, expected) in [
