@@ -133,30 +133,27 @@ fn ranges_at_the_current_revision_survive_concurrent_compactions() {
         for number in 0..LISTED {
             channel.put(key(number), vec![b'v'; 3000]).await;
         }
-        let mut readers = tokio::task::JoinSet::new();
-        let reading = Channel::connect(&server.address()).await.expect("a connection");
-        for channel in std::iter::repeat_n(reading, READERS) {
-            readers.spawn(async move {
-                for _ in 0..READS {
+        let mut compactions = 0;
+        for revision in (LISTED as i64 + 2..).take(READS) {
+            // Everything is sent at once, so that the compaction is applied while ranges wait for their turn.
+            let mut calls = tokio::task::JoinSet::new();
+            for channel in std::iter::repeat_n(channel.clone(), READERS) {
+                calls.spawn(async move {
                     let listed = channel
                         .call::<pb::RangeResponse>(etcd::RANGE, &etcd::get_prefix("stored/"))
                         .await;
                     assert_eq!(listed.expect("a range").kvs.len(), LISTED);
-                }
-            });
-        }
-        while !readers.is_empty() {
-            let put = etcd::put(key(0), "new");
-            let written: pb::PutResponse = channel.call(etcd::PUT, &put).await.expect("a put");
-            let (revision, physical) = (written.header.expect("a header").revision, false);
-            let request = pb::CompactionRequest { revision, physical };
-            channel
-                .call::<pb::CompactionResponse>(etcd::COMPACT, &request)
-                .await
-                .expect("a compaction");
-            while let Some(reader) = readers.try_join_next() {
-                reader.expect("every range succeeds");
+                });
             }
+            let request = pb::CompactionRequest {
+                revision,
+                physical: false,
+            };
+            let compact = channel.call::<pb::CompactionResponse>(etcd::COMPACT, &request);
+            let (_, compacted, _) = tokio::join!(channel.put(key(0), "new"), compact, calls.join_all());
+            // The compaction may overtake the put.
+            compactions += usize::from(compacted.is_ok());
         }
+        assert!(compactions > 0);
     });
 }
