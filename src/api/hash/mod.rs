@@ -79,8 +79,8 @@ fn hash_history(
     let header = Some(core.settings.identity.header_of(&view));
     core.spawn_read(caller, pin, TaskPriority::Long, move |cx| async move {
         let check_open = || cx.check_open();
-        let pages = cx.pages.for_scan();
-        let history = KvHistoryReader::new(&pages, &cx.index, &check_open);
+        let pages = cx.pages().for_scan();
+        let history = KvHistoryReader::new(&pages, cx.index(), &check_open);
         let hash = history.hash_kv(&view, hasher).await?;
         drop((view, pages, turn));
         cx.send_whole(encode_response(header, hash)).await

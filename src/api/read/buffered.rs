@@ -115,7 +115,7 @@ fn after_load(
     let view = view.clone();
     core.spawn_task(caller, TaskPriority::Foreground, None, move |cx| async move {
         let loaded = cx
-            .pages
+            .pages()
             .load_with_read_ahead(&view, &address, id)
             .await
             .map_err(TaskExit::from);

@@ -23,7 +23,7 @@ use ringd_state_machine::state::validate;
 
 /// Sends a range from a long task, because it is long or needs the disk.
 pub(super) async fn send_range(cx: Context, header: ResponseHeader, mut run: RangeEvaluator) -> Result<(), TaskExit> {
-    (cx.connections).with(|core, _| core.reads.remainders.continue_list(&mut run, &cx.index.pin()));
+    (cx.connections).with(|core, _| core.reads.remainders.continue_list(&mut run, &cx.index().pin()));
     let response = StreamedResponse::of_range(&header, run);
     response.send(&cx, SortMemory::new(&cx)).await
 }

@@ -28,7 +28,7 @@ pub(super) async fn send(
     if bytes > API_DIRECT_BYTES {
         memory.reserve(cx, bytes).await?;
     }
-    let decided = plan::decide_compared(&request, &comparing, &cx.index.pin(), readable, &NoPrefetchedValues)
+    let decided = plan::decide_compared(&request, &comparing, &cx.index().pin(), readable, &NoPrefetchedValues)
         .map_err(|error| error::status(&error))?;
     drop((request, comparing));
     StreamedResponse::of_read_txn(header, decided)
@@ -50,7 +50,7 @@ async fn evaluate_compares(
         comparing.decide(compare, holds);
     }
     while !comparing.is_done() {
-        comparing.step(&cx.index.pin(), at_main, &NoPrefetchedValues);
+        comparing.step(&cx.index().pin(), at_main, &NoPrefetchedValues);
         serve::yield_now().await;
         cx.check_open()?;
     }

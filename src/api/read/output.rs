@@ -122,7 +122,7 @@ impl ResponsePartWriter<'_> {
             let (seen, available) = (view.get_or_insert_with(|| cx.view()), self.available());
             left -= (walk.batch).put(
                 seen,
-                &mut cx.pages.cache(),
+                &mut cx.pages().cache(),
                 walk.projection,
                 left,
                 available,
@@ -133,7 +133,7 @@ impl ResponsePartWriter<'_> {
             }
             // The next key-value has to be fetched from disk, or does not fit into the current response part.
             let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
-            if reads_records && walk.batch.read_ahead(&cx.pages, seen, true).await {
+            if reads_records && walk.batch.read_ahead(cx.pages(), seen, true).await {
                 continue;
             }
             let Some(row) = walk.batch.pop() else {

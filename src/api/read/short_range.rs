@@ -137,13 +137,13 @@ async fn send_short_range(
     identity: Identity,
     loads: usize,
 ) -> Result<(), TaskExit> {
-    while !run.step(&cx.index.pin()) {}
+    while !run.step(&cx.index().pin()) {}
     for _ in 0..loads {
-        let short = encode_short_range(&run, &cx.index.pin(), &view, &cx.pages, identity);
+        let short = encode_short_range(&run, &cx.index().pin(), &view, cx.pages(), identity);
         match short {
             ShortRange::Response(bytes) if has_memory(&cx, bytes.len()) => return reply(&cx, &bytes),
             ShortRange::Miss(address, id) if is_small_page(&address) => {
-                cx.pages.load_with_read_ahead(&view, &address, id).await?
+                cx.pages().load_with_read_ahead(&view, &address, id).await?
             }
             _ => break,
         }

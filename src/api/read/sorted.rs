@@ -138,7 +138,7 @@ impl SortedRange {
         let rows_max = self.left.saturating_mul(2).max(API_SLICE_ROWS);
         let (mut position, mut value_bytes, mut is_done) = (0, 0, false);
         while !is_done {
-            is_done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
+            is_done = run.step_within(&cx.index().pin(), API_WALK_ROWS);
             for row in run.take_unsorted_rows() {
                 position += 1;
                 let sort_key = if run.needs_values() {

@@ -151,7 +151,7 @@ pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool,
         match &mut walk.source {
             KeyValueSource::Index { done: true, .. } => return Ok(false),
             KeyValueSource::Index { run, done } => {
-                *done = run.step_within(&cx.index.pin(), API_WALK_ROWS);
+                *done = run.step_within(&cx.index().pin(), API_WALK_ROWS);
                 walk.batch.refill(run.take_rows().into());
             }
             KeyValueSource::SortedRows { held, next } => {
@@ -179,7 +179,7 @@ pub(super) async fn with_row<R>(
 ) -> Result<R, TaskExit> {
     let mut records = Records::resident(view);
     if projection != ResponseFieldSelection::FromIndex && records.bytes(row.revision).is_none() {
-        records.fetch(&cx.pages, vec![row.revision]).await?;
+        records.fetch(cx.pages(), vec![row.revision]).await?;
     }
     let bytes = row_bytes(row, projection, &records, buffer);
     Ok(take(bytes.expect("fetched")))
@@ -228,7 +228,7 @@ pub(super) async fn row_length(
         Some(bytes) => Ok(bytes.len()),
         None => {
             let with_value = projection == ResponseFieldSelection::Record;
-            Ok(cx.pages.record_length(view, row.revision, with_value).await?)
+            Ok(cx.pages().record_length(view, row.revision, with_value).await?)
         }
     }
 }
@@ -269,9 +269,9 @@ pub(super) async fn measure(
         if walk.batch.pop_recent(view, walk.projection, add) {
             continue;
         }
-        let at_once = walk.batch.next_length(view, &mut cx.pages.cache(), walk.projection);
+        let at_once = walk.batch.next_length(view, &mut cx.pages().cache(), walk.projection);
         let reads_records = walk.projection != ResponseFieldSelection::FromIndex;
-        if at_once.is_none() && reads_records && walk.batch.read_ahead(&cx.pages, view, false).await {
+        if at_once.is_none() && reads_records && walk.batch.read_ahead(cx.pages(), view, false).await {
             continue;
         }
         let row = walk.batch.pop().expect("filled");

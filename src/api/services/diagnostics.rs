@@ -77,10 +77,10 @@ fn start_usage(core: &mut ApiCore, caller: Caller, turn: ScanTurn, request: &Usa
 /// Counts the records in the page file. Leaf pages hold keys and value lengths, so large values are not read.
 async fn scan_pages(cx: &Context, view: &View, tally: &mut KeyspaceUsageTotals) -> Result<(), TaskExit> {
     let mut scan = KeyVersionScan::new(RecordId::ZERO);
-    let pages = cx.pages.for_scan();
+    let pages = cx.pages().for_scan();
     loop {
         let step = pages.retry(view, |cache| {
-            let index = cx.index.pin();
+            let index = cx.index().pin();
             scan.step_heads(&view.pages, cache, API_SLICE_ROWS, |head| {
                 let revision = Revision::new(head.id.main, head.id.sub);
                 let lengths = (head.value_length, head.stored_length);
@@ -106,7 +106,7 @@ async fn scan_window(cx: &Context, view: &View, tally: &mut KeyspaceUsageTotals)
             let length = record.fields().value.len();
             count(
                 tally,
-                &cx.index.pin(),
+                &cx.index().pin(),
                 view,
                 (record.key(), record.revision),
                 (length, length),

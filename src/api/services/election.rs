@@ -72,7 +72,8 @@ pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<Leade
 
 pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
-    core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
+    core.spawn_task(caller, TaskPriority::Foreground, None, |mut cx| async move {
+        cx.release_store();
         let Err(ended) = stream_leaders(&cx, &LockWaitQueue::new(&cx, request.name)).await;
         match ended {
             // etcd ends a failed `Observe` stream with OK, without reporting the error.

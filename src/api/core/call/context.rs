@@ -42,7 +42,7 @@ use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state::StateError;
 use ringd_state_machine::state::outcome::ApplyResponse;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -52,10 +52,8 @@ pub struct Context {
     pub(in crate::api) connections: Connections<ApiCore>,
     pub(in crate::api) caller: Caller,
     writable: Rc<Notify>,
-    store: Arc<MvccStoreHandle>,
-    /// Reads the page file of `store`.
-    pub(in crate::api) pages: PageReader,
-    pub(in crate::api) index: Arc<SharedKeyIndex<View>>,
+    /// The store that the task reads, and the reader of its page file. Empty after `release_store`.
+    source: OnceCell<(Arc<MvccStoreHandle>, PageReader)>,
     memory: ReadMemoryBudget,
     /// When the task started, or last called `reset_deadline`.
     started_at: Cell<Instant>,
@@ -119,14 +117,11 @@ impl ApiCore {
         let connections = self.connections.clone()?;
         let writable = Rc::new(Notify::new());
         self.calls.get_mut(caller)?.writable = Some(writable.clone());
-        let (pages, index) = (self.reads.pages.clone(), self.reads.index.clone());
         Some(Context {
             connections,
             caller,
             writable,
-            store: self.reads.store.clone(),
-            pages,
-            index,
+            source: OnceCell::from((self.reads.store.clone(), self.reads.pages.clone())),
             memory: self.settings.read_memory.clone(),
             started_at: Cell::new(Instant::now()),
             reads_at: Rc::new(Cell::new(reads_at)),
@@ -290,7 +285,8 @@ where
     if core.connections.is_none() {
         return Err(error::stopped());
     }
-    core.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
+    core.spawn_task(caller, TaskPriority::Foreground, None, |mut cx| async move {
+        cx.release_store();
         let response = handler(&cx, request).await?;
         cx.connections.with(|core, net| core.respond(net, caller, &response));
         Err(TaskExit::HandedOver)
@@ -550,9 +546,28 @@ impl Context {
             .with(|core, _| core.reads.index.pin().view().permissions.clone())
     }
 
+    /// For a task that may wait without a time limit, as for a lock, and must not keep a replaced store in memory. If
+    /// it reads after all, it takes the store that is current then.
+    pub(in crate::api) fn release_store(&mut self) {
+        self.source.take();
+    }
+
+    fn source(&self) -> &(Arc<MvccStoreHandle>, PageReader) {
+        let current = |core: &mut ApiCore, _: &mut Net| (core.reads.store.clone(), core.reads.pages.clone());
+        self.source.get_or_init(|| self.connections.with(current))
+    }
+
+    pub(in crate::api) fn index(&self) -> &Arc<SharedKeyIndex<View>> {
+        self.source().0.index()
+    }
+
+    pub(in crate::api) fn pages(&self) -> &PageReader {
+        &self.source().1
+    }
+
     /// The newest view of the store that the task reads. Must not be held while waiting for the client.
     pub(in crate::api) fn view(&self) -> View {
-        self.index.pin().view().clone()
+        self.index().pin().view().clone()
     }
 
     /// An empty reservation of read memory.
@@ -572,7 +587,7 @@ impl Context {
         self.unpin_revision();
         self.connections.with(|core, _| core.pins.pin(at_main));
         self.reads_at.set(Some(at_main));
-        match self.index.pin().view().compact_revision > at_main {
+        match self.index().pin().view().compact_revision > at_main {
             true => Err(TaskExit::Failed(error::status(&StateError::Compacted))),
             false => Ok(()),
         }
@@ -623,7 +638,8 @@ impl Context {
         if !self.connections.with(|_, net| caller.is_open(net)) {
             return Err(TaskExit::CallClosed);
         }
-        if self.started_at.get().elapsed() > PIN_AGE_MAX || self.store.is_expired() {
+        let is_store_expired = self.source.get().is_some_and(|(store, _)| store.is_expired());
+        if self.started_at.get().elapsed() > PIN_AGE_MAX || is_store_expired {
             return Err(TaskExit::Failed(error::expired()));
         }
         Ok(())
