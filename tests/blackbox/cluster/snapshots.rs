@@ -9,14 +9,15 @@ use std::{
 use raft::eraftpb::{Message, MessageType};
 use ringd::peer_protocol::codec::encode_message;
 use ringd::proto::etcdserverpb as pb;
+use ringd::proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
     block_on,
     cluster::{CLUSTER_TIMEOUT, Cluster, STEADY},
     etcd::{
-        COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_TIME_TO_LIVE, PUT, RANGE, WATCH, create_watch, delete, get,
-        get_prefix, put,
+        CAMPAIGN, COMPACT, DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, OBSERVE, PUT, RANGE, WATCH,
+        create_watch, delete, get, get_prefix, put,
     },
     failover::FailoverClient,
     grpc::{Channel, Stream},
@@ -275,6 +276,72 @@ fn watches_continue_across_a_snapshot() {
         cluster.await_count(&[2], "etcd_network_snapshot_receive_success{", 2);
         let read: pb::RangeResponse = channel.call(RANGE, &get_prefix("watched/")).await.expect("a response");
         assert_eq!(read.count, 40);
+    });
+}
+
+/// A store owns its page file's descriptor, so the descriptor shows whether its memory and disk space are still held.
+#[test]
+fn replaced_store_is_freed_while_calls_wait_for_an_election() {
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &FLAGS);
+    let proxies = PeerTrafficProxies::between(&mut cluster);
+    cluster.bootstrap();
+    proxies.register_processes(&cluster);
+    cluster.wait();
+    block_on(async {
+        cluster.transfer_leadership(0).await;
+        let mut client = FailoverClient::new(cluster.addresses()[..2].to_vec(), 0);
+        let channel = cluster.members[2].channel().await;
+        let campaign = |lease| CampaignRequest {
+            name: "e".into(),
+            lease,
+            value: "v".into(),
+        };
+        for id in [1, 2] {
+            client
+                .call::<pb::LeaseGrantResponse>(LEASE_GRANT, &pb::LeaseGrantRequest { ttl: 1000, id })
+                .await;
+        }
+        client.call::<CampaignResponse>(CAMPAIGN, &campaign(1)).await;
+        let mut candidate = channel.begin(CAMPAIGN, &campaign(2)).await;
+        let mut observer = channel.begin(OBSERVE, &LeaderRequest { name: "e".into() }).await;
+        let are_waiting = async || {
+            cluster.members[2]
+                .metrics()
+                .contains("\netcd_debugging_mvcc_watcher_total 2\n")
+        };
+        wait::until_async("the calls are waiting", are_waiting).await;
+        for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+            proxies.cut(from, to);
+        }
+        write(&mut client, "missed").await;
+        proxies.sever();
+        let has_no_leader = async || cluster.status(2).await.is_some_and(|status| status.leader == 0);
+        wait::until_async("the member has no leader", has_no_leader).await;
+        proxies.heal();
+        cluster.await_count(&[2], "etcd_network_snapshot_receive_success{", 1);
+        cluster.wait();
+        cluster.settle().await;
+        let descriptors = format!("/proc/{}/fd", cluster.members[2].process_id());
+        let is_freed = async || {
+            let entries = std::fs::read_dir(&descriptors).expect("the member runs").flatten();
+            let mut files = entries.flat_map(|entry| entry.path().read_link());
+            !files.any(|file| file.ends_with("db.ringd (deleted)"))
+        };
+        wait::until_async("the replaced page file is closed", is_freed).await;
+        client
+            .call::<pb::LeaseRevokeResponse>(LEASE_REVOKE, &pb::LeaseRevokeRequest { id: 1 })
+            .await;
+        assert!(
+            candidate
+                .next::<CampaignResponse>()
+                .await
+                .expect("it is elected")
+                .is_some()
+        );
+        for lease in [1, 2] {
+            let leader = observer.next::<LeaderResponse>().await.expect("an open stream");
+            assert_eq!(leader.and_then(|leader| leader.kv).map(|kv| kv.lease), Some(lease));
+        }
     });
 }
 
