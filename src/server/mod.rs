@@ -453,10 +453,8 @@ impl Server<'_> {
         cores.audit_log.into_iter().for_each(audit_log::AuditLog::stop);
         match event {
             Ok(MainThreadEvent::Signal) => {
-                let last = self
-                    .event_receiver
-                    .iter()
-                    .find(|event| !matches!(event, MainThreadEvent::Ready | MainThreadEvent::Stop(_)));
+                let mut events = self.event_receiver.iter();
+                let last = events.find(|event| !matches!(event, MainThreadEvent::Ready | MainThreadEvent::Stop(_)));
                 let _ = log.join();
                 let last = last.filter(|last| !matches!(last, MainThreadEvent::Log(Err(ServerError::Restart))));
                 exit_result(last.filter(|last| !self.reassembles_after(last)).ok_or(mpsc::RecvError))
