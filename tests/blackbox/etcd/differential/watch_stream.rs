@@ -41,6 +41,8 @@ pub struct WatchStream {
     progress: i64,
     /// The watches that existed at the last progress response. A newer watch may still receive older events.
     covered_by_progress: BTreeSet<i64>,
+    /// The watches with `progress_notify`. ringd may notify them at any time, if they are on a prefix.
+    notified: BTreeSet<i64>,
     /// True for a server whose progress responses may overtake events.
     progress_overtakes: bool,
     fragment_count: u64,
@@ -61,6 +63,7 @@ impl WatchStream {
             fragments: BTreeMap::new(),
             progress: 0,
             covered_by_progress: BTreeSet::new(),
+            notified: BTreeSet::new(),
             progress_overtakes: false,
             fragment_count: 0,
         })
@@ -82,6 +85,12 @@ impl WatchStream {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             if let Some(created) = self.created.pop_front() {
+                if let Some(pb::watch_request::RequestUnion::CreateRequest(create)) = &request.request_union
+                    && create.progress_notify
+                    && !created.canceled
+                {
+                    self.notified.insert(created.watch_id);
+                }
                 return Ok(created);
             }
             self.receive(deadline).await?;
@@ -176,6 +185,7 @@ impl WatchStream {
         if response.created {
             self.positions.insert(id, 0);
             self.covered_by_progress.remove(&id);
+            self.notified.remove(&id);
             self.created.push_back(response);
         } else if response.canceled {
             let seen = ReceivedWatchItem::Canceled(response.compact_revision, response.cancel_reason);
@@ -194,7 +204,17 @@ impl WatchStream {
 
     fn handle_progress(&mut self, response: &pb::WatchResponse) -> Result<(), String> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        if response.watch_id != -1 {
+        let id = response.watch_id;
+        if id != -1 && self.notified.contains(&id) {
+            // From now on, an event up to this revision is out of order.
+            return match self.positions.insert(id, revision) {
+                Some(position) if position > revision => {
+                    Err(format!("watch {id}: progress to {revision} after {position}"))
+                }
+                _ => Ok(()),
+            };
+        }
+        if id != -1 {
             return Err(format!(
                 "an empty response that is not a progress response: {response:?}"
             ));
