@@ -1,22 +1,20 @@
 //! The peer protocol of `--initial-cluster-state=auto`, and the state that the serve cores share for it.
 
-use ringd_engine::assembly::presence::{Applicant, Presence, Seat};
+use crate::limits::assembly::OBSTACLE_LOG_INTERVAL;
+use crate::limits::transport::URLS_MAX;
+use crate::peers::transport::identity::{field, parse_id};
+use ringd_config::urls::NetAddress;
+use ringd_engine::assembly::picture::Picture;
+use ringd_engine::assembly::presence::Applicant;
+use ringd_rpc::http::http1::Request;
 use serde::{Deserialize, Serialize};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-/// A GET returns a [`PresenceResponse`], and a POST takes a [`JoinRequest`].
+/// A GET returns the member's presence, and a POST takes a [`JoinRequest`].
 pub const PATH: &str = "/ringd/assembly";
 /// The HTTP status with which a leader asks for root's password.
 pub const NEEDS_PASSWORD: u16 = 401;
-
-/// A member's presence. It names its sender, because an address may have passed to another process.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PresenceResponse {
-    pub seat: Seat,
-    pub cluster_token: String,
-    pub presence: Presence,
-}
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,34 +26,57 @@ pub struct JoinRequest {
 /// The settings and the condition of a member with `--initial-cluster-state=auto`.
 #[derive(Debug)]
 pub struct AssemblyStatus {
-    pub seat: Seat,
-    /// `--initial-cluster-token`.
-    pub cluster_token: String,
+    /// No client's request takes this lock, and nothing blocks under it.
+    pub picture: Mutex<Picture>,
+    pub began: Instant,
     /// Whether the peer listeners with TLS accept only trusted certificates.
     pub verifies_peers: bool,
     /// Whether a client listener does.
     pub verifies_clients: bool,
-    /// Why the member cannot serve. Only probes read it.
-    pub obstacle: Mutex<Option<String>>,
+    /// Why the member is not ready, and when that was logged. Only probes read it.
+    pub obstacle: Mutex<Option<(String, Instant)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl AssemblyStatus {
+    pub fn picture(&self) -> MutexGuard<'_, Picture> {
+        lock(&self.picture)
+    }
+
+    /// The picture's clock.
+    pub fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Adds a peer to the picture if it asks for a raft stream or for this member's presence.
+    pub fn note_call(&self, request: &Request) {
+        if request.path() != PATH && !request.path().starts_with("/raft/stream/") {
+            return;
+        }
+        let header = |name: &str| str::from_utf8(request.get(&name.to_ascii_lowercase())?).ok();
+        let urls = header(field::PEER_URLS).unwrap_or_default().split(',').take(URLS_MAX);
+        let urls = Vec::from_iter(urls.filter(|url| NetAddress::for_dial(url).is_ok()).map(str::to_string));
+        let from = header(field::FROM).and_then(parse_id).unwrap_or(0);
+        self.picture().note_call(from, &urls, self.now());
+    }
+
     pub fn obstacle(&self) -> Option<String> {
-        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.obstacle).clone().map(|(reason, _)| reason)
     }
 
-    pub fn set_obstacle(&self, obstacle: Option<String>) {
-        *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+    pub fn clear_obstacle(&self) {
+        *lock(&self.obstacle) = None;
     }
 
-    /// The body of the response to a survey.
-    pub fn encode(&self, presence: Presence) -> String {
-        let response = PresenceResponse {
-            seat: self.seat.clone(),
-            cluster_token: self.cluster_token.clone(),
-            presence,
-        };
-        // Serializing strings and numbers cannot fail.
-        serde_json::to_string(&response).unwrap_or_default()
+    /// Shows why the member waits in `/readyz`, and in the log unless that has it already.
+    pub fn report(&self, reason: String) {
+        let is_logged = |(last, at): &(String, Instant)| *last == reason && at.elapsed() < OBSTACLE_LOG_INTERVAL;
+        if !lock(&self.obstacle).as_ref().is_some_and(is_logged) {
+            tracing::warn!(reason, "this member is waiting for its cluster");
+            *lock(&self.obstacle) = Some((reason, Instant::now()));
+        }
     }
 }

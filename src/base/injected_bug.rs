@@ -118,6 +118,16 @@ pub enum ServerBug {
     KeepsRemovedData,
     /// A member counts silent voters as lost, and offers the recovery from a lost majority.
     CountsSilentAsLost,
+    /// A member takes any HTTP status 403 or 410 for its removal.
+    TrustsStatus,
+    /// A process ignores the unknown peers that call it.
+    IgnoresCallers,
+    /// A member serves although it knows of a second cluster.
+    IgnoresRivals,
+    /// A member offers a recovery although another cluster has taken the lost seats.
+    RecoversBesideCluster,
+    /// A member withdraws for any cluster that calls it.
+    TrustsStrangers,
     /// A new cluster serves clients before it has its root password.
     ServesBeforeRootPassword,
 }

@@ -7,6 +7,8 @@ pub const JOIN_REFUSED_PAUSE: Duration = Duration::from_secs(2);
 /// How often a waiting member repeats its reason in the log.
 pub const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub const JOIN_REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The longest response, which has room for 10 000 IDs of removed members.
+pub const PRESENCE_BYTES_MAX: u64 = 256 << 10;
 
 /// The connections that a waiting member serves at once on each listener, and the time for each.
 pub const LOBBY_CONNECTIONS_MAX: usize = 32;

@@ -127,7 +127,7 @@ fn check_never_ran(list: &MemberList, url: &str, own: u64) -> Result<(), ServerE
 
 /// Learns this member's ID from its peers. A lagging peer may not know this member yet, so the first matching member
 /// list is used. All lists are checked for an earlier run.
-fn join(config: &Config, security: &Arc<TlsContext>) -> Result<MemberBootstrapPlan, ServerError> {
+pub(super) fn join(config: &Config, security: &Arc<TlsContext>) -> Result<MemberBootstrapPlan, ServerError> {
     let (mut lists, mut problems) = (Vec::new(), Vec::new());
     for (url, list) in fetch_member_lists(config, security, JOIN_TIMEOUT) {
         match list {

@@ -40,6 +40,7 @@ use ringd_base::io::file_system::FileSystem;
 use ringd_base::memory::{Class, Pool};
 use ringd_config::cluster::has_log;
 use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
+use ringd_engine::assembly::obstacle::Obstacle;
 use ringd_engine::budget::MemoryBudget;
 use ringd_engine::consensus::replica::ReplicaOptions;
 use ringd_engine::conversion::ConversionError;
@@ -63,6 +64,7 @@ use ringd_state_machine::state::features::FeatureSet;
 use ringd_state_machine::state::lease::LessorConfig;
 use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::version::ClusterVersionCap;
+use ringd_state_machine::state_table::MemberState;
 use ringd_storage::{pages, wal};
 use security::TlsContexts;
 use startup_peers::{EarlyConnections, Listeners};
@@ -171,6 +173,9 @@ pub enum ServerError {
     /// A step of `--initial-cluster-state=auto` could not be recorded.
     #[error(transparent)]
     Volume(#[from] DiskError),
+    /// The member must not start on its volume.
+    #[error(transparent)]
+    Obstacle(#[from] Obstacle),
     /// A thread or a signal handler could not be set up.
     #[error("failed to {what}: {source}")]
     System {
@@ -196,7 +201,7 @@ enum MainThreadEvent {
     Ready,
     /// The log core exited.
     Log(Result<(), ServerError>),
-    /// A survey of the listed members has shown that the cores must stop.
+    /// The picture of the peers has shown that the cores must stop.
     Stop(ServerError),
     /// The bootstrap mode has been determined.
     Bootstrap(Result<MemberBootstrapPlan, ServerError>),
@@ -328,7 +333,9 @@ impl Server<'_> {
         doorbell: &Doorbell,
         shutdown: &Arc<Shutdown>,
     ) -> LogThread {
+        let recovers = bootstrap.forces_new_cluster;
         let mut boot = boot(self.config, &self.roles, &self.budget, readers, bootstrap);
+        boot.repair.bumps_revision = recovers;
         if let Some(hold) = &self.version_hold {
             boot.cluster_version = hold.version.to_string();
         }
@@ -366,8 +373,18 @@ impl Server<'_> {
         let Some(assembly) = self.assembly.clone() else {
             return Ok(());
         };
+        if assembly
+            .status
+            .picture()
+            .check_volume(member.identity.member_id, &member.members)?
+        {
+            // The log core publishes its states again only after the serve cores have started.
+            let status = &member.raft_status;
+            status.set_contested(true);
+            status.set_states(status.states().with(MemberState::Contested));
+        }
         let watching = assembly::watch(assembly, member.raft_status.clone(), self.events.clone());
-        watching.map_err(system("spawn the thread that surveys the members"))
+        watching.map_err(system("spawn the thread that watches the peers"))
     }
 
     /// Returns the first event that ends the member's service.
@@ -378,7 +395,7 @@ impl Server<'_> {
             return event;
         }
         if let Some(assembly) = &self.assembly {
-            assembly.set_stays_out(true);
+            assembly.status.picture().stays_out = true;
         }
         log_ready(self.config, cores);
         systemd::notify(systemd::READY);

@@ -253,7 +253,6 @@ impl ApiCore {
                 settings.raft_status.clone(),
                 settings.election_timeout,
                 settings.max_txn_operations,
-                settings.assembly.is_some(),
             ),
             delayed: DelayedRequests::default(),
             calls: Calls::new(settings.slow_request_threshold, metrics.clone()),

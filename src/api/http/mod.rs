@@ -162,6 +162,7 @@ pub(super) fn handle(
         Route::Endpoint(endpoint) => endpoint,
     };
     if endpoint.is_linearizable()
+        && role != ListenerRole::Peer
         && let Some(obstacle) = core.settings.assembly.as_ref().and_then(|assembly| assembly.obstacle())
     {
         return respond(net, exchange, &allowed_origin, &endpoint.while_waiting(&obstacle));

@@ -87,7 +87,7 @@ async fn handle(
     Ok(Response::new(
         200,
         "application/json",
-        assembly.encode(Presence::Member(report)),
+        assembly.picture().respond(Presence::Member(report)),
     ))
 }
 

@@ -11,11 +11,10 @@
 
 use crate::api::core::ApiCore;
 use crate::api::http::response::Response;
-use crate::api::peers::task_context::PeerTaskContext;
+use crate::api::peers::task_context::{PROFILE_HEADER, PeerTaskContext};
 use crate::limits::{MEMBER_PROBE_TIMEOUT, PROFILE_POLL_INTERVAL};
-use crate::peers::transport::{PeerRequest, PeerResponse};
 use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::log_core::mailbox::profile::{MembershipStatus, Profile};
+use ringd_engine::log_core::mailbox::profile::Profile;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_runtime::net::Connections;
 use ringd_runtime::reactor::serve;
@@ -23,9 +22,6 @@ use ringd_state_machine::state::members::Member;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
-
-/// The response header that holds a member's profile as JSON.
-const HEADER: &str = "x-ringd-profile";
 
 /// The variants of a peer's request for `/version`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,22 +45,6 @@ impl VersionQuery {
         }
     }
 
-    /// The kind of `/version` request that this member sends to poll its peers' profiles.
-    fn for_poll(membership: &MembershipStatus) -> VersionQuery {
-        match membership.own.is_announced() {
-            true => VersionQuery::Announcement,
-            false => VersionQuery::Profile,
-        }
-    }
-
-    fn request_line(self) -> &'static str {
-        match self {
-            VersionQuery::Plain => "GET /version",
-            VersionQuery::Profile => "GET /version?ringd=profile",
-            VersionQuery::Announcement => "GET /version?ringd=announce",
-        }
-    }
-
     /// Adds this member's profile to the `/version` response, if this kind of request needs it.
     pub fn respond(self, response: Response, own: &Profile, raft_status: &SharedRaftStatus) -> Response {
         if self == VersionQuery::Announcement {
@@ -72,24 +52,9 @@ impl VersionQuery {
         }
         match self != VersionQuery::Plain || own.has_flags() {
             // Serializing numbers and booleans cannot fail.
-            true => response.with(HEADER, serde_json::to_string(own).unwrap_or_default()),
+            true => response.with(PROFILE_HEADER, serde_json::to_string(own).unwrap_or_default()),
             false => response,
         }
-    }
-
-    /// The profile of member `id` in its `/version` response. A malformed profile, or that of another member which now
-    /// has the URL, counts as no response.
-    fn profile_in(response: &PeerResponse, id: u64) -> Option<Profile> {
-        let header = response.fields.iter().find(|(name, _)| name == HEADER);
-        let profile = match header {
-            Some((_, json)) => serde_json::from_slice(json).ok()?,
-            None => Profile {
-                id,
-                is_etcd: true,
-                ..Profile::default()
-            },
-        };
-        (response.status == 200 && profile.id == id).then_some(profile)
     }
 }
 
@@ -106,12 +71,12 @@ pub async fn monitor(connections: Connections<ApiCore>) {
             continue;
         }
         let Some(status) = cx.status().await else { continue };
-        let query = VersionQuery::for_poll(&status.membership);
+        let announces = status.membership.own.is_announced();
         for member in status.members {
             if member.id != cx.member_id && in_flight.borrow_mut().insert(member.id) {
                 let (cx, in_flight) = (cx.clone(), in_flight.clone());
                 serve::spawn(async move {
-                    poll(&cx, &member, query).await;
+                    poll(&cx, &member, announces).await;
                     in_flight.borrow_mut().remove(&member.id);
                 });
             }
@@ -128,24 +93,13 @@ pub(in crate::api) async fn refresh_learner(connections: &Connections<ApiCore>, 
         .iter()
         .find(|member| member.id == id && member.is_learner);
     if let Some(learner) = learner {
-        poll(&cx, learner, VersionQuery::Profile).await;
+        poll(&cx, learner, false).await;
     }
 }
 
 /// Asks a peer for its flags on learner promotion and voter replacement, and passes them to the log core.
-async fn poll(cx: &PeerTaskContext, member: &Member, query: VersionQuery) {
-    for url in &member.peer_urls {
-        let request = PeerRequest {
-            url,
-            line: query.request_line(),
-            content_type: "application/json",
-            body: &[],
-            token: None,
-        };
-        if let Ok(response) = cx.send(&request).await
-            && let Some(profile) = VersionQuery::profile_in(&response, member.id)
-        {
-            return cx.post(Request::PeerProfile { profile });
-        }
+async fn poll(cx: &PeerTaskContext, member: &Member, announces: bool) {
+    if let Some(profile) = cx.probe(member, announces).await.map(|response| response.profile) {
+        cx.post(Request::PeerProfile { profile });
     }
 }

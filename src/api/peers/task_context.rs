@@ -3,11 +3,45 @@
 use crate::api::core::{ApiCore, query, read_index};
 use crate::peers::transport::{PeerClient, PeerRequest, PeerResponse};
 use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
+use ringd_engine::log_core::mailbox::profile::Profile;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_runtime::net::Connections;
+use ringd_state_machine::state::members::Member;
+use ringd_state_machine::state::version::MinorVersion;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The response header that holds a member's profile as JSON.
+pub(super) const PROFILE_HEADER: &str = "x-ringd-profile";
+
+/// A peer's `/version` response, reduced to the fields that are used.
+#[derive(serde::Deserialize)]
+pub(in crate::api) struct VersionResponse {
+    pub etcdserver: String,
+    /// The member's real version, if its data was imported from an older etcd and it reports that etcd's version in
+    /// `etcdserver` (see `version_hold`).
+    pub supported: Option<String>,
+    #[serde(skip)]
+    pub profile: Profile,
+}
+
+impl VersionResponse {
+    /// `None` for the response of a proxy, or of another member that now has the URL of member `id`.
+    fn of(id: u64, response: &PeerResponse) -> Option<VersionResponse> {
+        let mut parsed: VersionResponse = serde_json::from_slice(&response.body).ok()?;
+        MinorVersion::parse(&parsed.etcdserver)?;
+        match response.fields.iter().find(|(name, _)| name == PROFILE_HEADER) {
+            Some((_, json)) => parsed.profile = serde_json::from_slice(json).ok()?,
+            None => (parsed.profile.id, parsed.profile.is_etcd) = (id, true),
+        }
+        (response.status == 200 && parsed.profile.id == id).then_some(parsed)
+    }
+
+    pub fn real(&self) -> &str {
+        self.supported.as_ref().unwrap_or(&self.etcdserver)
+    }
+}
 
 /// A background task's access to the log core and to other members.
 #[derive(Clone)]
@@ -64,6 +98,25 @@ impl PeerTaskContext {
     /// Sends the log core a request that has no reply.
     pub fn post(&self, request: Request) {
         self.connections.with(|core, _| core.log.post(request));
+    }
+
+    /// Asks `member` for its version and profile. With `announces` it then polls its own peers' profiles.
+    pub async fn probe(&self, member: &Member, announces: bool) -> Option<VersionResponse> {
+        let line = format!("GET /version?ringd={}", if announces { "announce" } else { "profile" });
+        for url in &member.peer_urls {
+            let request = PeerRequest {
+                url,
+                line: &line,
+                content_type: "application/json",
+                body: &[],
+                token: None,
+            };
+            let response = self.send(&request).await.ok();
+            if let Some(valid) = response.and_then(|response| VersionResponse::of(member.id, &response)) {
+                return Some(valid);
+            }
+        }
+        None
     }
 
     /// Sends an HTTP request to another member.

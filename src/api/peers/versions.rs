@@ -2,32 +2,15 @@
 //! proposes the lowest as the cluster version.
 
 use crate::api::core::ApiCore;
-use crate::api::peers::task_context::PeerTaskContext;
+use crate::api::peers::task_context::{PeerTaskContext, VersionResponse};
 use crate::limits::{MEMBER_PROBE_TIMEOUT, VERSION_MONITOR_INTERVAL, VERSION_MONITOR_POLL_INTERVAL};
-use crate::peers::transport::PeerRequest;
 use ringd_config::ETCD_VERSION;
 use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
 use ringd_runtime::net::Connections;
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::members::{Member, parse_version};
 use ringd_state_machine::state::version::{self, MinorVersion};
-use serde::Deserialize;
 use std::rc::Rc;
-
-/// A peer's `/version` response, reduced to the fields that are used.
-#[derive(Deserialize)]
-struct VersionResponse {
-    etcdserver: String,
-    /// The member's real version, if its data was imported from an older etcd and it reports that etcd's version in
-    /// `etcdserver` (see `version_hold`).
-    supported: Option<String>,
-}
-
-impl VersionResponse {
-    fn real(&self) -> &str {
-        self.supported.as_ref().unwrap_or(&self.etcdserver)
-    }
-}
 
 /// Runs the cluster version monitor until shutdown. A new leader checks as soon as it is established.
 pub async fn monitor(connections: Connections<ApiCore>, leader_changed: Rc<serve::Notify>) {
@@ -144,36 +127,19 @@ async fn fetch(cx: &PeerTaskContext, status: &MemberStatus, member: &Member) -> 
         return Some(VersionResponse {
             etcdserver: held.map_or_else(|| ETCD_VERSION.to_string(), |held| held.to_string()),
             supported: held.map(|_| ETCD_VERSION.to_string()),
+            profile: status.membership.own,
         });
     }
-    for url in &member.peer_urls {
-        let request = PeerRequest {
-            url,
-            line: "GET /version",
-            content_type: "application/json",
-            body: &[],
-            token: None,
-        };
-        let response = cx.send(&request).await.ok().filter(|response| response.status == 200);
-        let versions = response.and_then(|response| serde_json::from_slice::<VersionResponse>(&response.body).ok());
-        if let Some(version) = versions
-            .as_ref()
-            .and_then(|versions| MinorVersion::parse(&versions.etcdserver))
-        {
-            if version > MinorVersion::ours() {
-                let (version, member) = (version.short(), format!("{:x}", member.id));
-                tracing::warn!(
-                    version,
-                    "remote-member-id" = member,
-                    "leader found higher-versioned member"
-                );
-            }
-            return versions;
-        }
-    }
     let id = format!("{:x}", member.id);
-    tracing::debug!("remote-member-id" = id, "failed to get version");
-    None
+    let Some(response) = cx.probe(member, false).await else {
+        tracing::debug!("remote-member-id" = id, "failed to get version");
+        return None;
+    };
+    if let Some(higher) = MinorVersion::parse(&response.etcdserver).filter(|version| *version > MinorVersion::ours()) {
+        let version = higher.short();
+        tracing::warn!(version, "remote-member-id" = id, "leader found higher-versioned member");
+    }
+    Some(response)
 }
 
 const _: () = assert!(VERSION_MONITOR_POLL_INTERVAL.as_nanos() < VERSION_MONITOR_INTERVAL.as_nanos());

@@ -8,7 +8,6 @@ use crate::api::peers::profiles;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
 use crate::limits::assembly::{DEPARTURE_DRAIN, DEPARTURE_DRAINS_MAX};
-use crate::peers::transport::PeerRequest;
 use ringd_config::urls::strict_url;
 use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
@@ -31,19 +30,7 @@ async fn reachable_members(cx: &PeerTaskContext) -> Vec<u64> {
     let status = cx.status().await;
     let members = status.map(|status| status.members).unwrap_or_default();
     let others = members.iter().filter(|member| member.id != cx.member_id);
-    let probes = serve::join(others.map(async |member| {
-        let probes = member.peer_urls.iter().map(async |url| {
-            let request = PeerRequest {
-                url,
-                line: "GET /version",
-                content_type: "",
-                body: &[],
-                token: None,
-            };
-            cx.send(&request).await.is_ok()
-        });
-        serve::join(probes).await.contains(&true).then_some(member.id)
-    }));
+    let probes = serve::join(others.map(async |member| cx.probe(member, false).await.map(|_| member.id)));
     probes.await.into_iter().flatten().collect()
 }
 

@@ -1,143 +1,122 @@
-//! The next step of a candidate, or of a member without a leader. It is a pure function of the listed members'
-//! responses (safety rules 60 to 64).
+//! The next step of a candidate or a member, given its picture of the peers (safety rules 60 to 64). Each step needs
+//! its proof from the table of irreversible steps in `docs/internals/safety.md`.
 
+use super::obstacle::{LostMajority, Obstacle};
+use super::picture::{Peer, Picture, Source};
 use super::presence::{Applicant, Candidate, MemberReport, Presence, Seat};
 use super::volume::SetAside;
 use crate::consensus::node::quorum;
 use crate::consensus::replica::Identity;
+use crate::limits::assembly::{BOOTSTRAP_LISTEN, RIVAL_GRACE};
 use ringd_base::injected_bug::is_injected;
 use ringd_state_machine::state::members::Member;
 use std::collections::BTreeSet;
-
-/// The response of each listed member, including this one, ordered by name. An error says why a member is silent.
-pub struct Survey(pub Vec<(Seat, Result<Presence, String>)>);
+use std::time::Duration;
 
 /// What a candidate does next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CandidateStep {
     /// Create a cluster of these voters.
     Found(Vec<Member>),
-    /// Start with an empty log: this cluster has the candidate's ID.
+    /// Start with an empty log: this cluster has added the ID, and no member has run under it.
     Start(Identity),
     /// Ask the leader to be added.
     Apply {
         leader: Member,
         applicant: Applicant,
+        /// Whether a listed member names this leader. No other may be sent root's password.
+        is_listed: bool,
     },
     /// Draw another ID: this one was added and removed again.
     Redraw,
     Wait(Obstacle),
 }
 
-/// What a member without a leader does next.
+/// What a member does until its next round.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MemberStep {
     /// Leave it to raft.
     Continue,
+    /// Fail the readiness probe.
+    Unready(Obstacle),
+    /// Also serve no client, because another cluster does.
+    Withdraw(Obstacle),
+    /// Fail the probe, and accept `ringctl recover`.
+    OfferRecovery(LostMajority),
     /// Stop, set the data aside, and become a candidate.
     Leave(SetAside),
-    /// Wait for the operator.
-    Report(LostMajority),
 }
 
-/// Why a candidate waits.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Obstacle {
-    #[error("waiting for {}: a cluster is founded only when all listed members report being empty", .0.join(", "))]
-    Silent(Vec<String>),
-    #[error(
-        "waiting for {0}, which has another --initial-cluster, or differs in whether it has \
-         --initial-root-password-file or --initial-snapshot; give all members the same flags"
-    )]
-    OtherFlags(String),
-    #[error(
-        "waiting for a member with data: {0} has been in a cluster, so none is founded; check --data-dir and \
-         --wal-dir, or empty the directories of all members and start them again, with --initial-snapshot for a backup"
-    )]
-    OldData(String),
-    #[error("waiting for {0}, whose data directory is a copy of another member's; empty it")]
-    CopiedVolume(String),
-    #[error("waiting for {0} to found the cluster")]
-    Founder(String),
-    #[error("waiting for the cluster of {} to elect a leader", .0.join(", "))]
-    NoLeader(Vec<String>),
-    #[error("waiting because {} belong to several clusters; correct --initial-cluster", .0.join(", "))]
-    SeveralClusters(Vec<String>),
-    #[error("{}", .0.advice("DATA-DIR"))]
-    MajorityLost(LostMajority),
-}
-
-/// A cluster that can never have a quorum again.
-#[derive(Clone, Debug, PartialEq)]
-pub struct LostMajority {
-    /// The names of the voters whose volumes are lost.
-    pub lost: Vec<String>,
-    /// The names of the voters that may have their volumes, but do not respond.
-    pub silent: Vec<String>,
-    /// The name of the voter with the newest log. `None` while one is silent: that may be recovering already.
-    pub survivor: Option<String>,
-}
-
-impl LostMajority {
-    /// The text for the log and for `/readyz`.
-    pub fn advice(&self, data_directory: &str) -> String {
-        let remedy = match &self.survivor {
-            Some(survivor) => format!(
-                "run `ringctl recover --data-dir {data_directory}` on {survivor}, which restarts it once with \
-                 --force-new-cluster and loses the writes that it has not received"
-            ),
-            None if self.silent.is_empty() => "empty all members and start them with --initial-snapshot, since no \
-                                               voter has a complete log"
-                .to_string(),
-            None => format!(
-                "start {}, after which this text names the member for `ringctl recover`; if that is impossible, start \
-                 one survivor once with --force-new-cluster",
-                self.silent.join(", ")
-            ),
-        };
-        let lost = self.lost.join(", ");
-        format!("a majority of the volumes is lost ({lost}); bring them back, or {remedy}")
-    }
-}
-
-impl Survey {
-    /// The next step of the candidate `own` in `seat`.
-    pub fn plan_candidate(&self, seat: &Seat, own: &Candidate) -> CandidateStep {
-        if self.reports().any(|(_, report)| report.removed.contains(&own.id)) {
-            return CandidateStep::Redraw;
+impl Picture {
+    pub fn plan_candidate(&mut self, own: &Candidate, now: Duration) -> CandidateStep {
+        for peer in &mut self.peers {
+            peer.is_remembered = peer.copy().is_some();
         }
-        if let Some(identity) = self.admission(seat, own.id) {
-            return CandidateStep::Start(identity);
-        }
-        let is_outvoted = is_injected!(FoundsWithMajority) && self.reports().count() < quorum(self.0.len());
-        let step = if self.reports().next().is_none() || is_outvoted {
-            self.founding(seat, own)
+        self.update(&Presence::Candidate(own.clone()), now);
+        let is_outvoted = is_injected!(FoundsWithMajority) && self.reports().count() < quorum(self.peers.len());
+        let step = if self.reports().any(|(_, report)| report.removed.contains(&own.id)) {
+            Ok(CandidateStep::Redraw)
+        } else if let Some(identity) = self.admission(own) {
+            Ok(CandidateStep::Start(identity))
+        } else if self.reports().next().is_none() || is_outvoted {
+            self.founding(own, now)
         } else {
-            self.application(seat, own.id)
+            self.application(own.id)
         };
+        if matches!(step, Ok(CandidateStep::Start(_) | CandidateStep::Found(_))) {
+            self.stays_out = true;
+            self.peers.iter_mut().for_each(|peer| peer.is_remembered = false);
+        }
         step.unwrap_or_else(CandidateStep::Wait)
     }
 
-    /// The next step of the member `own`, which has no leader.
-    pub fn plan_member(&self, own: &MemberReport) -> MemberStep {
-        let fellows = || self.reports_of(own.cluster_id).filter(|report| report.id != own.id);
-        // A cluster without a leader may still need the vote of a member whose removal only some have applied.
-        if fellows().any(|report| report.leader != 0 && report.removed.contains(&own.id)) {
-            return MemberStep::Leave(SetAside::Removed);
+    /// Fails if the member `id` has another seat, where it may be voting too. Returns whether it leads alone, and so
+    /// must withdraw until its first round.
+    pub fn check_volume(&self, id: u64, members: &[Member]) -> Result<bool, Obstacle> {
+        let is_elsewhere = |own: &&Member| own.id == id && !self.seat.shares_url(&own.peer_urls);
+        if let Some(own) = members.iter().find(is_elsewhere) {
+            let has_url = |peer: &&Peer| peer.source == Source::Listed && peer.seat.shares_url(&own.peer_urls);
+            let owner = self
+                .peers
+                .iter()
+                .find(has_url)
+                .map_or(&own.name, |peer| &peer.seat.name);
+            if !owner.is_empty() && *owner != self.seat.name {
+                return Err(Obstacle::ForeignVolume(owner.clone()));
+            }
         }
-        // The founder has lost its volume before it could pass on the first state.
-        let is_stillborn = self.silent().is_empty() && !fellows().any(|report| report.has_data);
-        if is_stillborn && (!own.has_data || is_injected!(AbandonsData) && fellows().next().is_none()) {
-            return MemberStep::Leave(SetAside::Unstarted);
-        }
-        (self.lost_majority(own.cluster_id)).map_or(MemberStep::Continue, MemberStep::Report)
+        Ok(members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .map(|voter| voter.id)
+            .eq([id]))
     }
 
-    fn reports(&self) -> impl Iterator<Item = (&Seat, &MemberReport)> {
-        self.0.iter().filter_map(|(seat, response)| match response {
-            Ok(Presence::Member(report)) => Some((seat, report)),
-            _ => None,
-        })
+    pub fn plan_member(&mut self, own: &MemberReport, now: Duration) -> MemberStep {
+        self.update(&Presence::Member(own.clone()), now);
+        if let Some(reason) = self.reason_to_leave(own, now) {
+            return MemberStep::Leave(reason);
+        }
+        if self.yields_to_rival(own, now) && !is_injected!(IgnoresRivals) {
+            return MemberStep::Withdraw(Obstacle::SeveralClusters(self.copies()));
+        }
+        if own.leader != 0 {
+            self.stays_out |= std::mem::take(&mut self.has_lost_majority);
+        } else if let Some(obstacle) = self.deadlock(own.cluster_id) {
+            (self.has_lost_majority, self.stays_out) = (true, false);
+            return match obstacle {
+                Obstacle::MajorityLost(lost) if lost.survivor.as_ref() == Some(&self.seat.name) => {
+                    MemberStep::OfferRecovery(lost)
+                }
+                obstacle => MemberStep::Unready(obstacle),
+            };
+        }
+        let unreached = self.unreached_by(own);
+        self.is_reached |= own.is_led() && unreached.is_empty();
+        if self.is_reached || unreached.is_empty() {
+            return MemberStep::Continue;
+        }
+        MemberStep::Unready(Obstacle::Unreached(unreached))
     }
 
     fn reports_of(&self, cluster_id: u64) -> impl Iterator<Item = &MemberReport> {
@@ -145,16 +124,69 @@ impl Survey {
         reports.filter(move |report| report.cluster_id == cluster_id)
     }
 
-    /// The silent members' names, each with the cause.
-    fn silent(&self) -> Vec<String> {
-        let responses = self.0.iter();
-        let silent = responses.filter_map(|(seat, response)| Some((&seat.name, response.as_ref().err()?)));
-        silent.map(|(name, cause)| format!("{name} ({cause})")).collect()
+    fn reason_to_leave(&self, own: &MemberReport, now: Duration) -> Option<SetAside> {
+        let fellows = || self.reports_of(own.cluster_id).filter(|report| report.id != own.id);
+        // A cluster without a leader may still need the vote of a member whose removal only some have applied.
+        if !own.is_led() && fellows().any(|report| report.leader != 0 && report.removed.contains(&own.id)) {
+            return Some(SetAside::Removed);
+        }
+        // The founder has lost its volume before it could pass on the first state.
+        let has_state = |report: &MemberReport| report.cluster_id == own.cluster_id && report.has_data;
+        let is_stillborn = !self.related().filter_map(Peer::report).any(has_state)
+            || is_injected!(AbandonsData) && own.leader == 0 && fellows().next().is_none();
+        let has_heard_all = self.silent().is_empty() && now >= self.started_at + BOOTSTRAP_LISTEN;
+        (is_stillborn && has_heard_all).then_some(SetAside::Unstarted)
     }
 
-    fn admission(&self, seat: &Seat, id: u64) -> Option<Identity> {
-        let is_own = |member: &&Member| seat.is_held_by(member) && (member.id == id || is_injected!(ResumesFormerSelf));
+    /// Whether another cluster with a leader is meant to be the same as this one. The lesser of the two withdraws, and
+    /// the greater only if that has not. So neither needs the other to know of it.
+    fn yields_to_rival(&mut self, own: &MemberReport, now: Duration) -> bool {
+        let (mut has_rival, mut is_urgent) = (false, !self.is_reached);
+        for peer in &mut self.peers {
+            let Some(other) = peer.report() else {
+                peer.is_remembered &= peer.silence.is_some();
+                continue;
+            };
+            let is_in_known_seat = peer.source <= Source::Member && peer.name() == peer.seat.name;
+            let claims_seat = own.voters().count() == 1 && other.members.iter().any(|one| self.seat.is(&Seat::of(one)));
+            let is_foreign = other.cluster_id != own.cluster_id;
+            let is_rival = (is_in_known_seat || claims_seat && other.outranks(own) || is_injected!(TrustsStrangers))
+                && (is_foreign && other.is_led() || own.has_forked_from(other))
+                && !(own.outranks(other) && other.is_contested);
+            has_rival |= is_rival;
+            is_urgent |= is_rival && is_foreign && !own.outranks(other);
+            peer.is_remembered = (is_rival || peer.is_remembered) && is_foreign && own.is_led() && other.outranks(own);
+        }
+        self.rival_since = has_rival.then(|| self.rival_since.unwrap_or(now));
+        let is_due = self
+            .rival_since
+            .is_some_and(|since| is_urgent || now >= since + RIVAL_GRACE);
+        is_due || self.peers.iter().any(|peer| peer.is_remembered)
+    }
+
+    /// The voters that respond and know this member, but have not called it. Their DNS caches may have its old address.
+    fn unreached_by(&self, own: &MemberReport) -> Vec<String> {
+        let has_called = |id| {
+            self.peers
+                .iter()
+                .any(|peer| peer.call.is_some_and(|(from, _)| from == id))
+        };
+        let is_up = |id| {
+            self.reports_of(own.cluster_id)
+                .any(|other| other.id == id && other.has_member(own.id))
+        };
+        sorted_names(
+            own.voters()
+                .filter(|voter| voter.id != own.id && is_up(voter.id) && !has_called(voter.id)),
+        )
+    }
+
+    fn admission(&self, own: &Candidate) -> Option<Identity> {
         self.reports().find_map(|(_, report)| {
+            let is_own = |member: &&Member| {
+                let is_for_it = member.id == own.id || self.awaits_second_voter(report.cluster_id, member);
+                self.seat.is_held_by(member) && (is_for_it || is_injected!(ResumesFormerSelf))
+            };
             Some(Identity {
                 cluster_id: report.cluster_id,
                 member_id: report.members.iter().find(is_own)?.id,
@@ -162,67 +194,85 @@ impl Survey {
         })
     }
 
-    fn founding(&self, own_seat: &Seat, own: &Candidate) -> Result<CandidateStep, Obstacle> {
+    /// Whether `member add` has made `added` the second voter, which has not started. No quorum can replace it, but a
+    /// candidate may take its ID: the first voter has every committed entry, and a part in every election.
+    fn awaits_second_voter(&self, cluster_id: u64, added: &Member) -> bool {
+        let newest = self.reports_of(cluster_id).max_by_key(|report| report.applied_index);
+        let is_pair = |report: &MemberReport| report.voters().count() == 2 && report.voters().any(|one| one == added);
+        added.name.is_empty() && added.client_urls.is_empty() && newest.is_some_and(is_pair)
+    }
+
+    fn founding(&self, own: &Candidate, now: Duration) -> Result<CandidateStep, Obstacle> {
         let silent = self.silent();
         if !silent.is_empty() && !is_injected!(FoundsDespiteSilence) {
             return Err(Obstacle::Silent(silent));
         }
+        if !self.copies().is_empty() && !is_injected!(FoundsDespiteSilence) && !is_injected!(FoundsWithMajority) {
+            return Err(Obstacle::OldData(self.copies()));
+        }
         let mut voters: Vec<Member> = Vec::new();
-        for (seat, response) in &self.0 {
-            let name = seat.name.clone();
-            let candidate = match response {
-                Ok(Presence::Candidate(candidate)) if !candidate.has_old_data => candidate,
-                _ if is_injected!(FoundsDespiteSilence) || is_injected!(FoundsWithMajority) => continue,
-                _ => return Err(Obstacle::OldData(name)),
+        for peer in self.peers.iter().filter(|peer| peer.source == Source::Listed) {
+            let Some(Presence::Candidate(candidate)) = peer.presence() else {
+                continue;
             };
             if candidate.flags != own.flags && !is_injected!(FoundsDespiteOtherList) {
-                return Err(Obstacle::OtherFlags(name));
+                return Err(Obstacle::OtherFlags(peer.name()));
             }
             if voters.iter().any(|voter| voter.id == candidate.id) {
-                return Err(Obstacle::CopiedVolume(name));
+                return Err(Obstacle::CopiedVolume(peer.name()));
             }
-            voters.push(seat.voter(candidate.id));
+            voters.push(peer.seat.voter(candidate.id));
         }
         match voters.first() {
-            Some(founder) if founder.name != own_seat.name => Err(Obstacle::Founder(founder.name.clone())),
+            Some(founder) if founder.name != self.seat.name => Err(Obstacle::Founder(founder.name.clone())),
+            _ if now < self.started_at + BOOTSTRAP_LISTEN => Err(Obstacle::Listening),
             _ => Ok(CandidateStep::Found(voters)),
         }
     }
 
-    fn application(&self, seat: &Seat, id: u64) -> Result<CandidateStep, Obstacle> {
-        let names = || self.reports().map(|(seat, _)| seat.name.clone()).collect();
+    fn application(&self, id: u64) -> Result<CandidateStep, Obstacle> {
         let led = || {
-            self.reports().filter_map(|(_, report)| {
+            self.reports().filter_map(|(peer, report)| {
                 let leader = report.members.iter().find(|member| member.id == report.leader)?;
-                Some((report, leader))
+                (!report.is_contested).then_some((peer.source == Source::Listed, report, leader))
             })
         };
-        if BTreeSet::from_iter(led().map(|(report, _)| report.cluster_id)).len() > 1 {
-            return Err(Obstacle::SeveralClusters(names()));
-        }
-        let Some((report, leader)) = led().max_by_key(|(report, _)| report.last_term) else {
-            let lost = self
-                .reports()
-                .find_map(|(_, report)| self.lost_majority(report.cluster_id));
-            return Err(lost.map_or_else(|| Obstacle::NoLeader(names()), Obstacle::MajorityLost));
+        let Some((is_listed, report, leader)) = led().max_by_key(|(listed, report, _)| (*listed, report.last_term))
+        else {
+            let deadlock = self.reports().find_map(|(_, report)| self.deadlock(report.cluster_id));
+            let names = self.reports().map(|(peer, _)| peer.name());
+            return Err(deadlock.unwrap_or_else(|| Obstacle::NoLeader(names.collect())));
         };
+        if led().any(|(_, other, _)| other.cluster_id != report.cluster_id || other.has_forked_from(report)) {
+            return Err(Obstacle::SeveralClusters(self.copies()));
+        }
         Ok(CandidateStep::Apply {
             leader: leader.clone(),
             applicant: Applicant {
                 cluster_id: report.cluster_id,
                 id,
-                seat: seat.clone(),
+                seat: self.seat.clone(),
             },
+            is_listed,
         })
     }
 
-    fn lost_majority(&self, cluster_id: u64) -> Option<LostMajority> {
-        if self.reports_of(cluster_id).any(|report| report.leader != 0) {
-            return None;
+    /// Why a cluster without a leader needs the operator, if it does.
+    fn deadlock(&self, cluster_id: u64) -> Option<Obstacle> {
+        let running = || self.related().filter_map(Peer::report).filter(|report| report.has_data);
+        let is_injected = is_injected!(RecoversBesideCluster);
+        if running().any(|report| report.cluster_id != cluster_id) && !is_injected {
+            return Some(Obstacle::SeveralClusters(self.copies()));
         }
+        let has_leader = running().any(|report| report.cluster_id == cluster_id && report.leader != 0);
+        self.lost_majority(cluster_id)
+            .filter(|_| !has_leader)
+            .map(Obstacle::MajorityLost)
+    }
+
+    fn lost_majority(&self, cluster_id: u64) -> Option<LostMajority> {
         let newest = self.reports_of(cluster_id).max_by_key(|report| report.applied_index)?;
-        let voters = newest.members.iter().filter(|member| !member.is_learner);
-        let (lost, kept): (Vec<&Member>, Vec<&Member>) = voters.partition(|voter| self.is_lost(cluster_id, voter));
+        let (lost, kept): (Vec<_>, Vec<_>) = newest.voters().partition(|voter| self.is_lost(cluster_id, voter));
         if lost.is_empty() || kept.len() >= quorum(lost.len() + kept.len()) {
             return None;
         }
@@ -230,34 +280,39 @@ impl Survey {
         let survivors = self
             .reports()
             .filter(|(_, report)| report.has_data && !report.has_lost_log && is_kept(report));
-        let best = survivors.max_by_key(|(_, report)| (report.last_term, report.last_index));
-        let responds = |voter: &Member| {
-            self.0
-                .iter()
-                .any(|(seat, response)| response.is_ok() && seat.shares_url(&voter.peer_urls))
-        };
-        let silent = sorted_names(kept.iter().copied().filter(|voter| !responds(voter)));
+        let best = survivors
+            .map(|(peer, report)| (report.last_term, report.last_index, peer.name()))
+            .max();
+        let is_silent = |voter: &&Member| self.in_seat_of(voter).all(|peer| peer.silence.is_some());
+        let mut silent = BTreeSet::from_iter(sorted_names(kept.iter().copied().filter(is_silent)));
+        // The membership may be outdated, and the cluster may go on among the other listed members.
+        let listed = self.peers.iter().filter(|peer| peer.source == Source::Listed);
+        silent.extend(listed.filter(|peer| peer.silence.is_some()).map(Peer::name));
         Some(LostMajority {
             lost: sorted_names(lost.into_iter()),
-            survivor: best.filter(|_| silent.is_empty()).map(|(seat, _)| seat.name.clone()),
-            silent,
+            survivor: best.filter(|_| silent.is_empty()).map(|(.., name)| name),
+            silent: silent.into_iter().collect(),
+            copies: self.copies(),
         })
+    }
+
+    fn in_seat_of(&self, member: &Member) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| peer.seat.shares_url(&member.peer_urls))
     }
 
     /// Whether another process responds in the seat of `voter`.
     fn is_lost(&self, cluster_id: u64, voter: &Member) -> bool {
-        let mut in_seat = self.0.iter().filter(|(seat, _)| seat.shares_url(&voter.peer_urls));
-        in_seat.any(|(_, response)| match response {
-            Ok(Presence::Candidate(candidate)) => candidate.id != voter.id,
-            Ok(Presence::Member(report)) => (report.cluster_id, report.id) != (cluster_id, voter.id),
-            Ok(Presence::Removed) => true,
-            Err(_) => is_injected!(CountsSilentAsLost),
+        self.in_seat_of(voter).any(|peer| match peer.presence() {
+            Some(Presence::Candidate(other)) => other.id != voter.id && !self.awaits_second_voter(cluster_id, voter),
+            Some(Presence::Member(report)) => (report.cluster_id, report.id) != (cluster_id, voter.id),
+            Some(Presence::Removed) => true,
+            None => is_injected!(CountsSilentAsLost),
         })
     }
 }
 
 fn sorted_names<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<String> {
-    let mut names = Vec::from_iter(members.map(|member| member.name.clone()));
+    let mut names = Vec::from_iter(members.map(|member| Seat::of(member).label()));
     names.sort();
     names
 }

@@ -14,6 +14,27 @@ pub struct Seat {
 }
 
 impl Seat {
+    pub(super) fn of(member: &Member) -> Seat {
+        Seat {
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+        }
+    }
+
+    /// Whether `other` has both this seat's name and one of its URLs.
+    pub(super) fn is(&self, other: &Seat) -> bool {
+        self.name == other.name && self.shares_url(&other.peer_urls)
+    }
+
+    /// The name, or the URLs if there is none.
+    pub(super) fn label(&self) -> String {
+        if self.name.is_empty() {
+            self.peer_urls.join(",")
+        } else {
+            self.name.clone()
+        }
+    }
+
     /// Whether `member` has this seat's name or one of its URLs.
     pub fn is_held_by(&self, member: &Member) -> bool {
         member.name == self.name || self.shares_url(&member.peer_urls)
@@ -69,6 +90,38 @@ pub enum Presence {
     Removed,
 }
 
+impl Presence {
+    pub fn report(&self) -> Option<&MemberReport> {
+        match self {
+            Presence::Member(report) => Some(report),
+            _ => None,
+        }
+    }
+
+    pub(super) fn members(&self) -> &[Member] {
+        self.report().map_or(&[], |report| &report.members)
+    }
+}
+
+/// A presence with its sender, because an address may have passed to another process.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PresenceResponse {
+    pub seat: Seat,
+    pub cluster_token: String,
+    pub presence: Presence,
+    /// The sender's `--initial-cluster`.
+    #[serde(default)]
+    pub listed: Vec<Seat>,
+}
+
+/// Whether a response to a raft request proves the sender's removal. Any proxy can send the status, but only a member
+/// sends etcd's text with the cluster's ID in `X-Etcd-Cluster-Id`.
+pub fn proves_removal(status: u16, body: &str, cluster_id: Option<&str>, own_cluster_id: u64) -> bool {
+    let is_from_fellow = cluster_id.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(own_cluster_id);
+    matches!(status, 403 | 410) && (is_from_fellow && body.contains("removed member") || is_injected!(TrustsStatus))
+}
+
 /// A member that belongs to no cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -98,6 +151,37 @@ pub struct MemberReport {
     pub applied_index: u64,
     pub members: Vec<Member>,
     pub removed: Vec<u64>,
+    /// Whether it has withdrawn in favour of another cluster.
+    #[serde(default)]
+    pub is_contested: bool,
+}
+
+impl MemberReport {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    pub(super) fn has_member(&self, id: u64) -> bool {
+        self.members.iter().any(|member| member.id == id)
+    }
+
+    pub(super) fn is_led(&self) -> bool {
+        self.has_member(self.leader)
+    }
+
+    /// Whether both have leaders, of which one is no voter to the other. An old volume or a forced start causes that
+    /// without changing the cluster's ID.
+    pub(super) fn has_forked_from(&self, other: &MemberReport) -> bool {
+        let accepts = |one: &MemberReport, leader| one.voters().any(|voter| voter.id == leader);
+        let agree = self.leader == other.leader || accepts(self, other.leader) && accepts(other, self.leader);
+        self.is_led() && other.is_led() && !agree
+    }
+
+    /// Whether this member's cluster keeps serving beside that of `other`: it has removed that one, or is larger.
+    pub(super) fn outranks(&self, other: &MemberReport) -> bool {
+        let rank = |one: &MemberReport, rival| (one.removed.contains(rival), one.voters().count());
+        rank(self, &other.id) > rank(other, &self.id)
+    }
 }
 
 /// A candidate's request to be added.

@@ -8,7 +8,7 @@
 //! | `member.removed.pending`, `member.unstarted.pending` | the next startup sets `member` aside under that name |
 //! | `recovery-offered-ID-INDEX` | the majority is lost, and this member has the newest log |
 //! | `recovery-requested-ID-INDEX` | the operator has taken that offer, which holds only while the log is the same |
-//! | `recovery-accepted` | the next startup forces a new cluster |
+//! | `recovery-accepted` | startup forces a new cluster and raises its revision, until that has succeeded |
 
 use super::presence::MemberReport;
 use ringd_base::injected_bug::is_injected;
@@ -23,12 +23,12 @@ pub const RECOVERY_OFFERED: &str = "recovery-offered-";
 pub const RECOVERY_REQUESTED: &str = "recovery-requested-";
 const RECOVERY_ACCEPTED: &str = "recovery-accepted";
 
-/// Why a member's files are set aside. The last ones of each kind are kept.
+/// Why a member's files are set aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetAside {
-    /// They belong to a former member.
+    /// They belong to a former member, and may be the last copy of a write. Only the operator deletes them.
     Removed,
-    /// They belong to a member that has never acknowledged an entry.
+    /// They belong to a member that has never acknowledged an entry. Only the last ones are kept.
     Unstarted,
 }
 
@@ -74,12 +74,13 @@ impl MemberVolume {
             }
         }
         self.withdraw_recovery(disk)?;
-        let forces_new_cluster = self.unmark(disk, RECOVERY_ACCEPTED)?;
+        let forces_new_cluster = self.has(disk, RECOVERY_ACCEPTED)?;
         let parts = self.parts(disk)?;
         if !parts.contains(&false) {
             return Ok(VolumeContents::Member { forces_new_cluster });
         }
-        let has_old_data = parts.contains(&true) || self.has(disk, SetAside::Removed.directory())?;
+        let is_aside = |name: &String| name.starts_with(SetAside::Removed.directory());
+        let has_old_data = parts.contains(&true) || list(disk, &self.data)?.iter().any(is_aside);
         Ok(VolumeContents::Candidate { has_old_data })
     }
 
@@ -127,6 +128,7 @@ impl MemberVolume {
 
     /// Uses up the candidate's ID. Call it once the log core has started, and before it reaches a peer or a client.
     pub fn commit_start(&self, disk: &mut dyn Disk) -> Result<(), DiskError> {
+        self.unmark(disk, RECOVERY_ACCEPTED)?;
         self.member().unmark(disk, UNSTARTED)?;
         self.unmark(disk, &SetAside::Unstarted.marker())?;
         self.unmark(disk, CANDIDATE).map(drop)
@@ -137,18 +139,17 @@ impl MemberVolume {
         if self.has(disk, &reason.marker())? || is_injected!(KeepsRemovedData) && reason == SetAside::Removed {
             return Ok(());
         }
-        remove_tree(disk, &self.data.join(reason.directory()))?;
-        remove_tree(disk, &self.wal.join(reason.directory()))?;
+        make_way(disk, &self.wal, reason)?;
         self.mark(disk, &reason.marker())
     }
 
     fn set_aside(&self, disk: &mut dyn Disk, reason: SetAside) -> Result<(), DiskError> {
         let aside = self.data.join(reason.directory());
         if self.has(disk, MEMBER)? {
-            remove_tree(disk, &aside)?;
+            make_way(disk, &self.data, reason)?;
             rename(disk, self.data.join(MEMBER), aside.clone())?;
             sync(disk, &self.data)?;
-            tracing::warn!(path = %aside.display(), "set the files of a former member aside; they can be deleted");
+            tracing::warn!(path = %aside.display(), "set the files of a former member aside; keeping them");
         }
         // A WAL directory of its own may be a mount point, so its files move instead.
         let mut names = list(disk, &self.wal)?;
@@ -206,6 +207,24 @@ impl MemberVolume {
         }
         Ok(!names.is_empty())
     }
+}
+
+/// Frees the name under which files are set aside in `parent`.
+fn make_way(disk: &mut dyn Disk, parent: &Path, reason: SetAside) -> Result<(), DiskError> {
+    let name = reason.directory();
+    let names = list(disk, parent)?;
+    if reason == SetAside::Unstarted || !names.iter().any(|found| found == name) {
+        return remove_tree(disk, &parent.join(name));
+    }
+    let free = (1..=names.len())
+        .map(|number| format!("{name}-{number}"))
+        .find(|free| !names.contains(free));
+    rename(
+        disk,
+        parent.join(name),
+        parent.join(free.expect("one of the names has no number")),
+    )?;
+    sync(disk, parent)
 }
 
 fn list(disk: &mut dyn Disk, directory: &Path) -> Result<Vec<String>, DiskError> {

@@ -1,5 +1,6 @@
 //! The bounds of raft, the log core and the memory budget.
 
+pub mod assembly;
 pub mod conversion;
 pub mod pages;
 pub mod repair;
@@ -13,10 +14,6 @@ use std::time::Duration;
 pub const CORRUPT_ALARM_RETRY_ELECTIONS: u32 = 2;
 /// Election timeouts for which a member keeps running after apply has needed a corrupt page: enough for one retry.
 pub const CORRUPT_EXIT_ELECTIONS: u32 = CORRUPT_ALARM_RETRY_ELECTIONS + 1;
-
-/// The pause between two surveys of a candidate, and of a member without a leader.
-pub const CANDIDATE_SURVEY_INTERVAL: Duration = Duration::from_millis(250);
-pub const LEADERLESS_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Load measurements that may run at once, and the bounds of their duration.
 pub const LOAD_MEASUREMENTS_MAX: usize = 8;

@@ -1,35 +1,33 @@
-//! A member without data: it surveys the listed members until it has founded a cluster, or one has added it.
+//! A member without data: it asks its peers until it has founded a cluster, or one has added it.
 
+use super::requests;
 use super::shared::Assembly;
-use super::survey::{self, PeerResponses};
 use crate::limits::assembly::JOIN_REFUSED_PAUSE;
-use crate::server::ServerError;
+use crate::server::{ServerError, bootstrap};
 use ringd_base::io::file_system::FileSystem;
 use ringd_engine::assembly::plan::CandidateStep;
 use ringd_engine::assembly::presence::{Candidate, Presence};
 use ringd_engine::consensus::replica::Identity;
-use ringd_engine::limits::CANDIDATE_SURVEY_INTERVAL;
 use ringd_engine::log_core::boot::{BootOptions, backup};
 use ringd_runtime::backup_hash;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_state_machine::state::members::Member;
-use std::time::Instant;
 
 /// Returns the identity with which the log core is to start.
 pub fn run(assembly: &Assembly, boot: &BootOptions, has_old_data: bool) -> Result<Identity, ServerError> {
-    let draw_id = || assembly.status.seat.draw_id(rand::random());
+    let draw_id = || assembly.seat.draw_id(rand::random());
     let mut own = Candidate {
         id: assembly.volume.candidate_id(&mut OsFileSystem.disk(), draw_id())?,
         has_old_data,
         flags: assembly.flags.clone(),
     };
-    let mut logged_at = Instant::now();
+    let status = &assembly.status;
     loop {
         let presence = Presence::Candidate(own.clone());
         assembly.set_presence(Some(presence.clone()));
-        let survey = PeerResponses::fetch(assembly).with_own(assembly, presence);
-        let mut pause = CANDIDATE_SURVEY_INTERVAL;
-        match survey.plan_candidate(&assembly.status.seat, &own) {
+        requests::round(assembly, &presence);
+        let step = status.picture().plan_candidate(&own, status.now());
+        match added_by_static_peer(assembly).map_or(step, CandidateStep::Start) {
             CandidateStep::Found(voters) => {
                 begin_start(assembly)?;
                 let founded = found(assembly, boot, voters, own.id);
@@ -44,28 +42,40 @@ pub fn run(assembly: &Assembly, boot: &BootOptions, has_old_data: bool) -> Resul
                 begin_start(assembly)?;
                 return Ok(logged(identity, "joining the cluster, which has added this member"));
             }
-            CandidateStep::Apply { leader, applicant } => {
+            CandidateStep::Apply {
+                leader,
+                applicant,
+                is_listed,
+            } => {
                 let name = &leader.name;
-                let reason = match survey::apply(assembly, &leader.peer_urls, applicant) {
-                    Ok(()) => format!("waiting for the leader {name} to add this member; its log names any obstacle"),
-                    Err(problem) => {
-                        pause = JOIN_REFUSED_PAUSE;
-                        format!("the leader {name} has not accepted the request to join: {problem}")
-                    }
-                };
-                assembly.report(reason, &mut logged_at);
+                if let Err(problem) = requests::apply(assembly, &leader.peer_urls, applicant, is_listed) {
+                    status.report(format!(
+                        "the leader {name} has not accepted the request to join: {problem}"
+                    ));
+                    std::thread::sleep(JOIN_REFUSED_PAUSE);
+                } else {
+                    status.report(format!(
+                        "waiting for the leader {name} to add this member; its log names any obstacle"
+                    ));
+                }
             }
             CandidateStep::Redraw => own.id = assembly.volume.redraw(&mut OsFileSystem.disk(), draw_id())?,
-            CandidateStep::Wait(obstacle) => assembly.report(obstacle.to_string(), &mut logged_at),
+            CandidateStep::Wait(obstacle) => status.report(obstacle.to_string()),
         }
-        std::thread::sleep(pause);
     }
+}
+
+/// Joins as with `existing` if a single member without `auto` has added this one, and may have lost its quorum by that.
+fn added_by_static_peer(assembly: &Assembly) -> Option<Identity> {
+    let applies = assembly.status.picture().has_one_static_peer();
+    applies
+        .then(|| bootstrap::join(&assembly.config, &assembly.security.peers))?
+        .ok()?
+        .identity
 }
 
 fn begin_start(assembly: &Assembly) -> Result<(), ServerError> {
     assembly.set_presence(None);
-    assembly.status.set_obstacle(None);
-    assembly.set_stays_out(true);
     Ok(assembly.volume.begin_start(&mut OsFileSystem.disk())?)
 }
 

@@ -3,7 +3,7 @@
 //! Any other connection is closed without a response. So gRPC clients use their other endpoints, and peers count the
 //! member that had this address as down.
 
-use super::shared::Assembly;
+use super::shared::{Assembly, STARTING};
 use crate::api::assembly::PATH;
 use crate::api::http::response::ListenerRole;
 use crate::api::http::waiting_response;
@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub const REMOVED: &str = "this member was removed from the cluster; stop it, or restart it to join anew";
-const STARTING: &str = "the member is starting";
 
 /// One listener. Each of its connections holds a reference.
 struct Lobby {
@@ -93,11 +92,15 @@ impl Lobby {
             return None;
         }
         let status = &self.assembly.status;
+        if self.kind.offer == ListenerRole::Peer {
+            status.note_call(request);
+        }
         Some(match (self.kind.offer, self.assembly.presence()) {
             (ListenerRole::Peer, _) if request.path() != PATH => return None,
-            (ListenerRole::Peer, Some(presence)) => (200, status.encode(presence)),
+            (ListenerRole::Peer, Some(presence)) => (200, status.picture().respond(presence)),
             (ListenerRole::Peer, None) => (503, STARTING.to_string()),
             (_, Some(Presence::Removed)) => waiting_response(request, REMOVED),
+            (_, None) => waiting_response(request, STARTING),
             _ => waiting_response(request, status.obstacle().as_deref().unwrap_or(STARTING)),
         })
     }

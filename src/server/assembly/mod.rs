@@ -1,13 +1,13 @@
 //! Carries out the steps of `--initial-cluster-state=auto` (see [`ringd_engine::assembly`]).
 //!
 //! A `candidate` runs before the cores start, while the `lobby` responds to probes and peers. Afterwards the thread of
-//! `leaderless` sleeps until the log core has no leader. A member becomes a candidate again in a new process.
+//! `member` goes on with the same picture of the peers. A member becomes a candidate again in a new process.
 
 mod candidate;
-mod leaderless;
 mod lobby;
+mod member;
+mod requests;
 mod shared;
-mod survey;
 
 use super::bootstrap::MemberBootstrapPlan;
 use super::resources::listen;
@@ -21,7 +21,7 @@ use ringd_engine::log_core::core::FatalError;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use std::sync::{Arc, mpsc};
 
-pub(super) use leaderless::watch;
+pub(super) use member::watch;
 pub(super) use shared::{Assembly, volume};
 
 /// The search for a member's cluster, which may block indefinitely.
@@ -64,7 +64,7 @@ pub(super) fn conclude(
     let stays_out = match result {
         Err(ServerError::Fatal(FatalError::Removed)) => {
             assembly.volume.leave(&mut OsFileSystem.disk(), SetAside::Removed)?;
-            assembly.stays_out()
+            assembly.status.picture().stays_out
         }
         Err(ServerError::Reassemble) => false,
         other => return other,

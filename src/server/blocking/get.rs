@@ -16,24 +16,25 @@ pub fn get(
     timeout: Duration,
     body_max: u64,
 ) -> io::Result<(ResponseHead, Vec<u8>)> {
-    match exchange(address, security, path, None, timeout, body_max)? {
+    match exchange(address, security, path, "", None, timeout, body_max)? {
         (head, _) if head.status != 200 => Err(io::Error::other(format!("unexpected HTTP status {}", head.status))),
         response => Ok(response),
     }
 }
 
-/// Like [`get`], but returns a response with any status. With `json` the request is a POST.
+/// Like [`get`], but returns a response with any status. `fields` are header lines, and `json` makes it a POST.
 pub fn exchange(
     address: &NetAddress,
     security: Option<&TlsContext>,
     path: &str,
+    fields: &str,
     json: Option<&str>,
     timeout: Duration,
     body_max: u64,
 ) -> io::Result<(ResponseHead, Vec<u8>)> {
     let mut connection = Connection::dial(address, (security, &[]), timeout, Instant::now() + timeout)?;
     let host = address.authority();
-    let head = format!("{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
+    let head = format!("{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{fields}");
     let request = match json {
         Some(json) => format!("POST {head}Content-Length: {}\r\n\r\n{json}", json.len()),
         None => format!("GET {head}\r\n"),

@@ -59,6 +59,14 @@ states! {
     Stopping 'T' "this member is stopping";
     /// Its shutdown no longer waits for proposals.
     Finishing 'F' "this member has stopped accepting proposals";
+    /// It joins with `--initial-cluster-state=auto` and is still a learner, but clients list its endpoint already.
+    Newcomer 'N' "this member has not been promoted yet";
+    /// It lets the calls in flight finish before it proposes its own removal.
+    Departing 'G' "this member is leaving its cluster; use another member";
+    /// It has proof of its removal, and votes only until the others know of that too.
+    Removed 'X' "this member was removed from its cluster; use another member";
+    /// Another cluster serves in the place of its own, or it leads alone and has not looked for one yet.
+    Contested 'O' "another cluster may have this member's seats; see its /readyz";
 }
 
 /// The states that hold for a member.

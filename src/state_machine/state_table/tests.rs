@@ -23,7 +23,7 @@ fn strictest_state_decides_and_is_named() {
 #[test]
 fn columns_are_in_the_order_of_their_enums() {
     let letters: String = MemberState::ALL.iter().map(|state| state.letter()).collect();
-    assert_eq!(letters, "SJCUKVDRQPLHITF");
+    assert_eq!(letters, "SJCUKVDRQPLHITFNGXO");
     assert_eq!(ClusterRole::ALL.map(|role| role as usize), [0, 1, 2, 3]);
 }
 
@@ -61,11 +61,15 @@ fn member_that_needs_a_repair_can_receive_it() {
 }
 
 #[test]
-fn balancers_connect_exactly_while_reads_are_served() {
+fn balancers_connect_exactly_while_reads_are_served_by_a_member_that_stays() {
+    use MemberState::*;
     for states in every_set() {
+        let is_passing = [Newcomer, Departing, Removed]
+            .iter()
+            .any(|state| states.contains(*state));
         assert_eq!(
             states.allows(Operation::Connect),
-            states.allows(Operation::Read),
+            states.allows(Operation::Read) && !is_passing,
             "{states:?}"
         );
     }

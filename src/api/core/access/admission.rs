@@ -32,8 +32,6 @@ pub(in crate::api::core) struct CallAdmission {
     has_expired: bool,
     /// `--max-txn-ops`.
     max_txn_operations: usize,
-    /// `--initial-cluster-state=auto`.
-    assembles: bool,
 }
 
 impl CallAdmission {
@@ -41,7 +39,6 @@ impl CallAdmission {
         raft_status: Arc<SharedRaftStatus>,
         election_timeout: Duration,
         max_txn_operations: usize,
-        assembles: bool,
     ) -> CallAdmission {
         CallAdmission {
             raft_status,
@@ -53,7 +50,6 @@ impl CallAdmission {
             leaderless_since: None,
             has_expired: false,
             max_txn_operations,
-            assembles,
         }
     }
 
@@ -126,10 +122,7 @@ impl CallAdmission {
     pub fn gate(&self) -> Gate {
         let timeout = match self.states.permit(Operation::Connect) {
             Permit::Refused => self.repair_wait,
-            _ if self.raft_status.is_departing() => OUT_OF_SERVICE_WAIT,
             Permit::Delayed => Duration::MAX,
-            // It is still joining, and clients list its endpoint already.
-            Permit::Allowed if self.assembles && self.raft_status.is_learner() => Duration::MAX,
             Permit::Allowed => return Gate::Open,
         };
         Gate::Closed { timeout }

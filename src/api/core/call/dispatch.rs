@@ -324,6 +324,9 @@ impl RequestHandler for ApiCore {
 
     fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
         let role = self.settings.listener_roles.get(listener).copied().unwrap_or_default();
+        if let Some(assembly) = self.settings.assembly.as_ref().filter(|_| role == ListenerRole::Peer) {
+            assembly.note_call(request);
+        }
         role == ListenerRole::Peer && self.peers.transport_serves(request)
     }
 

@@ -10,6 +10,7 @@ pub mod directory;
 pub(super) mod install;
 pub mod lost_term;
 mod options;
+mod recovery;
 pub mod repair;
 mod restore;
 
@@ -114,6 +115,9 @@ pub enum BootError {
     /// `--force-new-cluster` would make a log that lacks acknowledged entries the only one.
     #[error("--force-new-cluster: {0}")]
     ForcedDuringRepair(MemberState),
+    /// A recovery would reuse revisions.
+    #[error("failed to raise the revision for `ringctl recover`; check the free disk space, and start again")]
+    NotBumped,
     /// A file is corrupt, and the member has had too many repairs.
     #[error("{0}; {advice}", advice = DISK_FAILING)]
     DiskFailing(String),
@@ -181,7 +185,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     }
     core.publish_attributes(attributes(&boot));
     if core.node().is_sole_voter() && core.node().lost_term().is_none() {
-        become_sole_leader(&mut core, disk, &clock)?;
+        become_sole_leader(&mut core, disk, &boot, &clock)?;
     }
     if !core.is_ready() {
         core.start_multi_voter(boot.initial_tick_advance);
@@ -283,7 +287,12 @@ pub fn applied(root: &Root, path: &Path) -> Result<AppliedState, BootError> {
 }
 
 /// Wins the election of a sole voter, applies an entry of the new term and publishes the member's attributes.
-fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl StartupClock) -> Result<(), BootError> {
+fn become_sole_leader<D: Disk>(
+    core: &mut LogCore,
+    disk: &mut D,
+    boot: &BootOptions,
+    clock: &impl StartupClock,
+) -> Result<(), BootError> {
     core.node()
         .campaign()
         .map_err(|error| BootError::Replica(error.into()))?;
@@ -295,6 +304,20 @@ fn become_sole_leader<D: Disk>(core: &mut LogCore, disk: &mut D, clock: &impl St
         // The election commits the whole log, which may add a voter. The rest then needs the peer transport.
         !core.node().is_sole_voter() || is_applied && core.is_published() && core.is_ready() && core.is_drained()
     })?;
+    let recovers = boot.replica.force_new_cluster && boot.repair.bumps_revision;
+    for step in recovery::STEPS.into_iter().filter(|_| recovers) {
+        let Some(entry) = recovery::entry(step, core.state()) else {
+            break;
+        };
+        let epoch = core.state().standby().state().epoch;
+        core.propose_internal(entry, clock.now());
+        run_until(core, disk, clock, |core| {
+            core.is_drained() && core.state().applied_index() == core.last_index()
+        })?;
+        if core.state().standby().state().epoch == epoch {
+            return Err(BootError::NotBumped);
+        }
+    }
     // No client request exists yet, so the replies have no recipient.
     core.take_replies();
     Ok(())

@@ -69,6 +69,8 @@ pub struct RepairOptions {
     pub lost_state: Option<LostState>,
     /// Whether the snapshot to install replaces a corrupt page file, which is then set aside.
     pub replaces_corrupt: bool,
+    /// Whether a forced start also raises and compacts the revision, for `ringctl recover`.
+    pub bumps_revision: bool,
 }
 
 /// The last checkpoint of a corrupt page file, as the WAL records it.

@@ -43,6 +43,8 @@ pub(super) enum ShutdownStage {
 /// The parts that decide this member's states.
 pub(super) struct Health {
     readiness: Readiness,
+    /// `--initial-cluster-state=auto`.
+    assembles: bool,
     /// The last entry that changes users or roles among those that startup could not apply; 0 if there is none.
     users_changed_at: u64,
     incoming: RaftMessageValidator,
@@ -66,6 +68,7 @@ impl Health {
     pub fn new(options: &Options, node: &Node) -> Health {
         Health {
             readiness: Readiness::default(),
+            assembles: options.membership.assembles,
             users_changed_at: 0,
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
             corruption: CorruptionAlarm::new(options, node.id()),
@@ -100,6 +103,7 @@ impl Health {
     /// The states that hold now.
     pub fn states(&self, cx: &LogContext) -> MemberStates {
         use MemberState::*;
+        let learners = &cx.replica.node_ref().conf_state().learners;
         let readiness = match self.readiness {
             Readiness::Joining => Joining,
             Readiness::CatchingUp => CatchingUp,
@@ -115,6 +119,8 @@ impl Health {
             .with_if(Installing, self.snapshot_install.is_in_progress())
             .with_if(Stopping, self.is_stopping())
             .with_if(Finishing, self.shutdown_stage >= ShutdownStage::Finishing)
+            .with_if(Newcomer, self.assembles && learners.contains(&cx.member_id()))
+            .with_if(Removed, self.removal.is_known())
     }
 
     /// Whether the member's states allow `operation`.

@@ -159,7 +159,7 @@ impl LogCore {
             }
             self.membership
                 .poll_autopilot(cx, &self.health, &mut self.requests, now);
-            self.membership.report_if_leaderless(cx, &self.health);
+            self.membership.report_if_asked(cx, &self.health);
             self.storage.sample_stall(cx, &self.health, now);
         }
         while cx.ticker.try_tick(now) {
@@ -262,11 +262,11 @@ impl LogCore {
 impl LogCore {
     /// The states that hold now.
     pub fn states(&self) -> MemberStates {
-        self.health.states(&self.cx)
+        self.raft_status().with_imposed(self.health.states(&self.cx))
     }
 
     fn may(&self, operation: Operation) -> bool {
-        self.health.may(&self.cx, operation)
+        self.states().allows(operation)
     }
 
     /// Whether this member serves clients; etcd calls this ready.

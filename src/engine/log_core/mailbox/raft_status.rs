@@ -3,9 +3,9 @@
 
 use crate::assembly::presence::MemberReport;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::mpsc::SyncSender;
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, OnceLock};
 
 /// The raft status as of the log core's last loop iteration.
 #[derive(Debug, Default)]
@@ -21,7 +21,9 @@ pub struct SharedRaftStatus {
     uses_deltas: AtomicBool,
     /// The calls in progress, or completed, that remove this member.
     departures: AtomicU32,
-    leaderless_reports: OnceLock<SyncSender<MemberReport>>,
+    is_contested: AtomicBool,
+    wants_report: AtomicBool,
+    reports: OnceLock<SyncSender<MemberReport>>,
 }
 
 impl SharedRaftStatus {
@@ -45,9 +47,15 @@ impl SharedRaftStatus {
         self.is_learner.load(Ordering::Relaxed)
     }
 
-    /// Whether this member sends its clients to the others, because it is about to be removed.
-    pub fn is_departing(&self) -> bool {
-        self.departures.load(Ordering::Relaxed) > 0
+    /// Adds the states that other threads decide.
+    pub(crate) fn with_imposed(&self, states: MemberStates) -> MemberStates {
+        (states.with_if(MemberState::Departing, self.departures.load(Ordering::Relaxed) > 0))
+            .with_if(MemberState::Contested, self.is_contested.load(Ordering::Relaxed))
+    }
+
+    /// Takes effect with the log core's next loop iteration.
+    pub fn set_contested(&self, is_contested: bool) {
+        self.is_contested.store(is_contested, Ordering::Relaxed);
     }
 
     pub fn begin_departure(&self) {
@@ -58,13 +66,21 @@ impl SharedRaftStatus {
         self.departures.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Has the log core offer a report at each raft tick without a leader. Only the first call has an effect.
-    pub fn send_leaderless_reports_to(&self, sender: SyncSender<MemberReport>) {
-        let _ = self.leaderless_reports.set(sender);
+    /// Returns a function that waits for the member's report from the next raft tick. Only the first one works.
+    pub fn reports(self: &Arc<Self>) -> impl Fn() -> Option<MemberReport> + use<> {
+        let (sender, reports) = mpsc::sync_channel(1);
+        let _ = self.reports.set(sender);
+        let status = self.clone();
+        move || {
+            status.wants_report.store(true, Ordering::Relaxed);
+            reports.recv().ok()
+        }
     }
 
-    pub fn leaderless_reports(&self) -> Option<&SyncSender<MemberReport>> {
-        self.leaderless_reports.get()
+    pub(crate) fn take_report_request(&self) -> Option<&SyncSender<MemberReport>> {
+        self.reports
+            .get()
+            .filter(|_| self.wants_report.swap(false, Ordering::Relaxed))
     }
 
     /// Whether this member is a read-only replica.

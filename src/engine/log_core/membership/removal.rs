@@ -17,6 +17,10 @@ pub struct SelfRemovalTracker {
 }
 
 impl SelfRemovalTracker {
+    pub fn is_known(&self) -> bool {
+        self.at.is_some()
+    }
+
     /// Records that the entry removing this member was applied.
     pub fn applied(&mut self, now: Duration) {
         tracing::warn!("this member was removed from the cluster; exiting once the other members confirm it");

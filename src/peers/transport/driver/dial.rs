@@ -6,6 +6,7 @@ use crate::limits::transport::{CONNECTION_IO_TIMEOUT, DIAL_TIMEOUT, RAFT_RESPONS
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, LocalMemberIdentity, truncated};
 use bytes::Bytes;
 use ringd_config::values::{NetAddress, uses_tls};
+use ringd_engine::assembly::presence::proves_removal;
 use ringd_rpc::http::http1::client::{ClientError, ResponseEvent, ResponseHead, ResponseParser};
 use ringd_runtime::reactor::serve::{self, SocketStream};
 use std::io;
@@ -55,6 +56,7 @@ pub(super) struct OutgoingConnection {
     stream: SocketStream,
     responses: ResponseParser,
     authority: String,
+    cluster_id: u64,
     /// How long a write may make no progress.
     write_timeout: Duration,
     _registration: ConnectionGuard,
@@ -92,6 +94,7 @@ impl OutgoingConnection {
             stream,
             responses: ResponseParser::new(body_max),
             authority: place.authority(),
+            cluster_id: local.cluster_id,
             write_timeout: CONNECTION_IO_TIMEOUT,
             _registration: registration,
         })
@@ -169,7 +172,9 @@ impl OutgoingConnection {
             Err(error) => return error,
         };
         match (head.status, text.as_str()) {
-            (410 | 403, _) => DialError::Removed,
+            (status, text) if proves_removal(status, text, head.get("x-etcd-cluster-id"), self.cluster_id) => {
+                DialError::Removed
+            }
             (404, _) => DialError::Unknown,
             (412, INCOMPATIBLE_VERSION | CLUSTER_ID_MISMATCH) => DialError::Refused(text),
             (status, text) => DialError::Status {

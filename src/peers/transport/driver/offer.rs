@@ -7,7 +7,7 @@ use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::snapshots::{OFFER_WAIT, PROGRESS_LOG_INTERVAL, RESUME_TIME, RETRY_PAUSE, SOURCES_MAX};
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, RAFT_RESPONSE_BYTES_MAX, URLS_MAX};
-use crate::peers::transport::identity::field;
+use crate::peers::transport::identity::{field, truncated};
 use crate::peers::transport::native::{
     NATIVE_SNAPSHOTS, NativeMessage, OFFER_PATH, Offer, OfferResponse, PROBE_PATH, SourceMember, TransferProgress,
 };
@@ -37,7 +37,15 @@ pub(super) async fn is_accepted(peer: &Peer, url: &str) -> Result<bool, DialErro
     (exchange.send_head(&format!("GET {PROBE_PATH}"), &peer.inner.local, &[])).await?;
     let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
     let accepted = head.get(&field::ACCEPTS.to_ascii_lowercase()).unwrap_or_default();
-    Ok(head.status == 200 && accepted.split(',').any(|name| name.trim() == NATIVE_SNAPSHOTS))
+    // A repair discards files if the answer is no, so a proxy's error must not count as that.
+    match (head.status, exchange.text().await?) {
+        (200, _) if !accepted.is_empty() => Ok(accepted.split(',').any(|name| name.trim() == NATIVE_SNAPSHOTS)),
+        (404, text) if text == "404 page not found" => Ok(false),
+        (status, text) => Err(DialError::Status {
+            status,
+            text: truncated(&text),
+        }),
+    }
 }
 
 /// Repeats the offer until it has an outcome. The sources are some of `followers`, and last this member.

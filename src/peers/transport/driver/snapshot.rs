@@ -90,7 +90,9 @@ async fn transfer(
     followers: &[u64],
 ) -> Result<OfferOutcome, DialError> {
     let may_offer = !peer.needs_bbolt.take() && peer.inner.sink.native_snapshots().is_some();
-    if may_offer && offer::is_accepted(peer, url).await? {
+    // A proxy may pass only etcd's paths.
+    let falls_back = |error: DialError| if error.is_rejection() { Ok(false) } else { Err(error) };
+    if may_offer && offer::is_accepted(peer, url).await.or_else(falls_back)? {
         // Unpin the checkpoint: whichever member becomes the source pins its own.
         drop(source);
         return offer::run(peer, url, message, followers).await;

@@ -498,7 +498,10 @@ fn half_open_stream_is_closed_and_dialed_again() {
 /// A member that learns from a peer that it was removed reports this only once.
 #[test]
 fn removal_is_reported_once() {
-    let (url, count) = mock_peer(|_| answer(410, "removed member\n"));
+    let (url, count) = mock_peer(|_| {
+        let head = format!("HTTP/1.1 410 Gone\r\nX-Etcd-Cluster-Id: {CLUSTER:x}\r\nContent-Length: 15");
+        format!("{head}\r\n\r\nremoved member\n").into_bytes()
+    });
     let (member, _) = member(url);
     let state = member.wait("for the removal notice", |state| !state.removed_by.is_empty());
     assert_eq!(state.removed_by, [OTHER]);

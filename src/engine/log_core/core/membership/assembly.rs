@@ -5,6 +5,7 @@ use crate::assembly::presence::{Applicant, MemberReport};
 use crate::log_core::core::{Health, LogContext};
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::replies::Waiter;
+use ringd_state_machine::state_table::MemberState;
 use std::time::Duration;
 
 impl Membership {
@@ -23,6 +24,7 @@ impl Membership {
             applied_index: cx.state.applied_index(),
             members: members.iter().cloned().collect(),
             removed: members.removed().collect(),
+            is_contested: self.leadership.raft_status().states().contains(MemberState::Contested),
         }
     }
 
@@ -33,11 +35,8 @@ impl Membership {
         if is_present { node.leader() } else { 0 }
     }
 
-    pub fn report_if_leaderless(&self, cx: &LogContext, health: &Health) {
-        if let Some(reports) = self.leadership.raft_status().leaderless_reports()
-            && (self.connected_leader(cx) == 0 || cx.state.applied_index() == 0)
-        {
-            // The receiver takes a report only when it needs one.
+    pub fn report_if_asked(&self, cx: &LogContext, health: &Health) {
+        if let Some(reports) = self.leadership.raft_status().take_report_request() {
             let _ = reports.try_send(self.member_report(cx, health));
         }
     }

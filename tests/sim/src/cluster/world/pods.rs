@@ -11,17 +11,22 @@ use crate::cluster::SimulatedCluster;
 use crate::cluster::member::Member;
 use crate::member::data_directory;
 use ringd_base::io::disk::{Disk, DiskError, Operation};
-use ringd_engine::assembly::plan::{CandidateStep, MemberStep, Obstacle, Survey};
+use ringd_engine::assembly::obstacle::Obstacle;
+use ringd_engine::assembly::picture::Picture;
+use ringd_engine::assembly::plan::{CandidateStep, MemberStep};
 use ringd_engine::assembly::presence::{Applicant, Candidate, FoundingFlags, Presence, Seat};
 use ringd_engine::assembly::volume::{MemberVolume, SetAside, VolumeContents};
 use ringd_engine::consensus::replica::Identity;
-use ringd_engine::limits::{CANDIDATE_SURVEY_INTERVAL, LEADERLESS_SURVEY_INTERVAL};
 use ringd_engine::log_core::boot::backup;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_state_machine::state::members::Member as MemberRecord;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const PODS_MAX: u64 = 5;
+
+/// The true presence in each seat at the time of a round; `None` for silence.
+type Survey = Vec<(Seat, Option<Presence>)>;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Process {
@@ -38,7 +43,7 @@ struct Pod {
     /// The length of its `--initial-cluster`.
     listed: u64,
     process: Process,
-    stays_out: bool,
+    picture: Picture,
     /// The responses on their way to it.
     survey: Option<Survey>,
     next_us: u64,
@@ -92,6 +97,22 @@ fn seat(number: u64) -> Seat {
     }
 }
 
+fn flags(listed: u64) -> FoundingFlags {
+    FoundingFlags {
+        members: (1..=listed).map(seat).map(|seat| (seat.name, seat.peer_urls)).collect(),
+        ..FoundingFlags::default()
+    }
+}
+
+fn picture(number: u64, listed: u64, now_us: u64) -> Picture {
+    Picture::new(
+        seat(number),
+        String::new(),
+        flags(listed),
+        Duration::from_micros(now_us),
+    )
+}
+
 fn volume() -> MemberVolume {
     MemberVolume {
         data: data_directory(),
@@ -116,7 +137,7 @@ impl SimulatedCluster {
                 member: number,
                 listed: self.set.size,
                 process: Process::Deleted,
-                stays_out: false,
+                picture: picture(number, self.set.size, 0),
                 survey: None,
                 next_us: 0,
             };
@@ -153,8 +174,9 @@ impl SimulatedCluster {
         };
         let mislisted = self.set.mislisted.filter(|(pod, _)| *pod == number);
         let listed = mislisted.map_or(self.set.size, |(_, listed)| listed);
+        self.pod(number).picture = picture(number, listed, self.now_us);
         let pod = self.pod(number);
-        (pod.listed, pod.process, pod.stays_out, pod.survey) = (listed, Process::Member, false, None);
+        (pod.listed, pod.process, pod.survey) = (listed, Process::Member, None);
         self.member(id).disk.clear_faults();
         let contents = self.on_volume(id, |disk| {
             disk.call(Operation::CreateDirectory { path: data_directory() })?;
@@ -202,11 +224,7 @@ impl SimulatedCluster {
         if id != holder {
             self.pass_disk_on(number, holder, id);
         }
-        let seats = (1..=self.pod(number).listed).map(seat);
-        let flags = FoundingFlags {
-            members: seats.map(|seat| (seat.name, seat.peer_urls)).collect(),
-            ..FoundingFlags::default()
-        };
+        let flags = flags(self.pod(number).listed);
         self.pod(number).process = Process::Candidate(Candidate {
             id,
             has_old_data,
@@ -244,7 +262,7 @@ impl SimulatedCluster {
         if self.on_volume(id, |disk| volume().leave(disk, reason)).is_none() {
             return Ok(());
         }
-        if reason == SetAside::Removed && self.pod(number).stays_out {
+        if reason == SetAside::Removed && self.pod(number).picture.stays_out {
             self.pod(number).process = Process::Removed;
             return Ok(());
         }
@@ -286,47 +304,53 @@ impl SimulatedCluster {
     /// Takes a survey, or acts on the last one, which is outdated by then. Returns the time until the next step.
     fn drive_pod(&mut self, number: u64) -> Result<u64, String> {
         let pod = self.pod(number);
-        let (id, listed, survey) = (pod.member, pod.listed, pod.survey.take());
-        let own = self.presence(id, number).filter(|own| match own {
-            Presence::Member(report) => report.leader == 0 || report.applied_index == 0,
-            other => *other != Presence::Removed,
-        });
-        match (own, survey) {
+        let (id, survey) = (pod.member, pod.survey.take());
+        let now = Duration::from_micros(self.now_us);
+        match (self.presence(id, number), survey) {
+            (None | Some(Presence::Removed), _) => {}
             (Some(Presence::Candidate(own)), Some(survey)) => self.act_as_candidate(number, &own, &survey)?,
             (Some(Presence::Member(own)), Some(mut survey)) => {
-                survey.0[number as usize - 1].1 = Ok(Presence::Member(own.clone()));
-                let step = survey.plan_member(&own);
+                survey[number as usize - 1].1 = Some(Presence::Member(own.clone()));
+                let step = self.pod(number).picture.plan_member(&own, now);
                 self.check_member_step(&step, &own, &survey)?;
-                match step {
-                    MemberStep::Continue => {}
-                    MemberStep::Leave(reason) => self.leave_cluster(id, reason)?,
-                    MemberStep::Report(lost) => {
-                        self.pod(number).stays_out = false;
-                        let offers = lost.survivor == Some(seat(number).name);
-                        if offers && self.on_volume(id, |disk| volume().offer_recovery(disk, &own)) == Some(true) {
-                            self.member(id).exit_cleanly();
-                            self.start_pod(id)?;
-                        }
+                if let MemberStep::Leave(reason) = step {
+                    self.leave_cluster(id, reason)?;
+                } else if matches!(step, MemberStep::OfferRecovery(_))
+                    && self.on_volume(id, |disk| volume().offer_recovery(disk, &own)) == Some(true)
+                {
+                    self.member(id).exit_cleanly();
+                    self.start_pod(id)?;
+                }
+            }
+            (Some(own), None) => {
+                let survey = Survey::from_iter((1..=PODS_MAX).map(|peer| (seat(peer), self.presence(id, peer))));
+                let targets = self.pod(number).picture.targets(&own, now);
+                let from = own.report().map_or(0, |own| own.id);
+                for (peer, (address, presence)) in (1..).zip(&survey) {
+                    for target in targets.iter().filter(|target| target.shares_url(&address.peer_urls)) {
+                        let picture = &mut self.pod(peer).picture;
+                        let response = presence.clone().map(|presence| {
+                            picture.note_call(from, &seat(number).peer_urls, now);
+                            (200, picture.respond(presence).into_bytes())
+                        });
+                        self.pod(number)
+                            .picture
+                            .record(target, response.ok_or("silent".into()), now);
                     }
                 }
-                return Ok(LEADERLESS_SURVEY_INTERVAL.as_micros() as u64);
-            }
-            (Some(_), _) => {
-                let ask = |peer| (seat(peer), self.presence(id, peer).ok_or_else(|| "silent".to_string()));
-                let survey = Survey((1..=listed).map(ask).collect());
                 self.pod(number).survey = Some(survey);
                 return Ok(1 + self.random.below(100_000));
             }
-            (None, _) => {}
         }
-        Ok(CANDIDATE_SURVEY_INTERVAL.as_micros() as u64)
+        Ok(self.pod(number).picture.pause().as_micros() as u64)
     }
 
     fn act_as_candidate(&mut self, number: u64, own: &Candidate, survey: &Survey) -> Result<(), String> {
-        let (identity, voters) = match survey.plan_candidate(&seat(number), own) {
+        let now = Duration::from_micros(self.now_us);
+        let (identity, voters) = match self.pod(number).picture.plan_candidate(own, now) {
             CandidateStep::Found(voters) => (None, voters),
             CandidateStep::Start(identity) => (Some(identity), Vec::new()),
-            CandidateStep::Apply { leader, applicant } => {
+            CandidateStep::Apply { leader, applicant, .. } => {
                 if self.reaches(own.id, leader.id) && self.members[&leader.id].core.is_some() {
                     self.apply_to(leader.id, applicant);
                 }
@@ -340,8 +364,7 @@ impl SimulatedCluster {
             Some(identity) => self.check_identity(identity.member_id)?,
             None => self.check_founding()?,
         }
-        let pod = self.pod(number);
-        (pod.process, pod.stays_out) = (Process::Member, true);
+        self.pod(number).process = Process::Member;
         let has_begun = self.on_volume(own.id, |disk| volume().begin_start(disk));
         let Some(identity) = has_begun.and_then(|()| identity.or_else(|| self.found(own.id, voters))) else {
             return Ok(());

@@ -1,8 +1,9 @@
 //! Checks the decisions of `--initial-cluster-state=auto` against what only the simulation knows.
 
-use super::{Process, seat};
+use super::{Process, Survey, seat};
 use crate::cluster::SimulatedCluster;
-use ringd_engine::assembly::plan::{MemberStep, Survey};
+use ringd_engine::assembly::obstacle::Obstacle;
+use ringd_engine::assembly::plan::MemberStep;
 use ringd_engine::assembly::presence::{MemberReport, Presence};
 use ringd_engine::assembly::volume::SetAside;
 use ringd_engine::log_core::AutopilotAction;
@@ -54,8 +55,8 @@ impl SimulatedCluster {
         survey: &Survey,
     ) -> Result<(), String> {
         let is_silent = |member: &MemberRecord| {
-            let mut responses = survey.0.iter();
-            responses.any(|(seat, response)| response.is_err() && seat.is_held_by(member))
+            let mut responses = survey.iter();
+            responses.any(|(seat, response)| response.is_none() && seat.is_held_by(member))
         };
         let is_outdated = own.applied_index < self.ledger.applied();
         let misses_voter = !is_outdated && own.members.iter().any(|member| !member.is_learner && is_silent(member));
@@ -63,7 +64,7 @@ impl SimulatedCluster {
             MemberStep::Leave(SetAside::Unstarted) if own.last_index > 0 => {
                 Err(format!("member {} gives up its data without being removed", own.id))
             }
-            MemberStep::Report(lost) => {
+            MemberStep::OfferRecovery(lost) | MemberStep::Unready(Obstacle::MajorityLost(lost)) => {
                 self.check_reported_loss(survey)?;
                 match &lost.survivor {
                     Some(survivor) if misses_voter => Err(format!("{survivor} may recover while a voter is silent")),
@@ -75,8 +76,8 @@ impl SimulatedCluster {
     }
 
     pub(super) fn check_reported_loss(&mut self, survey: &Survey) -> Result<(), String> {
-        let is_true = survey.0.iter().any(|(_, response)| match response {
-            Ok(Presence::Member(report)) => lacks_quorum(&report.members, |id| self.members[&id].is_gone),
+        let is_true = survey.iter().any(|(_, response)| match response {
+            Some(Presence::Member(report)) => lacks_quorum(&report.members, |id| self.members[&id].is_gone),
             _ => false,
         });
         if !is_true {
@@ -132,7 +133,7 @@ impl SimulatedCluster {
             return Err(format!("member {} votes without having been a learner", voter.id));
         }
         let is_served = core.is_ready() && core.raft_status().leader() != 0;
-        self.pod(number).stays_out |= is_served;
+        self.pod(number).picture.stays_out |= is_served;
         Ok(())
     }
 
