@@ -14,7 +14,6 @@ from typing import TypeVar
 from .machine import Failure
 
 PATIENCE_SECONDS, STOP_SECONDS = 180, 60
-TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 Result = TypeVar("Result")
 
 
@@ -76,8 +75,8 @@ class Process:
 
     def cpu_seconds(self) -> float:
         """Of the process so far, its kernel workers included."""
-        words = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-        return (int(words[11]) + int(words[12])) / TICKS_PER_SECOND
+        # The ID that clock_getcpuclockid(3) returns. The ticks in /proc are too coarse for short loads.
+        return time.clock_gettime(~self.process.pid << 3 | 2)
 
     def memory(self) -> dict[str, int]:
         """Resident bytes: all, those without a file's pages behind them, and the most since `forget_peak`."""

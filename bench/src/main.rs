@@ -12,6 +12,7 @@ mod noise;
 mod objects;
 mod process;
 mod resource;
+mod shape;
 mod usage;
 mod watch;
 
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
         "control-plane" => control_plane::main(scenario, flags),
         "flow" => flow::main(scenario, flags),
         "objects" | "objects-load" | "objects-list" | "objects-get" => objects::main(scenario, flags),
+        "shape" => shape::main(scenario, flags),
         "watch" | "watch-latency" | "watch-get" => watch::main(scenario, flags),
         _ => load::main(scenario, flags),
     };

@@ -4,7 +4,7 @@ use super::fields::{HeaderEncoder, unindexed_field};
 use super::response::{Detail, RpcMethod, ScannedResponse};
 use super::scan::ProtobufScanner;
 use super::streams::StreamTable;
-use super::wire::{FRAME_BYTES, Http2Connection, LAST_STREAM, window_increment, write_message};
+use super::wire::{FRAME_BYTES, Http2Connection, INITIAL_WINDOW, LAST_STREAM, window_increment, write_message};
 use ringd_rpc::http::ErrorCode;
 use ringd_rpc::http::frame::{FrameHeader, flag, kind};
 use std::io;
@@ -22,6 +22,7 @@ pub static TOKEN: OnceLock<String> = OnceLock::new();
 pub struct ClientSettings {
     input_bytes: usize,
     stream_window: u32,
+    connection_window: u32,
     pub detail: Detail,
 }
 
@@ -31,6 +32,8 @@ impl ClientSettings {
         input_bytes: 256 << 10,
         // The largest window that grpc-go's bandwidth estimation reaches.
         stream_window: 16 << 20,
+        // It never blocks the server.
+        connection_window: 1 << 30,
         detail: Detail::Full,
     };
     /// For calls at the highest rate. The window is the largest that HTTP/2 allows.
@@ -44,6 +47,18 @@ impl ClientSettings {
         input_bytes: 1 << 20,
         detail: Detail::Stamps,
         ..Self::APISERVER
+    };
+    /// For callers that decode whole responses, on thousands of connections.
+    pub const COPYING: Self = Self {
+        input_bytes: 64 << 10,
+        detail: Detail::Copies,
+        ..Self::APISERVER
+    };
+    /// With HTTP/2's default windows, which grpc-go starts with and some clients keep.
+    pub const NARROW: Self = Self {
+        stream_window: INITIAL_WINDOW,
+        connection_window: INITIAL_WINDOW,
+        ..Self::COPYING
     };
 }
 
@@ -80,6 +95,8 @@ pub struct Client<T> {
     pub withholds_window: bool,
     /// The `grpc-timeout` header of unary calls, encoded.
     timeout_field: Option<Vec<u8>>,
+    /// The `token` header, encoded, or nothing.
+    token_field: Vec<u8>,
     /// The streams with request bytes that flow control holds back, oldest first.
     blocked: Vec<u32>,
 }
@@ -91,7 +108,12 @@ impl<T, F: FnMut(T, &mut ScannedResponse, Instant) -> io::Result<()>> ResponseHa
 
 impl<T: Copy> Client<T> {
     pub(super) fn connect(address: SocketAddr, settings: ClientSettings, timeout: Duration) -> io::Result<Self> {
-        let mut wire = Http2Connection::connect(address, settings.input_bytes, settings.stream_window)?;
+        let mut wire = Http2Connection::connect(
+            address,
+            settings.input_bytes,
+            settings.stream_window,
+            settings.connection_window,
+        )?;
         wire.handshake(timeout)?;
         let token = TOKEN.get().map(String::as_str);
         Ok(Client {
@@ -103,6 +125,7 @@ impl<T: Copy> Client<T> {
             reports_errors: false,
             withholds_window: false,
             timeout_field: None,
+            token_field: Vec::new(),
             blocked: Vec::new(),
         })
     }
@@ -121,6 +144,11 @@ impl<T: Copy> Client<T> {
     /// Tells the server how long each unary call may take. Like etcd's Go client, it gives watches no timeout.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout_field = Some(unindexed_field("grpc-timeout", &format!("{}m", timeout.as_millis())));
+    }
+
+    /// Sets the auth token of the next calls, in a process without [`TOKEN`].
+    pub fn set_token(&mut self, token: &str) {
+        self.token_field = unindexed_field("token", token);
     }
 
     /// Starts a call whose request `encode` appends to a buffer. Returns its stream ID.
@@ -143,6 +171,7 @@ impl<T: Copy> Client<T> {
         });
         self.wire.frame(kind::HEADERS, flag::END_HEADERS, id, |out| {
             self.fields.write(out, method as usize, method.path());
+            out.extend_from_slice(&self.token_field);
             if let Some(field) = &self.timeout_field
                 && !method.is_bidirectional()
             {

@@ -1,5 +1,5 @@
-//! The gRPC client of all scenarios. It allocates nothing for a call and never copies a response's values, so that one
-//! CPU can saturate a server.
+//! The gRPC client of all scenarios. It allocates nothing for a call and copies a response's values only on request,
+//! so that one CPU can saturate a server.
 
 mod channel;
 mod connection;

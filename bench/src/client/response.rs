@@ -14,10 +14,21 @@ pub enum RpcMethod {
     LeaseGrant,
     LeaseRevoke,
     LeaseKeepAlive,
+    DeleteRange,
+    LeaseTimeToLive,
+    AuthEnable,
+    Authenticate,
+    UserAdd,
+    UserList,
+    UserGrantRole,
+    RoleAdd,
+    RoleGrantPermission,
+    Lock,
+    Unlock,
 }
 
 impl RpcMethod {
-    pub const COUNT: usize = RpcMethod::LeaseKeepAlive as usize + 1;
+    pub const COUNT: usize = RpcMethod::Unlock as usize + 1;
 
     #[inline]
     pub fn is_bidirectional(self) -> bool {
@@ -35,6 +46,17 @@ impl RpcMethod {
             RpcMethod::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
             RpcMethod::LeaseRevoke => "/etcdserverpb.Lease/LeaseRevoke",
             RpcMethod::LeaseKeepAlive => "/etcdserverpb.Lease/LeaseKeepAlive",
+            RpcMethod::DeleteRange => "/etcdserverpb.KV/DeleteRange",
+            RpcMethod::LeaseTimeToLive => "/etcdserverpb.Lease/LeaseTimeToLive",
+            RpcMethod::AuthEnable => "/etcdserverpb.Auth/AuthEnable",
+            RpcMethod::Authenticate => "/etcdserverpb.Auth/Authenticate",
+            RpcMethod::UserAdd => "/etcdserverpb.Auth/UserAdd",
+            RpcMethod::UserList => "/etcdserverpb.Auth/UserList",
+            RpcMethod::UserGrantRole => "/etcdserverpb.Auth/UserGrantRole",
+            RpcMethod::RoleAdd => "/etcdserverpb.Auth/RoleAdd",
+            RpcMethod::RoleGrantPermission => "/etcdserverpb.Auth/RoleGrantPermission",
+            RpcMethod::Lock => "/v3lockpb.Lock/Lock",
+            RpcMethod::Unlock => "/v3lockpb.Lock/Unlock",
         }
     }
 }
@@ -48,6 +70,8 @@ pub enum Detail {
     Stamps,
     #[default]
     Full,
+    /// Copies of the messages in [`ScannedResponse::copies`], and no fields.
+    Copies,
 }
 
 /// A `KeyValue`'s metadata, without the key and value bytes.
@@ -109,6 +133,8 @@ pub struct ScannedResponse {
     /// Completely parsed watch events; the caller drains them.
     pub events: Vec<Event>,
     pub listed: Vec<ListedKey>,
+    /// Complete messages; the caller drains them.
+    pub copies: Vec<Vec<u8>>,
 }
 
 impl ScannedResponse {

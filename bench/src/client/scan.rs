@@ -70,6 +70,10 @@ impl ProtobufScanner {
     #[inline]
     pub fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         self.response.bytes += bytes.len() as u64;
+        if self.detail == Detail::Copies {
+            self.copy(bytes);
+            return Ok(());
+        }
         // Byte by byte, so that a step takes either all of `partial` or nothing.
         while !self.partial.is_empty()
             && let Some(byte) = bytes.split_off_first()
@@ -86,6 +90,19 @@ impl ProtobufScanner {
             }
         }
         Ok(())
+    }
+
+    fn copy(&mut self, bytes: &[u8]) {
+        self.partial.extend_from_slice(bytes);
+        let mut rest = &self.partial[..];
+        while let Some(([_, length @ ..], content)) = rest.split_first_chunk::<PREFIX_LENGTH>()
+            && let Some((message, after)) = content.split_at_checked(u32::from_be_bytes(*length) as usize)
+        {
+            self.response.copies.push(message.to_vec());
+            self.response.messages += 1;
+            rest = after;
+        }
+        self.partial.drain(..self.partial.len() - rest.len());
     }
 
     /// Consumes a message, a field or the start of either. Returns the number of bytes, which is 0 if more are needed;
@@ -352,6 +369,17 @@ mod tests {
             value_bytes,
         };
         (key_value, row)
+    }
+
+    #[test]
+    fn copies_are_whole_messages() {
+        let response = scan(
+            RpcMethod::Watch,
+            Detail::Copies,
+            b"\0\0\0\0\x02ab\0\0\0\0\0\0\0\0\0\x02c",
+        )
+        .unwrap();
+        assert_eq!(response.copies, [&b"ab"[..], b""]);
     }
 
     #[test]

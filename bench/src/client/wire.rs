@@ -1,8 +1,7 @@
 //! The load generator's HTTP/2 connection: the socket and its buffers, the handshake, settings, pings and the
 //! connection's flow control.
 //!
-//! Windows are large and replenished as they are used, so flow control never blocks the server. Any error aborts the
-//! run, so a connection is not used after one.
+//! Windows are replenished as they are used. Any error aborts the run, so a connection is not used after one.
 
 use super::channel::Channel;
 use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
@@ -15,15 +14,13 @@ use std::time::Duration;
 /// The length of a gRPC message prefix: the compression flag and the message length.
 pub const PREFIX_LENGTH: usize = 5;
 /// The initial flow-control window, RFC 9113 §6.9.2.
-const INITIAL_WINDOW: u32 = 65_535;
+pub const INITIAL_WINDOW: u32 = 65_535;
 /// The initial size of the HPACK dynamic table, RFC 7541 §4.2.
 const TABLE_BYTES: usize = 4096;
 /// Stream IDs end at 2^31; a benchmark run that gets close is aborted.
 pub const LAST_STREAM: u32 = 0x7fff_fff0;
 /// The largest DATA frame that every server accepts, RFC 9113 §6.5.2.
 pub const FRAME_BYTES: usize = 16_384;
-/// The connection's receive window.
-const CONNECTION_WINDOW: u32 = 1 << 30;
 const LIST_BYTES: usize = 16 << 10;
 
 pub struct Http2Connection {
@@ -39,6 +36,7 @@ pub struct Http2Connection {
     known_block: Vec<u8>,
     /// DATA bytes received since the last connection-level WINDOW_UPDATE.
     received: u32,
+    receive_window: u32,
     /// The connection's send window. Callers subtract the DATA that they queue.
     pub send_window: i64,
     pub server: ServerSettings,
@@ -76,7 +74,12 @@ impl ReceiveBuffer {
 
 impl Http2Connection {
     /// Connects in blocking mode, and queues the preface, SETTINGS and a WINDOW_UPDATE.
-    pub fn connect(address: SocketAddr, input_bytes: usize, stream_window: u32) -> io::Result<Http2Connection> {
+    pub fn connect(
+        address: SocketAddr,
+        input_bytes: usize,
+        stream_window: u32,
+        receive_window: u32,
+    ) -> io::Result<Http2Connection> {
         let mut wire = Http2Connection {
             channel: Channel::connect(address)?,
             input: ReceiveBuffer {
@@ -91,6 +94,7 @@ impl Http2Connection {
             is_status_ok: false,
             known_block: Vec::new(),
             received: 0,
+            receive_window,
             send_window: INITIAL_WINDOW.into(),
             server: ServerSettings {
                 is_received: false,
@@ -107,7 +111,9 @@ impl Http2Connection {
                 out.extend(value.to_be_bytes());
             }
         });
-        wire.grant(0, CONNECTION_WINDOW - INITIAL_WINDOW);
+        if receive_window > INITIAL_WINDOW {
+            wire.grant(0, receive_window - INITIAL_WINDOW);
+        }
         Ok(wire)
     }
 
@@ -156,7 +162,7 @@ impl Http2Connection {
     #[inline]
     pub fn take_from_window(&mut self, length: usize) {
         self.received += length as u32;
-        if self.received > CONNECTION_WINDOW / 2 {
+        if self.received > self.receive_window / 4 {
             self.grant(0, self.received);
             self.received = 0;
         }

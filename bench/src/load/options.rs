@@ -39,6 +39,7 @@ Scenarios (random keys and unary calls unless stated otherwise):
   apiserver-restart  each connection is a restarted apiserver: it lists --streams resources (equal shares of the keys)
                    concurrently, in pages of 500 keys (--limit), then watches them; this counts as one call
   watch, watch-latency, watch-get   see ringd-bench watch --help
+  shape                             see ringd-bench shape --help
   objects, objects-load, objects-list, objects-get   Kubernetes-sized pods; see ringd-bench objects --help
   control-plane    the apiservers of a Kubernetes cluster of --nodes nodes; see ringd-bench control-plane --help
   flow             one resource's calls, as a flood or as its quiet neighbour; see ringd-bench flow --help

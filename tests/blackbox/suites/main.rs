@@ -54,6 +54,16 @@ fn benchmark_comparison_completes() {
 }
 
 #[test]
+fn every_shape_of_the_sweep_gets_the_right_responses() {
+    let output = tempfile::tempdir().expect("a directory");
+    let programs = r#"--only ringd --debug --ringd "$RINGD_BINARY" --loader "$LOADER""#;
+    run(&format!(
+        "scripts/bench shapes --scales 1 --settings follower-pod-slow {programs} --output '{}'",
+        output.path().display()
+    ));
+}
+
+#[test]
 fn benchmark_harness_passes_its_tests() {
     run("python3 -m unittest discover --verbose -s bench/harness -t bench");
 }
