@@ -1,5 +1,5 @@
 //! TCP proxies between members. Peers reach each member through a proxy that can stop forwarding in one or both
-//! directions, like a network partition, or add latency.
+//! directions, like a network partition, add latency, or respond in its place.
 //!
 //! A cut applies to the traffic from one member to another, regardless of which opened the connection. Bytes in flight
 //! and connection closes are held until the cut is healed, so a member sees only silence. A connection's owner is
@@ -13,6 +13,7 @@ use std::{
     fs,
     io::{Error, Read, Result},
     net::{SocketAddr, TcpListener},
+    ops::Range,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -32,6 +33,7 @@ use tokio::{
 };
 
 use super::cluster::Cluster;
+use super::server::Server;
 
 /// The most bytes that a proxy forwards at once.
 const PIECE: usize = 64 * 1024;
@@ -49,6 +51,9 @@ struct ProxyState {
     processes: Vec<AtomicU32>,
     delay_ms: AtomicU64,
     severed: watch::Sender<()>,
+    /// The members whose proxies respond themselves, and the response.
+    interception: Mutex<(Range<usize>, String)>,
+    intercepted: AtomicU64,
     /// How often each event occurred at the proxy of each member.
     events: Mutex<BTreeMap<(usize, String), u64>>,
 }
@@ -62,6 +67,8 @@ impl PeerTrafficProxies {
             processes: (0..count).map(|_| AtomicU32::new(0)).collect(),
             delay_ms: AtomicU64::new(0),
             severed: watch::Sender::new(()),
+            interception: Mutex::default(),
+            intercepted: AtomicU64::new(0),
             events: Mutex::default(),
         });
         for (to, member) in cluster.members.iter_mut().enumerate() {
@@ -88,7 +95,11 @@ impl PeerTrafficProxies {
 
     /// Registers the members' process ids. Connections from other processes are not forwarded.
     pub fn register_processes(&self, cluster: &Cluster) {
-        for (process, member) in self.0.processes.iter().zip(&cluster.members) {
+        self.register(&cluster.members);
+    }
+
+    pub fn register(&self, members: &[Server]) {
+        for (process, member) in self.0.processes.iter().zip(members) {
             let id = if member.is_started() { member.process_id() } else { 0 };
             process.store(id, Ordering::SeqCst);
         }
@@ -109,8 +120,33 @@ impl PeerTrafficProxies {
         self.0.severed.send_replace(());
     }
 
+    /// Makes the proxies of `members` respond to every request with this HTTP status and body.
+    pub fn intercept(&self, members: Range<usize>, status: u16, body: &str) {
+        let head = format!(
+            "HTTP/1.1 {status} Proxy\r\nConnection: close\r\nContent-Length: {}",
+            body.len()
+        );
+        *self.0.interception.lock().expect("not poisoned") = (members, format!("{head}\r\n\r\n{body}"));
+        self.sever();
+    }
+
+    /// The number of such responses.
+    pub fn intercepted(&self) -> u64 {
+        self.0.intercepted.load(Ordering::SeqCst)
+    }
+
+    /// How many connections one member has opened to another.
+    pub fn connections(&self, from: usize, to: usize) -> u64 {
+        let events = self.0.events.lock().expect("not poisoned");
+        events
+            .get(&(to, format!("opened by member {from}")))
+            .copied()
+            .unwrap_or(0)
+    }
+
     /// Unblocks the traffic between all members.
     pub fn heal(&self) {
+        *self.0.interception.lock().expect("not poisoned") = Default::default();
         self.0
             .cuts
             .send_modify(|cuts| cuts.iter_mut().for_each(|cuts| cuts.fill(false)));
@@ -174,7 +210,14 @@ impl PeerTrafficProxy {
     }
 
     /// Forwards a connection until it is closed or fails.
-    async fn forward(&self, stream: TcpStream) -> Result<()> {
+    async fn forward(&self, mut stream: TcpStream) -> Result<()> {
+        let (members, response) = self.state.interception.lock().expect("not poisoned").clone();
+        if members.contains(&self.to) {
+            stream.read_u8().await?;
+            stream.write_all(response.as_bytes()).await?;
+            self.state.intercepted.fetch_add(1, Ordering::SeqCst);
+            return stream.read_to_end(&mut Vec::new()).await.map(drop);
+        }
         let inode = socket_inode(stream.peer_addr()?, stream.local_addr()?)?;
         let state = self.state.clone();
         let owner = tokio::task::spawn_blocking(move || owner(&state.processes, inode)).await?;

@@ -23,8 +23,8 @@ pub enum Obstacle {
     #[error("waiting for {0}, whose data directory is a copy; restart it without its file member.candidate-*")]
     CopiedVolume(String),
     #[error(
-        "the data directory belongs to the member {0}; correct --data-dir, or move its files elsewhere to join anew, \
-         or run `ringctl member update` if that member has moved here"
+        "the data directory belongs to the member {0}; return it if that member lacks it, or else move it elsewhere \
+         to join anew; if that member has moved here, run `ringctl member update`"
     )]
     ForeignVolume(String),
     #[error("waiting for {0} to found the cluster")]
@@ -49,13 +49,19 @@ pub struct DataCopy {
     pub name: String,
     /// `None` for files that no member runs on.
     pub cluster_id: Option<u64>,
+    /// It tells apart two clusters with one ID.
+    pub leader: u64,
     pub last_index: u64,
 }
 
 impl fmt::Display for DataCopy {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cluster_id {
-            Some(id) => write!(formatter, "{} (cluster {id:x}, index {})", self.name, self.last_index),
+            Some(id) => write!(
+                formatter,
+                "{} (cluster {id:x}, leader {:x}, index {})",
+                self.name, self.leader, self.last_index
+            ),
             None => write!(formatter, "{} (set aside or incomplete)", self.name),
         }
     }

@@ -70,6 +70,10 @@ impl Peer {
         seat.label()
     }
 
+    pub fn is_calling(&self, now: Duration) -> bool {
+        self.call.is_some_and(|(_, at)| now < at + CALLER_MEMORY)
+    }
+
     pub fn presence(&self) -> Option<&Presence> {
         Some(&self.last.as_ref().filter(|_| self.silence.is_none())?.presence)
     }
@@ -79,15 +83,16 @@ impl Peer {
     }
 
     pub fn copy(&self) -> Option<DataCopy> {
-        let (cluster_id, last_index) = match &self.last.as_ref()?.presence {
+        let (cluster_id, leader, last_index) = match &self.last.as_ref()?.presence {
             Presence::Member(report) if !report.has_data => return None,
             Presence::Candidate(candidate) if !candidate.has_old_data => return None,
-            Presence::Member(report) => (Some(report.cluster_id), report.last_index),
-            Presence::Candidate(_) | Presence::Removed => (None, 0),
+            Presence::Member(report) => (Some(report.cluster_id), report.leader, report.last_index),
+            Presence::Candidate(_) | Presence::Removed => (None, 0, 0),
         };
         Some(DataCopy {
             name: self.name(),
             cluster_id,
+            leader,
             last_index,
         })
     }
@@ -245,8 +250,8 @@ impl Picture {
             }
         }
         named.into_iter().for_each(|(seat, source)| self.include(seat, source));
-        let calls = |peer: &Peer| peer.call.is_some_and(|(_, at)| now < at + CALLER_MEMORY);
-        self.peers.retain(|peer| peer.source != Source::Caller || calls(peer));
+        self.peers
+            .retain(|peer| peer.source != Source::Caller || peer.is_calling(now));
     }
 
     fn include(&mut self, seat: Seat, source: Source) {

@@ -144,18 +144,20 @@ impl Picture {
         let (mut has_rival, mut is_urgent) = (false, !self.is_reached);
         for peer in &mut self.peers {
             let Some(other) = peer.report() else {
-                peer.is_remembered &= peer.silence.is_some();
+                peer.is_remembered &= peer.silence.is_some() && (peer.source <= Source::Member || peer.is_calling(now));
                 continue;
             };
             let is_in_known_seat = peer.source <= Source::Member && peer.name() == peer.seat.name;
             let claims_seat = own.voters().count() == 1 && other.members.iter().any(|one| self.seat.is(&Seat::of(one)));
             let is_foreign = other.cluster_id != own.cluster_id;
             let is_rival = (is_in_known_seat || claims_seat && other.outranks(own) || is_injected!(TrustsStrangers))
-                && (is_foreign && other.is_led() || own.has_forked_from(other))
+                && (is_foreign && other.is_led() || own.has_forked_from(other) || own.predates(other))
                 && !(own.outranks(other) && other.is_contested);
             has_rival |= is_rival;
             is_urgent |= is_rival && is_foreign && !own.outranks(other);
-            peer.is_remembered = (is_rival || peer.is_remembered) && is_foreign && own.is_led() && other.outranks(own);
+            let is_lesser =
+                is_foreign && own.is_led() && other.outranks(own) || own.is_contested && own.predates(other);
+            peer.is_remembered = (is_rival || peer.is_remembered) && is_lesser;
         }
         self.rival_since = has_rival.then(|| self.rival_since.unwrap_or(now));
         let is_due = self

@@ -177,6 +177,13 @@ impl MemberReport {
         self.is_led() && other.is_led() && !agree
     }
 
+    /// Whether this member is the only voter because its volume is from before `other` became one.
+    pub(super) fn predates(&self, other: &MemberReport) -> bool {
+        let is_alone = self.voters().map(|voter| voter.id).eq([self.id]);
+        let is_fellow = self.cluster_id == other.cluster_id && self.id != other.id && !self.removed.contains(&other.id);
+        is_alone && is_fellow && other.voters().any(|voter| voter.id == other.id)
+    }
+
     /// Whether this member's cluster keeps serving beside that of `other`: it has removed that one, or is larger.
     pub(super) fn outranks(&self, other: &MemberReport) -> bool {
         let rank = |one: &MemberReport, rival| (one.removed.contains(rival), one.voters().count());

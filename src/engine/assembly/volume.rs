@@ -8,7 +8,7 @@
 //! | `member.removed.pending`, `member.unstarted.pending` | the next startup sets `member` aside under that name |
 //! | `recovery-offered-ID-INDEX` | the majority is lost, and this member has the newest log |
 //! | `recovery-requested-ID-INDEX` | the operator has taken that offer, which holds only while the log is the same |
-//! | `recovery-accepted` | startup forces a new cluster and raises its revision, until that has succeeded |
+//! | `member/recovery-accepted` | startup forces a new cluster and raises its revision, until that has succeeded |
 
 use super::presence::MemberReport;
 use ringd_base::injected_bug::is_injected;
@@ -74,7 +74,7 @@ impl MemberVolume {
             }
         }
         self.withdraw_recovery(disk)?;
-        let forces_new_cluster = self.has(disk, RECOVERY_ACCEPTED)?;
+        let forces_new_cluster = self.member().has(disk, RECOVERY_ACCEPTED)?;
         let parts = self.parts(disk)?;
         if !parts.contains(&false) {
             return Ok(VolumeContents::Member { forces_new_cluster });
@@ -128,7 +128,7 @@ impl MemberVolume {
 
     /// Uses up the candidate's ID. Call it once the log core has started, and before it reaches a peer or a client.
     pub fn commit_start(&self, disk: &mut dyn Disk) -> Result<(), DiskError> {
-        self.unmark(disk, RECOVERY_ACCEPTED)?;
+        self.member().unmark(disk, RECOVERY_ACCEPTED)?;
         self.member().unmark(disk, UNSTARTED)?;
         self.unmark(disk, &SetAside::Unstarted.marker())?;
         self.unmark(disk, CANDIDATE).map(drop)
@@ -172,8 +172,9 @@ impl MemberVolume {
         let named = |prefix: &str| format!("{prefix}{:x}-{}", own.id, own.last_index);
         let (offered, requested) = (named(RECOVERY_OFFERED), named(RECOVERY_REQUESTED));
         if self.has(disk, &requested)? {
-            rename(disk, self.data.join(requested), self.data.join(RECOVERY_ACCEPTED))?;
-            return Ok(true);
+            let member = self.data.join(MEMBER);
+            rename(disk, self.data.join(requested), member.join(RECOVERY_ACCEPTED))?;
+            return sync(disk, &member).map(|()| true);
         }
         if !self.has(disk, &offered)? {
             self.withdraw_recovery(disk)?;

@@ -1,5 +1,7 @@
 //! `--initial-cluster-state=auto`, `--initial-root-password-file`, `ringctl member prune` and `ringctl recover`.
 
+mod proof;
+
 use std::fs;
 use std::ops::Range;
 use std::process::Command;

@@ -10,7 +10,7 @@ use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space;
 use crate::peer_protocol::messages::TransportEvent;
 use ringd_proto::etcdserverpb::AlarmType;
-use ringd_state_machine::state_table::Operation;
+use ringd_state_machine::state_table::{MemberState, Operation};
 use std::time::Duration;
 
 impl LogCore {
@@ -165,11 +165,14 @@ impl LogCore {
             // replaced.
             return;
         }
+        // On an old volume it has committed other entries than its former cluster, so their logs must not meet.
+        let is_apart =
+            self.raft_status().states().contains(MemberState::Contested) && self.cx.replica.node_ref().is_sole_voter();
         let cx = &mut self.cx;
         let connected = self.membership.connected();
         match event {
             TransportEvent::Message(mut message) => {
-                let is_excluded = self.membership.support(cx).excludes(message.from);
+                let is_excluded = is_apart || self.membership.support(cx).excludes(message.from);
                 if is_excluded || self.health.withholds(cx, &message, connected, now) {
                     return;
                 }
@@ -196,7 +199,7 @@ impl LogCore {
             TransportEvent::Removed { by } => self.health.on_removal_reported(by, now),
             TransportEvent::Connected { id, is_connected } => self.membership.on_connection(cx, id, is_connected, now),
             TransportEvent::Snapshot(received) => {
-                let is_excluded = self.membership.support(cx).excludes(received.message.from);
+                let is_excluded = is_apart || self.membership.support(cx).excludes(received.message.from);
                 self.health.handle_snapshot(cx, received, is_excluded, connected, now);
             }
             TransportEvent::SnapshotStarted => self.storage.checkpoints().release_spare_wal(&mut cx.replica),
