@@ -14,6 +14,7 @@ use std::{
     io::{Error, Read, Result},
     net::{SocketAddr, TcpListener},
     ops::Range,
+    path::PathBuf,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -49,6 +50,8 @@ pub struct PeerTrafficProxies(Arc<ProxyState>);
 struct ProxyState {
     cuts: watch::Sender<CutMatrix>,
     processes: Vec<AtomicU32>,
+    /// The ID of the process that held each socket at the last scan, so that a burst of connections shares one.
+    sockets: Mutex<BTreeMap<PathBuf, u32>>,
     delay_ms: AtomicU64,
     severed: watch::Sender<()>,
     /// The members whose proxies respond themselves, and the response.
@@ -65,6 +68,7 @@ impl PeerTrafficProxies {
         let state = Arc::new(ProxyState {
             cuts: watch::Sender::new(vec![vec![false; count]; count]),
             processes: (0..count).map(|_| AtomicU32::new(0)).collect(),
+            sockets: Mutex::default(),
             delay_ms: AtomicU64::new(0),
             severed: watch::Sender::new(()),
             interception: Mutex::default(),
@@ -220,7 +224,7 @@ impl PeerTrafficProxy {
         }
         let inode = socket_inode(stream.peer_addr()?, stream.local_addr()?)?;
         let state = self.state.clone();
-        let owner = tokio::task::spawn_blocking(move || owner(&state.processes, inode)).await?;
+        let owner = tokio::task::spawn_blocking(move || owner(&state, inode)).await?;
         let owner = owner.ok_or_else(|| Error::other("not opened by a registered process"))?;
         self.count(format!("opened by member {owner}"));
         let (mut outbound, mut inbound) = (self.link(owner, self.to), self.link(self.to, owner));
@@ -245,15 +249,18 @@ impl PeerTrafficProxy {
 }
 
 /// The index of the process that holds the socket with this inode.
-fn owner(processes: &[AtomicU32], inode: u32) -> Option<usize> {
-    let wanted = format!("socket:[{inode}]");
-    processes.iter().position(|process| {
-        let Ok(files) = fs::read_dir(format!("/proc/{}/fd", process.load(Ordering::SeqCst))) else {
-            return false;
-        };
-        let mut targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
-        targets.any(|target| target.as_os_str() == wanted.as_str())
-    })
+fn owner(state: &ProxyState, inode: u32) -> Option<usize> {
+    let wanted = PathBuf::from(format!("socket:[{inode}]"));
+    let mut processes = state.processes.iter().map(|process| process.load(Ordering::SeqCst));
+    let mut sockets = state.sockets.lock().expect("not poisoned");
+    if !sockets.contains_key(&wanted) {
+        sockets.clear();
+        for process in processes.clone() {
+            let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
+            sockets.extend(files.filter_map(|file| Some((fs::read_link(file.ok()?.path()).ok()?, process))));
+        }
+    }
+    processes.position(|process| sockets.get(&wanted) == Some(&process))
 }
 
 /// The inode of the open TCP socket with these local and remote addresses, from sock_diag(7). That is one hash lookup,
