@@ -20,8 +20,8 @@ macro_rules! methods {
             Watch = "etcdserverpb.Watch" "Watch" keys direct watch::message;
             LeaseGrant = "etcdserverpb.Lease" "LeaseGrant" user unary lease::grant;
             LeaseRevoke = "etcdserverpb.Lease" "LeaseRevoke" user unary lease::revoke;
-            LeaseKeepAlive = "etcdserverpb.Lease" "LeaseKeepAlive" keys direct lease::keep_alive;
-            LeaseTimeToLive = "etcdserverpb.Lease" "LeaseTimeToLive" user unary lease::time_to_live;
+            LeaseKeepAlive = "etcdserverpb.Lease" "LeaseKeepAlive" keys direct keep_alive::receive;
+            LeaseTimeToLive = "etcdserverpb.Lease" "LeaseTimeToLive" user direct lease::time_to_live;
             LeaseLeases = "etcdserverpb.Lease" "LeaseLeases" user direct lease::leases;
             MemberAdd = "etcdserverpb.Cluster" "MemberAdd" root unary cluster::add;
             MemberRemove = "etcdserverpb.Cluster" "MemberRemove" root unary cluster::remove;

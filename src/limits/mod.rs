@@ -6,6 +6,7 @@ pub mod backup;
 pub mod client;
 pub mod diagnostics;
 pub mod flow;
+pub mod leases;
 pub mod repair;
 pub mod snapshots;
 pub mod spans;
@@ -20,6 +21,8 @@ use std::time::Duration;
 /// How often members poll each other's membership flags, such as `--learner-role`, while any of them sets one.
 pub const PROFILE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Bytes of an open request body that are parsed at a time.
+pub const JSON_PART_BYTES: usize = 16 << 10;
 /// How long a streamed message waits for memory to be sent as one HTTP/1.1 chunk. After that it is sent in several.
 pub const JSON_BUFFER_WAIT: Duration = Duration::from_secs(5);
 /// Such messages may keep this part (1/N) of the memory for reads while their clients are stalled. One may take more.
@@ -78,10 +81,8 @@ pub const API_PROPOSALS_BYTES: usize = 32 << 10;
 pub const LEADERLESS_ELECTIONS: u32 = 3;
 /// The log core times out requests itself and reports why. A request handler waits this much longer for that reply.
 pub const API_LOG_CORE_GRACE: Duration = Duration::from_millis(500);
-/// Requests per serve core that are being forwarded to the leader.
-pub const API_FORWARDS: usize = 16_384;
-/// Unanswered keep-alives per stream above which no more are read (backpressure).
-pub const API_KEEP_ALIVES: usize = 1024;
+/// Promotions per serve core that are being forwarded to the leader.
+pub const API_FORWARDS: usize = 1024;
 /// Leases that each serve core can renew without a round trip to the log core, at about 70 bytes each.
 pub const API_RENEWERS: usize = 65_536;
 /// How long a call or a connection waits for a member that repairs itself or leaves. It is below a lease's lowest TTL.

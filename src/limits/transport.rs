@@ -62,11 +62,12 @@ pub const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const RAFT_RESPONSE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum response body of peer requests outside the raft endpoints. Must fit a lease with many keys.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
-/// Concurrent peer requests per serve core, each on its own connection. Also the size of the idle connection pool.
+/// Concurrent peer requests per serve core, apart from those about leases. As many idle connections are kept for good,
+/// and further ones for [`CONNECTION_IO_TIMEOUT`].
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
 /// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
-/// How often a forwarded request checks for a new leader, and the delay before its second attempt.
+/// How often the leader is checked while requests are forwarded, and the delay before their second attempt.
 pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest delay between attempts to forward a request to the leader. Same as etcd.
 pub const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);

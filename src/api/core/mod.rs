@@ -41,6 +41,7 @@ use access::admission::CallAdmission;
 use access::authn::{Authenticator, CallAuth};
 use access::delayed::DelayedRequests;
 use bytes::Bytes;
+use call::lease_queue::LeaseQueues;
 use call::table::Calls;
 use log::client::LogClient;
 use log::renewers::LeaseRenewers;
@@ -53,7 +54,7 @@ use peer_link::PeerLink;
 use reads::pins::ReadPins;
 use reads::read_path::ReadPath;
 use reads::store::MvccStoreHandle;
-use ringd_base::memory::Pool;
+use ringd_base::memory::{Account, Class, Pool};
 use ringd_base::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
 use ringd_config::auth::{AuthConfig, JwtConfig, TokenKind};
 use ringd_config::feature_gates::FeatureGates;
@@ -214,6 +215,8 @@ pub struct ApiCore {
     pub(super) watches: Watches,
     hints: ProgressHintOutbox,
     pub(super) renewers: LeaseRenewers,
+    pub(super) leases: LeaseQueues,
+    pub(super) lease_memory: Account,
     pub(super) observers: CallObservers,
 
     // Read access to the store.
@@ -260,6 +263,8 @@ impl ApiCore {
             watches: Watches::new(&settings, number, revision),
             hints: ProgressHintOutbox::default(),
             renewers: LeaseRenewers::default(),
+            leases: LeaseQueues::default(),
+            lease_memory: settings.pool.account(Class::Requests, 0),
             observers: CallObservers::new(settings.max_txn_operations),
             reads: ReadPath::new(store, pages, &settings.read_memory),
             pins: ReadPins::new(readers, number, metrics.clone()),

@@ -13,7 +13,7 @@ pub(in crate::api) struct PeerLink {
     pub client: PeerClient,
     /// The raft transport; set only on the thread that serves peer connections.
     transport: Option<Transport>,
-    /// Requests being forwarded to the leader.
+    /// Promotions being forwarded to the leader.
     forwards: InFlightSemaphore,
     /// HashKV requests from other members that are in progress.
     hashes: InFlightSemaphore,
@@ -47,7 +47,7 @@ impl PeerLink {
         }
     }
 
-    /// A permit to forward a request to the leader; `None` if too many are in flight.
+    /// A permit to forward a promotion to the leader; `None` if too many are in flight.
     pub fn forward_slot(&self) -> Option<InFlightPermit> {
         self.forwards.take(API_FORWARDS)
     }

@@ -2,14 +2,15 @@
 //! `lease/leasehttp` and `etcdhttp/peer.go`). Also routes `/members/hashkv`.
 
 use crate::api::core::{ApiCore, query, read_index};
-use crate::api::error;
 use crate::api::http::response::{Response, respond, respond_protobuf};
 use crate::api::peers::endpoints;
-use crate::api::peers::forward::{AUTH_REVISION_DIFFERS, AUTH_REVISION_PARAMETER, ForwardedRequest};
+use crate::api::peers::forward::forward_promotion;
 use crate::api::peers::hash_kv;
+use crate::api::peers::leases::{AUTH_REVISION_PARAMETER, BATCH_PATH, LeaseQuestion, NOT_FOUND, encode_answers};
 use crate::api::peers::profiles;
 use crate::limits::transport::LEASE_REQUEST_BYTES_MAX;
 use prost::Message;
+use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::{
@@ -24,12 +25,10 @@ use ringd_state_machine::state::lease::TimeToLive;
 use ringd_state_machine::state::members::Member;
 
 /// A parsed request that a follower has forwarded to the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaderRequest {
-    /// `/leases`: renew this lease. A ringd member names the auth revision at which it authorized the renewal.
-    Renewal(i64, Option<u64>),
-    /// `/leases/internal`: the TTL of this lease, and whether to list its keys.
-    TimeToLive(i64, bool),
+    /// `/leases` or `/leases/internal`, about one lease.
+    Lease(LeaseQuestion),
+    LeaseBatch(LeaseQuestion),
     /// `/members/promote/`: promote this learner.
     Promotion(u64),
 }
@@ -49,7 +48,7 @@ enum LeaderResponse {
 fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, Response>> {
     let path = request.path();
     let is_promotion = path.starts_with(PROMOTION);
-    if !is_promotion && path != "/leases" && path != "/leases/internal" {
+    if !is_promotion && !["/leases", "/leases/internal", BATCH_PATH].contains(&path) {
         return None;
     }
     if request.method != "POST" {
@@ -70,16 +69,26 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
     if body.len() > LEASE_REQUEST_BYTES_MAX {
         return Some(Err(Response::error(413, "request body too large")));
     }
-    let parsed = if path == "/leases" {
-        let auth_revision = request.query().strip_prefix(AUTH_REVISION_PARAMETER);
-        let auth_revision = auth_revision.and_then(|text| text.parse().ok());
-        LeaseKeepAliveRequest::decode(body)
-            .ok()
-            .map(|decoded| LeaderRequest::Renewal(decoded.id, auth_revision))
-    } else {
-        let decoded = LeaseInternalRequest::decode(body).ok();
-        let decoded = decoded.map(|decoded| decoded.lease_time_to_live_request.unwrap_or_default());
-        decoded.map(|decoded| LeaderRequest::TimeToLive(decoded.id, decoded.keys))
+    let single = |operation, id, auth_revision| {
+        LeaderRequest::Lease(LeaseQuestion {
+            operation,
+            ids: vec![id],
+            auth_revision,
+        })
+    };
+    let parsed = match path {
+        BATCH_PATH => LeaseQuestion::decode(body).map(LeaderRequest::LeaseBatch),
+        "/leases" => LeaseKeepAliveRequest::decode(body).ok().map(|decoded| {
+            let auth_revision = request.query().strip_prefix(AUTH_REVISION_PARAMETER);
+            let auth_revision = auth_revision.and_then(|text| text.parse().ok());
+            single(LeaseOperation::Renew, decoded.id, auth_revision)
+        }),
+        _ => LeaseInternalRequest::decode(body).ok().map(|decoded| {
+            match decoded.lease_time_to_live_request.unwrap_or_default() {
+                query if query.keys => single(LeaseOperation::TimeToLiveWithKeys, query.id, None),
+                query => single(LeaseOperation::TimeToLive, query.id, None),
+            }
+        }),
     };
     Some(parsed.ok_or_else(|| Response::error(400, "error unmarshalling request")))
 }
@@ -118,20 +127,27 @@ pub(in crate::api) fn try_handle(
             return true;
         }
     };
+    let failure = failure_response(&parsed);
     let Some(connections) = core.connections() else {
-        respond_text(net, failure_response(parsed, cluster_id, &error::stopped()));
+        respond_text(net, failure(cluster_id));
         return true;
     };
     let token = request.get("authorization").filter(|token| !token.is_empty());
     let token = token.map(|token| String::from_utf8_lossy(token).into_owned());
     serve::spawn(async move {
         let response = match parsed {
-            LeaderRequest::Renewal(id, auth_revision) => renew(&connections, id, auth_revision).await,
-            LeaderRequest::TimeToLive(id, keys) => time_to_live(&connections, id, keys).await,
-            LeaderRequest::Promotion(id) => promote(&connections, cluster_id, id, token).await,
+            LeaderRequest::Lease(question) => answer_single(&connections, question).await,
+            LeaderRequest::LeaseBatch(question) => {
+                let answers = question.ask_log_core(&connections).await;
+                answers.map(|answers| LeaderResponse::Message(encode_answers(answers.unwrap_or_default())))
+            }
+            // Boxed, so that the tasks for leases stay small.
+            LeaderRequest::Promotion(id) => Box::pin(promote(&connections, cluster_id, id, token)).await,
         };
-        let response =
-            response.unwrap_or_else(|status| LeaderResponse::Text(failure_response(parsed, cluster_id, &status)));
+        let response = response.unwrap_or_else(|status| {
+            tracing::debug!(error = &*status.message, "failed to serve a forwarded request");
+            LeaderResponse::Text(failure(cluster_id))
+        });
         connections.with(|_, net| match response {
             LeaderResponse::Text(response) => respond_text(net, response),
             LeaderResponse::Message(bytes) => respond_protobuf(net, exchange, &bytes),
@@ -140,31 +156,23 @@ pub(in crate::api) fn try_handle(
     true
 }
 
-async fn renew(
-    connections: &Connections<ApiCore>,
-    id: i64,
-    auth_revision: Option<u64>,
-) -> Result<LeaderResponse, Status> {
-    if auth_revision.is_some_and(|revision| revision != connections.with(|core, _| core.reads.auth_revision())) {
-        let response = Response::error(AUTH_REVISION_DIFFERS, "the auth revision differs from the leader's");
-        return Ok(LeaderResponse::Text(response));
-    }
-    let (ttl_s, _) = query(connections, rpc::Renew { id }).await?;
-    Ok(match ttl_s {
-        None => LeaderResponse::Text(Response::error(400, NOT_PRIMARY)),
-        Some(0) => not_found(),
-        Some(ttl) => {
+/// Responds to one of etcd's requests about a lease. Its sender retries after any error but 404.
+async fn answer_single(connections: &Connections<ApiCore>, question: LeaseQuestion) -> Result<LeaderResponse, Status> {
+    let refusal = |status, text| LeaderResponse::Text(Response::error(status, text));
+    let id = question.ids[0];
+    let is_renewal = question.operation == LeaseOperation::Renew;
+    let answers = question.ask_log_core(connections).await?;
+    Ok(match answers.and_then(|mut answers| answers.pop()) {
+        None => refusal(409, "the auth revision differs from the leader's"),
+        Some(LeaseAnswer::Retry) => refusal(if is_renewal { 400 } else { 500 }, NOT_PRIMARY),
+        Some(LeaseAnswer::NotFound) => refusal(404, NOT_FOUND),
+        Some(LeaseAnswer::Renewed { ttl_s: ttl, .. }) => {
             let header = None;
             LeaderResponse::Message(LeaseKeepAliveResponse { header, id, ttl }.encode_to_vec())
         }
-    })
-}
-
-async fn time_to_live(connections: &Connections<ApiCore>, id: i64, keys: bool) -> Result<LeaderResponse, Status> {
-    Ok(match query(connections, rpc::TimeToLive { id, keys }).await? {
-        Err(_) => LeaderResponse::Text(Response::error(500, NOT_PRIMARY)),
-        Ok(None) => not_found(),
-        Ok(Some(lease)) => LeaderResponse::Message(time_to_live_response(id, lease).encode_to_vec()),
+        Some(LeaseAnswer::Remaining(lease)) => {
+            LeaderResponse::Message(time_to_live_response(id, lease).encode_to_vec())
+        }
     })
 }
 
@@ -193,9 +201,7 @@ async fn promote(
     };
     let mut result = query(connections, change.clone()).await?;
     if result == Err(MemberChangeError::NotLeader) {
-        result = ForwardedRequest::begin(connections)?
-            .promote(&change, member, token)
-            .await?;
+        result = forward_promotion(connections, &change, member, token.as_deref()).await?;
     }
     let response = promoted(cluster_id, result);
     if response.status == 200 {
@@ -206,18 +212,14 @@ async fn promote(
     Ok(LeaderResponse::Text(with_cluster_id(response, cluster_id)))
 }
 
-fn not_found() -> LeaderResponse {
-    LeaderResponse::Text(Response::error(404, "lease not found"))
-}
-
-/// The response to a request that failed with `status`.
-fn failure_response(parsed: LeaderRequest, cluster_id: u64, status: &Status) -> Response {
-    tracing::debug!(?parsed, "failed to serve a forwarded request: {}", status.message);
-    let text = "waiting for node to catch up its applied index has timed out";
+/// Makes the response to a request that has failed, from the cluster ID.
+fn failure_response(parsed: &LeaderRequest) -> fn(u64) -> Response {
+    const TIMED_OUT: &str = "waiting for node to catch up its applied index has timed out";
     match parsed {
-        LeaderRequest::Promotion(_) => with_cluster_id(internal_error(), cluster_id),
-        // etcd's lease handler reports every failure as 408.
-        LeaderRequest::Renewal(..) | LeaderRequest::TimeToLive(..) => Response::error(408, text),
+        LeaderRequest::Promotion(_) => |cluster_id| with_cluster_id(internal_error(), cluster_id),
+        // etcd's lease handler reports every failure as 408. For a batch, that would mean that the route is unknown.
+        LeaderRequest::Lease(_) => |_| Response::error(408, TIMED_OUT),
+        LeaderRequest::LeaseBatch(_) => |_| Response::error(503, TIMED_OUT),
     }
 }
 

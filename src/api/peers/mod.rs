@@ -9,8 +9,8 @@
 //!   leader, to compare history and compaction hashes, and by a starting member with `InitialCorruptCheck`.
 //! * `/members/key-versions` (`peers::key_versions`, `api::peers::key_versions`): requested by a member whose value
 //!   differs from a peer's.
-//! * `/leases`, `/leases/internal` (`api::peers::forward`): requested by a follower, to forward a lease renewal or a
-//!   TTL query.
+//! * `/ringd/leases` (`api::peers::leases`): requested by a follower, to forward a batch of lease renewals or TTL
+//!   queries. etcd's `/leases` and `/leases/internal` take one each.
 //! * `/members/promote/` (`api::peers::forward`): requested by a follower, to forward a learner promotion with the
 //!   client's token.
 //! * `/members`, `/version`, `/downgrade/enabled` (`server::bootstrap`): requested by a member that bootstraps or joins
@@ -31,6 +31,7 @@ pub mod initial_check;
 pub(super) mod join;
 mod key_versions;
 pub(super) mod leader_requests;
+pub(super) mod leases;
 pub mod profiles;
 pub(super) mod task_context;
 pub mod version_hold;

@@ -3,7 +3,7 @@
 use crate::api::core::{Context, ViewBasis};
 use crate::api::error;
 use crate::api::method::Method;
-use crate::api::peers::forward::ForwardedRequest;
+use crate::api::peers::forward::forward_promotion;
 use crate::api::peers::profiles;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
@@ -149,9 +149,7 @@ async fn propose_change(
             return Err(error::unconfirmed());
         }
         let token = cx.auth(|auth| auth.token());
-        result = ForwardedRequest::begin(&cx.connections)?
-            .promote(&request, *id, token)
-            .await?;
+        result = forward_promotion(&cx.connections, &request, *id, token.as_deref()).await?;
     }
     result.map(|members| messages_of(&members)).map_err(member_error_status)
 }

@@ -8,8 +8,10 @@ mod defragment;
 mod diagnostics;
 mod downgrade;
 mod election;
+mod keep_alive;
 mod kv;
 mod lease;
+mod lease_batches;
 mod lock;
 mod maintenance;
 mod quotas;
@@ -25,7 +27,7 @@ use super::read::{buffered, long_range, point, preload};
 use super::{error, hash, http};
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::messages::Reply;
-use ringd_engine::log_core::mailbox::rpc::{self, Propose, ReadIndex, Renew};
+use ringd_engine::log_core::mailbox::rpc::{self, Propose, ReadIndex};
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
 use ringd_runtime::net::{HttpExchangeId, Net};
@@ -65,14 +67,14 @@ impl RequestHandlers for ApiRouter {
     fn half_closed(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method) {
         // A watch stream stays open after its client has half-closed it.
         if method != Method::Watch {
-            lease::keep_alive_half_closed(core, net, caller);
+            keep_alive::half_closed(core, net, caller);
         }
     }
 
     fn writable(&self, core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method) {
         match method {
             Method::Watch => watch::writable(core, net, caller),
-            _ => lease::keep_alive_flow(core, net, caller),
+            _ => keep_alive::apply_backpressure(core, net, caller),
         }
     }
 
@@ -94,6 +96,7 @@ impl RequestHandlers for ApiRouter {
     fn iteration_end(&self, core: &mut ApiCore, net: &mut Net) {
         point::serve_gets(core, net);
         watch::advance(core, net);
+        lease_batches::advance(core, net);
     }
 }
 
@@ -119,10 +122,6 @@ pub fn reply(core: &mut ApiCore, net: &mut Net, reply: Reply) {
                 return kv::applied(core, net, caller, payload, applied);
             }
             Err(reason) => Err((Waiter::Write { caller, payload }, reason)),
-        },
-        Waiter::KeepAlive { caller, nth, id } => match rpc::response::<Renew>(reply) {
-            Ok(renewed) => return lease::renewed_by_log_core(core, net, caller, (nth, id), renewed),
-            Err(reason) => Err((Waiter::KeepAlive { caller, nth, id }, reason)),
         },
         Waiter::Reads { round } => match rpc::response::<ReadIndex>(reply) {
             Ok(()) => {

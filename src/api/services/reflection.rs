@@ -1,6 +1,6 @@
 //! gRPC server reflection, which lets tools such as `grpcurl` discover services and messages. etcd does not have it.
 
-use super::lease::keep_alive_flow;
+use super::keep_alive::apply_backpressure;
 use crate::api::core::{ApiCore, Caller};
 use crate::api::error;
 use crate::api::method::Method;
@@ -37,7 +37,7 @@ fn respond(core: &mut ApiCore, net: &mut Net, caller: Caller, method: Method, me
     let length = response.encoded_len();
     let _ = caller.send_message(net, length, |out| response.encode_raw(out));
     core.metrics.count_streamed(method, length);
-    keep_alive_flow(core, net, caller);
+    apply_backpressure(core, net, caller);
     Ok(())
 }
 

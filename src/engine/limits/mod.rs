@@ -176,6 +176,14 @@ pub const PROPOSALS_PENDING_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(RAFT_UNCOMMITTED_BYTES_MAX > 5 * PROPOSALS_PENDING_BYTES_MAX as u64);
 /// Lease revocations proposed per loop iteration.
 pub const LEASE_REVOKES_PER_ITERATION: usize = 500;
+/// While this many proposals are pending, revocations are spaced out to twice etcd's rate. Stopping them would let
+/// writes starve the expiry.
+pub const LEASE_REVOKE_BACKLOG: usize = 4096;
+pub const LEASE_REVOKE_SPACING: Duration = Duration::from_micros(500);
+/// How often retried renewals propose again to clear a lease's checkpoint.
+pub const LEASE_CLEAR_RETRY: Duration = Duration::from_millis(500);
+/// The memory for keys at which the answers to a batch of TTL queries end.
+pub const LEASE_ANSWER_KEY_BYTES: usize = 512 << 10;
 /// Maximum leases whose remaining TTL one lease checkpoint proposal records.
 pub const LEASE_CHECKPOINTS_PER_ITERATION: usize = 1000;
 

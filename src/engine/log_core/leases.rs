@@ -2,74 +2,110 @@
 //! of long leases.
 
 use super::counters::LogCoreCounters;
+use super::mailbox::leases::LeaseAnswer;
 use super::mailbox::messages::Reply;
 use super::mailbox::replies::{Replies, Waiter};
 use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use crate::consensus::node::Node;
-use crate::limits::{LEASE_CHECKPOINTS_PER_ITERATION, LEASE_REVOKES_PER_ITERATION};
+use crate::limits::{
+    LEASE_ANSWER_KEY_BYTES, LEASE_CHECKPOINTS_PER_ITERATION, LEASE_CLEAR_RETRY, LEASE_REVOKE_BACKLOG,
+    LEASE_REVOKE_SPACING, LEASE_REVOKES_PER_ITERATION,
+};
 use ringd_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
+use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::State;
 use ringd_state_machine::state::lease::{LeaseRenewalResult, Lessor};
+use ringd_state_machine::state_table::Operation;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pending lease requests.
+/// The leader's lease work in progress.
 #[derive(Default)]
 pub(super) struct Leases {
-    /// Renewals that wait for their lease's revocation or checkpoint to be applied.
-    renewals: Vec<(i64, Waiter)>,
+    /// The leases whose checkpoints this member has proposed to clear since `clearing_since`.
+    clearing: HashSet<i64>,
+    clearing_since: Duration,
+    /// When the next revocations are proposed, however many other proposals are pending.
+    revocations_due: Duration,
     /// Requests for the list of leases in this loop iteration.
     lists: Vec<Waiter>,
 }
 
 impl Leases {
-    /// Renews a lease; the caller has confirmed leadership where needed. May return a leader-only proposal.
+    /// Renews leases; the caller has confirmed leadership. A renewal that needs a log entry first is to be retried, so
+    /// that the others never wait for the disk.
     pub fn renew(
         &mut self,
-        id: i64,
-        waiter: Waiter,
-        lessor: &mut Lessor,
-        replies: &mut Replies,
+        ids: &[i64],
+        state: &mut State,
+        proposals: &mut Proposals,
         counters: &mut LogCoreCounters,
         now: Duration,
-    ) -> Option<InternalRaftRequest> {
-        let (ttl_s, renewer) = match lessor.renew(id, now) {
-            LeaseRenewalResult::Renewed { ttl_s } => {
-                counters.leases_renewed += 1;
-                (Some(ttl_s), lessor.delegate(id))
+    ) -> Vec<LeaseAnswer> {
+        if now >= self.clearing_since + LEASE_CLEAR_RETRY {
+            self.clearing = HashSet::new();
+            self.clearing_since = now;
+        }
+        let mut cleared = Vec::new();
+        let answers = ids.iter().map(|&id| {
+            if state.standby().freezes_lease(id, state.lessor()) {
+                // The lease lives in another cluster (safety rule 49). If only a prefix has moved, it is reported as
+                // ended: an error or a delay would also stop the renewals of the other leases on the client's stream.
+                let has_moved = state.standby().role().allows(Operation::Write);
+                return if has_moved {
+                    LeaseAnswer::NotFound
+                } else {
+                    LeaseAnswer::Retry
+                };
             }
-            LeaseRenewalResult::NotFound => (Some(0), None),
-            LeaseRenewalResult::NotPrimary => (None, None),
-            LeaseRenewalResult::AwaitRevoke => {
-                self.renewals.push((id, waiter));
-                return None;
+            match state.lessor_mut().renew(id, now) {
+                LeaseRenewalResult::Renewed { ttl_s } => {
+                    counters.leases_renewed += 1;
+                    let renewer = state.lessor_mut().delegate(id);
+                    LeaseAnswer::Renewed { ttl_s, renewer }
+                }
+                LeaseRenewalResult::NotFound => LeaseAnswer::NotFound,
+                LeaseRenewalResult::NotPrimary | LeaseRenewalResult::AwaitRevoke => LeaseAnswer::Retry,
+                LeaseRenewalResult::ClearCheckpoint => {
+                    // The checkpointed TTL must not outlive the renewal.
+                    cleared.extend(self.clearing.insert(id).then_some((id, 0)));
+                    LeaseAnswer::Retry
+                }
             }
-            LeaseRenewalResult::ClearCheckpoint => {
-                // The checkpointed TTL must not outlive the renewal. The renewal is retried once this lease checkpoint
-                // is applied.
-                self.renewals.push((id, waiter));
-                return Some(checkpoints(vec![(id, 0)]));
-            }
-        };
-        let Waiter { core, token } = waiter;
-        replies.send(core, Reply::Renewed { token, ttl_s, renewer });
-        None
+        });
+        let answers = answers.collect();
+        if !cleared.is_empty() {
+            proposals.add_leader_only(checkpoints(cleared), now);
+        }
+        answers
+    }
+
+    /// The time before which `expire` does nothing, so that a mass expiry leaves space in the log for clients.
+    pub fn revocations_resume_at(&self, proposals: &Proposals) -> Duration {
+        if proposals.count() < LEASE_REVOKE_BACKLOG {
+            Duration::ZERO
+        } else {
+            self.revocations_due
+        }
     }
 
     /// Revokes leases that expired while leadership was confirmed, and proposes lease checkpoints that are due.
-    /// `root_header` identifies the revocations as root's; without it etcd members would keep the keys.
     pub fn expire(
+        &mut self,
         state: &mut State,
-        root_header: Option<RequestHeader>,
         reads: &mut ReadIndexRounds,
         node: &Node,
         proposals: &mut Proposals,
         counters: &mut LogCoreCounters,
         now: Duration,
     ) {
+        if now < self.revocations_resume_at(proposals) {
+            return;
+        }
         // No other leader can have renewed a lease if this member was still the leader after it expired (safety rule
         // 20).
         let led_until = reads.led_until(node, now).min(now);
@@ -77,10 +113,18 @@ impl Leases {
         if next.is_some_and(|next| next <= now && next > led_until) {
             reads.request_round();
         }
+        self.revocations_due = now;
         for id in state.expired_leases(led_until, LEASE_REVOKES_PER_ITERATION) {
+            self.revocations_due += LEASE_REVOKE_SPACING;
+            // Unless the revocation is root's, etcd members keep the keys.
+            let header = state.accounts().permissions().map(|permissions| RequestHeader {
+                username: ROOT.to_string(),
+                auth_revision: permissions.revision(),
+                ..Default::default()
+            });
             counters.leases_expired += 1;
             let request = InternalRaftRequest {
-                header: root_header.clone(),
+                header,
                 lease_revoke: Some(LeaseRevokeRequest { id }),
                 ..Default::default()
             };
@@ -89,29 +133,6 @@ impl Leases {
         let due = state.due_lease_checkpoints(now, LEASE_CHECKPOINTS_PER_ITERATION);
         if !due.is_empty() {
             proposals.add_leader_only(checkpoints(due), now);
-        }
-    }
-
-    /// Removes and returns the renewals that waited for these lease checkpoints, so that the caller can retry them.
-    pub fn take_written(&mut self, written: &LeaseCheckpointRequest) -> Vec<(i64, Waiter)> {
-        let is_written = |id: i64| written.checkpoints.iter().any(|checkpoint| checkpoint.id == id);
-        self.renewals.extract_if(.., |(id, _)| is_written(*id)).collect()
-    }
-
-    /// Replies to the renewals that waited for the revocation of `lease`.
-    pub fn revoked(&mut self, lease: i64, replies: &mut Replies) {
-        for (_, Waiter { core, token }) in self.renewals.extract_if(.., |(id, _)| *id == lease) {
-            let (ttl_s, renewer) = (Some(0), None);
-            replies.send(core, Reply::Renewed { token, ttl_s, renewer });
-        }
-    }
-
-    /// Fails the waiting renewals when leadership is lost, since the entries they wait for may never be applied. They
-    /// are retried on the next leader.
-    pub fn fail_renewals(&mut self, replies: &mut Replies) {
-        for (_, Waiter { core, token }) in self.renewals.drain(..) {
-            let (ttl_s, renewer) = (None, None);
-            replies.send(core, Reply::Renewed { token, ttl_s, renewer });
         }
     }
 
@@ -131,6 +152,22 @@ impl Leases {
             replies.send(core, Reply::Leases { token, ids });
         }
     }
+}
+
+/// The remaining TTLs of leases. Once the answers hold many keys, the rest are to be retried.
+pub(super) fn times_to_live(ids: &[i64], with_keys: bool, lessor: &Lessor, now: Duration) -> Vec<LeaseAnswer> {
+    let mut bytes = 0;
+    let answers = ids.iter().map(|&id| {
+        if bytes >= LEASE_ANSWER_KEY_BYTES {
+            return LeaseAnswer::Retry;
+        }
+        let Some(lease) = lessor.time_to_live(id, with_keys, now) else {
+            return LeaseAnswer::NotFound;
+        };
+        bytes += lease.keys.iter().map(|key| size_of_val(key) + key.len()).sum::<usize>();
+        LeaseAnswer::Remaining(lease)
+    });
+    answers.collect()
 }
 
 /// Builds a lease checkpoint request from (lease ID, remaining TTL in seconds) pairs.

@@ -65,6 +65,9 @@ pub const PAGE_READS_IN_FLIGHT: usize = 64;
 pub const ACCEPT_BACKLOG: i32 = 4096;
 /// Accepted connections that may be queued for one serve core.
 pub const ACCEPTED_QUEUE: usize = 1024;
+/// How long a connection waits for space in those queues, and so delays a shutdown, and how often it tries.
+pub const ACCEPTED_QUEUE_WAIT: Duration = Duration::from_secs(2);
+pub const ACCEPTED_QUEUE_POLL: Duration = Duration::from_millis(1);
 /// File descriptors that client connections may not use; at most 1/[`DESCRIPTORS_RESERVED_DIVISOR`] of the limit. WAL
 /// segments, the page file, snapshots and peer connections need them. Incoming peer connections may use half.
 pub const DESCRIPTORS_RESERVED: u64 = 128;

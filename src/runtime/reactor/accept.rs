@@ -8,10 +8,13 @@ use super::balancer::Balancer;
 use super::mailbox::{self, SendError};
 use super::placement::{PEER_CORE, Planner};
 use super::{Doorbell, ListenSocket, start};
-use crate::limits::{ACCEPT_WARNING_INTERVAL, ACCEPTED_QUEUE, DESCRIPTORS_RESERVED, DESCRIPTORS_RESERVED_DIVISOR};
+use crate::limits::{
+    ACCEPT_WARNING_INTERVAL, ACCEPTED_QUEUE, ACCEPTED_QUEUE_POLL, ACCEPTED_QUEUE_WAIT, DESCRIPTORS_RESERVED,
+    DESCRIPTORS_RESERVED_DIVISOR,
+};
 use ringd_config::PlacementPolicy;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -178,6 +181,13 @@ fn last_descriptor(placement: ConnectionPlacement, max: u64) -> u64 {
     }
 }
 
+/// About how many more connections the process can open without taking the reserved descriptors.
+pub fn spare_descriptors() -> u64 {
+    let last = last_descriptor(ConnectionPlacement::AnyCore, start::descriptors_max());
+    let lowest_free = io::stderr().as_fd().try_clone_to_owned();
+    lowest_free.map_or(0, |free| last.saturating_sub(free.as_raw_fd() as u64))
+}
+
 /// Sleeps until a listener has a connection, another thread wakes this one, or `timeout` has passed.
 fn wait(
     listeners: &[(ListenSocket, ConnectionPlacement)],
@@ -234,8 +244,11 @@ fn accept_from(
                     listener: index,
                 };
                 let order = planner.as_deref_mut().map_or_else(|| vec![PEER_CORE], Planner::place);
-                if !hand_over(accepted, targets, &order) && warnings.is_due(Instant::now()) {
-                    tracing::warn!("rejected a connection: the queues of all serve cores are full");
+                if !hand_over(accepted, targets, &order) {
+                    if warnings.is_due(Instant::now()) {
+                        tracing::warn!("rejected a connection: the queues of all serve cores are full");
+                    }
+                    return;
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
@@ -285,15 +298,22 @@ fn is_connection_error(error: &io::Error) -> bool {
         .is_some_and(|errno| network_errors.contains(&errno))
 }
 
-/// Sends a connection to the first core in `order` whose queue is not full. If all are, closes it and returns `false`.
+/// Sends a connection to the first core in `order` whose queue is not full. While all are, further connections wait in
+/// the kernel's queue. If that lasts, closes it and returns `false`.
 fn hand_over(mut connection: AcceptedConnection, targets: &mut [ConnectionTargetCore], order: &[usize]) -> bool {
-    for &index in order {
-        match targets[index].sender.send(0, connection) {
-            Ok(()) => return true,
-            Err(SendError::Full(back) | SendError::Closed(back)) => connection = back,
+    let deadline = Instant::now() + ACCEPTED_QUEUE_WAIT;
+    loop {
+        for &index in order {
+            match targets[index].sender.send(0, connection) {
+                Ok(()) => return true,
+                Err(SendError::Full(back) | SendError::Closed(back)) => connection = back,
+            }
         }
+        if Instant::now() >= deadline || order.iter().all(|index| targets[*index].sender.is_closed()) {
+            return false;
+        }
+        thread::sleep(ACCEPTED_QUEUE_POLL);
     }
-    false
 }
 
 #[cfg(test)]

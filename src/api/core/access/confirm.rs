@@ -85,8 +85,8 @@ pub(in crate::api::core) async fn confirm_permission(
 /// etcd's error for a call that has waited for a leader in vain. `had_leader` is whether there was one when it arrived.
 fn leaderless_error(method: Method, had_leader: bool) -> Status {
     match method {
-        // etcd forwards these over HTTP, and proposes the others.
-        Method::LeaseTimeToLive | Method::MemberPromote => error::no_leader(),
+        // etcd forwards this over HTTP, and proposes the others.
+        Method::MemberPromote => error::no_leader(),
         _ if had_leader => error::timed_out(),
         _ => error::dropped(RequestDropReason::Deadline),
     }

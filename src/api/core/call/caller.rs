@@ -4,7 +4,7 @@ use crate::limits::API_DIRECT_BYTES;
 use bytes::Bytes;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::SendError;
-use ringd_runtime::net::{Call, Net, ResponseMemoryPermit};
+use ringd_runtime::net::{Call, ConnectionKey, Net, ResponseMemoryPermit};
 
 /// Identifies a call and its [`CallState`](super::table::CallState).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +44,10 @@ impl Caller {
     /// Whether a task of this thread has made the call, as the JSON gateway does.
     pub fn is_in_process(self) -> bool {
         self.call.is_in_process()
+    }
+
+    pub fn connection(self) -> ConnectionKey {
+        self.call.connection
     }
 
     /// Whether the call is still open.

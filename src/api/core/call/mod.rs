@@ -3,7 +3,8 @@
 pub(super) mod caller;
 pub(super) mod context;
 pub(super) mod dispatch;
-pub(super) mod keep_alives;
+pub(in crate::api) mod lease_queue;
+pub(in crate::api) mod lease_requests;
 mod moves;
 pub(super) mod respond;
 pub(in crate::api) mod slots;

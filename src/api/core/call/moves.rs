@@ -2,7 +2,7 @@
 //! renewal, and calls whose request has not arrived yet. No task and no reply of the log core refers to those.
 
 use super::caller::Caller;
-use super::keep_alives::KeepAlives;
+use super::lease_requests::LeaseRequests;
 use super::table::{CallState, RequestState, WatchOwner};
 use crate::api::core::ApiCore;
 use crate::api::core::access::credentials::{Credentials, UserAtCallStart, VerifiedUser};
@@ -53,7 +53,8 @@ impl CallMover for ApiCore {
     ) -> MoveReadiness {
         // Each core ends the streams that require a leader only once, which a moving stream could miss.
         let has_leader = self.settings.raft_status.leader() != 0 && self.is_serving();
-        if !has_leader || !self.delayed.is_empty() || self.has_stale_input(connection, now) {
+        let is_paused = self.leases.paused.contains(&connection);
+        if !has_leader || is_paused || !self.delayed.is_empty() || self.has_stale_input(connection, now) {
             return MoveReadiness::Bound;
         }
         let mut readiness = MoveReadiness::Ready;
@@ -64,7 +65,7 @@ impl CallMover for ApiCore {
             match state.method {
                 _ if state.request == RequestState::Awaiting => {}
                 Method::Watch if !self.watches.is_busy(caller) && watches <= MOVED_CALLS_MAX => {}
-                Method::LeaseKeepAlive if state.keep_alives.count() == 0 => {}
+                Method::LeaseKeepAlive if state.leases.count() == 0 => {}
                 method if method.is_endless() && method != Method::LeaseKeepAlive => return MoveReadiness::Bound,
                 Method::Lock | Method::Campaign | Method::Snapshot => return MoveReadiness::Bound,
                 _ if state.response_length > 0 || now > state.times.received + MOVE_DRAIN_TIMEOUT => {
@@ -122,7 +123,7 @@ impl CallMover for ApiCore {
             parent: None,
             proposal: None,
             request: moved.request,
-            keep_alives: KeepAlives::default(),
+            leases: LeaseRequests::default(),
             paused: moved.paused,
             times: moved.times,
             progress: RaftWaitProgress::Pending,

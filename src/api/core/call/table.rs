@@ -1,7 +1,7 @@
 //! The table of a serve core's open gRPC calls.
 
 use super::caller::Caller;
-use super::keep_alives::KeepAlives;
+use super::lease_requests::{LeaseRequest, LeaseRequests, RenewalResult};
 use crate::api::core::access::credentials::Credentials;
 use crate::api::core::observers::call_metrics::{CallTimestamps, CompletedCall, LocalMetrics};
 use crate::api::core::observers::slow_log::{RaftWaitProgress, SlowCall, SlowLog};
@@ -60,8 +60,8 @@ pub(in crate::api) struct CallState {
     /// The token of the latest proposal that the log core has got for this call, or for one that it has made.
     pub(in crate::api::core) proposal: Option<u64>,
     pub request: RequestState,
-    /// Lease keep-alive requests that have no response yet.
-    pub keep_alives: KeepAlives,
+    /// The keep-alives, or the TTL query, that have no response yet.
+    pub leases: LeaseRequests,
     /// Whether the delivery of this stream's further request messages is paused, for backpressure.
     pub paused: bool,
     pub(in crate::api::core) times: CallTimestamps,
@@ -118,7 +118,7 @@ impl CallState {
             flow: Flow::default(),
             parent: None,
             proposal: None,
-            keep_alives: KeepAlives::default(),
+            leases: LeaseRequests::default(),
             paused: false,
             times: CallTimestamps::new(now),
             progress: RaftWaitProgress::Pending,
@@ -159,6 +159,8 @@ pub(in crate::api) struct Calls {
     states: OrderedSlab<CallState>,
     /// Total size of the messages in [`RequestState::Held`].
     held_bytes: usize,
+    /// The sum of all calls' [`LeaseRequests::count`].
+    lease_requests: usize,
     /// Calls that completed in this loop iteration.
     completed: Vec<CompletedCall>,
     pub(in crate::api::core) slow_log: SlowLog,
@@ -171,6 +173,7 @@ impl Calls {
         Calls {
             states: OrderedSlab::default(),
             held_bytes: 0,
+            lease_requests: 0,
             completed: Vec::new(),
             slow_log: SlowLog::new(slow_request_threshold),
             tracer: None,
@@ -251,6 +254,26 @@ impl Calls {
         Some(message)
     }
 
+    /// The number of keep-alives and TTL queries that have no response yet.
+    pub fn lease_requests(&self) -> usize {
+        self.lease_requests
+    }
+
+    /// Adds a request about the lease `id`, which has arrived at `revision`.
+    pub fn push_lease_request(&mut self, caller: Caller, id: i64, revision: i64, now: Duration) {
+        if let Some(state) = self.get_mut(caller) {
+            state.leases.push(id, revision, now);
+            self.lease_requests += 1;
+        }
+    }
+
+    /// Removes a stream's oldest keep-alive if its result is known.
+    pub fn pop_keep_alive(&mut self, caller: Caller, now: Duration) -> Option<(LeaseRequest, RenewalResult)> {
+        let resolved = self.get_mut(caller)?.leases.pop(now)?;
+        self.lease_requests -= 1;
+        Some(resolved)
+    }
+
     /// Records that a unary response of `length` bytes starts `now`, to be sent in parts.
     pub fn response_started(&mut self, caller: Caller, now: Duration, length: usize) {
         self.metrics.count_sent_bytes(length);
@@ -281,6 +304,7 @@ impl Calls {
         let (progress, response_length) = (state.progress, state.response_length);
         let has_request = !matches!(state.request, RequestState::Awaiting);
         let (held, span_context) = (state.request.take_held(), state.span_context.take());
+        self.lease_requests -= state.leases.count();
         self.held_bytes -= held.map_or(0, |message| message.len());
         let tag = caller.tag as usize;
         if self.slow_log.is_slow(&times, now) {

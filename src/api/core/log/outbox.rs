@@ -96,7 +96,7 @@ impl ProposalOutbox {
 
 impl ApiCore {
     /// Records that backpressure has stopped reading from a connection, or reads on.
-    pub(in crate::api::core) fn record_pause(&mut self, connection: ConnectionKey, is_paused: bool, now: Duration) {
+    pub(in crate::api) fn record_pause(&mut self, connection: ConnectionKey, is_paused: bool, now: Duration) {
         if is_paused {
             self.metrics.pauses.add(1);
             self.log.outbox.paused(connection, now);

@@ -124,7 +124,7 @@ impl ApiCore {
     /// Fails the calls or tasks that wait for a reply from the log core.
     pub(in crate::api) fn fail_waiter(&mut self, net: &mut Net, waiter: Waiter, status: &Status) {
         match waiter {
-            Waiter::Write { caller, .. } | Waiter::KeepAlive { caller, .. } => self.fail(net, caller, status),
+            Waiter::Write { caller, .. } => self.fail(net, caller, status),
             Waiter::Reads { round } => {
                 let reads = self.log.read_index.finish_round(round, None);
                 reads.into_iter().for_each(|read| self.fail_read(net, read, status));
@@ -155,6 +155,7 @@ impl ApiCore {
     pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
         self.resume_delayed(net);
+        self.peers.client.close_surplus();
         for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));

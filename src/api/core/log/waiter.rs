@@ -15,8 +15,6 @@ use std::time::Duration;
 pub(in crate::api) enum Waiter {
     /// A put, deletion or transaction.
     Write { caller: Caller, payload: WriteRequest },
-    /// Keep-alive number `nth` of a stream, for the lease `id`.
-    KeepAlive { caller: Caller, nth: u64, id: i64 },
     /// The reads of one ReadIndex round.
     Reads { round: ReadRound },
     /// An async task that waits for the result of a query or proposal.
@@ -44,7 +42,7 @@ impl Waiter {
         match self {
             Waiter::Write { .. } => true,
             Waiter::Task { kind, .. } => !matches!(kind, TaskRequestKind::Query | TaskRequestKind::LongQuery),
-            Waiter::KeepAlive { .. } | Waiter::Reads { .. } => false,
+            Waiter::Reads { .. } => false,
         }
     }
 

@@ -128,9 +128,6 @@ impl LogCore {
         if self.storage.is_filled_by(cx, &entry, &outcome, now) {
             self.requests.raise_nospace(cx, now);
         }
-        let is_established = self.membership.leadership().is_established_leader();
-        self.requests
-            .resume_renewals(cx, &entry.request, &outcome, is_established, now);
         self.storage.finish_request(cx, entry, outcome);
     }
 

@@ -1,6 +1,7 @@
 //! Dispatches requests from the serve cores and events from the peer transport to the groups.
 
 use super::LogCore;
+use crate::log_core::mailbox::leases::LeaseCheck;
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
@@ -38,18 +39,13 @@ impl LogCore {
             Request::Checkpoint { token } => self.storage.checkpoint_for(waiter(token)),
             Request::NewestCheckpoint { token } => self.reply_with_checkpoint(core, token),
             Request::Defragment { token } => self.storage.defragment_for(waiter(token)),
-            Request::Renew { token, id } => self.confirm(ReadWaiter::Renewal(waiter(token), id), now),
-            Request::TimeToLive { token, id, keys } => {
-                self.confirm(ReadWaiter::TimeToLive(waiter(token), id, keys), now)
+            Request::LeaseBatch { token, operation, ids } => {
+                self.confirm(ReadWaiter::Leases(waiter(token), operation, ids), now)
             }
-            Request::CheckLease {
-                token,
-                user: (name, revision),
-                id,
-                writes,
-            } => {
-                let permitted = cx.state.check_lease(&name, revision, id, writes);
-                cx.replies.send(core, Reply::LeaseChecked { token, permitted });
+            Request::CheckLeases { token, checks, writes } => {
+                let check = |LeaseCheck { user, id }| cx.state.check_lease(&user.0, user.1, id, writes);
+                let permitted = checks.into_iter().map(check).collect();
+                cx.replies.send(core, Reply::LeasesChecked { token, permitted });
             }
             Request::Leader { token } => self.reply_with_leader(core, token),
             Request::Leases { token } => self.requests.list_leases(waiter(token)),

@@ -112,7 +112,7 @@ impl Membership {
     }
 
     /// Starts or stops the leader-only work when leadership changes.
-    pub fn update_leadership(&mut self, cx: &mut LogContext, requests: &mut Requests, now: Duration) {
+    pub fn update_leadership(&mut self, cx: &mut LogContext, now: Duration) {
         self.leader_loss.poll(cx.replica.node(), now);
         let (node, members) = (cx.replica.node_ref(), cx.state.members());
         if self.leader_loss.is_suspecting(node) {
@@ -129,7 +129,6 @@ impl Membership {
             lessor.promote(now, self.leadership.time_without_leader(is_sole_voter));
         } else if changed {
             lessor.demote();
-            requests.fail_renewals(&mut cx.replies);
         }
         // With several voters, each lease renewal needs a ReadIndex quorum (safety rule 20), so only a sole voter lets
         // serve cores renew directly. A new voter can't become leader before this member has voted for it or heard from

@@ -170,7 +170,7 @@ impl LogCore {
             // Reclaim old views and index nodes even while nothing is written.
             cx.state.collect();
         }
-        self.membership.update_leadership(cx, &mut self.requests, now);
+        self.membership.update_leadership(cx, now);
     }
 
     /// Submits queued proposals and ReadIndex requests to raft, drives the WAL, and queues raft's outgoing messages.
@@ -226,6 +226,7 @@ impl LogCore {
         let is_established = self.membership.leadership().is_established_leader();
         let may_expire = is_established && is_maintained && !self.requests.reads().is_in_flight();
         let lease = self.cx.state.lessor().next_expiry().filter(|_| may_expire);
+        let lease = lease.map(|at| at.max(self.requests.revocations_resume_at()));
         let compaction = self.storage.compaction().deadline();
         [
             lease,

@@ -19,8 +19,7 @@ use crate::log_core::replication::proposals::{ClientProposal, Proposals};
 use crate::log_core::replication::read_index::ReadIndexRounds;
 use raft::eraftpb::Message;
 use ringd_flow::{BackgroundBudget, WatchPressure, WriteScheduler};
-use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
-use ringd_state_machine::auth::ROOT;
+use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
@@ -56,7 +55,6 @@ impl Requests {
 
     /// Fails the requests that cannot outlast a snapshot installation.
     pub fn into_handoff(mut self, replies: &mut Replies) -> Requests {
-        self.leases.fail_renewals(replies);
         // Entries that this member appended or began to apply may or may not be in the snapshot.
         replies.fail_all(self.proposals.take_all_appended(), RequestDropReason::LeaderFailed);
         self.proposals.unbind_all();
@@ -119,13 +117,8 @@ impl Requests {
         let node = cx.replica.node_ref();
         let proposals = &mut self.proposals;
         if is_established {
-            let root_header = cx.state.accounts().permissions().map(|permissions| RequestHeader {
-                username: ROOT.to_string(),
-                auth_revision: permissions.revision(),
-                ..Default::default()
-            });
             let (state, reads) = (&mut cx.state, &mut self.reads);
-            Leases::expire(state, root_header, reads, node, proposals, &mut cx.counters, now);
+            self.leases.expire(state, reads, node, proposals, &mut cx.counters, now);
         }
         storage.propose_due(cx, proposals, is_established, now);
         if let Some(alarm) = health.poll_alarm(cx, now) {

@@ -59,7 +59,6 @@ impl LogCore {
         self.requests.fail_writes_and_reads(cx, RequestDropReason::Stopping);
         self.requests.fail_changes(cx, RequestDropReason::Stopping);
         self.membership.fail_transfer(cx, RequestDropReason::Stopping);
-        self.requests.fail_renewals(&mut cx.replies);
     }
 
     /// Advances the last phase of shutdown: refuses new proposals, applies the pending ones and writes a final

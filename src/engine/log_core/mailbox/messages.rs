@@ -3,6 +3,7 @@
 //! The sender chooses each request's `token`, which comes back in the single reply. Requests from one thread are
 //! handled in order, but replies may arrive in any order.
 
+use super::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
 use super::profile::{MembershipStatus, Profile, SpaceReport};
 use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::assembly::presence::{Applicant, MemberReport};
@@ -20,7 +21,6 @@ use ringd_state_machine::mvcc::removed::RemovedRecords;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::mvcc::watch::{ProgressHint, ProgressHintMessage, WatchedPrefixFilter};
 use ringd_state_machine::state::features::FeatureSet;
-use ringd_state_machine::state::lease::{DelegatedRenewer, TimeToLive};
 use ringd_state_machine::state::members::{DowngradeInfo, Member};
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state_table::ClusterRole;
@@ -58,27 +58,16 @@ pub enum Request {
     Withdraw { token: u64 },
     /// Reports that the lag of the sender's watches has changed. It has no reply.
     WatchPressure(WatchPressure),
-    /// Renew a lease. Reply: `Renewed`.
-    Renew {
+    /// Renew leases, or get their remaining TTLs. Reply: `LeaseAnswers`.
+    LeaseBatch {
         token: u64,
-        /// The lease ID.
-        id: i64,
+        operation: LeaseOperation,
+        ids: Vec<i64>,
     },
-    /// Get a lease's remaining TTL. Reply: `TimeToLive`.
-    TimeToLive {
+    /// Check that users may read, or write, all keys of leases. Reply: `LeasesChecked`.
+    CheckLeases {
         token: u64,
-        /// The lease ID.
-        id: i64,
-        /// Whether to return the attached keys.
-        keys: bool,
-    },
-    /// Check that a user may read, or write, all keys of a lease. Reply: `LeaseChecked`.
-    CheckLease {
-        token: u64,
-        /// The user's name, and the auth revision at which the user was authenticated.
-        user: (String, u64),
-        /// The lease ID; `None` for all leases.
-        id: Option<i64>,
+        checks: Vec<LeaseCheck>,
         /// Whether to check for write permission.
         writes: bool,
     },
@@ -221,25 +210,12 @@ pub enum Reply {
         /// Why the request was dropped.
         reason: RequestDropReason,
     },
-    /// The result of a lease renewal.
-    Renewed {
+    /// An answer for each lease of a batch, in order.
+    LeaseAnswers { token: u64, answers: Vec<LeaseAnswer> },
+    /// The result of each permission check, in order.
+    LeasesChecked {
         token: u64,
-        /// The new TTL in seconds; 0 if the lease does not exist, `None` if this member is not the leader.
-        ttl_s: Option<i64>,
-        /// Lets the requesting thread renew the lease directly from now on, where that is allowed.
-        renewer: Option<DelegatedRenewer>,
-    },
-    /// The result of a lease permission check.
-    LeaseChecked {
-        token: u64,
-        /// The error if permission is denied.
-        permitted: Result<(), AuthError>,
-    },
-    /// A lease's remaining TTL.
-    TimeToLive {
-        token: u64,
-        /// The lease's TTL; `Ok(None)` if the lease does not exist.
-        lease: Result<Option<TimeToLive>, NotPrimary>,
+        permitted: Vec<Result<(), AuthError>>,
     },
     /// The leader's address.
     Leader {
@@ -314,9 +290,8 @@ impl Reply {
         match self {
             Reply::Applied { token, .. }
             | Reply::Dropped { token, .. }
-            | Reply::Renewed { token, .. }
-            | Reply::TimeToLive { token, .. }
-            | Reply::LeaseChecked { token, .. }
+            | Reply::LeaseAnswers { token, .. }
+            | Reply::LeasesChecked { token, .. }
             | Reply::Leases { token, .. }
             | Reply::Leader { token, .. }
             | Reply::ReadIndexConfirmed { token }
@@ -335,10 +310,6 @@ impl Reply {
         }
     }
 }
-
-/// This member is not the leader, so it does not know when leases expire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotPrimary;
 
 /// How to reach the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]

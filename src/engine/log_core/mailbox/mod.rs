@@ -1,5 +1,6 @@
 //! The interface between the serve cores and the log core: requests, replies and the shared raft status.
 
+pub mod leases;
 pub mod messages;
 pub mod profile;
 pub mod raft_status;

@@ -2,8 +2,9 @@
 
 #![allow(clippy::result_large_err, reason = "the error is the reply that was passed in")]
 
+use super::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
 use super::messages::{
-    LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, NotPrimary, Reply, Request, RequestDropReason,
+    LeaderAddress, MemberChange, MemberChangeError, MoveLeaderError, Reply, Request, RequestDropReason,
 };
 use crate::assembly::presence::{Applicant, MemberReport};
 use bytes::Bytes;
@@ -12,7 +13,6 @@ use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::removed::RemovedRecords;
 use ringd_state_machine::mvcc::view::View;
-use ringd_state_machine::state::lease::{DelegatedRenewer, TimeToLive as LeaseTimeToLive};
 use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_storage::pages::DefragmentationError;
@@ -100,17 +100,11 @@ rpcs! {
     } -> AppliedProposal {
         Applied { outcome, view, hold, apply_time, wait } => AppliedProposal { outcome, view, hold, apply_time, wait }
     }
-    /// Renews a lease. Returns the TTL in seconds: 0 if the lease does not exist, `None` on a non-leader.
-    Renew { id: i64 } -> (Option<i64>, Option<DelegatedRenewer>) {
-        Renewed { ttl_s, renewer } => (ttl_s, renewer)
-    }
-    /// Returns a lease's remaining TTL; `None` if the lease does not exist.
-    TimeToLive { id: i64, keys: bool } -> Result<Option<LeaseTimeToLive>, NotPrimary> {
-        TimeToLive { lease } => lease
-    }
-    /// Checks that a user may read, or write, all keys of a lease.
-    CheckLease { user: (String, u64), id: Option<i64>, writes: bool } -> Result<(), AuthError> {
-        LeaseChecked { permitted } => permitted
+    /// Renews leases, or returns their remaining TTLs.
+    LeaseBatch { operation: LeaseOperation, ids: Vec<i64> } -> Vec<LeaseAnswer> { LeaseAnswers { answers } => answers }
+    /// Checks that users may read, or write, all keys of leases.
+    CheckLeases { checks: Vec<LeaseCheck>, writes: bool } -> Vec<Result<(), AuthError>> {
+        LeasesChecked { permitted } => permitted
     }
     /// Lists all lease IDs.
     Leases {} -> Arc<[i64]> { Leases { ids } => ids }

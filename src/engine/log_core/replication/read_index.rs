@@ -16,6 +16,7 @@ use super::read_pacer::ReadPacer;
 use crate::consensus::node::{Node, ReadIndex};
 use crate::limits::{RAFT_READ_RETRY_TICKS, READ_ROUNDS_MAX};
 use crate::log_core::counters::LogCoreCounters;
+use crate::log_core::mailbox::leases::LeaseOperation;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
@@ -25,19 +26,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A request that waits for a ReadIndex round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum ReadWaiter {
     /// A serve core that waits for the read index to serve linearizable reads.
     Reader(Waiter),
-    /// A lease renewal on the leader, with the lease ID.
-    Renewal(Waiter, i64),
-    /// A TTL query on the leader, with the lease ID and whether to return its keys.
-    TimeToLive(Waiter, i64, bool),
+    /// A batch of lease IDs on the leader.
+    Leases(Waiter, LeaseOperation, Vec<i64>),
 }
 
 impl ReadWaiter {
     fn waiter(self) -> Waiter {
-        let (ReadWaiter::Reader(waiter) | ReadWaiter::Renewal(waiter, _) | ReadWaiter::TimeToLive(waiter, ..)) = self;
+        let (ReadWaiter::Reader(waiter) | ReadWaiter::Leases(waiter, ..)) = self;
         waiter
     }
 }

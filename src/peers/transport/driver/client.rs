@@ -11,7 +11,7 @@ use ringd_runtime::reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// An HTTP request to a peer.
 pub struct PeerRequest<'a> {
@@ -43,8 +43,8 @@ pub struct PeerClient {
 struct PeerClientState {
     local: LocalMemberIdentity,
     open: Rc<ConnectionRegistry>,
-    /// Idle connections with their URLs, most recently used last.
-    idle: RefCell<Vec<(String, OutgoingConnection)>>,
+    /// Idle connections with their URLs and the time of their last use, in that order.
+    idle: RefCell<Vec<(String, OutgoingConnection, Instant)>>,
     in_flight: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<QueuedPeerRequest>>>,
 }
@@ -110,12 +110,33 @@ impl PeerClient {
     pub async fn send(&self, request: &PeerRequest<'_>, timeout: Duration) -> Result<PeerResponse, String> {
         let sending = async {
             let _permit = self.acquire().await;
-            self.send_with_retry(request).await
+            let mut responses = Vec::new();
+            self.send_with_retry(std::slice::from_ref(request), &mut responses)
+                .await?;
+            responses.pop().ok_or(DialError::Stopped)
         };
         match serve::timeout(timeout, sending).await {
             Some(result) => result.map_err(|error| format!("{}: {error}", request.url)),
             None => Err(format!("{}: request timed out", request.url)),
         }
+    }
+
+    /// Pipelines short requests for one URL on one connection, and returns the responses that arrive in time. It takes
+    /// no permit, so the caller must bound its concurrency.
+    pub async fn pipeline(&self, requests: &[PeerRequest<'_>], timeout: Duration) -> Vec<PeerResponse> {
+        let mut responses = Vec::new();
+        if let Some(Err(error)) = serve::timeout(timeout, self.send_with_retry(requests, &mut responses)).await {
+            tracing::debug!(%error, "failed to send requests to a peer");
+        }
+        responses
+    }
+
+    /// Closes the idle connections that a burst has left behind. Called periodically.
+    pub fn close_surplus(&self) {
+        let mut idle = self.shared.idle.borrow_mut();
+        let surplus = &idle[..idle.len().saturating_sub(PEER_CLIENT_CONNECTIONS)];
+        let unused = surplus.partition_point(|(.., used_at)| used_at.elapsed() >= CONNECTION_IO_TIMEOUT);
+        idle.drain(..unused);
     }
 
     /// Closes all connections.
@@ -137,53 +158,77 @@ impl PeerClient {
         PeerRequestPermit(shared)
     }
 
-    async fn send_with_retry(&self, request: &PeerRequest<'_>) -> Result<PeerResponse, DialError> {
-        // The peer may have closed an idle connection, so retry on another. These requests are safe to repeat.
-        while let Some(idle) = self.take_idle(request.url) {
-            if let Ok(response) = self.send_on(idle, request).await {
-                return Ok(response);
+    async fn send_with_retry(
+        &self,
+        requests: &[PeerRequest<'_>],
+        responses: &mut Vec<PeerResponse>,
+    ) -> Result<(), DialError> {
+        let shared = &self.shared;
+        while let Some(&PeerRequest { url, .. }) = requests.get(responses.len()) {
+            let idle = self.take_idle(url);
+            let was_idle = idle.is_some();
+            let mut connection = match idle {
+                Some(idle) => idle,
+                None => OutgoingConnection::connect(url, &shared.local, &shared.open, PEER_RESPONSE_BYTES_MAX).await?,
+            };
+            match self
+                .send_on(&mut connection, &requests[responses.len()..], responses)
+                .await
+            {
+                Ok(true) => shared
+                    .idle
+                    .borrow_mut()
+                    .push((url.to_string(), connection, Instant::now())),
+                Ok(false) => {}
+                // The peer may have closed it, and then the older ones too. These requests are safe to repeat.
+                Err(_) if was_idle => shared.idle.borrow_mut().retain(|(idle_url, ..)| idle_url != url),
+                Err(error) => return Err(error),
             }
         }
-        let shared = &self.shared;
-        let connection =
-            OutgoingConnection::connect(request.url, &shared.local, &shared.open, PEER_RESPONSE_BYTES_MAX).await?;
-        self.send_on(connection, request).await
+        Ok(())
     }
 
     fn take_idle(&self, url: &str) -> Option<OutgoingConnection> {
         let mut idle = self.shared.idle.borrow_mut();
-        let at = idle.iter().rposition(|(idle_url, _)| idle_url == url)?;
+        let at = idle.iter().rposition(|(idle_url, ..)| idle_url == url)?;
         Some(idle.remove(at).1)
     }
 
+    /// Sends all requests and adds their responses. Returns whether the peer keeps the connection open.
     async fn send_on(
         &self,
-        mut exchange: OutgoingConnection,
-        request: &PeerRequest<'_>,
-    ) -> Result<PeerResponse, DialError> {
-        let mut fields = vec![
-            ("Content-Type", request.content_type.to_string()),
-            ("Content-Length", request.body.len().to_string()),
-        ];
-        fields.extend(request.token.map(|token| ("Authorization", token.to_string())));
-        exchange.send_head(request.line, &self.shared.local, &fields).await?;
-        exchange.send(request.body).await?;
-        let head = exchange.head(CONNECTION_IO_TIMEOUT).await?;
-        let mut body = Vec::new();
-        while let Some(part) = exchange.body().await? {
-            body.extend_from_slice(&part);
+        connection: &mut OutgoingConnection,
+        requests: &[PeerRequest<'_>],
+        responses: &mut Vec<PeerResponse>,
+    ) -> Result<bool, DialError> {
+        let mut output = Vec::new();
+        for request in requests {
+            let mut fields = vec![
+                ("Content-Type", request.content_type.to_string()),
+                ("Content-Length", request.body.len().to_string()),
+            ];
+            fields.extend(request.token.map(|token| ("Authorization", token.to_string())));
+            let head = connection.request_head(request.line, &self.shared.local, &fields);
+            output.extend_from_slice(head.as_bytes());
+            output.extend_from_slice(request.body);
         }
-        if head.keeps_alive {
-            let mut idle = self.shared.idle.borrow_mut();
-            if idle.len() >= PEER_CLIENT_CONNECTIONS {
-                idle.remove(0);
+        connection.send(&output).await?;
+        drop(output);
+        for _ in requests {
+            let head = connection.head(CONNECTION_IO_TIMEOUT).await?;
+            let mut body = Vec::new();
+            while let Some(part) = connection.body().await? {
+                body.extend_from_slice(&part);
             }
-            idle.push((request.url.to_string(), exchange));
+            responses.push(PeerResponse {
+                status: head.status,
+                fields: head.fields,
+                body,
+            });
+            if !head.keeps_alive {
+                return Ok(false);
+            }
         }
-        Ok(PeerResponse {
-            status: head.status,
-            fields: head.fields,
-            body,
-        })
+        Ok(true)
     }
 }

@@ -51,7 +51,7 @@ impl DialError {
     }
 }
 
-/// A connection to a peer that carries one request at a time.
+/// A connection to a peer, which responds to its requests in order.
 pub(super) struct OutgoingConnection {
     stream: SocketStream,
     responses: ResponseParser,
@@ -85,7 +85,8 @@ impl OutgoingConnection {
             let text = format!("invalid peer URL {:?}: {problem}", truncated(url));
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })?;
-        let stream = connect_stream(url, &place, local).await.map_err(|error| {
+        // Boxed, or every request's future would have space for a TLS handshake.
+        let stream = Box::pin(connect_stream(url, &place, local)).await.map_err(|error| {
             let text = format!("failed to connect to {place}: {error}");
             io::Error::new(error.kind(), text)
         })?;
@@ -111,14 +112,18 @@ impl OutgoingConnection {
         local: &LocalMemberIdentity,
         more: &[(&str, String)],
     ) -> Result<(), DialError> {
+        self.send(self.request_head(request_line, local, more).as_bytes()).await
+    }
+
+    /// The text that [`Self::send_head`] sends.
+    pub fn request_head(&self, request_line: &str, local: &LocalMemberIdentity, more: &[(&str, String)]) -> String {
         let mut head = format!("{request_line} HTTP/1.1\r\nHost: {}\r\n", self.authority);
         let own = local.fields();
         let fields = own.iter().map(|(name, value)| (*name, value));
         for (name, value) in fields.chain(more.iter().map(|(name, value)| (*name, value))) {
             head += &format!("{name}: {}\r\n", value.replace(['\r', '\n'], " "));
         }
-        head += "\r\n";
-        Ok(wait::send(&self.stream, head.as_bytes(), self.write_timeout).await?)
+        head + "\r\n"
     }
 
     /// Sends part of a request body.

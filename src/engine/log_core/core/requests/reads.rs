@@ -3,12 +3,11 @@
 
 use super::Requests;
 use crate::log_core::core::LogContext;
-use crate::log_core::mailbox::messages::{NotPrimary, Reply};
-use crate::log_core::mailbox::replies::{Replies, Waiter};
+use crate::log_core::leases::times_to_live;
+use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use crate::log_core::mailbox::messages::Reply;
+use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::read_index::{ReadIndexRounds, ReadWaiter};
-use ringd_proto::etcdserverpb::InternalRaftRequest;
-use ringd_state_machine::state::outcome::{ApplyResponse, Outcome};
-use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 impl Requests {
@@ -42,53 +41,24 @@ impl Requests {
     fn answer(&mut self, cx: &mut LogContext, waiter: ReadWaiter, is_established: bool, now: Duration) {
         match waiter {
             ReadWaiter::Reader(Waiter { core, token }) => cx.replies.send(core, Reply::ReadIndexConfirmed { token }),
-            ReadWaiter::Renewal(waiter, id) => self.renew_confirmed(cx, waiter, id, is_established, now),
-            ReadWaiter::TimeToLive(Waiter { core, token }, id, keys) => {
-                let lease = is_established.then(|| cx.state.lessor().time_to_live(id, keys, now));
-                let lease = lease.ok_or(NotPrimary);
-                cx.replies.send(core, Reply::TimeToLive { token, lease });
+            ReadWaiter::Leases(Waiter { core, token }, operation, ids) => {
+                let answers = match operation {
+                    _ if !is_established => ids.iter().map(|_| LeaseAnswer::Retry).collect(),
+                    LeaseOperation::Renew => {
+                        self.leases
+                            .renew(&ids, &mut cx.state, &mut self.proposals, &mut cx.counters, now)
+                    }
+                    LeaseOperation::TimeToLive => times_to_live(&ids, false, cx.state.lessor(), now),
+                    LeaseOperation::TimeToLiveWithKeys => times_to_live(&ids, true, cx.state.lessor(), now),
+                };
+                cx.replies.send(core, Reply::LeaseAnswers { token, answers });
             }
         }
     }
 
-    fn renew_confirmed(&mut self, cx: &mut LogContext, waiter: Waiter, id: i64, is_established: bool, now: Duration) {
-        if cx.state.standby().freezes_lease(id, cx.state.lessor()) {
-            // The lease lives in another cluster (safety rule 49). If only a prefix has moved, it is reported as ended:
-            // an error or a delay would also stop the renewals of the other leases on the client's stream.
-            // A follower asks the leader, since the fence may be gone.
-            let has_moved = cx.state.standby().role().allows(Operation::Write);
-            let ttl_s = (has_moved && is_established).then_some(0);
-            let (Waiter { core, token }, renewer) = (waiter, None);
-            return cx.replies.send(core, Reply::Renewed { token, ttl_s, renewer });
-        }
-        let (lessor, replies) = (cx.state.lessor_mut(), &mut cx.replies);
-        let request = self.leases.renew(id, waiter, lessor, replies, &mut cx.counters, now);
-        if let Some(request) = request {
-            self.proposals.add_leader_only(request, now);
-        }
-    }
-
-    /// Continues the renewals that waited for an entry which is now applied.
-    pub fn resume_renewals(
-        &mut self,
-        cx: &mut LogContext,
-        request: &InternalRaftRequest,
-        outcome: &Outcome,
-        is_established: bool,
-        now: Duration,
-    ) {
-        if let Some(written) = &request.lease_checkpoint {
-            for (id, waiter) in self.leases.take_written(written) {
-                self.confirm(cx, ReadWaiter::Renewal(waiter, id), is_established, now);
-            }
-        }
-        if let Ok(ApplyResponse::LeaseRevoke { id, .. }) = outcome.result {
-            self.leases.revoked(id, &mut cx.replies);
-        }
-    }
-
-    pub fn fail_renewals(&mut self, replies: &mut Replies) {
-        self.leases.fail_renewals(replies);
+    /// The time before which no expired lease is revoked.
+    pub fn revocations_resume_at(&self) -> Duration {
+        self.leases.revocations_resume_at(&self.proposals)
     }
 
     pub fn list_leases(&mut self, waiter: Waiter) {

@@ -13,21 +13,8 @@ fn leases_expire_through_the_log() {
     };
     harness.apply(put_entry(put));
     harness.now += Duration::from_secs(4);
-    harness
-        .core
-        .handle(0, Request::Renew { token: 900, id: 77 }, harness.now);
-    let replies = harness.settle();
-    assert!(
-        replies.iter().any(|reply| matches!(
-            reply,
-            Reply::Renewed {
-                token: 900,
-                ttl_s: Some(5),
-                ..
-            }
-        )),
-        "{replies:?}"
-    );
+    harness.core.handle(0, renewal_of(900, 77), harness.now);
+    assert_eq!(renewed_ttls(harness.settle()), [Some(5)]);
     harness.pass(Duration::from_secs(4));
     assert!(harness.revision_of("leased").is_some());
     harness.pass(Duration::from_secs(2));
@@ -55,20 +42,44 @@ fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
     assert_eq!(left(&harness), 699);
     let mut harness = harness.restart(boot());
     assert_eq!(left(&harness), 699);
-    harness.core.handle(0, Request::Renew { token: 9, id: 5 }, harness.now);
-    let replies = harness.settle();
-    let renewed = |reply: &Reply| {
-        matches!(
-            reply,
-            Reply::Renewed {
-                token: 9,
-                ttl_s: Some(1000),
-                ..
-            }
-        )
-    };
-    assert!(replies.iter().any(renewed), "{replies:?}");
+    let last_index = harness.core.last_index();
+    for expected in [None, Some(1000)] {
+        harness.core.handle(0, renewal_of(8, 5), harness.now);
+        harness.core.handle(0, renewal_of(9, 5), harness.now);
+        assert_eq!(renewed_ttls(harness.settle()), [expected; 2]);
+    }
+    assert_eq!(harness.core.last_index(), last_index + 1);
     assert_eq!(left(&harness), 1000);
     let harness = harness.restart(boot());
     assert_eq!(left(&harness), 1000);
+}
+
+#[test]
+fn mass_expiry_on_a_stalled_disk_fills_no_queue_and_holds_no_renewal() {
+    let mut harness = LogCoreHarness::new(boot());
+    harness.apply(grant_entry(1, 1000));
+    for id in 2..=25_000 {
+        harness.propose(&grant_entry(id, 5), 1);
+        if id % 100 == 0 {
+            harness.settle();
+        }
+    }
+    assert_eq!(harness.core.state().lessor().len(), 25_000);
+    harness.is_stalled = true;
+    harness.now += Duration::from_secs(6);
+    (0..100).for_each(|_| harness.pass(Duration::from_millis(1)));
+    let pending = harness.core.pending();
+    assert!((1000..6000).contains(&pending), "{pending} proposals");
+    assert!(harness.core.deadline() > harness.now, "the log core spins");
+
+    let batch = Request::LeaseBatch {
+        token: 0,
+        operation: LeaseOperation::Renew,
+        ids: vec![2, 1, -1],
+    };
+    harness.core.handle(0, batch, harness.now);
+    assert_eq!(renewed_ttls(harness.settle()), [None, Some(1000), Some(0)]);
+    harness.is_stalled = false;
+    (0..100).for_each(|_| harness.pass(Duration::from_millis(1)));
+    assert_eq!(harness.core.state().lessor().len(), 1);
 }

@@ -18,6 +18,7 @@ mod space;
 use super::{LogCore, Options};
 use crate::consensus::replica::{Identity, ReplicaOptions};
 use crate::log_core::boot::{BootOptions, start};
+use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::memory::MemoryLimits;
 use entries::*;
@@ -464,4 +465,26 @@ fn leader_runs_auto_compaction() {
     harness.now = Duration::from_secs(903);
     harness.settle();
     assert_eq!(compacted(&harness), 10);
+}
+
+fn renewal_of(token: u64, id: i64) -> Request {
+    Request::LeaseBatch {
+        token,
+        operation: LeaseOperation::Renew,
+        ids: vec![id],
+    }
+}
+
+/// The TTL in each answer to a batch of renewals: 0 if the lease is gone, and `None` for a retry.
+fn renewed_ttls(replies: impl IntoIterator<Item = Reply>) -> Vec<Option<i64>> {
+    let answers = replies.into_iter().flat_map(|reply| match reply {
+        Reply::LeaseAnswers { answers, .. } => answers,
+        _ => Vec::new(),
+    });
+    let ttls = answers.map(|answer| match answer {
+        LeaseAnswer::Renewed { ttl_s, .. } => Some(ttl_s),
+        LeaseAnswer::NotFound => Some(0),
+        LeaseAnswer::Retry | LeaseAnswer::Remaining(_) => None,
+    });
+    ttls.collect()
 }

@@ -119,9 +119,8 @@ impl LogCoreHarness<FaultyDisk> {
     }
 
     fn renew(&mut self, id: i64) -> bool {
-        self.core.handle(0, Request::Renew { token: 0, id }, self.now);
-        let renewed = |reply: &Reply| matches!(reply, Reply::Renewed { ttl_s: Some(100), .. });
-        self.settle().iter().any(renewed)
+        self.core.handle(0, renewal_of(0, id), self.now);
+        renewed_ttls(self.settle()) == [Some(100)]
     }
 
     fn alarms(&self) -> Vec<i32> {

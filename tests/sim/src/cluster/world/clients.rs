@@ -9,6 +9,7 @@ use crate::model::{ExpectedResponse, Op};
 use crate::observe::published;
 use prost::Message as _;
 use ringd_engine::log_core::core::LogCore;
+use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use ringd_engine::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use ringd_proto::etcdserverpb::{RangeRequest, RequestHeader};
 use ringd_state_machine::mvcc::readers::CompactionGuard;
@@ -284,7 +285,12 @@ impl SimulatedCluster {
             return self.leases.renewed(id, grants, &requested);
         }
         let kind = RequestKind::Renewal { id, grants, requested };
-        self.send(at, member, kind, token, Request::Renew { token, id });
+        let request = Request::LeaseBatch {
+            token,
+            operation: LeaseOperation::Renew,
+            ids: vec![id],
+        };
+        self.send(at, member, kind, token, request);
         Ok(())
     }
 
@@ -389,12 +395,10 @@ impl SimulatedCluster {
                     self.ledger.reject(token)?;
                 }
             }
-            (RequestKind::Renewal { id, grants, requested }, Reply::Renewed { ttl_s, renewer, .. }) => {
-                let is_gone = ttl_s == Some(0) && !self.leases.exists_since(id, grants);
-                if self.plan.is_standalone && ttl_s != Some(SHORT_TTL_S) && !is_gone {
-                    return Err(format!("the renewal of lease {id} returned {ttl_s:?}"));
-                }
-                if ttl_s > Some(0) {
+            (RequestKind::Renewal { id, grants, requested }, Reply::LeaseAnswers { mut answers, .. }) => {
+                let answer = answers.pop().ok_or("a renewal got no answer")?;
+                self.check_renewal_answer(member, id, self.leases.exists_since(id, grants), &answer)?;
+                if let LeaseAnswer::Renewed { renewer, .. } = answer {
                     self.member(member)
                         .renewers
                         .extend(renewer.map(|renewer| (id, renewer)));
@@ -403,6 +407,25 @@ impl SimulatedCluster {
                 }
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// A standalone member renews a lease unless that is gone, or has expired and awaits its revocation.
+    fn check_renewal_answer(&self, member: u64, id: i64, exists: bool, answer: &LeaseAnswer) -> Result<(), String> {
+        let member = &self.members[&member];
+        let lease = member
+            .core
+            .as_ref()
+            .and_then(|core| core.state().lessor().time_to_live(id, false, member.now(self.now_us)));
+        let is_expected = match answer {
+            LeaseAnswer::Renewed { ttl_s, .. } => *ttl_s == SHORT_TTL_S,
+            LeaseAnswer::Retry => !exists || lease.is_none_or(|lease| matches!(lease.remaining_s, Some(..=0))),
+            LeaseAnswer::NotFound => !exists,
+            LeaseAnswer::Remaining(_) => false,
+        };
+        if self.plan.is_standalone && !is_expected {
+            return Err(format!("the renewal of lease {id} returned {answer:?}"));
         }
         Ok(())
     }

@@ -215,7 +215,7 @@ impl Cluster {
             | Reply::ReadIndexConfirmed { token }
             | Reply::Members { token, .. }
             | Reply::MemberChangeChecked { token, .. }
-            | Reply::Renewed { token, .. }
+            | Reply::LeaseAnswers { token, .. }
             | Reply::LeaderMoved { token, .. } => Some(*token),
             _ => None,
         };

@@ -150,9 +150,9 @@ fn grant(cluster: &mut Cluster, leader: u64, id: i64) {
     assert!(matches!(cluster.take_reply(token), Some(Reply::Applied { .. })));
 }
 
-/// An expired lease's revocation may never be applied, so its renewal must fail and be retried on the next leader.
+/// An expired lease's revocation may never be applied, and the next leader would then renew it.
 #[test]
-fn renewal_waiting_for_a_revocation_fails_when_leadership_is_lost() {
+fn renewal_of_an_expired_lease_is_to_be_retried_until_its_revocation() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     grant(&mut cluster, leader, 77);
@@ -162,13 +162,9 @@ fn renewal_waiting_for_a_revocation_fails_when_leadership_is_lost() {
         cluster.tick();
     }
     assert_eq!(cluster.leaders(), [leader]);
-    let renewal = cluster.request(leader, |token| Request::Renew { token, id: 77 });
+    let renewal = cluster.request(leader, |token| renewal_of(token, 77));
     cluster.settle();
-    assert!(cluster.take_reply(renewal).is_none(), "it waits for the revocation");
-    cluster.isolate(leader);
-    cluster.wait("the renewal fails", |cluster| {
-        matches!(cluster.take_reply(renewal), Some(Reply::Renewed { ttl_s: None, .. }))
-    });
+    assert_eq!(renewed_ttls(cluster.take_reply(renewal)), [None]);
 }
 
 /// Waiting for a ReadIndex round, which cannot succeed here, would use up the lease's TTL.
@@ -179,10 +175,10 @@ fn deposed_leader_returns_a_renewal_without_a_read_index() {
     grant(&mut cluster, leader, 77);
     cluster.isolate(leader);
     cluster.wait("the leader steps down", |cluster| !cluster.leaders().contains(&leader));
-    let renewal = cluster.request(leader, |token| Request::Renew { token, id: 77 });
+    let renewal = cluster.request(leader, |token| renewal_of(token, 77));
     cluster.settle();
     let reply = cluster.take_reply(renewal);
-    assert!(matches!(reply, Some(Reply::Renewed { ttl_s: None, .. })), "{reply:?}");
+    assert_eq!(renewed_ttls(reply), [None]);
 }
 
 /// A partitioned leader can't confirm its leadership, so it must not expire or renew leases.
@@ -191,15 +187,12 @@ fn rule_20_partitioned_leader_neither_expires_nor_renews() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.elect();
     grant(&mut cluster, leader, 77);
-    let renewed = cluster.request(leader, |token| Request::Renew { token, id: 77 });
+    let renewed = cluster.request(leader, |token| renewal_of(token, 77));
     cluster.settle();
     let reply = cluster.take_reply(renewed);
-    assert!(
-        matches!(reply, Some(Reply::Renewed { ttl_s: Some(_), .. })),
-        "{reply:?}"
-    );
+    assert!(matches!(renewed_ttls(reply)[..], [Some(1..)]));
     cluster.isolate(leader);
-    let unconfirmed = cluster.request(leader, |token| Request::Renew { token, id: 77 });
+    let unconfirmed = cluster.request(leader, |token| renewal_of(token, 77));
     let harness = cluster.up.get_mut(&leader).unwrap();
     let proposed = harness.core.last_index();
     for _ in 0..9 {
@@ -211,10 +204,11 @@ fn rule_20_partitioned_leader_neither_expires_nor_renews() {
     harness.settle();
     assert_eq!(harness.core.last_index(), proposed, "a revocation was proposed");
     cluster.settle();
-    assert!(!matches!(
-        cluster.take_reply(unconfirmed),
-        Some(Reply::Renewed { ttl_s: Some(_), .. })
-    ));
+    assert!(
+        renewed_ttls(cluster.take_reply(unconfirmed))
+            .iter()
+            .all(Option::is_none)
+    );
     cluster.cut.clear();
     let second = cluster.elect();
     cluster.wait("the new leader lets it expire", |cluster| {

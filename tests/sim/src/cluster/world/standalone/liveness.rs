@@ -5,6 +5,7 @@ use super::{CHECKPOINT_DUE_US, ID, SECOND_US};
 use crate::cluster::{InjectedBug, SimulatedCluster};
 use crate::load::{SHORT_LEASES, noise, request};
 use crate::model::Op;
+use ringd_engine::log_core::mailbox::leases::LeaseOperation;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_storage::limits::pages::{EXTENT_TARGET_BYTES, HEADROOM_PAGES, PAGE_BYTES};
 
@@ -68,7 +69,11 @@ impl SimulatedCluster {
             let now = self.members[&ID].now(self.now_us);
             match self.canary {
                 InjectedBug::EarlyExpiry => self.core(ID).propose_internal(request(&Op::Revoke { id }), now),
-                InjectedBug::LateExpiry => self.send_admin_request(ID, |token| Request::Renew { token, id }),
+                InjectedBug::LateExpiry => self.send_admin_request(ID, |token| Request::LeaseBatch {
+                    token,
+                    operation: LeaseOperation::Renew,
+                    ids: vec![id],
+                }),
                 _ => self.now_us = self.now_us.max(deadline_us),
             }
             self.iterate_standalone()?;

@@ -1,0 +1,33 @@
+//! The bounds of keep-alives and TTL queries on their way to the leader. All are per serve core.
+
+use std::time::Duration;
+
+/// Unanswered keep-alives at which a stream is paused. An answer may take two round trips; with 80 ms each, this allows
+/// 100 000 a second.
+pub const STREAM_REQUESTS_MAX: usize = 16_384;
+/// Unanswered requests, of 32 bytes each, at which the connections of all but light streams are paused. A paused stream
+/// still delivers the rest of its HTTP/2 window.
+pub const REQUESTS_MAX: usize = 65_536;
+pub const LIGHT_STREAM_REQUESTS: usize = 16;
+
+/// Leases in a batch, and in one that asks for their keys.
+pub const BATCH_LEASES: usize = 1024;
+pub const BATCH_LEASES_WITH_KEYS: usize = 128;
+/// Requests of one stream that enter a batch before the next stream has its turn.
+pub const TURN_REQUESTS: usize = 8;
+/// Batches of one operation in flight, each on its own connection.
+pub const BATCHES_MAX: usize = 32;
+/// After a batch that was not full, the next waits this long for each one in flight. That spreads the batches over a
+/// round trip of up to half a second, and a lone request never waits.
+pub const BATCH_SPACING: Duration = Duration::from_micros(500);
+
+/// Connections for one operation to a leader that takes no batches, and the part (1/N) of the spare descriptors that
+/// they may use. etcd's follower has a connection for each stream that waits.
+pub const PIPELINES_MAX: usize = 512;
+pub const PIPELINES_DESCRIPTOR_PART: u64 = 32;
+/// Requests that are pipelined on each. ringd 0.3 takes a ReadIndex round for every one.
+pub const PIPELINE_LEASES: usize = 32;
+/// The connections over which one stream's burst is spread, unless they are full. Each may cost a TLS handshake.
+pub const STREAM_PIPELINES: usize = 16;
+
+const _: () = assert!(2 * size_of::<i64>() * BATCH_LEASES <= super::transport::LEASE_REQUEST_BYTES_MAX);
