@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Logins that may wait for password hashing, per serve core.
 pub const LOGINS_WAITING_MAX: usize = 20_000;
+/// How long they wait at most: about a thousand hashes of the default cost. etcd has no such limit.
+pub const LOGIN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Verified passwords that are cached, so that a repeated login skips bcrypt.
 pub const PASSWORD_CACHE_ENTRIES: usize = 1024;
 /// Entries in each serve core's cache of credentials by token.

@@ -112,7 +112,11 @@ async fn authorize_without_certificate(
     let hash = (permissions.user(ROOT).account()).and_then(|account| account.password.clone());
     let passwords = connections.with(|core, _| core.authenticator.passwords());
     let verify = move || passwords.verify(&password, hash.as_deref());
-    if run_password_job(connections, verify).await.map_err(unavailable)? {
+    let timeout = serve::sleep(connections.with(|core, _| core.settings.request_timeout));
+    if run_password_job(connections, timeout, verify)
+        .await
+        .map_err(unavailable)?
+    {
         return Ok(());
     }
     tracing::warn!("refused a request to join: it has a wrong root password");

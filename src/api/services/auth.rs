@@ -53,7 +53,7 @@ async fn hash(cx: &Context, password: String) -> Result<String, Status> {
         cx.authorize(Permission::Root)?;
     }
     let passwords = cx.authenticator(|authenticator| authenticator.passwords());
-    let hash = run_password_job(&cx.connections, move || passwords.hash(&password)).await?;
+    let hash = run_password_job(&cx.connections, cx.closed(), move || passwords.hash(&password)).await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
 }
 
@@ -111,7 +111,11 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             cx.authenticator(|authenticator| authenticator.passwords()),
             password.clone(),
         );
-        if !run_password_job(&cx.connections, move || passwords.verify(&given, hash.as_deref())).await? {
+        if !run_password_job(&cx.connections, cx.closed(), move || {
+            passwords.verify(&given, hash.as_deref())
+        })
+        .await?
+        {
             let error = "invalid user ID or password";
             tracing::warn!(user = name, error, "invalid authentication was requested");
             return Err(error::auth(AuthError::AuthFailed));
@@ -135,7 +139,12 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
         }
         let token = match (signed, result) {
             (Some(signed), _) => {
-                let token = run_password_job(&cx.connections, signed.signer(name, permissions.revision())).await?;
+                let token = run_password_job(
+                    &cx.connections,
+                    cx.closed(),
+                    signed.signer(name, permissions.revision()),
+                )
+                .await?;
                 token.map_err(|reason| Status::new(Code::Unknown, reason))?
             }
             (None, AuthResponse::Token(token)) => token,

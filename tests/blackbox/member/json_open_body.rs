@@ -82,6 +82,11 @@ fn watch_and_keep_alive_respond_while_the_body_is_open() {
         channel.grant_lease(7, 600).await;
         let mut renewals = OpenPost::begin(&channel, "/v3/lease/keepalive", r#"{"ID":7}"#).await;
         assert_eq!(renewals.result().await["TTL"], "600");
+        // More values at once than a whole body may have.
+        renewals.send("{}".repeat(30_000), false);
+        for _ in 0..30_000 {
+            assert!(renewals.result().await["header"].is_object());
+        }
         renewals.send(r#"{"ID":7}"#, true);
         assert_eq!(renewals.result().await["TTL"], "600");
         assert_eq!(renewals.line().await, None);

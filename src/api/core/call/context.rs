@@ -283,6 +283,13 @@ impl Context {
         })
     }
 
+    /// Waits until the call has ended, as it does when its client cancels it or its deadline passes.
+    pub(in crate::api) async fn closed(&self) {
+        while self.connections.with(|core, _| core.calls.get(self.caller).is_some()) {
+            self.writable.notified().await;
+        }
+    }
+
     /// The time until the client's deadline, if it has set one.
     pub(in crate::api) fn time_left(&self) -> Option<std::time::Duration> {
         let left =

@@ -4,11 +4,12 @@
 use super::{invalid, messages};
 use crate::api::core::ApiCore;
 use crate::api::method::Method;
+use crate::limits::JSON_PART_BYTES;
 use bytes::Bytes;
 use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
 use ringd_proto::schema::Schema;
 use ringd_rpc::grpc::Status;
-use ringd_runtime::net::{Connections, HttpExchangeId};
+use ringd_runtime::net::{Connections, HttpExchangeId, Net};
 use ringd_runtime::reactor::serve::Notify;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -27,6 +28,9 @@ pub(super) struct OpenBody {
     schema: &'static Schema,
     /// Notified when bytes arrive or the body ends.
     readable: Rc<Notify>,
+    /// The bytes that were taken from the connection but not split yet, and whether the body ends with them.
+    unsplit: Bytes,
+    has_ended: bool,
     splitter: JsonSplitter,
 }
 
@@ -37,8 +41,24 @@ impl OpenBody {
             method,
             schema,
             readable,
+            unsplit: Bytes::new(),
+            has_ended: false,
             splitter: JsonSplitter::default(),
         }
+    }
+
+    /// Takes a bounded part of the body, and returns whether it is the last. A whole window may have arrived while the
+    /// call was paused, with more values than one input may have.
+    fn next_part(&mut self, net: &mut Net) -> (Bytes, bool) {
+        if self.unsplit.is_empty() {
+            let (arrived, has_ended) = net.take_body(self.exchange, self.splitter.text.len());
+            // Nothing has arrived since, so this only keeps the bytes counted.
+            net.take_body(self.exchange, self.splitter.text.len() + arrived.len());
+            self.unsplit = arrived.into();
+            self.has_ended = has_ended;
+        }
+        let part = self.unsplit.split_to(self.unsplit.len().min(JSON_PART_BYTES));
+        (part, self.has_ended && self.unsplit.is_empty())
     }
 }
 
@@ -63,11 +83,11 @@ impl RequestMessages {
         }
     }
 
-    /// Parses the part of the body that has arrived. Returns whether there was any.
+    /// Parses the next part of the body. Returns whether there was any.
     fn read(&mut self, connections: &Connections<ApiCore>) -> Result<bool, Status> {
         let Some(open) = &mut self.open else { return Ok(false) };
         let (has_part, is_last) = connections.with(|core, net| {
-            let (part, is_last) = net.take_body(open.exchange, open.splitter.text.len());
+            let (part, is_last) = open.next_part(net);
             let complete = open.splitter.push(&part, is_last);
             let parsed = messages(&core.settings, open.method, open.schema, &complete)?;
             self.parsed.extend(parsed.into_iter().map(Bytes::from));
