@@ -65,6 +65,9 @@ pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
 /// Concurrent peer requests per serve core, apart from those about leases. As many idle connections are kept for good,
 /// and further ones for [`CONNECTION_IO_TIMEOUT`].
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
+/// The padding of the last of several pipelined requests: the size of Go's read buffer. After a response, etcd's peer
+/// listener may wait 5 s for one more byte from its socket, although the next request is in that buffer.
+pub const PIPELINE_PADDING_BYTES: usize = 4096;
 /// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// How often the leader is checked while requests are forwarded, and the delay before their second attempt.

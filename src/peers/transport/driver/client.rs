@@ -5,7 +5,9 @@
 
 use super::connections::ConnectionRegistry;
 use super::dial::{DialError, OutgoingConnection};
-use crate::limits::transport::{CONNECTION_IO_TIMEOUT, PEER_CLIENT_CONNECTIONS, PEER_RESPONSE_BYTES_MAX};
+use crate::limits::transport::{
+    CONNECTION_IO_TIMEOUT, PEER_CLIENT_CONNECTIONS, PEER_RESPONSE_BYTES_MAX, PIPELINE_PADDING_BYTES,
+};
 use crate::peers::transport::identity::LocalMemberIdentity;
 use ringd_runtime::reactor::serve::{self, Notify};
 use std::cell::{Cell, RefCell};
@@ -202,12 +204,15 @@ impl PeerClient {
         responses: &mut Vec<PeerResponse>,
     ) -> Result<bool, DialError> {
         let mut output = Vec::new();
-        for request in requests {
+        for (number, request) in (1..).zip(requests) {
             let mut fields = vec![
                 ("Content-Type", request.content_type.to_string()),
                 ("Content-Length", request.body.len().to_string()),
             ];
             fields.extend(request.token.map(|token| ("Authorization", token.to_string())));
+            if number > 1 && number == requests.len() {
+                fields.push(("X-Padding", "0".repeat(PIPELINE_PADDING_BYTES)));
+            }
             let head = connection.request_head(request.line, &self.shared.local, &fields);
             output.extend_from_slice(head.as_bytes());
             output.extend_from_slice(request.body);
