@@ -6,7 +6,8 @@ use ringd::api::method::Method;
 use ringd::config::feature_gates::FeatureGates;
 use ringd::config::flags::FLAGS;
 use ringd::limits::flow::WRITES_IN_FLIGHT_MAX;
-use ringd::limits::{API_KEEP_ALIVES, API_WAITING, CONNECTIONS_PER_CORE};
+use ringd::limits::leases::STREAM_REQUESTS_MAX;
+use ringd::limits::{API_WAITING, CONNECTIONS_PER_CORE};
 use ringd::state_table::{ClusterRole, MemberState, MemberStates, Operation, Permit};
 use ringd_engine::limits::PIN_AGE_MAX;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
@@ -78,7 +79,7 @@ fn limits_are_as_listed() {
         ("connections per serve core", CONNECTIONS_PER_CORE),
         ("concurrent streams per connection", HTTP_STREAMS),
         ("metadata per call", HTTP_HEADER_LIST_BYTES / 1024),
-        ("pending keep-alives per stream", API_KEEP_ALIVES),
+        ("pending keep-alives", STREAM_REQUESTS_MAX),
         ("requests waiting for the log core, per serve core", API_WAITING),
         ("a response that the client does not read", HTTP_STALL_SECONDS as usize),
         ("a long-running read", PIN_AGE_MAX.as_secs() as usize / 60),

@@ -89,8 +89,7 @@ pub enum LeaseRenewalResult {
     },
     /// The caller must propose a lease checkpoint with remaining TTL 0, and retry once that is applied.
     ClearCheckpoint,
-    /// The lease has expired and its revocation is pending. Respond with TTL 0 once it is revoked, or with `NotPrimary`
-    /// if leadership is lost.
+    /// The lease has expired and its revocation is pending. The caller must retry.
     AwaitRevoke,
     /// The lease does not exist. Respond with TTL 0.
     NotFound,
