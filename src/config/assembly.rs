@@ -2,7 +2,7 @@
 //! backup.
 
 use super::raw::RawConfig;
-use super::{ConfigError, cluster, input, unsigned};
+use super::{ConfigError, boolean, cluster, input, unsigned};
 use crate::limits::PASSWORD_MAX_BYTES;
 use std::fmt;
 use std::path::PathBuf;
@@ -12,6 +12,8 @@ use std::path::PathBuf;
 pub struct InitialContents {
     /// `--initial-root-password-file`.
     pub root_password: Option<RootPassword>,
+    /// `--enforce-root-password`.
+    pub enforces_root_password: bool,
     pub snapshot: Option<InitialSnapshot>,
 }
 
@@ -34,8 +36,15 @@ pub struct InitialSnapshot {
 
 impl InitialContents {
     pub(super) fn from_raw(raw: &RawConfig) -> Result<InitialContents, ConfigError> {
+        let root_password = root_password(raw)?;
+        let enforces_root_password = boolean(raw, "enforce-root-password")?;
+        if enforces_root_password && root_password.is_none() {
+            let message = "--enforce-root-password requires --initial-root-password-file";
+            return Err(ConfigError::new(message.to_string()));
+        }
         Ok(InitialContents {
-            root_password: root_password(raw)?,
+            root_password,
+            enforces_root_password,
             snapshot: snapshot(raw)?,
         })
     }

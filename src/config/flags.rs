@@ -182,6 +182,7 @@ pub const FLAGS: &[Flag] = &[
     flag("member-max-lag", "1s", Duration, Used),
     flag("member-stable-time", "5s", Duration, Used),
     flag("initial-root-password-file", "", Path, Used),
+    flag("enforce-root-password", "false", Boolean, Used),
     flag("initial-snapshot", "", Path, Used),
     flag("initial-snapshot-bump-revision", "0", Integer, Used),
     flag("config-file", "", Path, Used),

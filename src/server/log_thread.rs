@@ -32,6 +32,7 @@ use ringd_runtime::reactor::disk::{DiskOptions, OsFileSystem};
 use ringd_runtime::reactor::log::{DiskBackend, LogReactor};
 use ringd_runtime::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
 use ringd_runtime::reactor::{Doorbell, huge_page, roles, stall, time_slice};
+use ringd_state_machine::auth::Permissions;
 use ringd_state_machine::state::members;
 use ringd_storage::wal;
 use std::sync::Arc;
@@ -153,6 +154,8 @@ pub struct LogCoreHandles {
     pub began: Instant,
     /// The cluster's members, as known locally.
     pub members: Vec<members::Member>,
+    /// The users at startup, if authentication is enabled.
+    pub permissions: Option<Arc<Permissions>>,
     /// Activity counters of the log core.
     pub activity: ThreadActivity,
 }
@@ -183,6 +186,7 @@ impl LogThread {
             background: core.background().clone(),
             began,
             members: core.state().members().iter().cloned().collect(),
+            permissions: core.state().accounts().permissions().cloned(),
             activity: activity.clone(),
         }));
         let Ok(mut ports) = ports.recv() else { return Ok(()) };

@@ -20,6 +20,7 @@ mod log_thread;
 pub mod logging;
 mod repairs;
 mod resources;
+mod root_password;
 mod security;
 mod spans;
 mod startup_peers;
@@ -27,7 +28,6 @@ mod systemd;
 mod thread_stats;
 
 use crate::api::auth::jwt;
-use crate::api::auth::passwords::PasswordHasher;
 use crate::limits::BOOT_DECODERS_MAX;
 use assembly::{Assembly, Search};
 use bootstrap::MemberBootstrapPlan;
@@ -339,10 +339,6 @@ impl Server<'_> {
         if let Some(hold) = &self.version_hold {
             boot.cluster_version = hold.version.to_string();
         }
-        if let Some(password) = &self.config.initial_contents.root_password {
-            let hash = PasswordHasher::new(self.config.auth.bcrypt_cost).hash(&password.0);
-            boot.root_password_hash = Some(hash.expect("the password's length and the cost are valid"));
-        }
         LogThread {
             role: self.roles.log.clone(),
             writer: match self.driver {
@@ -438,6 +434,7 @@ impl Server<'_> {
         };
         self.commit_start(&member)?;
         let cores = ServeCores::start(self, &log_doorbell, &readers, &member, check_result)?;
+        let permissions = member.permissions.clone();
         // This holds the first store, and through it every store that a raft snapshot installs later.
         drop(member);
         // Members that start together compare with each other, so peers are served during the check.
@@ -456,6 +453,7 @@ impl Server<'_> {
         }
         let _ = ports_sender.send(cores.ports);
         acceptor.open_to_clients();
+        root_password::report_mismatch(self.config, permissions);
         let event = self.await_end(cores.serving.len());
         tracing::info!("stopping");
         let restarts = matches!(event, Ok(MainThreadEvent::Log(Err(ServerError::Restart))));
@@ -611,7 +609,8 @@ fn boot(
         member,
         initial_tick_advance: usize::from(config.advance_election) * (election_ticks as usize).saturating_sub(1),
         cluster_version: CLUSTER_VERSION.to_string(),
-        root_password_hash: None,
+        root_password_hash: root_password::hash(config),
+        enforces_root_password: config.initial_contents.enforces_root_password,
         readers: readers.clone(),
         repair: Default::default(),
     }

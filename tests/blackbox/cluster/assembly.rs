@@ -335,6 +335,54 @@ fn root_password_also_applies_to_a_static_bootstrap() {
 }
 
 #[test]
+fn restored_root_password_is_replaced_only_on_request_and_a_mismatch_is_logged() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let backup = directory.path().join("backup.db").display().to_string();
+    let mut pods = Pods::prepare(1, &[]);
+    pods.0[0].set_overrides(&[password_flag(&directory, "secret")]);
+    pods.start(0..1, 1);
+    pods.ringctl(0, &[ROOT, "user", "add", "app:own"]).expect(0, &[]);
+    pods.ringctl(0, &[ROOT, "snapshot", "save", &backup]).expect(0, &[]);
+    let mut flags = vec![password_flag(&directory, "new"), format!("--initial-snapshot={backup}")];
+    for (valid, invalid) in [(ROOT, "--user=root:new"), ("--user=root:new", ROOT)] {
+        pods.lose(0);
+        pods.0[0].set_overrides(&flags);
+        pods.start(0..1, 1);
+        pods.ringctl(0, &[valid, "user", "list"]).expect(0, &["app"]);
+        pods.ringctl(0, &[invalid, "user", "list"])
+            .expect(2, &["authentication failed"]);
+        pods.ringctl(0, &["--user=app:own", "user", "list"])
+            .expect(1, &["permission denied"]);
+        let report = if valid == ROOT {
+            "stored password differs"
+        } else {
+            "root gets the password"
+        };
+        wait::until(report, || pods.0[0].log().contains(report));
+        flags.push("--enforce-root-password".to_string());
+    }
+}
+
+#[test]
+fn enforced_root_password_closes_an_open_cluster_but_never_opens_a_closed_one() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for size in [1, 3] {
+        let mut pods = Pods::prepare(size, &[]);
+        pods.start(0..size, size);
+        pods.await_voters(size);
+        pods.ringctl(0, &["put", "colour", "blue"]).expect(0, &["OK"]);
+        for password in ["secret", "other"] {
+            assert!(pods.0[0].stop().success());
+            pods.0[0].set_overrides(&[password_flag(&directory, password), "--enforce-root-password".into()]);
+            pods.start(0..1, size);
+            pods.ringctl(0, &["get", "colour", "--consistency=s"])
+                .expect(1, &["user name is empty"]);
+            pods.ringctl(0, &[ROOT, "get", "colour"]).expect(0, &["blue"]);
+        }
+    }
+}
+
+#[test]
 fn invalid_flags_are_named() {
     let directory = tempfile::tempdir().expect("a directory");
     let long = password_flag(&directory, &"x".repeat(73));
@@ -342,6 +390,7 @@ fn invalid_flags_are_named() {
     for (flags, problem) in [
         (&[&*long][..], "longer than 72 bytes"),
         (&[&*missing], "password.missing: No such file"),
+        (&["--enforce-root-password"], "requires --initial-root-password-file"),
         (&["--initial-snapshot=a"], "requires --initial-cluster-state=auto"),
         (&["--initial-snapshot-bump-revision=1"], "requires --initial-snapshot"),
         (&[AUTO[0], "--max-learners=0"], "auto contradicts --max-learners=0"),

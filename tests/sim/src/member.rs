@@ -108,6 +108,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
         root_password_hash: None,
+        enforces_root_password: false,
         readers: ActiveReadRevisions::new(1),
         repair: Default::default(),
     }

@@ -72,7 +72,7 @@ pub fn restore<D: Disk>(
     backup: &Backup,
     progress: impl FnMut(u64),
 ) -> Result<EtcdDbImportSummary, BackupError> {
-    let imported = import_file(disk, backup, progress)?;
+    let imported = import_file(disk, backup, None, progress)?;
     complete(disk, backup, &imported, offline_wal_options())?;
     Ok(imported)
 }
@@ -95,7 +95,11 @@ pub fn found<D: Disk>(
         compression: boot.pages.compression,
     };
     let imported = if snapshot.is_some() {
-        import_file(disk, &backup, |_| {})?
+        let enforced = boot
+            .root_password_hash
+            .as_deref()
+            .filter(|_| boot.enforces_root_password);
+        import_file(disk, &backup, enforced, |_| {})?
     } else {
         let mut restorer = BackupRestorer::begin(disk, &backup)?;
         restorer.builder.finish(restorer.disk)?
@@ -110,11 +114,16 @@ fn offline_wal_options() -> wal::Options {
 fn import_file<D: Disk>(
     disk: &mut D,
     backup: &Backup,
+    root_password_hash: Option<&str>,
     mut progress: impl FnMut(u64),
 ) -> Result<EtcdDbImportSummary, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = EtcdDbImporter::new(disk, &backup.database, &pages, backup.page_options())?;
     import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
+    if let Some(hash) = root_password_hash {
+        tracing::warn!("root gets the password in --initial-root-password-file, whichever it has in the snapshot");
+        import.replace_root_password(hash);
+    }
     loop {
         match import.step(disk)? {
             EtcdDbImportProgress::More(records) => progress(records),

@@ -209,6 +209,7 @@ fn attributes(boot: &BootOptions) -> MemberAttributes {
         client_urls: boot.member.client_urls.clone(),
         cluster_version: boot.cluster_version.clone(),
         root_password_hash: boot.root_password_hash.clone(),
+        enforces_root_password: boot.enforces_root_password,
     }
 }
 

@@ -41,6 +41,8 @@ pub struct BootOptions {
     pub cluster_version: String,
     /// Root's password in a new cluster, hashed as in a log entry.
     pub root_password_hash: Option<String>,
+    /// Whether that password also applies to the initial snapshot, and to an open cluster that exists.
+    pub enforces_root_password: bool,
     /// The revisions that reads in progress are using.
     pub readers: ActiveReadRevisions,
     /// Whether the member may be repaired, and how far a repair has got.

@@ -83,7 +83,7 @@ impl Requests {
     }
 
     pub fn is_published(&self, cx: &LogContext) -> bool {
-        self.attribute_publisher.is_published(cx.state.members())
+        self.attribute_publisher.is_published(&cx.state)
     }
 
     /// Fails the requests that have timed out, writes with `reason`, and the proposals whose leader was replaced (an

@@ -24,9 +24,16 @@ pub struct MemberAttributes {
     pub cluster_version: String,
     /// The password with which to enable authentication first, if the cluster is new.
     pub root_password_hash: Option<String>,
+    /// Whether to do so in an older cluster too.
+    pub enforces_root_password: bool,
 }
 
 impl MemberAttributes {
+    fn due_root_password(&self, state: &State) -> Option<&str> {
+        let hash = self.root_password_hash.as_deref();
+        hash.filter(|_| initial_root::is_due(state, self.enforces_root_password))
+    }
+
     fn are_applied(&self, members: &Members, member_id: u64) -> bool {
         let member = members.get(member_id);
         member.is_some_and(|member| member.name == self.name && member.client_urls == self.client_urls)
@@ -63,10 +70,13 @@ impl AttributePublisher {
         self.pending = Some(attributes);
     }
 
-    /// Whether the attributes, and the cluster version if needed, are applied.
-    pub fn is_published(&self, members: &Members) -> bool {
+    /// Whether the attributes, and the cluster version and authentication if needed, are applied.
+    pub fn is_published(&self, state: &State) -> bool {
         let Some(pending) = &self.pending else { return true };
-        pending.are_applied(members, self.member_id) && !wants_version(members)
+        let members = state.members();
+        pending.are_applied(members, self.member_id)
+            && !wants_version(members)
+            && pending.due_root_password(state).is_none()
     }
 
     /// Proposes the attributes and cluster version that are not applied yet, if there is a leader, at most once per
@@ -83,7 +93,7 @@ impl AttributePublisher {
             return;
         }
         let members = state.members();
-        if self.is_published(members)
+        if self.is_published(state)
             && let Some(published) = self.pending.take()
             && published.root_password_hash.is_some()
             && state.accounts().permissions().is_none()
@@ -97,9 +107,7 @@ impl AttributePublisher {
         let Some(pending) = self.pending.as_ref().filter(|_| members.get(self.member_id).is_some()) else {
             return;
         };
-        if let Some(hash) = &pending.root_password_hash
-            && initial_root::is_due(state)
-        {
+        if let Some(hash) = pending.due_root_password(state) {
             if now >= self.root_retry_at {
                 self.root_retry_at = now + self.timeout;
                 tracing::info!("enabling authentication with --initial-root-password-file");

@@ -2,6 +2,7 @@
 //!
 //! A member serves no client until it has published its client URLs, so a cluster is new while no member has any.
 //! Every member may propose the entries: repeating them is harmless, and apply refuses them once one set is complete.
+//! They carry no user, so they can do only what any client of an open cluster can.
 
 use ringd_base::injected_bug::is_injected;
 use ringd_proto::etcdserverpb::{
@@ -10,11 +11,14 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::State;
+use ringd_state_machine::state_table::Operation;
 
-/// Whether the cluster is new, and still lacks authentication.
-pub fn is_due(state: &State) -> bool {
+/// Whether the cluster lacks authentication, and is new or has the password enforced.
+pub fn is_due(state: &State, is_enforced: bool) -> bool {
     let is_new = state.members().iter().all(|member| member.client_urls.is_empty());
-    is_new && state.accounts().permissions().is_none() && !is_injected!(ServesBeforeRootPassword)
+    // A standby or fenced cluster refuses changes of users, so the member would never serve.
+    let is_wanted = is_new || is_enforced && state.standby().role().allows(Operation::Write);
+    is_wanted && state.accounts().permissions().is_none() && !is_injected!(ServesBeforeRootPassword)
 }
 
 /// The entries that create root and enable authentication. A restored backup may have a root with another password.

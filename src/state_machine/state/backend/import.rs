@@ -11,7 +11,7 @@ mod sender;
 
 use super::names;
 use super::row::{ConfState, Row};
-use crate::auth::stored_key;
+use crate::auth::{ROOT, stored_key};
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX};
 use crate::mvcc::marker::is_marker;
 use crate::mvcc::record::KeyValueView;
@@ -19,6 +19,8 @@ use crate::mvcc::revision::Revision;
 use crate::state::members::{Member, RecordedSupport, parse_version};
 use crate::state::prefix_quotas::{decode_growth, decode_quotas};
 use crate::state::standby::decode_standby;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
 use ringd_storage::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
@@ -149,6 +151,8 @@ struct ImportedStoreMetadata {
     bump: i64,
     /// The members of the new cluster, if a backup is being restored.
     new_members: Option<Vec<Member>>,
+    /// The password that replaces root's, hashed as in a log entry.
+    root_password_hash: Option<String>,
     /// The stored quotas by prefix.
     quotas: Option<Bytes>,
     /// Whether the members' records show that the quotas are in force. etcd keeps their row, but not that mark.
@@ -227,6 +231,11 @@ impl EtcdDbImporter {
     /// See [`PageFileBuilder::bootstrap_cluster`].
     pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), EtcdDbImportError> {
         self.builder.bootstrap_cluster(members, bump)
+    }
+
+    /// Gives root this password, hashed as in a log entry. Call it before the first step.
+    pub fn replace_root_password(&mut self, hash: &str) {
+        self.builder.metadata.root_password_hash = Some(hash.to_string());
     }
 
     /// Imports one batch. Must not be called again after [`EtcdDbImportProgress::Done`] or an error.
@@ -572,11 +581,19 @@ impl EtcdDbImportBatch {
             }
             return Ok(());
         }
-        let Some(row) = Row::decode(bucket, key, value)? else {
+        let Some(mut row) = Row::decode(bucket, key, value)? else {
             metadata.skip(bucket, key);
             return Ok(());
         };
         metadata.rows += 1;
+        if let (Row::User(user), Some(hash)) = (&mut row, &metadata.root_password_hash)
+            && key == ROOT.as_bytes()
+        {
+            user.password = STANDARD.decode(hash).map_err(|_| "an invalid new password")?.into();
+            user.options = Some(Default::default());
+            self.put(TreeId::Users, &row);
+            return Ok(());
+        }
         let Some(tree) = metadata.row(row)? else {
             return Ok(());
         };

@@ -100,6 +100,7 @@ fn boot() -> BootOptions {
         initial_tick_advance: 0,
         cluster_version: "3.7.0".into(),
         root_password_hash: None,
+        enforces_root_password: false,
         readers: ActiveReadRevisions::new(1),
         repair: Default::default(),
     }
