@@ -299,6 +299,12 @@ impl ListedBackupFile<FullBackupName> {
     pub(crate) async fn metadata(&self, target: &BackupTarget, timeline: &str) -> Result<FullBackupMetadata> {
         BackupFileReader::read_metadata(target, &self.name.path(timeline), self.size).await
     }
+
+    /// Like `metadata`, but reads the whole object and verifies its checksums.
+    pub(crate) async fn verify(&self, target: &BackupTarget, timeline: &str) -> Result<FullBackupMetadata> {
+        let (reader, metadata) = BackupFileReader::open(target, &self.name.path(timeline), self.size).await?;
+        reader.verify_checksums().await.map(|()| metadata)
+    }
 }
 
 impl ChainEnd {

@@ -6,11 +6,11 @@ use super::snapshot::Snapshot;
 use crate::format::FullBackupMetadata;
 use crate::format::name::FullBackupName;
 use crate::format::object::BackupFileEncoder;
-use crate::{Error, Result};
+use crate::{Error, Result, catalog};
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
-/// Takes a full backup while the follower has the link `link`, and returns it once it is stored.
+/// Takes a full backup while the follower has the link `link`, and returns it once it is stored and read back.
 pub async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result<BaseFullBackup> {
     let context = session.context;
     // The position is read before the snapshot is requested, so that the snapshot is at least as new.
@@ -52,6 +52,10 @@ pub async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result<BaseFu
         .retry(async || logged("storing a full backup", &attempt).await)
         .await?;
     context.metrics.written_bytes.add(bytes as i64);
+    let attempt = async |_: &StepProgress| read_back(session, name).await;
+    context
+        .retry(async || logged("reading a full backup back", &attempt).await)
+        .await?;
     context.metrics.full_backups.add(1);
     context.metrics.advance_restorable(taken.instant, name.revision);
     info!(object = path, revision = name.revision, bytes, "stored a full backup");
@@ -60,6 +64,24 @@ pub async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result<BaseFu
         metadata,
         taken: Some(taken.instant),
     })
+}
+
+/// Finds and reads a full backup as a restore would: a target may accept objects that it does not return.
+async fn read_back(session: &BackupUploadSession<'_>, name: FullBackupName) -> Result<()> {
+    let target = &session.context.target;
+    let path = name.path(&session.timeline);
+    let timelines = catalog::load_any(target).await?;
+    let timeline = timelines.iter().find(|timeline| timeline.id == session.timeline);
+    let listed = timeline.and_then(|timeline| timeline.fulls.iter().find(|full| full.name == name));
+    let listed = listed.ok_or_else(|| Error::damaged(&path, "missing from the target's listing"))?;
+    let result = listed.verify(target, &session.timeline).await;
+    // Otherwise the next attempts would fill the target.
+    if let Err(Error::Damaged { .. }) = result
+        && let Err(error) = target.delete(&path).await
+    {
+        warn!(%error, "failed to remove a corrupt full backup; leaving it to retention");
+    }
+    result.map(drop)
 }
 
 /// Waits until the follower has caught up with a poll after `taken`. If its link has held since before the snapshot,

@@ -31,6 +31,8 @@ pub struct Metrics {
     pub cluster_revision: MetricValue,
     pub cluster_up: MetricValue,
     pub target_up: MetricValue,
+    /// Whether this process has written to the current timeline, and has read its full backup back.
+    pub is_proven: MetricValue,
     pub queued_bytes: MetricValue,
     pub written_bytes: MetricValue,
     pub cluster_errors: MetricValue,
@@ -82,6 +84,17 @@ impl Metrics {
         self.moments().last_break = instant;
     }
 
+    /// Fails with the reason why the backup is not ready.
+    pub fn readiness(&self) -> Result<(), &'static str> {
+        let conditions = [
+            (&self.target_up, "the backup target does not work"),
+            (&self.cluster_up, "no member is being followed"),
+            (&self.is_proven, "no full backup has been written and read back yet"),
+        ];
+        let unmet = conditions.into_iter().find(|(value, _)| value.get() == 0);
+        unmet.map_or(Ok(()), |(_, obstacle)| Err(obstacle))
+    }
+
     /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         let Moments {
@@ -128,8 +141,15 @@ pub fn render_metric(prefix: &str, (name, value, help): (&str, String, &str)) ->
     format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
 }
 
-/// Serves what `render` returns as `/metrics`, in the background.
-pub async fn serve(address: SocketAddr, render: impl Fn() -> String + Clone + Send + 'static) -> Result<()> {
+/// The responses of a process's HTTP endpoint.
+pub struct StatusPages {
+    pub metrics: String,
+    /// Whether the process is ready, or why not. `None` if it has no such probe.
+    pub readiness: Option<Result<(), &'static str>>,
+}
+
+/// Serves what `render` returns as `/metrics` and `/readyz`, in the background.
+pub async fn serve(address: SocketAddr, render: impl Fn() -> StatusPages + Clone + Send + 'static) -> Result<()> {
     let listener = match TcpListener::bind(address).await {
         // `[::]` is every address of the machine, also of one whose kernel has no IPv6.
         Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != std::io::ErrorKind::AddrInUse => {
@@ -152,13 +172,19 @@ pub async fn serve(address: SocketAddr, render: impl Fn() -> String + Clone + Se
     Ok(())
 }
 
-async fn respond(mut socket: TcpStream, render: impl Fn() -> String) -> std::io::Result<()> {
+async fn respond(mut socket: TcpStream, render: impl Fn() -> StatusPages) -> std::io::Result<()> {
     let mut lines = BufReader::new((&mut socket).take(METRICS_REQUEST_BYTES)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
-    let (status, body) = match request.split([' ', '?']).take(2).eq(["GET", "/metrics"]) {
-        true => ("200 OK", render()),
-        false => ("404 Not Found", "the only endpoint is GET /metrics\n".to_string()),
+    let is_for = |path| request.split([' ', '?']).take(2).eq(["GET", path]);
+    // The chart probes the second form, which an image from before `/readyz` passes too.
+    let is_probe = is_for("/readyz") || request.starts_with("GET /metrics?readyz ");
+    let pages = render();
+    let (status, body) = match pages.readiness.filter(|_| is_probe) {
+        Some(Ok(())) => ("200 OK", "ok\n".to_string()),
+        Some(Err(obstacle)) => ("503 Service Unavailable", format!("{obstacle}; see the log\n")),
+        None if is_for("/metrics") => ("200 OK", pages.metrics),
+        None => ("404 Not Found", "no such endpoint; try GET /metrics\n".to_string()),
     };
     let headers = "Content-Type: text/plain; version=0.0.4\r\nConnection: close";
     let response = format!(

@@ -37,7 +37,7 @@ use crate::{BackupTarget, Error, Recipients, Result, Timestamp};
 use clock::Clock;
 use follower::Follower;
 use grpc::GrpcConnection;
-use metrics::Metrics;
+use metrics::{Metrics, StatusPages};
 use ringd_client::Client;
 use session::{BackupContext, BackupUploadSession};
 use std::net::SocketAddr;
@@ -67,7 +67,11 @@ pub async fn run(client: Client, target: BackupTarget, options: Options, stop: i
     let metrics = Arc::new(Metrics::default());
     if let Some(address) = options.metrics_address {
         let metrics = metrics.clone();
-        metrics::serve(address, move || metrics.render()).await?;
+        let render = move || StatusPages {
+            metrics: metrics.render(),
+            readiness: Some(metrics.readiness()),
+        };
+        metrics::serve(address, render).await?;
     }
     let cluster = Box::new(GrpcConnection::new(client, options.spool_directory.clone()));
     let context = BackupContext::new(cluster, target, Clock::new(Timestamp::now), options, metrics);

@@ -5,15 +5,13 @@
 //! counts from the start of the next timeline, however long the cluster was down before.
 
 use super::session::BackupContext;
+use crate::Result;
 use crate::catalog::{BackupTimeline, ListedBackupFile};
 use crate::format::Runtime;
 use crate::format::name::{self, FullBackupName};
-use crate::format::object::BackupFileReader;
 use crate::limits::PREFETCH_SEGMENTS;
 use crate::safeguard::Safeguard;
-use crate::{BackupTarget, Result};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde::de::IgnoredAny;
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -96,7 +94,7 @@ async fn verified_base(
             };
             let is_expired = is_old(full) && (age >= retention || !Safeguard::RuntimeRetention.is_enabled());
             match is_expired && has_older(timeline, full.name) {
-                true => verify(target, &timeline.id, full).await.map(|()| true),
+                true => full.verify(target, &timeline.id).await.map(|_| true),
                 false => Ok(false),
             }
         };
@@ -110,11 +108,6 @@ async fn verified_base(
         }
     }
     Ok(None)
-}
-
-async fn verify(target: &BackupTarget, timeline: &str, full: &ListedBackupFile<FullBackupName>) -> Result<()> {
-    let (reader, IgnoredAny) = BackupFileReader::open(target, &full.name.path(timeline), full.size).await?;
-    reader.verify_checksums().await
 }
 
 /// Removes the objects before the full backup `base`, or the whole timeline if `base` is `None`.

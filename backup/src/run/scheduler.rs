@@ -140,7 +140,7 @@ async fn find_base(
     if known.as_ref().is_some_and(|base| base.name == name) {
         return Ok(known);
     }
-    let metadata = match chain.full.metadata(&context.target, &timeline.id).await {
+    let metadata = match chain.full.verify(&context.target, &timeline.id).await {
         Err(error @ Error::Damaged { .. }) => {
             warn!(%error, "the newest full backup is damaged");
             return Ok(None);

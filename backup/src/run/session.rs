@@ -255,6 +255,8 @@ impl<'a> BackupUploadSession<'a> {
         let (mut state, metrics) = (self.state(), &self.context.metrics);
         change(&mut state);
         metrics.queued_bytes.set(state.queued_bytes as i64);
+        let has_written = state.stored.as_ref().is_some_and(|stored| stored.synced_at.is_some());
+        metrics.is_proven.set((has_written && state.base.is_some()).into());
         if let (Some(base), Some(stored)) = (&state.base, &state.stored)
             && let Some(synced_at) = stored.synced_at
             && (base.has_users_of(&stored.position) || !Safeguard::WholeAge.is_enabled())

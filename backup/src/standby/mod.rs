@@ -22,7 +22,8 @@ pub use switchover::{FenceKind, Switchover, SwitchoverOptions, SwitchoverOutcome
 use crate::limits::{RECONNECT_DELAY, STANDBY_POLL_INTERVAL, TAKEOVER_DELAY};
 use crate::run::connection::Connection;
 use crate::run::failure_log::FailureLog;
-use crate::run::{metrics::serve, spool};
+use crate::run::metrics::{StatusPages, serve};
+use crate::run::spool;
 use crate::{Error, Result};
 use bytes::Bytes;
 use clusters::is_transient;
@@ -40,7 +41,11 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
     let metrics = Arc::new(ReplicationMetrics::default());
     if let Some(address) = metrics_address {
         let metrics = metrics.clone();
-        serve(address, move || metrics.render()).await?;
+        let render = move || StatusPages {
+            metrics: metrics.render(),
+            readiness: None,
+        };
+        serve(address, render).await?;
     }
     run_process(clusters, prefixes, metrics).await
 }

@@ -92,6 +92,25 @@ async fn response_that_is_no_whole_listing_is_not_an_empty_bucket() {
     }
 }
 
+#[tokio::test]
+async fn range_with_the_status_200_is_accepted_only_if_it_is_the_requested_one() {
+    for (header, expected) in [
+        ("Content-Range: bytes 2-4/9", Some("abc")),
+        ("Content-Range: bytes 0-2/9", None),
+        ("Accept-Ranges: none", None),
+    ] {
+        let bucket = bucket(move |connection, _| {
+            let others = "ETag: 1\r\nLast-Modified: Sat, 31 Jan 2026 09:30:00 GMT\r\nContent-Length: 3";
+            write!(
+                connection.get_mut(),
+                "HTTP/1.1 200 OK\r\n{header}\r\n{others}\r\n\r\nabc"
+            )
+        });
+        let read = bucket.read("a", Some(2..5)).await;
+        assert_eq!(read.ok(), expected.map(Bytes::from), "{header}");
+    }
+}
+
 #[test]
 fn requests_have_no_limit_on_their_duration() {
     let timeout = transport::default_options().get_config_value(&ClientConfigKey::Timeout);

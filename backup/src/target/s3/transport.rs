@@ -8,6 +8,8 @@ use super::listing;
 use crate::limits::{S3_RESPONSE_DOUBLINGS_MAX, S3_SMALL_REQUEST_BYTES, S3_STALL_TIMEOUT};
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::StatusCode;
+use http::header::CONTENT_RANGE;
 use http_body_util::BodyExt;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
@@ -70,10 +72,14 @@ impl HttpService for Transport {
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_listing = parameters.any(|parameter| parameter == "list-type=2");
         let token = request.headers().get("x-amz-security-token").cloned();
-        let response = match request.body().content_length() > S3_SMALL_REQUEST_BYTES {
+        let mut response = match request.body().content_length() > S3_SMALL_REQUEST_BYTES {
             true => self.receive_body(self.upload(request).await?).await?,
             false => self.with_read_timeout.execute(request).await?,
         };
+        // `rclone serve s3` sends a range with the status 200. The client still checks that it is the requested one.
+        if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
         match (response.status().is_success(), token) {
             (true, _) if is_listing => filter_listing(response).await,
             // S3 quotes the session token in some errors, and the client puts their text into its own.

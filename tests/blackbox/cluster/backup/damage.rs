@@ -94,3 +94,15 @@ fn damaged_full_backup_is_replaced_by_an_older_one() {
     fs::remove_file(&fulls[0]).unwrap();
     assert_fails(backup.restore(&[]), &["no usable full backup", name(&fulls[1])]);
 }
+
+#[test]
+fn restarted_backup_replaces_a_corrupt_full_backup_before_it_is_ready() {
+    let server = Server::subject(&[]);
+    let mut backup = BackupFixture::of(&server, &[]);
+    backup.stop();
+    let full = &backup.objects("full")[0];
+    fs::write(full, flipped(&fs::read(full).unwrap())).unwrap();
+    backup.start(&server.address(), &[]);
+    support::wait::until("readiness", || !backup.get("/readyz").contains("see the log"));
+    assert_succeeds(backup.restore(&[]));
+}

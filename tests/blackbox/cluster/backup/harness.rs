@@ -125,10 +125,14 @@ impl BackupFixture {
         wait::until(text, || self.log().contains(text));
     }
 
-    pub fn metric(&self, name: &str) -> f64 {
+    pub fn get(&self, path: &str) -> String {
         let address = format!("127.0.0.1:{}", self.metrics_port.number());
         wait::until("the metrics port", || TcpStream::connect(&address).ok());
-        let body = http::request(&address, "GET", "/metrics").body;
+        http::request(&address, "GET", path).body
+    }
+
+    pub fn metric(&self, name: &str) -> f64 {
+        let body = self.get("/metrics");
         let prefix = format!("ringd_backup_{name} ");
         body.lines()
             .find_map(|line| line.strip_prefix(&prefix)?.parse().ok())

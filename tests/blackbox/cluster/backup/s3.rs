@@ -2,6 +2,8 @@
 
 use super::harness::*;
 use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use support::server::{Program, Server, bound_to_this_thread, tool};
@@ -143,11 +145,71 @@ fn back_up_and_restore(program: PathBuf) {
     );
 }
 
+/// The URL of a proxy for the S3 server that fails every request for a range, which only a restore depends on.
+fn proxy_without_ranges() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let relay = |mut client: TcpStream| {
+        let mut server = TcpStream::connect(ENDPOINT.trim_start_matches("http://"))?;
+        let mut responses = (server.try_clone()?, client.try_clone()?);
+        std::thread::spawn(move || io::copy(&mut responses.0, &mut responses.1));
+        let mut buffer = [0; 8192];
+        loop {
+            let length = client.read(&mut buffer)?;
+            if length == 0 || String::from_utf8_lossy(&buffer[..length]).contains("\nrange:") {
+                return server.shutdown(Shutdown::Both);
+            }
+            server.write_all(&buffer[..length])?;
+        }
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            std::thread::spawn(move || relay(client));
+        }
+    });
+    url
+}
+
+#[test]
+fn backup_is_ready_only_once_it_was_written_and_read_back() {
+    with_s3_program(|program| {
+        let server = Server::subject(&[]);
+        let mut backup = BackupFixture::new();
+        backup.url = "s3://backups/ready".to_string();
+        let _s3 = S3Server::start(program, backup.scratch.path());
+        for (endpoint, key, expected) in [
+            (&*proxy_without_ranges(), "test-secret", "see the log"),
+            (ENDPOINT, "wrong", "the backup target does not work"),
+            (ENDPOINT, "test-secret", "ok\n"),
+        ] {
+            backup.environment = vec![
+                ("AWS_ACCESS_KEY_ID", "test-key".to_string()),
+                ("AWS_SECRET_ACCESS_KEY", key.to_string()),
+                ("AWS_ENDPOINT_URL", endpoint.to_string()),
+            ];
+            backup.start(&server.address(), &[]);
+            if expected != "ok\n" {
+                wait::until("an outcome", || {
+                    backup.metric("target_errors_total") + backup.metric("revision") > 0.0
+                });
+                assert_eq!(backup.metric("age_seconds"), f64::INFINITY);
+            }
+            wait::until(expected, || backup.get("/readyz").contains(expected));
+            backup.kill();
+        }
+        assert_succeeds(backup.restore(&[]));
+    });
+}
+
 #[test]
 fn backup_to_s3_waits_for_the_server_resumes_restores_and_expires() {
+    with_s3_program(back_up_and_restore);
+}
+
+fn with_s3_program(test: fn(PathBuf)) {
     let program = tool("").join("seaweedfs/weed");
     match program.exists() {
-        true => confined::in_network_namespace(move || back_up_and_restore(program)),
+        true => confined::in_network_namespace(move || test(program)),
         false => skipped("SeaweedFS, which scripts/setup-tests installs if micromamba is available"),
     }
 }

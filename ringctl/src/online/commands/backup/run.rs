@@ -34,7 +34,7 @@ pub struct BackupRunArgs {
     /// Directory with space for a temporary copy of the database; by default TMPDIR or /var/tmp
     #[arg(long)]
     spool_dir: Option<PathBuf>,
-    /// IP:PORT on which to serve /metrics
+    /// IP:PORT on which to serve /metrics and /readyz
     #[arg(long)]
     listen_metrics: Option<SocketAddr>,
     #[command(flatten)]
