@@ -3,6 +3,7 @@
 //! Like `member replace`, it keeps no state: each step follows from the member list.
 
 use super::replace::{POLL_INTERVAL, RETRY_TIMEOUT, STATUS_TIMEOUT, is_transient};
+use super::within;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::roles::MemberRaftRoles;
@@ -10,7 +11,12 @@ use crate::online::terminal;
 use ringd_client::proto::{Member, StatusResponse};
 use ringd_client::{Client, Error, Reason};
 use ringd_config::{input, values};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// The list that is in force. A variable and not a flag, so that the chart's hook also runs in older images.
+const CURRENT_CLUSTER: &str = "RINGCTL_CURRENT_CLUSTER";
+/// How long to look for stray members if the list does not shrink.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The names and peer URLs of the members that stay.
 #[derive(Default)]
@@ -71,6 +77,24 @@ pub async fn run(invocation: &Invocation, list: &str) -> Result {
     let [] = (invocation.operands).exactly("member prune takes no operands; use --initial-cluster")?;
     let kept = KeptMembers::parse(list);
     let kept = kept.map_err(|problem| Failure::bad_arguments(format!("--initial-cluster: {problem}")))?;
+    let current = std::env::var(CURRENT_CLUSTER)
+        .ok()
+        .and_then(|list| KeptMembers::parse(&list).ok());
+    let may_shrink = current.is_none_or(|current| current.names.iter().any(|name| !kept.names.contains(name)));
+    if may_shrink {
+        return prune(invocation, kept).await;
+    }
+    // The change may be the one that mends the cluster, or this client's access to it.
+    if let Err(failure) = within(Some(OPTIONAL_TIMEOUT), prune(invocation, kept)).await {
+        stderr_line!(
+            "Warning: failed to prune ({}); ignoring that, because the list does not shrink",
+            failure.message
+        );
+    }
+    Ok(())
+}
+
+async fn prune(invocation: &Invocation, kept: KeptMembers) -> Result {
     let (client, _) = invocation.connect().await?;
     let mut pruning = Pruning {
         client,

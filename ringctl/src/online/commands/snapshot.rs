@@ -1,19 +1,20 @@
 //! `snapshot save`: downloads a backup.
 //!
 //! The backup is written to `FILE.part`, verified against its trailing SHA-256, synced and then renamed. So an existing
-//! `FILE` is only ever replaced by a complete backup.
+//! `FILE` is only ever replaced by a complete backup. Standard output gets the hash only once it is verified.
 
 use super::within;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::invocation::Invocation;
 use crate::online::{go, log, terminal};
+use crate::program::Program;
 use crate::progress::Progress;
 use crate::table::size;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use ringd_client::Client;
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ const SECTOR: u64 = 512;
 
 #[derive(clap::Subcommand)]
 pub enum Snapshot {
-    /// Saves a backup of one member to a file
+    /// Saves a backup of one member to a file, or with ringctl and `-` to standard output
     #[command(override_usage = "<file>")]
     Save,
 }
@@ -33,10 +34,14 @@ pub enum Snapshot {
 struct PartialBackup {
     file: File,
     path: PathBuf,
+}
+
+/// Checks a download against its trailing hash.
+struct Verifier {
     length: u64,
     /// The running SHA-256 of the downloaded bytes, except the last ones, which are in `tail`.
     hash: Context,
-    /// The last bytes written, which are the expected hash once the download is complete.
+    /// The last bytes received, which are the expected hash once the download is complete.
     tail: Vec<u8>,
 }
 
@@ -45,6 +50,13 @@ impl Snapshot {
         let [path] = &invocation.operands.values[..] else {
             return Err(Failure::bad_arguments("snapshot save expects one argument <filename>"));
         };
+        // For etcdctl, `-` is the name of a file.
+        let is_streamed = matches!(invocation.program, Program::Ringctl) && matches!(&path[..], b"-" | b"/dev/stdout");
+        if is_streamed && io::stdout().is_terminal() {
+            let message =
+                "a terminal would corrupt the snapshot; redirect the output, and run `kubectl exec` without -t";
+            return Err(Failure::bad_arguments(message));
+        }
         let (connector, _) = invocation.connector()?;
         connector.tls.load()?;
         let save = async {
@@ -54,10 +66,16 @@ impl Snapshot {
                 return Err(Failure::error(message));
             };
             let client = connector.connect().await?.with_timeout(invocation.explicit_timeout);
+            if is_streamed {
+                return download(&client, endpoint, &mut io::stdout()).await;
+            }
             save(&client, endpoint, Path::new(OsStr::from_bytes(path))).await
         };
         let version = within(invocation.explicit_timeout, save).await;
         let version = version.map_err(|failure| failure.with_code(exit::INTERRUPTED))?;
+        if is_streamed {
+            return Ok(());
+        }
         terminal::write_line([b"Snapshot saved at ", &path[..]].concat())?;
         match version.is_empty() {
             true => Ok(()),
@@ -70,6 +88,18 @@ impl Snapshot {
 async fn save(client: &Client, endpoint: &str, path: &Path) -> Result<String> {
     let mut backup = PartialBackup::create(path)?;
     log::info("created temporary db file", &[("path", &backup.path.to_string_lossy())]);
+    let version = download(client, endpoint, &mut backup.file).await?;
+    backup.commit(path)?;
+    log::info("saved", &[("path", &path.to_string_lossy())]);
+    Ok(version)
+}
+
+async fn download(client: &Client, endpoint: &str, output: &mut impl Write) -> Result<String> {
+    let mut verifier = Verifier {
+        length: 0,
+        hash: Context::new(&SHA256),
+        tail: Vec::new(),
+    };
     let started = Instant::now();
     let mut chunks = client.maintenance().snapshot().await?;
     let first = chunks.next().await.transpose()?.unwrap_or_default();
@@ -79,8 +109,8 @@ async fn save(client: &Client, endpoint: &str, path: &Path) -> Result<String> {
     let version = first.version.clone();
     let mut next = Some(first);
     while let Some(chunk) = next {
-        backup
-            .append(&chunk.blob)
+        verifier
+            .forward(&chunk.blob, output)
             .map_err(|error| failed(go::os_error(&error)))?;
         progress.advance(chunk.blob.len() as u64);
         next = chunks
@@ -90,18 +120,46 @@ async fn save(client: &Client, endpoint: &str, path: &Path) -> Result<String> {
             .map_err(|error| failed(describe(error)))?;
     }
     drop(progress);
-    backup.verify()?;
+    verifier.verify()?;
+    let finished = output.write_all(&verifier.tail).and_then(|()| output.flush());
+    finished.map_err(|error| failed(go::os_error(&error)))?;
     let took = go::format_duration(started.elapsed());
     let fields = [
         ("endpoint", endpoint),
-        ("size", &size(backup.length)),
+        ("size", &size(verifier.length)),
         ("took", &took),
         ("etcd-version", &version),
     ];
     log::info("fetched snapshot", &fields);
-    backup.commit(path)?;
-    log::info("saved", &[("path", &path.to_string_lossy())]);
     Ok(version)
+}
+
+impl Verifier {
+    /// Writes all but the tail to `output`.
+    fn forward(&mut self, bytes: &[u8], output: &mut impl Write) -> io::Result<()> {
+        self.length += bytes.len() as u64;
+        self.tail.extend_from_slice(bytes);
+        let hashed = self.tail.len().saturating_sub(SHA256_OUTPUT_LEN);
+        self.hash.update(&self.tail[..hashed]);
+        output.write_all(&self.tail[..hashed])?;
+        self.tail.drain(..hashed);
+        Ok(())
+    }
+
+    fn verify(&self) -> Result {
+        if self.length % SECTOR != SHA256_OUTPUT_LEN as u64 {
+            return Err(Failure::error(format!(
+                "sha256 checksum not found [bytes: {}]",
+                self.length
+            )));
+        }
+        match self.hash.clone().finish().as_ref() == self.tail {
+            true => Ok(()),
+            false => Err(Failure::error(
+                "the received snapshot does not match its sha256 checksum; try again",
+            )),
+        }
+    }
 }
 
 impl PartialBackup {
@@ -121,35 +179,7 @@ impl PartialBackup {
         Ok(PartialBackup {
             file,
             path: path.into(),
-            length: 0,
-            hash: Context::new(&SHA256),
-            tail: Vec::new(),
         })
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes)?;
-        self.length += bytes.len() as u64;
-        self.tail.extend_from_slice(bytes);
-        let hashed = self.tail.len().saturating_sub(SHA256_OUTPUT_LEN);
-        self.hash.update(&self.tail[..hashed]);
-        self.tail.drain(..hashed);
-        Ok(())
-    }
-
-    fn verify(&self) -> Result {
-        if self.length % SECTOR != SHA256_OUTPUT_LEN as u64 {
-            return Err(Failure::error(format!(
-                "sha256 checksum not found [bytes: {}]",
-                self.length
-            )));
-        }
-        match self.hash.clone().finish().as_ref() == self.tail {
-            true => Ok(()),
-            false => Err(Failure::error(
-                "the received snapshot does not match its sha256 checksum; try again",
-            )),
-        }
     }
 
     fn commit(self, target: &Path) -> Result {
