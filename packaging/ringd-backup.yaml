@@ -59,6 +59,9 @@ spec:
           ports:
             - name: metrics
               containerPort: 2382
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            timeoutSeconds: 5
           resources:
             requests:
               cpu: 100m

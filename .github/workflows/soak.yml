@@ -28,7 +28,8 @@ jobs:
           persist-credentials: false
       - id: list
         run: |
-          parts="$(scripts/soak --list | sed 's/.*/"&"/' | paste -sd,)"
+          # The kubelet's node needs cgroup v1, which these runners lack.
+          parts="$(scripts/soak --list | grep -vx kubelet | sed 's/.*/"&"/' | paste -sd,)"
           echo "parts=[$parts]" >>"$GITHUB_OUTPUT"
       - run: cargo build --release --locked --package ringd --package ringctl
       - uses: actions/upload-artifact@v4

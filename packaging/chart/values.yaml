@@ -1,4 +1,9 @@
 # docs/start/helm.md explains the chart. A value that Bitnami's etcd chart has too means the same here.
+# An empty key has its default. But null removes image.registry, podAntiAffinityPreset, resources, a label, or a field of
+# a security context.
+
+# For OpenShift, set global.compatibility.openshift.adaptSecurityContext to force, or to auto to detect it. The pods then
+# name no user or group.
 
 # Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
@@ -19,8 +24,10 @@ fullnameOverride: ""
 clusterDomain: cluster.local
 
 auth:
+  # With false, the generated Secrets are left out and must exist. For `helm template`, which would generate new ones.
+  createSecrets: true
   rbac:
-    # Found the cluster with authentication on. It changes nothing in a cluster that exists.
+    # Turn authentication on, whenever a member starts and finds it off. A restored backup gets this password too.
     create: true
     # Generated, unless this or existingSecret is set.
     rootPassword: ""

@@ -123,7 +123,9 @@ fn test_variables_are_documented() {
 #[test]
 fn every_page_with_sh_blocks_is_executed_by_a_test() {
     let tests = rust_files(&["tests/blackbox/cluster/manual"]);
-    let is_named = |name: &str| tests.iter().any(|test| test.text.contains(&format!("\"{name}\"")));
+    let mut text = read("tests/deployment/test_kubelet.py");
+    text.extend(tests.iter().map(|test| &test.text[..]));
+    let is_named = |name: &str| text.contains(&format!("\"{name}\""));
     let mut pages = documents();
     pages.retain(|page| !BENCHMARK_PAGES.contains(&&page[..]) && read(page).contains("```sh\n"));
     pages

@@ -31,7 +31,7 @@ class Release:
         self.values |= values
         self.objects = render(self.values, f"--is-upgrade={bool(self.objects)}", release=self.name)
         new = self.stateful_set
-        self._run_hooks("pre-upgrade")
+        self.run_hooks("pre-upgrade", self.objects)
         self._store_objects()
         for ordinal in range(old["replicas"], new["replicas"]):
             self.start(ordinal)
@@ -43,7 +43,7 @@ class Release:
                 self[ordinal].delete()
                 self.start(ordinal)
                 self.await_ready()
-        self._run_hooks("post-upgrade")
+        self.run_hooks("post-upgrade", self.objects)
 
     def start(self, ordinal: int) -> None:
         name, spec = f"{self.name}-{ordinal}", self.stateful_set["template"]["spec"]
@@ -93,8 +93,8 @@ class Release:
                 names = ",".join(f"DNS:{name}" for name in spec["dnsNames"])
                 self.node.add_secret(spec["secretName"], certificate(spec["commonName"], names, self.node.directory))
 
-    def _run_hooks(self, event: str) -> None:
-        for each in self.objects.values():
+    def run_hooks(self, event: str, objects: dict[str, Json]) -> None:
+        for each in objects.values():
             if event in each["metadata"].get("annotations", {}).get("helm.sh/hook", "").split(","):
                 pod = Pod(self.node, each["metadata"]["name"], each["spec"]["template"]["spec"])
                 pod.wait()

@@ -60,7 +60,8 @@ class Manifests(unittest.TestCase):
         node.add_secret("ringd-backup", {"AGE_RECIPIENT": AGE_RECIPIENT})
         manifest = (ROOT / "packaging/ringd-backup.yaml").read_text().replace("s3://BUCKET/PREFIX", "/spool/backup")
         pod = Pod(node, "backup", parse(manifest)["Deployment/ringd-backup"]["spec"]["template"]["spec"])
-        wait_until("the backup is complete", lambda: pod.metric("ringd_backup_age_seconds") < 60)
+        pod.await_probes("readinessProbe")
+        self.assertLess(pod.metric("ringd_backup_age_seconds"), 60)
 
     def test_metrics_address_of_the_manifests_works_on_a_kernel_without_ipv6(self) -> None:
         with Node() as node:

@@ -1,12 +1,13 @@
 """The chart's options, in running containers."""
 
 import re
+import subprocess
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from node import Node, Pod
 from release import Release
-from tools import CHART, ROOT, certificate, wait_until
+from tools import CHART, ENVIRONMENT, RINGCTL, ROOT, CommandFailed, certificate, run, wait_until
 
 AGE_IDENTITY = (ROOT / "tests/blackbox/fixtures/backup-v1/identity.txt").read_text()
 [AGE_RECIPIENT] = (word for word in AGE_IDENTITY.split() if word.startswith("age1"))
@@ -39,7 +40,8 @@ class Options(unittest.TestCase):
             self.assertNotIn("seccomp", first[0].log())
             first[2].ringctl("put", "key", "kept")
             backup = first.start_backup()
-            wait_until("the backup is complete", lambda: backup.metric("ringd_backup_age_seconds") < 60)
+            backup.await_probes("readinessProbe")
+            self.assertLess(backup.metric("ringd_backup_age_seconds"), 60)
             self.assert_alerts_use_exported_series(first[0], backup)
             backup.delete()
             # The second member returns with the volume that it had before its removal.
@@ -48,7 +50,8 @@ class Options(unittest.TestCase):
                 first.voters()
 
             second = Release(node, "ringd-second")
-            auth = {"rbac": rbac, "client": {"secureTransport": True}}
+            # Its password is generated, and replaces the backup's.
+            auth = {"client": {"secureTransport": True}}
             second.apply(auth=auth, startFromBackup=target | {"identitySecret": "own"})
             self.assertIn("seccomp", second[0].log())
             self.assertEqual(second[2].ringctl("get", "key"), "key\nkept\n")
@@ -66,12 +69,41 @@ class Options(unittest.TestCase):
             first, second = Release(node), Release(node, "ringd-second")
             first.apply(**values)
             first[0].ringctl("put", "key", "kept")
-            first[0].ringctl("snapshot", "save", "/var/tmp/a b.db")
-            node.claims["saved"] = first[0].volumes["tmp"]
+            save = ["runc", "exec", first[0].bundle.name, "ringctl", "snapshot", "save", "-"]
+            (node.provision("saved") / "a b.db").write_bytes(subprocess.check_output(save, env=ENVIRONMENT))
             snapshot = {"enabled": True, "existingClaim": "saved", "snapshotFilename": "a b.db"}
             second.apply(**values, startFromSnapshot=snapshot)
             self.assertEqual(second[0].ringctl("get", "key"), "key\nkept\n")
             self.assertIn('"revision":1000000002', second[0].ringctl("get", "key", "-wjson"))
+
+    def test_rollback_hook_needs_the_cluster_only_to_shrink_it(self) -> None:
+        with Node() as node:
+            release = Release(node)
+            release.apply(replicaCount=1)
+            target = release.objects
+            release.apply(auth={"client": {"secureTransport": True}})
+            release.run_hooks("pre-rollback", target)
+            target = release.objects
+            release.apply(replicaCount=2)
+            password = node.secret("ringd")
+            node.add_secret("ringd", {"etcd-root-password": "wrong"})
+            with self.assertRaisesRegex(AssertionError, "exited with"):
+                release.run_hooks("pre-rollback", target)
+            node.pods["ringd-rollback"].kill()
+            node.add_secret("ringd", password)
+            release.run_hooks("pre-rollback", target)
+            self.assertNotIn("ringd-1", release[0].ringctl("member", "list"))
+
+    def test_release_with_authentication_closes_the_claims_of_an_open_one(self) -> None:
+        with Node() as node:
+            first, second = Release(node), Release(node)
+            first.apply(replicaCount=1, auth={"rbac": {"create": False}})
+            first[0].ringctl("put", "key", "kept")
+            first[0].delete()
+            second.apply(replicaCount=1)
+            with self.assertRaisesRegex(CommandFailed, "user name is empty"):
+                run(RINGCTL, f"--endpoints={second[0].address}:2379", "--command-timeout=30s", "get", "key")
+            self.assertEqual(second[0].ringctl("get", "key"), "key\nkept\n")
 
     def test_commands_of_the_bitnami_page_move_keys_leases_and_users(self) -> None:
         with Node() as node:

@@ -1,6 +1,7 @@
 """What helm makes of the chart, and which values it refuses."""
 
 import json
+import re
 import shutil
 import tempfile
 import unittest
@@ -10,6 +11,9 @@ import yaml
 
 from tools import ALL_OPTIONS, CHART, HELM, CommandFailed, Json, render, run
 
+SCHEMA = json.loads((CHART / "values.schema.json").read_text())
+REMOVABLE = r"\.(registry|podAntiAffinityPreset|resources)$|SecurityContext\.(?!enabled)|issuerRef\."
+OPENSHIFT = "global.compatibility.openshift.adaptSecurityContext"
 # Values, and a part of the error.
 MISTAKES = {
     "replicas: 3": "replicas",
@@ -46,6 +50,26 @@ EMBEDDERS = {
 
 def pod_templates(objects: dict[str, Json]) -> dict[str, Json]:
     return {key: each["spec"]["template"] for key, each in objects.items() if "template" in each.get("spec", {})}
+
+
+def empty_keys(schema: Json, given: Json, depth: int, path: str = "") -> Json:
+    """`given`, and null for each other key of the schema at this depth, unless null removes that key."""
+    values = dict(given)
+    if "$ref" in schema:
+        schema = SCHEMA["definitions"][schema["$ref"].rpartition("/")[2]]
+    for key, child in schema.get("properties", {}).items():
+        if re.search(REMOVABLE, f"{path}.{key}"):
+            continue
+        if depth == 0:
+            values.setdefault(key, None)
+        elif isinstance(given.get(key, {}), dict):
+            below = empty_keys(child, given.get(key, {}), depth - 1, f"{path}.{key}")
+            values |= {key: below} if below else {}
+    return values
+
+
+def without_secret_data(objects: dict[str, Json]) -> dict[str, Json]:
+    return {key: each["metadata"] if each["kind"] == "Secret" else each for key, each in objects.items()}
 
 
 class Templates(unittest.TestCase):
@@ -119,3 +143,41 @@ class Templates(unittest.TestCase):
     def test_disabled_token_needs_no_key(self) -> None:
         objects = render({"auth": {"token": {"enabled": False}}})
         self.assertNotRegex(json.dumps(objects), "jwt-|--auth-token=jwt")
+
+    def test_empty_keys_are_as_if_absent(self) -> None:
+        with_tls = {"auth": {"client": {"secureTransport": True}}}
+        for given in ({}, with_tls, yaml.safe_load(ALL_OPTIONS.read_text())):
+            expected = without_secret_data(render(given))
+            for depth in range(4):
+                with self.subTest(keys=len(given), depth=depth):
+                    self.assertEqual(without_secret_data(render(empty_keys(SCHEMA, given, depth))), expected)
+
+    def test_null_removes_the_registry_resources_and_ids(self) -> None:
+        values = {"image": {"registry": None}, "resources": None, "containerSecurityContext": {"runAsUser": None}}
+        self.assertNotRegex(json.dumps(render(values)["StatefulSet/ringd"]), "ringd.invalid|memory|runAsUser")
+
+    def test_rendering_without_secrets_and_hooks_is_repeatable(self) -> None:
+        values = {"auth": {"createSecrets": False}, "preUpgradeJob": {"enabled": False}}
+        others = {key: each for key, each in render({}).items() if each["kind"] not in ("Secret", "Job")}
+        self.assertEqual(render(values), others)
+
+    def test_pods_name_no_ids_on_openshift(self) -> None:
+        for mode, api, has_ids in (
+            ("force", "a", False),
+            ("auto", "a", True),
+            ("auto", "security.openshift.io", False),
+        ):
+            objects = render({}, "--values", ALL_OPTIONS, f"--set={OPENSHIFT}={mode}", f"--api-versions={api}/v1")
+            for pod in map(json.dumps, pod_templates(objects).values()):
+                self.assertEqual(bool(re.search('"(runAsUser|runAsGroup|fsGroup)"', pod)), has_ids)
+                self.assertIn('"runAsNonRoot": true', pod)
+
+    def test_installation_warns_unless_the_history_is_compacted(self) -> None:
+        for values, warns in {
+            "{}": True,
+            "autoCompactionRetention: '0'": True,
+            "autoCompactionRetention: 1h": False,
+            "extraEnvVars: [{name: ETCD_AUTO_COMPACTION_RETENTION, value: '10'}]": False,
+        }.items():
+            notes = run(HELM, "install", "ringd", CHART, "--dry-run=client", "--values=-", stdin=values)
+            self.assertEqual("WARNING: nothing compacts" in notes, warns, values)

@@ -16,6 +16,7 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 CHART = ROOT / "packaging/chart"
+VERSION = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
 RINGD = Path(os.environ.get("RINGD_BINARY", TARGET / "debug/ringd")).resolve()
 RINGCTL = Path(os.environ.get("RINGCTL_BINARY", TARGET / "debug/ringctl")).resolve()
 HELM = TARGET / "deployment-tools/helm"
@@ -52,16 +53,16 @@ def run(*command: object, stdin: str = "") -> str:
     return done.stdout
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
+def wait_until(what: str, condition: Callable[[], object], seconds: int = WAIT_SECONDS, pause: float = 0.5) -> None:
     """A command that fails counts as a condition that does not hold yet."""
-    deadline, failure = time.monotonic() + WAIT_SECONDS, None
+    deadline, failure = time.monotonic() + seconds, None
     while time.monotonic() < deadline:
         try:
             if condition():
                 return
         except CommandFailed as error:
             failure = error
-        time.sleep(0.5)
+        time.sleep(pause)
     raise AssertionError(f"timed out waiting until {what}") from failure
 
 

@@ -62,6 +62,7 @@ also keeps out the other certificates of a shared CA. */}}
 {{- if or .Values.startFromBackup.enabled .Values.startFromSnapshot.enabled }}
 {{- $_ := set $settings "ETCD_INITIAL_SNAPSHOT_BUMP_REVISION" "1000000000" }}
 {{- end }}
+{{- $_ := set $settings "ETCD_ENFORCE_ROOT_PASSWORD" .Values.auth.rbac.create }}
 {{- range .Values.extraEnvVars }}{{ $_ := unset $settings .name }}{{ end }}
 {{- $variables := list }}
 {{- range $name, $value := $settings }}

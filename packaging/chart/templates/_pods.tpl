@@ -1,5 +1,15 @@
 {{/* What the pods of the members, the backup and the hook have in common. */}}
 
+{{/* (list $ CONTEXT). OpenShift assigns the IDs itself, and refuses a pod that has others. */}}
+{{- define "ringd.securityContext" -}}
+{{- $context := ternary (omit (last .) "enabled") dict (last .).enabled }}
+{{- $adapt := ((((first .).Values.global).compatibility).openshift).adaptSecurityContext | default "disabled" }}
+{{- if or (eq $adapt "force") (and (eq $adapt "auto") ((first .).Capabilities.APIVersions.Has "security.openshift.io/v1")) }}
+{{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}
+{{- end }}
+{{- toYaml $context }}
+{{- end }}
+
 {{- define "ringd.pod" -}}
 automountServiceAccountToken: false
 {{- /* A Service named etcd would add ETCD_* variables. */}}
@@ -14,7 +24,7 @@ imagePullSecrets:
   {{- end }}
 {{- end }}
 {{- if .Values.podSecurityContext.enabled }}
-securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
+securityContext: {{- include "ringd.securityContext" (list . .Values.podSecurityContext) | nindent 2 }}
 {{- end }}
 {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}
@@ -34,7 +44,7 @@ imagePullPolicy: {{ .pullPolicy }}
 {{- end }}
 terminationMessagePolicy: FallbackToLogsOnError
 resources: {{- index . 1 | default dict | toYaml | nindent 2 }}
-{{- $context := ternary (omit $.Values.containerSecurityContext "enabled") dict $.Values.containerSecurityContext.enabled }}
+{{- $context := include "ringd.securityContext" (list $ $.Values.containerSecurityContext) | fromYaml }}
 {{- if last . }}
 {{- $_ := set $context "seccompProfile" (dict "type" "Localhost" "localhostProfile" $.Values.ioUring.localhostProfile) }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
 {{- $tls := .Values.auth.client -}}
@@ -36,6 +37,11 @@ spec:
           {{- end }}
           ports:
             - {name: metrics, containerPort: 2382}
+          readinessProbe:
+            # The same as /readyz, which older images lack.
+            httpGet: {path: "/metrics?readyz", port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
           volumeMounts:
             - {name: tmp, mountPath: /var/tmp}
             {{- if $backup.existingClaim }}
@@ -59,6 +65,8 @@ kind: Service
 metadata: {{- include "ringd.metadata" (list . "-backup" "backup") | nindent 2 }}
 spec:
   clusterIP: None
+  # The metrics matter most while the backup fails.
+  publishNotReadyAddresses: true
   selector: {{- include "ringd.selector" (list . "backup") | nindent 4 }}
   ports:
     - {name: metrics, port: 2382, targetPort: metrics}

@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- /* Mistakes that involve several values or the running release. values.schema.json finds the others. */}}
 {{- $auth := .Values.auth }}
 {{- $name := include "ringd.fullname" . }}
@@ -73,7 +74,17 @@
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $wasOpen := not (toJson .spec.template | regexMatch "(?i)root.password") }}
 {{- if and $wasOpen $auth.rbac.create (not $auth.rbac.existingSecret) }}
-{{- fail "auth.rbac.create cannot close an open cluster; use `ringctl auth enable` and auth.rbac.existingSecret" }}
+{{- fail "auth.rbac.create cannot close an open cluster without auth.rbac.existingSecret, whose password its clients need" }}
+{{- end }}
+{{- end }}
+{{- if and $auth.rbac.create (not (or $auth.rbac.rootPassword $auth.rbac.existingSecret (lookup "v1" "Secret" .Release.Namespace $name))) }}
+{{- range until (ternary (int .Values.replicaCount) 0 .Values.persistence.enabled) }}
+{{- $claim := (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)).metadata }}
+{{- /* A claim that was provisioned ahead lacks the StatefulSet's labels. */}}
+{{- if eq (dig "labels" "app.kubernetes.io/component" "" ($claim | default dict)) "member" }}
+{{- $remedy := "give its root password, or a new one if it was open, as auth.rbac.rootPassword or existingSecret" }}
+{{- fail (printf "a generated password would not fit the cluster on the claim %s; %s" $claim.name $remedy) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- $members := (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members")).data }}

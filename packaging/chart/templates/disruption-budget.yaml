@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- if .Values.pdb.create -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- /* Outside the pod template, so that scaling restarts no member, and every start reads the current list. */ -}}
 apiVersion: v1
 kind: ConfigMap

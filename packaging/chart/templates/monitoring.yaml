@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- $name := include "ringd.fullname" . }}
 {{- with .Values.metrics.serviceMonitor }}
 {{- if .enabled }}

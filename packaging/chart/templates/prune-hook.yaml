@@ -1,18 +1,17 @@
-{{- if .Values.preUpgradeJob.enabled }}
-{{- /* An upgrade that does not shrink the cluster skips the hook, so that it can mend a cluster that is down. A rollback
-runs the hooks that were stored with its target, which cannot know from what size it comes. The second run removes a
-member that has restarted, and so joined again, before its pod was deleted. */}}
-{{- $events := "pre-rollback,post-rollback" }}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringd.fullname" .) }}
-{{- if and .Release.IsUpgrade (or (not $live) (gt (int $live.spec.replicas) (int .Values.replicaCount))) }}
-{{- $events = print "pre-upgrade,post-upgrade," $events }}
-{{- end -}}
+{{- include "ringd.fillEmptyKeys" . -}}
+{{- /* (list $ SUFFIX EVENT). The run after the event removes a member that has restarted, and so joined again, before
+its pod was deleted. */}}
+{{- define "ringd.pruneJob" }}
+{{- $suffix := index . 1 }}
+{{- $event := last . }}
+{{- with first . }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "ringd.metadata" (list . "-prune" "prune") | nindent 2 }}
+  {{- include "ringd.metadata" (list . $suffix "prune") | nindent 2 }}
   annotations:
-    helm.sh/hook: {{ $events }}
+    helm.sh/hook: pre-{{ $event }},post-{{ $event }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 3
@@ -36,9 +35,27 @@ spec:
             - --dial-timeout=30s
             - --command-timeout=60s
           env: {{- include "ringd.clientEnv" (list . (include "ringd.endpoints" .)) | indent 12 }}
+            {{- if eq $event "rollback" }}
+            - name: RINGCTL_CURRENT_CLUSTER
+              valueFrom:
+                configMapKeyRef: {name: {{ include "ringd.fullname" . }}-members, key: initial-cluster, optional: true}
+            {{- end }}
       {{- if .Values.auth.client.secureTransport }}
           volumeMounts:
             - {name: client, mountPath: /etc/ringd/client, readOnly: true}
       volumes: {{- include "ringd.tlsVolume" (list . "client" .Values.auth.client.enableAuthentication) | nindent 8 }}
       {{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* A change that shrinks nothing must be able to mend a cluster that is down, so such an upgrade has no hook. A
+rollback runs the hook that was stored with its target, which learns only then from what size it comes. */}}
+{{- if .Values.preUpgradeJob.enabled }}
+{{- include "ringd.pruneJob" (list . "-rollback" "rollback") }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringd.fullname" .) }}
+{{- $members := (lookup "v1" "ConfigMap" .Release.Namespace (print (include "ringd.fullname" .) "-members")).data }}
+{{- $size := ($live.spec).replicas | default (and $members (get $members "initial-cluster" | splitList "," | len)) }}
+{{- if and .Release.IsUpgrade (or (not $size) (gt (int $size) (int .Values.replicaCount))) }}
+{{- include "ringd.pruneJob" (list . "-prune" "upgrade") }}
+{{- end }}
 {{- end }}

@@ -1,7 +1,9 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- /* (list $ SUFFIX DATA). A Secret keeps its first content, and outlives the release as the volumes do. It is immutable
 because `helm template` cannot look it up: applying new random content must fail, and not lock the members out. */}}
 {{- define "ringd.secret" }}
 {{- $ := first . }}
+{{- if $.Values.auth.createSecrets }}
 {{- $live := lookup "v1" "Secret" $.Release.Namespace (print (include "ringd.fullname" $) (index . 1)) }}
 ---
 apiVersion: v1
@@ -11,6 +13,7 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 immutable: true
 data: {{- $live.data | default (last .) | toYaml | nindent 2 }}
+{{- end }}
 {{- end }}
 
 {{- $name := include "ringd.fullname" . }}

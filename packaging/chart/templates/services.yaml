@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 apiVersion: v1
 kind: Service
 metadata:

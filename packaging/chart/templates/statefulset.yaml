@@ -1,3 +1,4 @@
+{{- include "ringd.fillEmptyKeys" . -}}
 {{- $name := include "ringd.fullname" . }}
 {{- $auth := .Values.auth }}
 {{- $selector := include "ringd.selector" (list . "member") }}
