@@ -31,7 +31,9 @@ class Release:
         self.values |= values
         self.objects = render(self.values, f"--is-upgrade={bool(self.objects)}", release=self.name)
         new = self.stateful_set
-        self.run_hooks("pre-upgrade", self.objects)
+        # With an apiserver, the chart looks the size up and omits the hook itself.
+        hooks = self.objects if new["replicas"] < old["replicas"] else {}
+        self.run_hooks("pre-upgrade", hooks)
         self._store_objects()
         for ordinal in range(old["replicas"], new["replicas"]):
             self.start(ordinal)
@@ -43,7 +45,7 @@ class Release:
                 self[ordinal].delete()
                 self.start(ordinal)
                 self.await_ready()
-        self.run_hooks("post-upgrade", self.objects)
+        self.run_hooks("post-upgrade", hooks)
 
     def start(self, ordinal: int) -> None:
         name, spec = f"{self.name}-{ordinal}", self.stateful_set["template"]["spec"]
