@@ -72,6 +72,12 @@ pub enum ServerBug {
     FollowsOldLeader,
     /// A repair takes a snapshot that is older than the state that the member has served.
     TakesOlderSnapshot,
+    /// A repair takes the snapshot of any peer, whatever its hash.
+    IgnoresHashes,
+    /// A member proposes deltas against values that it has read from its own files.
+    TrustsLocalBases,
+    /// The removal of a voter for an applicant leaves no vacancy for a standby learner.
+    ForgetsVacancy,
     /// An export of a member that is installing a snapshot drops the entries after that.
     ExportDropsLog,
     /// A corrupt WAL segment is removed before a checkpoint has its entries.

@@ -10,6 +10,7 @@ use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
 use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
+use crate::peers::transport::native::SourceMember;
 use crate::peers::transport::{
     LocalFuture, NativeSnapshotHandler, PeerClient, PeerMessageSink, SnapshotBody, Transport,
 };
@@ -20,7 +21,7 @@ use ringd_engine::consensus::node::quiet::Confirmation;
 use ringd_engine::limits::snapshots::SNAPSHOT_CACHE_BYTES;
 use ringd_engine::limits::{SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT};
 use ringd_engine::peer_protocol::messages::{
-    SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent,
+    HashRequest, SnapshotInstallDecision, SnapshotStagingResult, TransportCommand, TransportEvent,
 };
 use ringd_runtime::reactor::mailbox::{Receiver, SendError, Sender};
 use ringd_runtime::reactor::serve::{self, PageFileReader};
@@ -30,10 +31,26 @@ use ringd_state_machine::state::features::FeatureSet;
 use ringd_storage::pages::CompressionOptions;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
+
+/// An empty file beside the page file, which keeps the warning that the members' data differs across restarts.
+const DIFFERENCE_FILE: &str = "data-differs";
+
+fn record_difference(directory: &Path, differs: bool) {
+    let path = directory.join(DIFFERENCE_FILE);
+    let changed = if differs {
+        fs::write(path, [])
+    } else {
+        fs::remove_file(path)
+    };
+    if let Err(error) = changed.and_then(|()| File::open(directory)?.sync_all()) {
+        tracing::warn!(%error, "failed to record whether the members' data differs; keeping that in memory");
+    }
+}
 
 /// The peer transport's ends of the mailboxes (cross-thread queues) that connect it to the log core.
 pub struct TransportMailboxEnds {
@@ -280,6 +297,9 @@ impl RaftTransportBridge {
             decision_state: Cell::default(),
             decision: RefCell::default(),
         });
+        if link.directory.join(DIFFERENCE_FILE).exists() {
+            link.send(TransportEvent::DifferenceRecorded);
+        }
         let native = NativeSnapshots::start(link.clone(), counters.clone(), page_file.to_path_buf());
         let key_versions = KeyVersionClient::new(PeerClient::new(local.clone()), link.clone());
         let transport = Transport::new(local, Rc::new(LogCoreSink(link.clone(), native.clone())), counters);
@@ -303,8 +323,9 @@ impl RaftTransportBridge {
         !self.commands.is_empty()
     }
 
-    /// Executes the commands that the log core has queued for the peer transport.
-    pub fn work(&mut self) {
+    /// Executes the commands that the log core has queued for the peer transport. Hashing needs the API's readers, so
+    /// that is left to `compare_hashes`.
+    pub fn work(&mut self, compare_hashes: impl Fn(HashRequest, Vec<SourceMember>)) {
         self.link.flush_backlog();
         while let Some(command) = self.commands.pop() {
             match command {
@@ -319,10 +340,15 @@ impl RaftTransportBridge {
                 TransportCommand::Repair(request) => {
                     serve::spawn(repair::run(self.native.clone(), self.transport.clone(), request));
                 }
-                TransportCommand::FetchVersions { to, query } => {
-                    if let Some(peer) = self.transport.peers().into_iter().find(|peer| peer.id == to) {
-                        serve::spawn(self.key_versions.clone().fetch(peer, query));
+                TransportCommand::FetchVersions(query) => {
+                    for peer in self.transport.peers() {
+                        serve::spawn(self.key_versions.clone().fetch(peer, query.clone()));
                     }
+                }
+                TransportCommand::CompareHashes(request) => compare_hashes(request, self.transport.peers()),
+                TransportCommand::RecordDifference(differs) => {
+                    let directory = self.link.directory.clone();
+                    serve::spawn(serve::run_blocking(move || record_difference(&directory, differs)));
                 }
                 TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.link.decided(decision),

@@ -1,4 +1,4 @@
-//! The encoding of the peer endpoint `/members/key-versions`, by which members compare a disputed base.
+//! The encoding of the peer endpoint `/members/key-versions`, by which a member gets the value of a delta entry.
 //!
 //! The request is a POST to `/members/key-versions` with the cluster's ID. Its body has three varints (the base's
 //! revision, the revision that the entry would write, and the CRC-32C of the sender's base) and then the key. The
@@ -12,7 +12,7 @@ use ringd_base::varint::{put_varint, take_varint};
 
 pub const PATH: &str = "/members/key-versions";
 pub const REQUEST_LINE: &str = "POST /members/key-versions";
-/// The HTTP status of [`VersionReply::Behind`].
+/// The HTTP status of a peer that has not reached the base.
 pub const BEHIND: u16 = 409;
 
 pub fn encode_query(query: &VersionQuery) -> Vec<u8> {
@@ -33,7 +33,7 @@ pub fn decode_query(mut body: &[u8]) -> Option<VersionQuery> {
     })
 }
 
-/// The body of [`VersionReply::Found`].
+/// The body of a [`VersionReply`].
 pub fn encode_found(applied_index: u64, values: [Option<&[u8]>; 2]) -> Vec<u8> {
     let mut body = Vec::new();
     put_varint(&mut body, applied_index);
@@ -47,21 +47,23 @@ pub fn encode_found(applied_index: u64, values: [Option<&[u8]>; 2]) -> Vec<u8> {
 }
 
 /// `None` for an error, after which the request is repeated.
-pub fn decode_reply(status: u16, mut body: &[u8]) -> Option<VersionReply> {
+pub fn decode_reply(query: &VersionQuery, status: u16, mut body: &[u8]) -> Option<VersionReply> {
     let value = |rest: &mut &[u8]| {
         let (is_present, value) = (take_varint(rest)? != 0, take_bytes(rest)?);
         Some(is_present.then(|| Bytes::copy_from_slice(value)))
     };
-    match status {
-        200 => Some(VersionReply::Found {
-            applied_index: take_varint(&mut body)?,
-            base: value(&mut body)?,
-            next: value(&mut body)?,
-        }),
-        404 => Some(VersionReply::Unsupported),
-        BEHIND => Some(VersionReply::Behind),
-        _ => None,
-    }
+    let (applied_index, base, next) = match status {
+        200 => (take_varint(&mut body)?, value(&mut body)?, value(&mut body)?),
+        // etcd and 0.2.0 will never send the values, like a peer that has compacted them.
+        404 => (u64::MAX, None, None),
+        _ => return None,
+    };
+    Some(VersionReply {
+        query: query.clone(),
+        applied_index,
+        base,
+        next,
+    })
 }
 
 #[cfg(test)]
@@ -79,16 +81,18 @@ mod tests {
             checksum: u32,
         ) {
             let query = VersionQuery { key: key.into(), base_revision, next_revision: 0, checksum };
-            prop_assert_eq!(decode_query(&encode_query(&query)), Some(query));
+            prop_assert_eq!(decode_query(&encode_query(&query)), Some(query.clone()));
             let body = encode_found(7, [base.as_deref(), next.as_deref()]);
             let (base, next) = (base.map(Bytes::from), next.map(Bytes::from));
-            prop_assert_eq!(decode_reply(200, &body), Some(VersionReply::Found { applied_index: 7, base, next }));
-            prop_assert!((0..body.len()).all(|length| decode_reply(200, &body[..length]).is_none()));
+            let reply = VersionReply { query: query.clone(), applied_index: 7, base, next };
+            prop_assert_eq!(decode_reply(&query, 200, &body), Some(reply));
+            prop_assert!((0..body.len()).all(|length| decode_reply(&query, 200, &body[..length]).is_none()));
         }
 
         #[test]
         fn random_bodies_cause_no_panic(body: Vec<u8>) {
-            let _ = (decode_query(&body), decode_reply(200, &body));
+            let query = VersionQuery { key: Bytes::new(), base_revision: 1, next_revision: 0, checksum: 0 };
+            let _ = (decode_query(&body), decode_reply(&query, 200, &body));
         }
     }
 }

@@ -446,7 +446,7 @@ async fn dispatch_replies(
             }
         });
         if let Some(peers) = &mut peers {
-            peers.work();
+            peers.work(|request, peers| api::peers::member_hashes::spawn(connections, request, peers));
         }
         if stop.load(Ordering::Acquire) && !stopping {
             stopping = true;

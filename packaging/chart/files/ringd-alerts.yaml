@@ -83,6 +83,12 @@ groups:
         annotations:
           summary: "the scrubber has found corruption on {{ $labels.instance }}"
           manual: docs/runbooks/corrupt-member.md
+      - alert: RingdDataDiffers
+        expr: ringd_data_differs{job!=""} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found that the members' data differs"
+          manual: docs/runbooks/corrupt-member.md
       - alert: RingdMemberRepaired
         expr: increase(ringd_repairs_total{job!=""}[1d]) > 0 or ringd_repair_in_progress{job!=""} == 1
         labels: {severity: warning}

@@ -59,22 +59,24 @@ async fn fetch_all(cx: &PeerTaskContext, members: &[Member], revision: i64) -> V
 }
 
 async fn fetch(cx: &PeerTaskContext, member: &Member, revision: i64) -> Result<PeerHash, String> {
-    request_hash(cx, member, revision).await.inspect_err(|error| {
-        let peer = format!("{:x}", member.id);
-        tracing::warn!(
-            "remote-peer-id" = peer,
-            "requested-revision" = revision,
-            error,
-            "failed hash kv request"
-        );
-    })
+    request_hash(cx, &member.peer_urls, revision)
+        .await
+        .inspect_err(|error| {
+            let peer = format!("{:x}", member.id);
+            tracing::warn!(
+                "remote-peer-id" = peer,
+                "requested-revision" = revision,
+                error,
+                "failed hash kv request"
+            );
+        })
 }
 
 /// Requests a member's key-value hash up to `revision` (0 for its newest revision), trying each of its peer URLs.
-pub(super) async fn request_hash(cx: &PeerTaskContext, member: &Member, revision: i64) -> Result<PeerHash, String> {
+pub(super) async fn request_hash(cx: &PeerTaskContext, urls: &[String], revision: i64) -> Result<PeerHash, String> {
     let body = format!(r#"{{"revision":{revision}}}"#);
     let mut last = String::new();
-    for url in &member.peer_urls {
+    for url in urls {
         let request = PeerRequest {
             url,
             line: "GET /members/hashkv",

@@ -63,12 +63,8 @@ pub(in crate::api) fn handle(
             let (Ok(base), Ok(next)) = values else {
                 return reject(net, Response::error(500, "failed to read the key-value"));
             };
-            if let Some(checksum) = base.as_deref().map(crc32c).filter(|own| *own != query.checksum) {
-                core.log.post(Request::BaseDiffers {
-                    key: query.key,
-                    revision: query.base_revision,
-                    checksum,
-                });
+            if base.as_deref().is_some_and(|own| crc32c(own) != query.checksum) {
+                core.log.post(Request::DataDiffers);
             }
             let body = encode_found(view.applied_index, [base.as_deref(), next.as_deref()]);
             let _ = net.respond(exchange, 200, &[("Content-Type", "application/octet-stream")], &body);

@@ -5,8 +5,8 @@
 //!   that it holds, and its real one as `supported`.
 //! * `/version?ringd=…` (`api::peers::profiles`): requested by every member, twice a second, while any has a membership
 //!   flag or is out of space.
-//! * `/members/hashkv` (`api::peers::corruption`, `api::peers::initial_check`, `api::peers::hash_kv`): requested by the
-//!   leader, to compare history and compaction hashes, and by a starting member with `InitialCorruptCheck`.
+//! * `/members/hashkv` (`api::peers::corruption`, `api::peers::member_hashes`, `api::peers::hash_kv`): requested for
+//!   the corruption checks, before a snapshot replaces a store, and while the members' data is known to differ.
 //! * `/members/key-versions` (`peers::key_versions`, `api::peers::key_versions`): requested by a member whose value
 //!   differs from a peer's.
 //! * `/ringd/leases` (`api::peers::leases`): requested by a follower, to forward a batch of lease renewals or TTL
@@ -32,6 +32,7 @@ pub(super) mod join;
 mod key_versions;
 pub(super) mod leader_requests;
 pub(super) mod leases;
+pub mod member_hashes;
 pub mod profiles;
 pub(super) mod task_context;
 pub mod version_hold;

@@ -18,10 +18,11 @@ pub const LEADERLESS_ELECTIONS: u32 = 4;
 pub const LOST_ENTRIES_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Two failed reads of the log core within this time begin a repair. It is longer than the pauses between its retries.
 pub const READ_ERROR_PERIOD: Duration = Duration::from_secs(60);
-/// How long apply waits for a peer's base before the member considers a snapshot instead.
-pub const BASE_WAIT_ELECTIONS: u32 = 1;
-/// How long after a dispute about a base a member takes no snapshot from its leader. A diverged member needs less to
-/// find that out, and to stop sending any.
-pub const DISPUTE_SNAPSHOT_PAUSE_ELECTIONS: u32 = 3;
+/// How long a leader's snapshot waits for the members' hashes, and how long those stay current at least.
+pub const HASH_WAIT_ELECTIONS: u32 = 2;
+/// Hashes also stay current for this many times as long as they took, which bounds their share of the CPU and the disk.
+pub const HASH_PAUSE_FACTOR: u32 = 10;
+/// Unless a difference is known, a leader sends a larger store without comparing hashes, which would come too late.
+pub const HASHED_SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
 /// One startup repairs at most this often: the WAL's retained entries, the WAL, and the page file.
 pub const STARTUP_REPAIRS_MAX: usize = 3;

@@ -35,14 +35,24 @@ pub struct CheckpointReport {
     pub checkpoint: Option<StoredCheckpoint>,
 }
 
-/// A corrupt member's request for a snapshot from any peer.
-#[derive(Clone, Copy, Debug)]
+/// A corrupt member's request for a snapshot from a peer.
+#[derive(Clone, Debug)]
 pub struct RepairRequest {
     pub member_id: u64,
     /// The leader, which is the last source to try; 0 if unknown.
     pub leader: u64,
     /// The entry that the snapshot must contain.
     pub index_min: u64,
+    /// The peers to try; `None` for all.
+    pub sources: Option<Vec<u64>>,
+}
+
+/// A request for the hashes of all members.
+#[derive(Clone, Debug)]
+pub struct HashRequest {
+    pub voters: Vec<u64>,
+    /// False if this member's store is corrupt.
+    pub includes_own: bool,
 }
 
 /// Why a [`RepairRequest`] has brought no snapshot.
@@ -70,17 +80,12 @@ pub struct VersionQuery {
 
 /// A peer's reply to a [`VersionQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VersionReply {
+pub struct VersionReply {
+    pub query: VersionQuery,
+    pub applied_index: u64,
     /// The key's values at the two revisions, as far as the peer has them.
-    Found {
-        applied_index: u64,
-        base: Option<Bytes>,
-        next: Option<Bytes>,
-    },
-    /// The peer has not reached the base's revision yet.
-    Behind,
-    /// The peer is etcd or an older ringd.
-    Unsupported,
+    pub base: Option<Bytes>,
+    pub next: Option<Bytes>,
 }
 
 /// The log core's decision on whether to install a received snapshot.
@@ -145,8 +150,10 @@ pub enum TransportEvent {
     /// A peer's reply to [`TransportCommand::FetchVersions`].
     Versions {
         from: u64,
-        exchange: Box<(VersionQuery, VersionReply)>,
+        reply: Box<VersionReply>,
     },
+    /// An earlier process has recorded that the members' data differs.
+    DifferenceRecorded,
     /// Requests a [`CheckpointReport`], and a checkpoint if the entry `index` is applied but not stored.
     CheckpointWanted {
         index: u64,
@@ -177,8 +184,12 @@ pub enum TransportCommand {
     },
     /// Fetches a snapshot that repairs this member.
     Repair(RepairRequest),
-    /// Asks a peer for its versions of a key. The request or its reply may be lost.
-    FetchVersions { to: u64, query: VersionQuery },
+    /// Asks every peer for its versions of a key. A request or its reply may be lost.
+    FetchVersions(VersionQuery),
+    /// The result comes as `Request::Hashes`.
+    CompareHashes(HashRequest),
+    /// Durably records whether the members' data differs.
+    RecordDifference(bool),
     /// The reply to [`TransportEvent::CheckpointWanted`].
     Checkpoint(CheckpointReport),
     /// The log core's decision on whether to install the most recently received snapshot.

@@ -8,6 +8,7 @@ mod arbitrary;
 pub mod codec;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
+pub mod hashes;
 pub mod messages;
 pub mod validate;
 pub mod wire;

@@ -7,15 +7,15 @@ use crate::peers::transport::native::SourceMember;
 use crate::peers::transport::{PeerClient, PeerRequest};
 use ringd_engine::peer_protocol::messages::{TransportEvent, VersionQuery};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 /// Sends one request at a time to each peer, so that one that does not respond delays no other.
 pub(super) struct KeyVersionClient {
     client: PeerClient,
     link: Rc<LogCoreLink>,
-    /// The peers with a request in flight, each with the newest query that waits for it.
-    busy: RefCell<BTreeMap<u64, Option<VersionQuery>>>,
+    /// The peers with a request in flight.
+    busy: RefCell<BTreeSet<u64>>,
 }
 
 impl KeyVersionClient {
@@ -26,20 +26,9 @@ impl KeyVersionClient {
 
     /// Reports the peer's reply to the log core, which repeats a request that fails.
     pub async fn fetch(self: Rc<Self>, peer: SourceMember, query: VersionQuery) {
-        if self.busy.borrow_mut().insert(peer.id, Some(query)).is_some() {
+        if !self.busy.borrow_mut().insert(peer.id) {
             return;
         }
-        while let Some(query) = self.take_waiting(peer.id) {
-            self.ask(&peer, query).await;
-        }
-        self.busy.borrow_mut().remove(&peer.id);
-    }
-
-    fn take_waiting(&self, id: u64) -> Option<VersionQuery> {
-        self.busy.borrow_mut().get_mut(&id)?.take()
-    }
-
-    async fn ask(&self, peer: &SourceMember, query: VersionQuery) {
         let body = encode_query(&query);
         for url in &peer.urls {
             let request = PeerRequest {
@@ -52,12 +41,15 @@ impl KeyVersionClient {
             let response = self.client.send(&request, KEY_VERSIONS_TIMEOUT).await;
             if let Some(reply) = response
                 .ok()
-                .and_then(|response| decode_reply(response.status, &response.body))
+                .and_then(|response| decode_reply(&query, response.status, &response.body))
             {
-                let (from, exchange) = (peer.id, Box::new((query, reply)));
-                self.link.try_send(TransportEvent::Versions { from, exchange });
-                return;
+                self.link.try_send(TransportEvent::Versions {
+                    from: peer.id,
+                    reply: Box::new(reply),
+                });
+                break;
             }
         }
+        self.busy.borrow_mut().remove(&peer.id);
     }
 }

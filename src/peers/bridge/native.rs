@@ -121,7 +121,9 @@ impl NativeSnapshots {
             match (report.checkpoint).filter(|stored| stored.root.fields().applied_index >= index_min) {
                 Some(stored) => break stored,
                 None if report.is_corrupt => return Err(CORRUPT_SOURCE.to_string()),
-                None if !is_source => return Err("this member is installing a snapshot".to_string()),
+                None if !is_source => {
+                    return Err("this member is installing a snapshot, or its data is in doubt".to_string());
+                }
                 None => {}
             }
             if Instant::now() >= deadline {

@@ -1,4 +1,4 @@
-//! Fetches the snapshot that repairs this member, from any peer that has a healthy one.
+//! Fetches the snapshot that repairs this member, from a peer that has a healthy one and that the log core trusts.
 
 use super::native::{CORRUPT_SOURCE, NativeSnapshots};
 use crate::limits::snapshots::PROGRESS_LOG_INTERVAL;
@@ -18,7 +18,7 @@ pub(super) async fn run(native: Rc<NativeSnapshots>, transport: Transport, reque
         let failure = RepairFailure::Other("another snapshot is being received".to_string());
         return link.send(TransportEvent::RepairFailed(failure));
     }
-    let installed = match fetch_from_any(&native, &transport, request).await {
+    let installed = match fetch_from_any(&native, &transport, &request).await {
         Ok(index) => (link.install(TransportEvent::RepairFetched { index }).await).map_err(RepairFailure::Other),
         Err(failure) => Err(failure),
     };
@@ -33,9 +33,17 @@ pub(super) async fn run(native: Rc<NativeSnapshots>, transport: Transport, reque
 async fn fetch_from_any(
     native: &NativeSnapshots,
     transport: &Transport,
-    request: RepairRequest,
+    request: &RepairRequest,
 ) -> Result<u64, RepairFailure> {
     let mut sources = transport.peers();
+    if let Some(confirmed) = &request.sources {
+        sources.retain(|source| confirmed.contains(&source.id));
+        if sources.is_empty() {
+            return Err(RepairFailure::Other(
+                "no quorum confirms the hash of any peer".to_string(),
+            ));
+        }
+    }
     sources.sort_by_key(|source| source.id == request.leader);
     let (mut reasons, mut corrupt, mut unreachable, mut needs_bbolt) = (Vec::new(), 0, 0, false);
     for source in &sources {
@@ -69,7 +77,7 @@ async fn fetch_from(
     native: &NativeSnapshots,
     transport: &Transport,
     source: &SourceMember,
-    request: RepairRequest,
+    request: &RepairRequest,
 ) -> Result<FetchedSnapshot, FetchError> {
     let requirements = SnapshotRequirements {
         member_id: request.member_id,

@@ -146,6 +146,31 @@ fn members_wait_for_all_replace_themselves_and_recover_only_on_request() {
     pods.ringctl(0, &["get", "colour"]).expect(0, &["blue"]);
 }
 
+#[test]
+fn voter_that_returns_empty_is_replaced_although_a_learner_fills_the_limit() {
+    for (role, adds_learners, voters) in [("standby", false, 3), ("read-only", false, 3), ("standby", true, 4)] {
+        let flag = format!("--add-members-as-learners={adds_learners}");
+        let mut pods = Pods::prepare(3, &[&flag, "--strict-reconfig-check=false"]);
+        pods.start(0..3, 3);
+        pods.await_voters(3);
+        pods.0
+            .push(Server::prepare(Program::Ringd, &[&format!("--learner-role={role}")]));
+        let url = format!("--peer-urls={}", pods.0[3].peer_url());
+        pods.ringctl(0, &["member", "add", "pod-3", "--learner", &url])
+            .expect(0, &[]);
+        let list = pods.list(4);
+        pods.0[3].set_initial_cluster("pod-3", list, true);
+        pods.0[3].spawn().expect("a member starts");
+        pods.await_status(0, role);
+        pods.lose(2);
+        pods.start(2..3, 3);
+        pods.await_voters(3);
+        let members = block_on(async { pods.0[2].channel().await.members().await.members });
+        assert_eq!(members.len(), 4);
+        assert_eq!(members.iter().filter(|member| !member.is_learner).count(), voters);
+    }
+}
+
 /// Writes through `endpoints` during `action`, and panics if a write fails.
 fn under_load(endpoints: Vec<String>, action: impl FnOnce()) {
     let is_done = Arc::new(AtomicBool::new(false));

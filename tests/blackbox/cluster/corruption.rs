@@ -66,16 +66,23 @@ fn diverge(cluster: &mut Cluster, leader: usize) {
 /// Stops member 2, a ringd follower, and appends to its WAL a put of the key `other` that differs from the cluster's.
 /// The member stays stopped.
 pub fn diverge_with(cluster: &mut Cluster, leader: usize, right: &[u8], wrong: &[u8]) {
+    diverge_at(cluster, leader, "other", right, wrong);
+}
+
+/// As [`diverge_with`], for any key.
+pub fn diverge_at(cluster: &mut Cluster, leader: usize, key: &str, right: &[u8], wrong: &[u8]) {
     block_on(async {
         cluster.transfer_leadership(leader).await;
         write(cluster, leader, "key", "value").await.expect("a write");
     });
     // Once the cluster version is set, the leader proposes nothing more on its own.
     super::versions::expect(cluster, "3.7.0");
-    block_on(cluster.settle());
-    let before = block_on(cluster.status(leader)).expect("a status");
+    let before = wait::until("the member has applied the leader's log", || {
+        let applied = block_on(cluster.status(2))?.raft_applied_index;
+        block_on(cluster.status(leader)).filter(|status| status.raft_index == applied)
+    });
     cluster.members[2].stop();
-    block_on(write(cluster, leader, "other", right)).expect("a write");
+    block_on(write(cluster, leader, key, right)).expect("a write");
     let after = block_on(cluster.status(leader)).expect("a status");
     let (index, term) = (after.raft_index, after.raft_term);
     assert_eq!(
@@ -88,7 +95,7 @@ pub fn diverge_with(cluster: &mut Cluster, leader: usize, right: &[u8], wrong: &
             id: 1,
             ..Default::default()
         }),
-        put: Some(put("other", wrong)),
+        put: Some(put(key, wrong)),
         ..Default::default()
     };
     append(

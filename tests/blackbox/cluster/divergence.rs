@@ -1,13 +1,16 @@
-//! One member has another value for a key, with valid checksums. The members that agree go on, and it is repaired.
+//! One member has another value for a key, with valid checksums. All go on and warn, and no other gets that value.
 
 use bytes::Bytes;
 use prost::Message;
 use ringd::proto::etcdserverpb as pb;
 use ringd::state::delta::{DeltaEncoder, GuardedPut};
 
-use crate::corruption::{append, diverge_with};
-use crate::repair::{expect_repaired, metric};
-use support::cluster::Cluster;
+use crate::corruption::{append, diverge_at, diverge_with};
+use crate::repair::{corrupt_value, expect_repaired, metric};
+use support::cli::ringctl_path;
+use support::cluster::{Cluster, STEADY};
+use support::corruption::{SMALL_BUDGET, fill};
+use support::exited::ProcessOutput;
 use support::server::Program;
 use support::updates::{OBJECT_BYTES, guarded_put, object};
 use support::{block_on, etcd, wait};
@@ -16,6 +19,7 @@ const ODD: usize = 2;
 const KEY: &str = "other";
 /// The mod revision of the value that differs.
 const BASE: i64 = 3;
+const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
 /// The odd member's value, and the others'.
 fn values() -> (Vec<u8>, Vec<u8>) {
@@ -27,75 +31,204 @@ fn values() -> (Vec<u8>, Vec<u8>) {
 
 /// A cluster in which member 0 leads, and the odd member has not been started on its other value yet.
 fn diverged(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], flags);
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[&[STEADY], flags].concat());
     let (wrong, right) = values();
     diverge_with(&mut cluster, 0, &right, &wrong);
     cluster
 }
 
-fn diverged_and_running() -> Cluster {
-    let mut cluster = diverged(&[]);
+fn diverged_and_running(flags: &[&str]) -> Cluster {
+    let mut cluster = diverged(flags);
+    start_odd_member(&mut cluster);
+    cluster
+}
+
+fn start_odd_member(cluster: &mut Cluster) {
     cluster.members[ODD].restart();
     let feature = r#"ringd_cluster_feature_enabled{name="deltas"}"#;
     wait::until("deltas are on", || {
         (0..3).all(|member| cluster.sum_series(member, feature) == 1)
     });
-    cluster
 }
 
-/// A client's update of `value`, which it has read.
-fn update(value: &[u8]) -> (pb::TxnRequest, Vec<u8>) {
-    let updated = [value, b"updated"].concat();
-    (guarded_put(etcd::put(KEY, &updated), BASE), updated)
-}
-
-fn update_through(cluster: &Cluster, member: usize) -> Vec<u8> {
-    let read: pb::RangeResponse = cluster.members[member].call(etcd::RANGE, &etcd::get(KEY));
-    let (txn, updated) = update(&read.kvs[0].value);
+/// Reads a key at a member, and updates it there. Returns the new value and its revision.
+fn update_through(cluster: &Cluster, member: usize, key: &str) -> (Vec<u8>, i64) {
+    let read: pb::RangeResponse = cluster.members[member].call(etcd::RANGE, &etcd::get(key));
+    let updated = [&read.kvs[0].value[..], b"updated"].concat();
+    let txn = guarded_put(etcd::put(key, &updated), read.kvs[0].mod_revision);
     let response: pb::TxnResponse = cluster.members[member].call(etcd::TXN, &txn);
     assert!(response.succeeded);
-    updated
+    (updated, response.header.expect("a header").revision)
 }
 
-/// Expects that only the odd member was repaired, and that all have the others' history and then `updated`.
-fn expect_converged(cluster: &mut Cluster, updated: &[u8]) {
-    block_on(expect_repaired(cluster, ODD, 1));
-    for (number, member) in cluster.members.iter_mut().enumerate() {
-        assert!(member.is_running(), "{}", member.log());
-        assert_eq!(metric(member, "ringd_repairs_total"), Some(u64::from(number == ODD)));
-        for (revision, value) in [(BASE, &values().1[..]), (0, updated)] {
-            let request = etcd::get_at(KEY, revision);
-            let read: pb::RangeResponse = member.call(etcd::RANGE, &request);
-            assert!(read.kvs[0].value == value, "member {number} at revision {revision}");
-        }
+#[track_caller]
+fn expect_value(cluster: &Cluster, members: &[usize], revision: i64, value: &[u8]) {
+    for member in members {
+        let request = pb::RangeRequest {
+            serializable: revision > 0,
+            ..etcd::get_at(KEY, revision)
+        };
+        let read: pb::RangeResponse = wait::until("a read succeeds", || {
+            cluster.members[*member].try_call(etcd::RANGE, &request).ok()
+        });
+        assert!(
+            read.kvs[0].value == value,
+            "member {member} has another value at revision {revision}"
+        );
+    }
+}
+
+#[track_caller]
+fn await_warning(cluster: &Cluster, members: &[usize], value: u64) {
+    wait::until(&format!("ringd_data_differs is {value}"), || {
+        (members.iter()).all(|member| metric(&cluster.members[*member], "ringd_data_differs") == Some(value))
+    });
+}
+
+/// Expects that all members have `updated`, and that each has kept its own history.
+#[track_caller]
+fn expect_contained(cluster: &Cluster, updated: &[u8]) {
+    expect_value(cluster, &[0, 1, ODD], 0, updated);
+    expect_value(cluster, &[0, 1], BASE, &values().1);
+    expect_value(cluster, &[ODD], BASE, &values().0);
+}
+
+fn compact(cluster: &Cluster, revision: i64) {
+    cluster.members[ODD].call::<()>(etcd::COMPACT, &etcd::compaction(revision, true));
+}
+
+/// Makes the leader release the entries so far.
+fn outrun_the_log(cluster: &Cluster) {
+    for number in 0..200 {
+        cluster.members[ODD].put("filler", number.to_string());
     }
 }
 
 #[test]
-fn rule_53_update_through_any_member_stops_nobody_and_repairs_the_odd_one() {
+fn rule_53_update_through_any_member_stops_nobody() {
     for (leader, through) in [(0, ODD), (ODD, ODD), (0, 1), (ODD, 1)] {
-        let mut cluster = diverged_and_running();
+        let cluster = diverged_and_running(&[]);
         block_on(cluster.transfer_leadership(leader));
-        let updated = update_through(&cluster, through);
-        expect_converged(&mut cluster, &updated);
+        expect_contained(&cluster, &update_through(&cluster, through, KEY).0);
     }
 }
 
-/// While it is down, no value has a quorum, so the odd member cannot know that it is the odd one.
 #[test]
-fn rule_53_member_that_was_down_applies_the_entry_and_completes_the_vote() {
-    let mut cluster = diverged_and_running();
-    cluster.members[1].kill();
-    let updated = update_through(&cluster, ODD);
-    cluster.members[0].put("while one", "is down");
-    assert_eq!(metric(&cluster.members[ODD], "ringd_repair_in_progress"), Some(0));
-    cluster.members[1].restart();
-    expect_converged(&mut cluster, &updated);
+fn rule_53_warning_survives_restarts_until_all_members_agree() {
+    let mut cluster = diverged_and_running(&[]);
+    let (_, revision) = update_through(&cluster, 0, KEY);
+    await_warning(&cluster, &[0, 1, ODD], 1);
+    let marker = cluster.members[1].data_directory().join("member/snap/data-differs");
+    wait::until("the warning is stored", || marker.exists());
+    cluster.members[ODD].kill();
+    cluster.members[1].kill_and_restart();
+    await_warning(&cluster, &[0, 1], 1);
+    let mut doctor = std::process::Command::new(ringctl_path());
+    doctor.args(["doctor", "--endpoints", &cluster.members[0].address()]);
+    let report = ProcessOutput::of(doctor).output;
+    assert!(report.contains("two: ringd_data_differs is 1"), "{report}");
+    cluster.members[ODD].restart();
+    compact(&cluster, revision);
+    await_warning(&cluster, &[0, 1, ODD], 0);
+    wait::until("the warning is removed", || !marker.exists());
 }
 
+#[test]
+fn rule_53_member_that_misses_an_update_and_a_compaction_keeps_the_right_data() {
+    let mut cluster = diverged_and_running(&[]);
+    let (wrong, right) = values();
+    diverge_at(&mut cluster, 0, "second", &right, &wrong);
+    start_odd_member(&mut cluster);
+    cluster.members[1].kill();
+    update_through(&cluster, ODD, "second");
+    let (_, revision) = update_through(&cluster, ODD, "second");
+    expect_value(&cluster, &[0], 0, &right);
+    compact(&cluster, revision);
+    cluster.members[ODD].restart_cleanly();
+    cluster.members[1].restart();
+    expect_value(&cluster, &[0, 1], 0, &right);
+    let (updated, _) = update_through(&cluster, 0, KEY);
+    await_warning(&cluster, &[0, 1, ODD], 1);
+    expect_value(&cluster, &[0, 1, ODD], 0, &updated);
+    expect_value(&cluster, &[0, 1], revision, &right);
+}
+
+/// A member that needs no peer's value cannot miss it when the proposer is lost, however soon that happens.
+#[test]
+fn rule_53_update_through_the_odd_member_needs_nothing_from_it() {
+    for is_copied in [false, true] {
+        let mut cluster = diverged_and_running(&[]);
+        if is_copied {
+            let copy = pb::PutRequest {
+                ignore_value: true,
+                ..etcd::put(KEY, "")
+            };
+            cluster.members[ODD].call::<()>(etcd::PUT, &copy);
+        }
+        let (updated, _) = update_through(&cluster, ODD, KEY);
+        cluster.members[ODD].kill();
+        expect_value(&cluster, &[0, 1], 0, &updated);
+        assert!(!cluster.members[0].log().contains("asking the peers"));
+    }
+}
+
+#[test]
+fn rule_53_odd_member_that_can_get_no_value_is_repaired_from_those_that_agree() {
+    let mut cluster = diverged_and_running(&[]);
+    cluster.members[ODD].stop();
+    update_through(&cluster, 0, KEY);
+    let (updated, revision) = update_through(&cluster, 0, KEY);
+    cluster.members[1].call::<()>(etcd::COMPACT, &etcd::compaction(revision, true));
+    cluster.members[ODD].spawn().expect("it starts");
+    block_on(expect_repaired(&mut cluster, ODD, 1));
+    expect_value(&cluster, &[ODD], 0, &updated);
+}
+
+#[test]
+fn rule_53_odd_leader_hands_over_instead_of_sending_its_snapshot_to_a_learner() {
+    let mut cluster = diverged_and_running(&[SHORT_LOG[0], SHORT_LOG[1], "--strict-reconfig-check=false"]);
+    block_on(cluster.transfer_leadership(ODD));
+    outrun_the_log(&cluster);
+    let new = cluster.prepare(Program::Ringd, "four");
+    block_on(cluster.add_member(ODD, new, true));
+    block_on(cluster.spawn_added(new));
+    wait::until("the learner listens", || {
+        metric(&cluster.members[new], "ringd_repairs_total")
+    });
+    expect_value(&cluster, &[new], BASE, &values().1);
+    await_warning(&cluster, &[ODD], 1);
+}
+
+#[test]
+fn rule_53_lagging_member_breaks_the_tie_between_an_odd_leader_and_a_follower() {
+    let mut cluster = diverged_and_running(&SHORT_LOG);
+    block_on(cluster.transfer_leadership(ODD));
+    cluster.members[1].stop();
+    outrun_the_log(&cluster);
+    cluster.members[1].restart();
+    expect_value(&cluster, &[0, 1], 0, &values().1);
+    await_warning(&cluster, &[ODD], 1);
+}
+
+#[test]
+fn rule_53_corrupt_member_waits_while_its_peers_disagree() {
+    let mut cluster = diverged_and_running(&[SMALL_BUDGET, SHORT_LOG[0]]);
+    block_on(fill(&cluster.members[0]));
+    block_on(corrupt_value(&cluster.members[1]));
+    let repairs = || metric(&cluster.members[1], "ringd_repairs_total");
+    wait::until("the member has decided", || {
+        repairs() == Some(1) || cluster.members[1].log().contains("no quorum confirms")
+    });
+    assert_eq!(repairs(), Some(0));
+    await_warning(&cluster, &[1], 1);
+    compact(&cluster, update_through(&cluster, 0, KEY).1);
+    block_on(expect_repaired(&mut cluster, 1, 1));
+}
+
+/// An older release has proposed the entry.
 #[test]
 fn rule_53_members_restart_on_an_entry_that_only_a_stopped_peer_can_expand() {
-    let mut cluster = diverged_and_running();
+    let mut cluster = diverged_and_running(&[]);
     let last = wait::until("all members have the same log", || {
         let statuses = [0, 1, 2].map(|member| block_on(cluster.status(member)).expect("a status"));
         let positions = statuses.map(|status| (status.raft_applied_index, status.raft_term));
@@ -103,7 +236,8 @@ fn rule_53_members_restart_on_an_entry_that_only_a_stopped_peer_can_expand() {
     });
     cluster.members.iter().for_each(|member| member.signal("STOP"));
     cluster.members.iter_mut().for_each(|member| member.kill());
-    let (txn, updated) = update(&values().0);
+    let updated = [&values().0[..], b"updated"].concat();
+    let txn = guarded_put(etcd::put(KEY, &updated), BASE);
     let request = pb::InternalRaftRequest {
         txn: Some(txn),
         ..Default::default()
@@ -121,10 +255,10 @@ fn rule_53_members_restart_on_an_entry_that_only_a_stopped_peer_can_expand() {
         );
     }
     (0..ODD).for_each(|member| cluster.members[member].spawn().expect("it starts"));
-    let agrees = |member: usize| cluster.members[member].log().contains("a quorum agrees");
-    wait::until("the two have compared their values", || agrees(0) && agrees(1));
+    await_warning(&cluster, &[0, 1], 1);
     cluster.members[ODD].spawn().expect("it starts");
-    expect_converged(&mut cluster, &updated);
+    cluster.wait();
+    expect_contained(&cluster, &updated);
 }
 
 #[test]
@@ -135,5 +269,6 @@ fn initial_check_repairs_a_member_that_a_quorum_disagrees_with() {
     let request = etcd::get_serializable(KEY);
     let first_read: pb::RangeResponse = cluster.members[ODD].call(etcd::RANGE, &request);
     assert!(first_read.kvs[0].value == values().1);
-    expect_converged(&mut cluster, &values().1);
+    block_on(expect_repaired(&mut cluster, ODD, 1));
+    expect_value(&cluster, &[0, 1, ODD], BASE, &values().1);
 }

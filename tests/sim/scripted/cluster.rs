@@ -278,9 +278,33 @@ fn forgotten_term_is_detected() {
 }
 
 #[test]
-fn diverged_member_that_is_not_repaired_is_detected() {
-    let (features, steps) = ([Divergence, NativeSnapshots], [Diverge(2, 2), Until(|stats| stats.divergences > 0)]);
-    assert_detected(Bug::UnreportedDifference, "until the diverged member is repaired", &features, &steps);
+fn difference_without_a_warning_is_detected() {
+    let (features, steps) = ([Divergence, NativeSnapshots], [Diverge(2, 1), Until(|stats| stats.divergences > 0)]);
+    assert_detected(Bug::UnreportedDifference, "until the difference is reported", &features, &steps);
+}
+
+#[test]
+fn rule_53_delta_against_a_value_of_the_odd_member_is_detected() {
+    assert_detected(Server(TrustsLocalBases), "Settle", &[Divergence, NativeSnapshots], &[
+        Alter(3), Crash(2), UpdateAltered(3), UpdateAltered(3),
+        Request(1, Op::Compact { revision: 5, physical: true }), Run(2_000),
+        Crash(3), Start(3), Start(2), Settle, UpdateAltered(1), Mend(3),
+    ]);
+}
+
+#[test]
+fn rule_53_repair_from_the_odd_member_is_detected() {
+    let features = [Corruption, Divergence, NativeSnapshots, FiveMembers];
+    assert_detected(Server(IgnoresHashes), "member 3 after startup: HashKV", &features, &[
+        Alter(2), CorruptPage(3), Until(|stats| stats.repairs_from_peers > 0), Mend(2),
+    ]);
+}
+
+#[test]
+fn standby_learner_that_ignores_a_failed_succession_is_detected() {
+    assert_detected(Server(ForgetsVacancy), "until the voter is replaced", &[Autopilot, Role(Standby)], &[
+        Add(4), Settle, Add(5), Settle, Add(6), Settle, Run(2_000), Crash(3), Claim(3),
+    ]);
 }
 
 #[test]
@@ -306,7 +330,7 @@ fn segment_recycled_before_its_checkpoint_is_detected() {
 #[test]
 fn delta_against_another_base_is_detected() {
     let steps = [Load(1), Until(|stats| stats.delta_entries > stats.failed_deltas)];
-    assert_detected(Bug::OtherDeltaBase, "alarm: Corrupt", &[Deltas], &steps);
+    assert_detected(Bug::OtherDeltaBase, "cannot expand an entry", &[Deltas], &steps);
 }
 
 /// An older member joins a cluster whose log has delta entries.

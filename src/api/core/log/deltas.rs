@@ -6,7 +6,7 @@
 //! * a creation, or a guarded put whose base is compacted or only on disk: the value compressed by itself.
 //! * a value under 1 KiB, a request over 1.5 MiB, or one that would shrink by less than a quarter: unchanged.
 //! * a value that looks encrypted or compressed, by a sample of 128 bytes: unchanged.
-//! * any other write, and a proposal that is sent again: unchanged.
+//! * any other write, a proposal that is sent again, and one whose base precedes the member's startup: unchanged.
 //!
 //! The values of `--value-deltas`:
 //!

@@ -160,6 +160,8 @@ fn put_repairs(text: &mut MetricsText, status: &Status) {
     text.single("ringd_repair_in_progress", Gauge, help, flag(status.repair.is_some()));
     let help = "The number of times that this member's data directory was repaired.";
     text.single("ringd_repairs_total", Counter, help, status.repairs as f64);
+    let help = "Whether this member has found that the members' data differs. 1 until all agree again.";
+    text.single("ringd_data_differs", Gauge, help, flag(status.data_differs));
 }
 
 fn put_gates(text: &mut MetricsText, gates: &FeatureGates) {

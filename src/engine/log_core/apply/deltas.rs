@@ -18,10 +18,13 @@ use crate::log_core::fatal::{FatalError, PageFileLoadError};
 use crate::peer_protocol::messages::VersionQuery;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message};
+use ringd_base::injected_bug::is_injected;
 use ringd_base::io::crc::crc32c;
 use ringd_base::io::disk::Disk;
 use ringd_config::value_deltas::ValueDeltas;
 use ringd_proto::delta::{DeltaEntry, is_delta_entry};
+use ringd_proto::etcdserverpb::request_op::Request;
+use ringd_proto::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
 use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::State;
@@ -40,6 +43,10 @@ pub struct DeltaExpansion {
     from_peer: Option<(u64, Bytes)>,
     /// The index of the last entry that was applied that way.
     pub last_from_peer: u64,
+    /// The last entry that startup found in the WAL.
+    recovered_index: u64,
+    /// The last revision that comes from this member's own files, or may depend on a value that does.
+    local_revision: i64,
 }
 
 /// Where delta entries and their bases are found.
@@ -86,6 +93,17 @@ fn parse(entry: &Entry) -> Result<DeltaEntry<'_>, FatalError> {
     })
 }
 
+/// Whether the stored data may decide which value a transaction puts, and not only whether it puts one.
+fn derives_value(txn: &TxnRequest) -> bool {
+    let may_put = |op: &RequestOp| matches!(op.request, Some(Request::RequestPut(_) | Request::RequestTxn(_)));
+    txn.failure.iter().any(may_put) && txn.success.iter().any(may_put)
+        || txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Request::RequestPut(put)) => put.ignore_value,
+            Some(Request::RequestTxn(nested)) => derives_value(nested),
+            _ => false,
+        })
+}
+
 impl DeltaSources<'_> {
     /// Prefetches the bases of the next committed entries. One at a time, their cache misses would not overlap.
     pub fn prefetch_bases(&mut self) {
@@ -108,14 +126,32 @@ impl DeltaSources<'_> {
 }
 
 impl DeltaExpansion {
-    pub fn new(mode: ValueDeltas) -> DeltaExpansion {
+    pub fn new(mode: ValueDeltas, state: &State, recovered_index: u64) -> DeltaExpansion {
         DeltaExpansion {
             mode,
             decoder: DeltaDecoder::default(),
             last_applied: 0,
             from_peer: None,
             last_from_peer: 0,
+            recovered_index,
+            local_revision: state.readable().revision,
         }
+    }
+
+    pub fn on_applied(&mut self, index: u64, request: &InternalRaftRequest, state: &State) {
+        let depends_on_files = self.local_revision > 1
+            && (request.put.as_ref().is_some_and(|put| put.ignore_value)
+                || request.txn.as_ref().is_some_and(derives_value));
+        if index <= self.recovered_index || depends_on_files {
+            self.local_revision = state.readable().revision;
+        }
+    }
+
+    /// Whether the base of a proposal has reached this process in a committed entry, so that a quorum has it too. One
+    /// from this member's files may differ, and the others would then depend on it for the new value (safety rule 53).
+    pub fn has_shared_base(&self, delta: &[u8], node: &Node) -> bool {
+        let is_local = |delta: DeltaEntry<'_>| (1..=self.local_revision).contains(&delta.base_revision);
+        node.is_only_member() || !DeltaEntry::parse(delta).is_some_and(is_local) || is_injected!(TrustsLocalBases)
     }
 
     /// Whether the configuration and the cluster's features allow delta entries.

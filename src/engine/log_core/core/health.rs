@@ -14,7 +14,7 @@ use crate::log_core::replication::incoming::{RaftMessageValidator, admit};
 use crate::log_core::replication::self_repair::SelfRepair;
 use crate::log_core::replication::snapshot_install::SnapshotInstall;
 use crate::log_core::storage::corruption::CorruptionAlarm;
-use crate::peer_protocol::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult};
+use crate::peer_protocol::messages::{ReceivedSnapshot, SnapshotInstallDecision, SnapshotStagingResult, VersionQuery};
 use raft::eraftpb::{Entry, EntryType, Message};
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::auth;
@@ -51,6 +51,8 @@ pub(super) struct Health {
     corruption: CorruptionAlarm,
     repair: SelfRepair,
     divergence: Divergence,
+    /// The index of the delta entry for which apply needs a peer's value, and the request for it.
+    disputed: Option<(u64, VersionQuery)>,
     snapshot_install: SnapshotInstall,
     removal: SelfRemovalTracker,
     shutdown_since: Option<Duration>,
@@ -73,7 +75,8 @@ impl Health {
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
             corruption: CorruptionAlarm::new(options, node.id()),
             repair: SelfRepair::new(options.election_timeout, node.term()),
-            divergence: Divergence::new(node.id(), options.tick, options.election_timeout),
+            divergence: Divergence::new(node.id(), options.election_timeout),
+            disputed: None,
             snapshot_install: SnapshotInstall::default(),
             removal: SelfRemovalTracker::default(),
             shutdown_since: None,
@@ -84,6 +87,8 @@ impl Health {
     /// Takes over what a snapshot installation does not cure.
     pub fn inherit(&mut self, previous: Health) {
         self.readiness = previous.readiness;
+        self.divergence.is_raised |= previous.divergence.is_raised;
+        self.divergence.owes_comparison = previous.divergence.owes_comparison;
         self.removal = previous.removal;
         self.shutdown_since = previous.shutdown_since;
     }
@@ -96,8 +101,7 @@ impl Health {
         if self.is_installing() {
             return Ok(());
         }
-        self.corruption.check(now)?;
-        self.poll_divergence(cx, now)
+        self.corruption.check(now)
     }
 
     /// The states that hold now.
@@ -110,7 +114,7 @@ impl Health {
             Readiness::Serving => Serving,
         };
         let has_unconfirmed_users = readiness != Serving && cx.views.index() < self.users_changed_at;
-        let is_halted = self.corruption.is_apply_halted() || self.divergence.blocks_apply();
+        let is_halted = self.corruption.is_apply_halted() || self.disputed.is_some();
         (self.repair.states().with(readiness))
             .with_if(UnconfirmedUsers, has_unconfirmed_users)
             .with_if(Corrupt, self.corruption.is_corrupt(cx.state.alarms()))
@@ -214,7 +218,7 @@ impl Health {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);
             Ok(SnapshotInstallDecision::AlreadyApplied)
-        } else if !repairs && self.divergence.distrusts_snapshots(now) {
+        } else if self.divergence.distrusts(received.message.from) {
             Err("members disagree about a key-value, and the snapshot may have the wrong one".to_string())
         } else {
             let admitted = admit(&received.message, node, members);

@@ -59,11 +59,8 @@ impl LogCore {
                 self.cx.replies.send(core, Reply::Standby { token, report });
             }
             Request::Damaged { damage, description } => self.health.on_damage(cx, damage, &description, now),
-            Request::BaseDiffers {
-                key,
-                revision,
-                checksum,
-            } => self.health.dispute_base(cx, key, revision, checksum, now),
+            Request::DataDiffers => self.health.set_differs(cx, true),
+            Request::Hashes { hashes, took } => self.health.on_hashes(cx, hashes, took, now),
             Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
             Request::Assembly { token, applicant } => {
                 self.membership
@@ -98,7 +95,11 @@ impl LogCore {
             waiter: Waiter { core, token },
             id,
             payload,
-            delta,
+            delta: delta.filter(|delta| {
+                self.storage
+                    .deltas_mut()
+                    .has_shared_base(delta, self.cx.replica.node_ref())
+            }),
             quota_bytes,
             since: now,
             based_on,
@@ -202,10 +203,11 @@ impl LogCore {
             TransportEvent::SnapshotStaged(staging) => self.health.on_snapshot_staged(staging),
             TransportEvent::RepairFetched { index } => self.health.on_repair_fetched(cx, index),
             TransportEvent::RepairFailed(failure) => self.health.on_repair_failed(cx, &failure, now),
-            TransportEvent::Versions { from, exchange } => {
+            TransportEvent::Versions { from, reply } => {
                 let deltas = self.storage.deltas_mut();
-                self.health.on_versions(cx, deltas, from, &exchange, now);
+                self.health.on_versions(cx, deltas, from, &reply, now);
             }
+            TransportEvent::DifferenceRecorded => self.health.set_differs(cx, true),
             TransportEvent::CheckpointWanted { index } => self.storage.report_checkpoint(cx, &self.health, index),
         }
     }

@@ -90,7 +90,7 @@ impl Membership {
         self.update_fitness(cx, health, storage);
         self.leadership.transfer_if_wal_stalled(&mut cx.replica, now);
         let is_full = storage.space().are_pages_full() && storage.checkpoints().is_over_limit();
-        let is_corrupt = health.is_corrupt(cx);
+        let is_corrupt = health.is_corrupt(cx) || health.divergence().is_outvoted();
         let (node, alarms) = (cx.replica.node(), cx.state.alarms());
         self.leadership.transfer_if_out_of_space(is_full, node, alarms, now);
         if is_corrupt {

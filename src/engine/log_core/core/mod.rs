@@ -79,7 +79,7 @@ impl LogCore {
         }
         LogCore {
             health: Health::new(&options, replica.node_ref()),
-            storage: Storage::new(&options, &state, store, loader),
+            storage: Storage::new(&options, &state, replica.node_ref().last_index(), store, loader),
             requests: Requests::new(&options, member_id, state.applied_index()),
             membership: Membership::new(&options, member_id),
             cx: LogContext {
@@ -131,6 +131,7 @@ impl LogCore {
             .release_writes(&mut self.cx, &self.health, &mut self.storage, now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
         self.drive_raft(disk, now);
+        self.health.screen_snapshots(&mut self.cx, now);
         let states = self.states();
         let background = self.requests.writes().background();
         let (cx, health, storage) = (&mut self.cx, &mut self.health, &mut self.storage);
@@ -157,6 +158,7 @@ impl LogCore {
                 // Nothing is applied until the repair ends, so these clients are better off at another member.
                 self.requests.fail_writes_and_reads(cx, RequestDropReason::TimedOut);
             }
+            self.health.poll_divergence(cx, self.membership.connected(), now);
             self.membership
                 .poll_autopilot(cx, &self.health, &mut self.requests, now);
             self.membership.report_if_asked(cx, &self.health);

@@ -80,6 +80,7 @@ impl LogCore {
             stall: self.storage.stall().cause().cloned(),
             repair: self.health.repair().status(node, now),
             repairs: self.health.repair().count(),
+            data_differs: self.health.divergence().is_raised,
             is_over_quota: self.storage.space().is_over_quota(&self.cx.state, checkpoints, now),
             is_ready: self.is_ready(),
             raft: node.status(),

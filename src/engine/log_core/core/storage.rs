@@ -50,13 +50,19 @@ pub(super) struct Storage {
 pub(super) struct StorageHandoff(Compaction, StorageSpaceTracker);
 
 impl Storage {
-    pub fn new(options: &Options, state: &State, store: PageStore, loader: ApplyPageLoader) -> Storage {
+    pub fn new(
+        options: &Options,
+        state: &State,
+        last_index: u64,
+        store: PageStore,
+        loader: ApplyPageLoader,
+    ) -> Storage {
         let mut space = StorageSpaceTracker::new(options);
         space.on_startup(&store);
         Storage {
             loader,
             applier: EntryApplier::default(),
-            deltas: DeltaExpansion::new(options.value_deltas),
+            deltas: DeltaExpansion::new(options.value_deltas, state, last_index),
             checkpoints: CheckpointScheduler::new(store, state.removed_records(), options),
             caches: CachePlanner::new(&Pool::new(options.memory.pool), options.memory.window),
             compaction: Compaction::new(options),
@@ -258,6 +264,12 @@ impl Storage {
                 Operation::SendSnapshot
             },
         );
+        // An older release takes any peer's snapshot for a repair. A leader's may be one that it has offered.
+        let (divergence, id) = (health.divergence(), cx.member_id());
+        let is_trusted = !divergence.is_raised
+            || divergence.hashes().confirm(id)
+            || cx.replica.node_ref().is_leader() && !divergence.distrusts(id);
+        let is_source = is_source && is_trusted;
         let is_missing = root.fields().applied_index < index && index <= applied_index;
         if is_source && is_missing && !self.checkpoints.is_active() {
             self.checkpoints.request_checkpoint(&cx.state);

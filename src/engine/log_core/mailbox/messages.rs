@@ -10,6 +10,7 @@ use crate::assembly::presence::{Applicant, MemberReport};
 use crate::consensus::node::status::RaftStatus;
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::memory::MemoryUse;
+use crate::peer_protocol::hashes::MemberHashes;
 use bytes::Bytes;
 use ringd_base::io::corruption::Damage;
 use ringd_flow::{Flow, Wait, WatchPressure};
@@ -125,8 +126,10 @@ pub enum Request {
         /// What was found, and where.
         description: String,
     },
-    /// A peer has another value for `key` at `revision` than this member, whose value has this CRC-32C. No reply.
-    BaseDiffers { key: Bytes, revision: i64, checksum: u32 },
+    /// A peer has other data than this member. No reply.
+    DataDiffers,
+    /// The result of `TransportCommand::CompareHashes`, and the time spent hashing. No reply.
+    Hashes { hashes: MemberHashes, took: Duration },
     /// Get what the scrubber is to verify. Reply: `ScrubTargets`.
     ScrubTargets { token: u64 },
     /// Asks for this member's response to a survey, and passes on an authorized request to join.
@@ -161,7 +164,8 @@ impl Request {
         !matches!(
             self,
             Request::Damaged { .. }
-                | Request::BaseDiffers { .. }
+                | Request::DataDiffers
+                | Request::Hashes { .. }
                 | Request::Withdraw { .. }
                 | Request::Rewrite(_)
                 | Request::RaiseCorrupt { .. }
@@ -495,6 +499,8 @@ pub struct Status {
     pub repair: Option<String>,
     /// The repairs of this data directory so far.
     pub repairs: u64,
+    /// Whether this member has found that the members' data differs, and not yet that all agree again.
+    pub data_differs: bool,
     /// Whether a write was refused for the quota while NOSPACE is not raised: not yet, or not any more.
     pub is_over_quota: bool,
     /// Whether this member has published its name and client URLs, and caught up since startup.

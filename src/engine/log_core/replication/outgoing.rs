@@ -3,9 +3,7 @@
 use crate::consensus::node::Node;
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::storage::conf_state;
-use crate::peer_protocol::messages::{
-    CheckpointReport, RepairRequest, SnapshotInstallDecision, TransportCommand, VersionQuery,
-};
+use crate::peer_protocol::messages::{CheckpointReport, SnapshotInstallDecision, TransportCommand};
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use ringd_state_machine::mvcc::removed::RemovedRecords;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
@@ -123,18 +121,14 @@ impl PeerTransportCommands {
         });
     }
 
-    /// Has the transport fetch a snapshot that repairs this member.
-    pub fn fetch_for_repair(&mut self, member_id: u64, leader: u64, index_min: u64) {
-        (self.commands).push(TransportCommand::Repair(RepairRequest {
-            member_id,
-            leader,
-            index_min,
-        }));
+    pub fn push(&mut self, command: TransportCommand) {
+        self.commands.push(command);
     }
 
-    /// Has the transport ask member `to` for its versions of a key.
-    pub fn fetch_versions(&mut self, to: u64, query: VersionQuery) {
-        self.commands.push(TransportCommand::FetchVersions { to, query });
+    /// Takes the snapshots out of the queue.
+    pub fn take_snapshots(&mut self) -> Vec<TransportCommand> {
+        let is_snapshot = |command: &mut _| matches!(command, TransportCommand::Snapshot { .. });
+        self.commands.extract_if(.., is_snapshot).collect()
     }
 
     /// Replies to the transport's query for a checkpoint.

@@ -25,6 +25,8 @@ pub struct RepairFacts {
     pub is_sole_voter: bool,
     /// Whether proposals are pending that can still complete.
     pub has_pending_proposals: bool,
+    /// Whether the members' hashes are current, by which the source is chosen.
+    pub has_hashes: bool,
     pub last_index: u64,
     pub applied_index: u64,
 }
@@ -176,7 +178,7 @@ impl SelfRepair {
     }
 
     /// The voters, as far as this member knows.
-    fn known_voters<'a>(&'a self, node: &'a Node) -> &'a [u64] {
+    pub fn known_voters<'a>(&'a self, node: &'a Node) -> &'a [u64] {
         let lost = self.running.as_ref().and_then(|repair| repair.lost_voters.as_ref());
         lost.unwrap_or(&node.conf_state().voters)
     }
@@ -186,11 +188,17 @@ impl SelfRepair {
         has_quorum_without(self.known_voters(node), node.id())
     }
 
+    /// Whether the repair waits only for the members' hashes.
+    pub fn is_fetch_due(&self, now: Duration) -> bool {
+        let phase = self.running.as_ref().map(Repair::phase);
+        matches!(phase, Some(RepairPhase::Waiting { until }) if now >= until) && self.is_allowed(now)
+    }
+
     /// Advances the repair. Called once per tick.
     pub fn poll(&mut self, facts: RepairFacts, now: Duration) -> Option<RepairAction> {
+        let may_fetch = self.is_fetch_due(now) && facts.has_hashes;
         let repair = self.running.as_mut()?;
         let timeout = self.election_timeout;
-        let allowed_at = self.allowance.map_or(Duration::MAX, |allowance| allowance.next_at);
         match repair.phase() {
             RepairPhase::HandingOver { since } => {
                 let has_waited = now >= since + HANDOVER_ELECTIONS * timeout || facts.is_sole_voter;
@@ -215,7 +223,7 @@ impl SelfRepair {
                 let until = if facts.has_leader { now } else { now + timeout };
                 repair.enter(RepairPhase::Waiting { until });
             }
-            RepairPhase::Waiting { until } if now >= until.max(allowed_at) => {
+            RepairPhase::Waiting { .. } if may_fetch => {
                 repair.enter(RepairPhase::Fetching);
                 let index_min = repair.index_min;
                 return Some(RepairAction::Fetch { index_min });
@@ -334,6 +342,7 @@ mod tests {
             has_leader: true,
             is_leader: true,
             has_pending_proposals: true,
+            has_hashes: true,
             last_index: 9,
             ..RepairFacts::default()
         };

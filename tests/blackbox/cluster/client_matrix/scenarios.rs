@@ -12,7 +12,6 @@ use support::cli::ringctl_path;
 use support::corruption::{KEY_ON_DISK, compare_value, fill, flip_bit};
 use support::exited::ProcessOutput;
 use support::server::Program;
-use support::updates::{OBJECT_BYTES, guarded_put, object};
 use support::{block_on, etcd, incompressible, users, wait};
 
 const PEERS: [usize; 2] = [0, 1];
@@ -225,19 +224,15 @@ pub fn repaired_beside_etcd(run: &mut Run) {
 }
 
 pub fn diverged(run: &mut Run) {
-    let [right, wrong] = [1, 2].map(|version| object(1, version, OBJECT_BYTES));
-    diverge_with(&mut run.bootstrap(&[]).cluster, OTHER, &right, &wrong);
+    diverge_with(&mut run.bootstrap(&[]).cluster, OTHER, b"right", b"wrong");
     run.spawn();
     run.cluster.wait();
     run.connect(OTHER);
-    let read: pb::RangeResponse = run.call(OTHER, etcd::RANGE, &etcd::get("other"));
-    let updated = [&right[..], b"updated"].concat();
-    run.call::<()>(
-        OTHER,
-        etcd::TXN,
-        &guarded_put(etcd::put("other", updated), read.kvs[0].mod_revision),
-    );
-    run.expect_log("differs from a quorum's");
+    run.subject().stop();
+    run.subject()
+        .set_overrides(&["--feature-gates=InitialCorruptCheck=true".to_string()]);
+    run.spawn();
+    run.expect_log("found data inconsistency with peers");
     run.hold();
     run.expect_http("/metrics", REPAIRED);
 }

@@ -109,6 +109,10 @@ impl AutopilotChecker {
         };
         let has_quorum = voters.iter().filter(has_sent).count() >= quorum(voters.len());
         ensure(has_quorum, "there is no quorum")?;
+        if roles.flags(leader.id).assembles && leader.members.get(action.subject()).is_none() {
+            // The checks of the pods cover applicants.
+            return Ok(());
+        }
         self.check_fitness(leader.id, action.subject())?;
 
         // The leader samples its commit index at least once per election timeout.

@@ -25,7 +25,7 @@ use ringd_engine::log_core::boot::{BootError, BootOptions, RepairOptions, applie
 use ringd_engine::log_core::core::{FatalError, LogCore, RepairRestart};
 use ringd_engine::log_core::mailbox::messages::{Reply, Request};
 use ringd_engine::peer_protocol::messages::{
-    RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent, VersionQuery,
+    HashRequest, RepairRequest, SnapshotInstallDecision, TransportCommand, TransportEvent, VersionQuery,
 };
 use ringd_state_machine::mvcc::readers::ActiveReadRevisions;
 use ringd_state_machine::state::backend::EtcdDbExporter;
@@ -90,6 +90,8 @@ pub struct Member {
     pub is_tainted: bool,
     /// Whether the member has another value for a key than the others.
     pub is_diverged: bool,
+    /// Whether it has recorded that the members' data differs.
+    pub has_warning: bool,
     /// The WALs that startups have replaced.
     pub replaced_wals: u64,
     canary: InjectedBug,
@@ -108,8 +110,9 @@ pub struct LoopIterationOutput {
     /// Snapshots to send: the raft message, the export of its checkpoint, and the followers that could send it.
     pub snapshots: Vec<(Message, EtcdDbExporter, Vec<u64>)>,
     pub repairs: Vec<RepairRequest>,
-    /// Requests for the values of a key, each with the peer to ask.
-    pub queries: Vec<(u64, VersionQuery)>,
+    /// Requests for the values of a key.
+    pub queries: Vec<VersionQuery>,
+    pub comparison: Option<HashRequest>,
     /// The fatal condition that stopped the log core, if any.
     pub end: Option<FatalError>,
 }
@@ -243,6 +246,7 @@ impl Member {
             is_disk_failing: false,
             is_tainted: false,
             is_diverged: false,
+            has_warning: false,
             replaced_wals: 0,
             canary: plan.canary,
             sync_us: 0,
@@ -518,7 +522,7 @@ impl Member {
         self.contact.on_iteration(core.node().term(), core.is_leader(), now);
         let mut replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         let (mut messages, mut snapshots, mut repairs) = (Vec::new(), Vec::new(), Vec::new());
-        let mut queries = Vec::new();
+        let (mut queries, mut comparison) = (Vec::new(), None);
         for command in core.take_to_peers() {
             match command {
                 TransportCommand::Messages(some) => messages.extend(some),
@@ -530,7 +534,9 @@ impl Member {
                 } => snapshots.push((*message, EtcdDbExporter::new(root, removed), followers)),
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
                 TransportCommand::Repair(request) => repairs.push(request),
-                TransportCommand::FetchVersions { to, query } => queries.push((to, query)),
+                TransportCommand::FetchVersions(query) => queries.push(query),
+                TransportCommand::CompareHashes(request) => comparison = Some(request),
+                TransportCommand::RecordDifference(differs) => self.has_warning = differs,
                 TransportCommand::Checkpoint(_)
                 | TransportCommand::Members { .. }
                 | TransportCommand::ProgressHints { .. } => {}
@@ -552,6 +558,7 @@ impl Member {
             snapshots,
             repairs,
             queries,
+            comparison,
             end,
         }
     }

@@ -30,7 +30,7 @@ impl RolePlan {
     /// The profile of member `id`. For a third of the seeds, half of the members have none but their role.
     pub fn flags(&self, id: u64) -> MembershipConfig {
         let scripted = MembershipConfig {
-            assembles: false,
+            assembles: self.seed.is_none() && id <= self.initial_members,
             adds_learners: true,
             promotes_learners: true,
             learner_role: self.scripted_role.filter(|_| id > self.initial_members),

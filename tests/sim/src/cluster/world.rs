@@ -333,6 +333,7 @@ impl SimulatedCluster {
         self.check_quotas(id)?;
         self.check_fence(id)?;
         self.check_alarms_at_startup(id)?;
+        self.restore_warning(id);
         let member = &self.members[&id];
         if member.is_diverged {
             return Ok(());
@@ -469,9 +470,7 @@ impl SimulatedCluster {
             .repairs
             .into_iter()
             .for_each(|request| self.fetch_for_repair(request));
-        for (to, query) in output.queries {
-            self.mixed.versions.send((id, to), query, None, self.now_us);
-        }
+        self.ask_peers(id, output.queries, output.comparison)?;
         for message in output.messages {
             let to = message.to;
             self.audit.on_send(&message, self.now_us);

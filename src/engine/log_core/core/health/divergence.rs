@@ -1,124 +1,147 @@
-//! Drives the [inquiry](crate::log_core::replication::divergence) about a disputed base.
+//! Gives [`Divergence`] its comparisons, and gets a peer's value for a delta entry that does not fit this member's.
 
 use super::Health;
+use crate::limits::repair::HASHED_SNAPSHOT_BYTES_MAX;
 use crate::log_core::apply::deltas::DeltaExpansion;
-use crate::log_core::core::{FatalError, LogContext};
+use crate::log_core::core::LogContext;
 use crate::log_core::fatal::PageFileLoadError;
-use crate::log_core::replication::divergence::{DeadEnd, Verdict};
-use crate::peer_protocol::messages::{VersionQuery, VersionReply};
-use bytes::Bytes;
+use crate::log_core::replication::connectivity::ConnectedPeers;
+use crate::log_core::replication::divergence::Divergence;
+use crate::peer_protocol::hashes::MemberHashes;
+use crate::peer_protocol::messages::{HashRequest, TransportCommand, VersionQuery, VersionReply};
 use ringd_base::io::corruption::Damage;
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
 impl Health {
-    /// Whether apply is expected to advance: it may run, or waits only for a peer's value.
-    pub fn expects_apply(&self, cx: &LogContext) -> bool {
-        self.may(cx, Operation::Apply) || self.divergence.blocks_apply()
+    pub fn divergence(&self) -> &Divergence {
+        &self.divergence
     }
 
-    /// Pauses apply before the delta entry `index`, which does not fit this member's base, and asks the peers.
-    pub fn dispute_entry(&mut self, cx: &mut LogContext, index: u64, query: VersionQuery, now: Duration) {
+    /// Raises or clears the warning.
+    pub fn set_differs(&mut self, cx: &mut LogContext, differs: bool) {
+        if std::mem::replace(&mut self.divergence.is_raised, differs) == differs {
+            return;
+        } else if differs {
+            tracing::error!("the members' data differs; serving on, see docs/runbooks/corrupt-member.md");
+        } else {
+            tracing::warn!("all members have the same data again");
+        }
+        cx.outgoing.push(TransportCommand::RecordDifference(differs));
+    }
+
+    fn compare_hashes(&mut self, cx: &mut LogContext, now: Duration) {
+        if self.divergence.begin(cx.state.readable().revision, now) {
+            cx.outgoing.push(TransportCommand::CompareHashes(HashRequest {
+                voters: self.repair.known_voters(cx.replica.node_ref()).to_vec(),
+                includes_own: !self.is_corrupt(cx),
+            }));
+        }
+    }
+
+    pub fn on_hashes(&mut self, cx: &mut LogContext, hashes: MemberHashes, took: Duration, now: Duration) {
+        if let Some(differs) = self.divergence.finish(hashes, took, &cx.peer_ids(), now) {
+            self.set_differs(cx, differs || self.disputed.is_some());
+        }
+    }
+
+    /// Holds back this leader's snapshots until the hashes allow them. Raft tries again after the next heartbeat.
+    pub fn screen_snapshots(&mut self, cx: &mut LogContext, now: Duration) {
+        for mut command in cx.outgoing.take_snapshots() {
+            let TransportCommand::Snapshot {
+                message,
+                root,
+                followers,
+                ..
+            } = &mut command
+            else {
+                continue;
+            };
+            if self.divergence.is_raised || root.bytes_in_use() <= HASHED_SNAPSHOT_BYTES_MAX {
+                self.compare_hashes(cx, now);
+                if !self.divergence.may_send_snapshot(now) {
+                    cx.replica.node().snapshot_sent(message.to, false);
+                    continue;
+                }
+                let sources = self.divergence.sources();
+                followers.retain(|id| sources.as_ref().is_none_or(|sources| sources.contains(id)));
+                self.divergence.record_transfer();
+            }
+            cx.outgoing.push(command);
+        }
+    }
+
+    /// Whether apply is expected to advance: it may run, or waits only for a peer's value.
+    pub fn expects_apply(&self, cx: &LogContext) -> bool {
+        self.may(cx, Operation::Apply) || self.disputed.is_some()
+    }
+
+    /// Pauses apply before the delta entry `index`, which does not fit this member's base.
+    pub fn dispute_entry(&mut self, cx: &mut LogContext, index: u64, query: VersionQuery) {
         tracing::error!(
             index,
             revision = query.base_revision,
             "a key-value differs from that of the member that proposed a delta entry against it; asking the peers"
         );
-        self.divergence.begin(query, Some(index), now);
-        self.ask_peers(cx, now);
+        self.set_differs(cx, true);
+        cx.outgoing.push(TransportCommand::FetchVersions(query.clone()));
+        self.disputed = Some((index, query));
     }
 
-    /// Handles the news that a peer has another value than this member for `key` at `revision`.
-    pub fn dispute_base(&mut self, cx: &mut LogContext, key: Bytes, revision: i64, checksum: u32, now: Duration) {
-        if !self.divergence.is_idle() || self.is_corrupt(cx) {
-            return;
-        }
-        tracing::warn!(
-            revision,
-            "a peer has another key-value for a revision; asking the other peers"
-        );
-        let query = VersionQuery {
-            key,
-            base_revision: revision,
-            next_revision: 0,
-            checksum,
-        };
-        self.divergence.begin(query, None, now);
-        self.ask_peers(cx, now);
-    }
-
-    fn ask_peers(&mut self, cx: &mut LogContext, now: Duration) {
-        // The transport does not know the peers before startup has ended.
-        if cx.is_replaying {
-            return;
-        }
-        let peers = cx.peer_ids();
-        for (to, query) in self.divergence.requests(peers.into_iter(), now) {
-            cx.outgoing.fetch_versions(to, query);
-        }
-    }
-
-    /// Handles a peer's reply.
+    /// Continues with a peer's value if it fits the entry. If a confirmed source has applied the entry and no longer
+    /// has the value, only its snapshot can help.
     pub fn on_versions(
         &mut self,
         cx: &LogContext,
         deltas: &mut DeltaExpansion,
         from: u64,
-        (query, reply): &(VersionQuery, VersionReply),
+        reply: &VersionReply,
         now: Duration,
     ) {
-        if !self.divergence.on_reply(from, query, reply) {
+        let Some((index, _)) = self.disputed.as_ref().filter(|(_, query)| *query == reply.query) else {
             return;
-        }
-        if let (Some(index), VersionReply::Found { base, next, .. }) = (self.divergence.blocked_index(), reply)
-            && deltas.expand_from_peer(cx.replica.node_ref(), index, base.as_deref(), next.as_deref())
-        {
+        };
+        let (index, hashes) = (*index, self.divergence.hashes());
+        // The reply alone may be a proxy's status code.
+        let is_past =
+            reply.applied_index >= index && hashes.of(from).any(|hash| hash.revision >= reply.query.next_revision);
+        if deltas.expand_from_peer(
+            cx.replica.node_ref(),
+            index,
+            reply.base.as_deref(),
+            reply.next.as_deref(),
+        ) {
             let peer = format!("{from:x}");
             tracing::warn!(
                 index,
                 "remote-peer-id" = peer,
                 "expanded a delta entry with a peer's key-value"
             );
-            self.divergence.unblock();
-        }
-        match self.divergence.verdict(&cx.replica.node_ref().conf_state().voters) {
-            Some((Verdict::Diverged, revision)) => {
-                let description = format!("this member's key-value at revision {revision} differs from a quorum's");
-                self.on_damage(cx, Damage::Diverged, &description, now);
+            self.disputed = None;
+        } else if is_past && hashes.confirm(from) {
+            self.disputed = None;
+            let problem = PageFileLoadError::OtherBase { index };
+            self.on_damage(cx, Damage::Corrupt, &problem.to_string(), now);
+            if let Some(error) = self.repair.on_apply_failed(problem.into()) {
+                self.corruption.halt_apply(error, now);
             }
-            Some((Verdict::Agrees, revision)) => {
-                tracing::warn!(
-                    revision,
-                    "a quorum agrees with this member's key-value; a peer has diverged"
-                )
-            }
-            Some((Verdict::Undecidable, revision)) => {
-                tracing::error!(
-                    revision,
-                    "members have different key-values, and no quorum agrees on one"
-                )
-            }
-            None => {}
         }
     }
 
-    /// Asks the peers again. If apply waits for a base that they can no longer supply, halts it and reports corruption.
-    pub fn poll_divergence(&mut self, cx: &mut LogContext, now: Duration) -> Result<(), FatalError> {
-        if self.divergence.is_idle() {
-            return Ok(());
+    /// Asks the peers for what is due. Called once per tick.
+    pub fn poll_divergence(&mut self, cx: &mut LogContext, connected: &ConnectedPeers, now: Duration) {
+        // The transport does not know the peers before startup has ended.
+        if cx.is_replaying {
+            return;
         }
-        self.ask_peers(cx, now);
-        let voters = &cx.replica.node_ref().conf_state().voters;
-        let dead_end = self.divergence.dead_end(&cx.peer_ids(), voters, now);
-        let (Some(dead_end), Some(index)) = (dead_end, self.divergence.blocked_index()) else {
-            return Ok(());
-        };
-        self.divergence.unblock();
-        let problem = PageFileLoadError::OtherBase { index };
-        match dead_end {
-            DeadEnd::LeftBehind => self.on_damage(cx, Damage::Corrupt, &problem.to_string(), now),
-            DeadEnd::BaseLost => self.corruption.report(&problem.to_string(), cx.state.alarms(), now),
+        if let Some((_, query)) = &self.disputed {
+            cx.outgoing.push(TransportCommand::FetchVersions(query.clone()));
         }
-        self.halt_apply(cx, problem.into(), now)
+        let mut voters = cx.replica.node_ref().conf_state().voters.iter();
+        let is_owed =
+            self.divergence.owes_comparison && voters.all(|id| *id == cx.member_id() || connected.is_connected(*id));
+        if self.divergence.is_raised || is_owed || self.repair.is_fetch_due(now) {
+            self.compare_hashes(cx, now);
+        }
     }
 }

@@ -10,7 +10,7 @@ use crate::log_core::core::{FatalError, LogContext, LogCore};
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::self_repair::{RepairAction, RepairFacts, SelfRepair};
 use crate::log_core::storage::corruption::CorruptionAlarm;
-use crate::peer_protocol::messages::{RepairFailure, SnapshotInstallDecision};
+use crate::peer_protocol::messages::{RepairFailure, RepairRequest, SnapshotInstallDecision, TransportCommand};
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use ringd_base::io::corruption::Damage;
@@ -75,6 +75,7 @@ impl Health {
             is_leader: node.is_leader(),
             is_sole_voter: node.is_sole_voter(),
             has_pending_proposals: pending > 0 && self.may(cx, Operation::Apply),
+            has_hashes: self.divergence.is_current(now),
             last_index: node.last_index(),
             applied_index: cx.state.applied_index(),
         };
@@ -93,7 +94,13 @@ impl Health {
                 if node.last_index() < index_min {
                     node.propose([Bytes::new()]);
                 }
-                cx.outgoing.fetch_for_repair(node.id(), node.leader(), index_min);
+                self.divergence.record_transfer();
+                cx.outgoing.push(TransportCommand::Repair(RepairRequest {
+                    member_id: node.id(),
+                    leader: node.leader(),
+                    index_min,
+                    sources: self.divergence.sources(),
+                }));
             }
             RepairAction::Abandon { alarm, apply_error } => {
                 if let Some(description) = alarm {
@@ -144,6 +151,6 @@ impl LogCore {
 
     /// The entry for which apply waits for a peer's value, if any.
     pub(in crate::log_core) fn awaited_entry(&self) -> Option<u64> {
-        self.health.divergence.blocked_index()
+        self.health.disputed.as_ref().map(|(index, _)| *index)
     }
 }

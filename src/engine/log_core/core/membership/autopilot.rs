@@ -19,7 +19,7 @@ impl Membership {
     /// Brings this member's profile up to date, and tells raft which members are unfit to lead.
     pub fn update_fitness(&mut self, cx: &mut LogContext, health: &Health, storage: &mut Storage) {
         let space = storage.space_report(cx);
-        let may_lead = health.may(cx, Operation::Lead);
+        let may_lead = health.may(cx, Operation::Lead) && !health.divergence().is_outvoted();
         let node = cx.replica.node();
         if node.conf_state().learners.contains(&node.id()) {
             storage.log_as_learner(space.lacks);
@@ -67,7 +67,12 @@ impl Membership {
         let id = requests.next_internal_id();
         let change = match action {
             AutopilotAction::TransferLeadership { to } => return node.transfer_leader(to),
-            AutopilotAction::RemoveVoter { voter, standby } => conf_change::encode_replacement(voter, standby, id),
+            AutopilotAction::RemoveVoter { voter, standby }
+            | AutopilotAction::RemoveFormerSelf {
+                former: voter,
+                standby: Some(standby),
+                ..
+            } => conf_change::encode_replacement(voter, standby, id),
             AutopilotAction::RemoveFormerSelf { former, .. } => {
                 conf_change::encode(MemberChange::Remove(former), id, members, 0)
             }

@@ -78,7 +78,7 @@ impl Storage {
             }),
             NextEntry::Waiting => None,
             NextEntry::Disputed { index, query } => {
-                health.dispute_entry(cx, index, query, now);
+                health.dispute_entry(cx, index, query);
                 None
             }
         })
@@ -122,6 +122,7 @@ impl Storage {
     pub fn finish_request(&mut self, cx: &mut LogContext, entry: DecodedEntry, outcome: Outcome) {
         let request = &entry.request;
         debug_assert_eq!(entry.position.index, cx.state.applied_index());
+        self.deltas.on_applied(entry.position.index, request, &cx.state);
         if entry.position.index == self.deltas.last_from_peer {
             // Otherwise the next startup would need the peer's value again.
             self.checkpoints.request_checkpoint(&cx.state);

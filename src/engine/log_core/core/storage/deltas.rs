@@ -23,10 +23,11 @@ impl Storage {
     /// Whether new proposals may be delta entries. A member whose data is in doubt makes none, since the others could
     /// not expand them.
     pub fn may_make_deltas(&self, cx: &LogContext, health: &Health, usable: FeatureSet) -> bool {
-        self.deltas.is_on(cx.replica.node_ref(), usable) && health.may(cx, Operation::MakeDeltas)
+        self.deltas.is_on(cx.replica.node_ref(), usable)
+            && health.may(cx, Operation::MakeDeltas)
+            && !health.divergence().is_raised
     }
 
-    /// For the inquiry about a disputed base, which expands the entry with a peer's value.
     pub fn deltas_mut(&mut self) -> &mut DeltaExpansion {
         &mut self.deltas
     }

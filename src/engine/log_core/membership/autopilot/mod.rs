@@ -62,6 +62,7 @@ pub struct Autopilot {
     /// The planned membership change or leadership transfer that waits for the quorum's confirmation, and when it was
     /// first planned.
     intent: Option<(AutopilotAction, Duration)>,
+    vacant_since: Option<Duration>,
     backoff: LeadershipBackoff,
     notices: LoggedMembershipNotices,
     counts: AutopilotCounts,
@@ -80,6 +81,7 @@ impl Autopilot {
             is_assembling: false,
             observations: None,
             intent: None,
+            vacant_since: None,
             backoff: LeadershipBackoff::default(),
             notices: LoggedMembershipNotices::default(),
             counts: AutopilotCounts::default(),
@@ -142,7 +144,8 @@ impl Autopilot {
     pub(in crate::log_core) fn encode_addition(&self, applicant: u64, id: u64, members: &Members) -> ConfChange {
         let applicant = self.applicants.get(applicant).expect("the plan names an applicant");
         let mut member = applicant.seat.voter(applicant.id);
-        member.is_learner = !is_injected!(AdmitsAsVoter);
+        let learners = members.iter().filter(|member| member.is_learner).count();
+        member.is_learner = learners < self.learners_max && !is_injected!(AdmitsAsVoter);
         conf_change::encode(MemberChange::Add(member), id, members, self.learners_max)
     }
 
@@ -189,6 +192,8 @@ impl Autopilot {
     ) -> Option<AutopilotAction> {
         let members = state.members();
         let previous = self.intent.take();
+        let has_vacancy = members.iter().any(|member| member.replaces.is_some());
+        self.vacant_since = has_vacancy.then(|| self.vacant_since.unwrap_or(now));
         self.profiles.retain(members);
         self.update_assembling(members, may_act, now);
         if !self.is_in_use() {
@@ -210,6 +215,7 @@ impl Autopilot {
             backoff: &self.backoff,
             applicants: &self.applicants,
             learners_max: self.learners_max,
+            vacant_for: now.saturating_sub(self.vacant_since.unwrap_or(now)),
             now,
         };
         let (planned, obstacle) = planner.plan();

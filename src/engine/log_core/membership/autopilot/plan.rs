@@ -1,9 +1,9 @@
 //! The rules that select the next automatic membership change or leadership transfer. They are a pure function of the
 //! leader's knowledge.
 //!
-//! A replacement removes the unreachable voter first and promotes the standby second. Each step then tolerates every
-//! further failure that the cluster tolerated before it. In the other order, three voters with one down would become
-//! four that need all three live ones, so that losing the standby would lose the quorum.
+//! Every replacement removes the unreachable voter first, and then fills the vacancy: with an applicant if one is on
+//! its way, or else with a standby learner. Each step tolerates every further failure that the cluster tolerated before
+//! it. In the other order, three voters with one down would become four that need all three live ones.
 
 use super::applicants::Applicants;
 use super::backoff::LeadershipBackoff;
@@ -11,7 +11,7 @@ use super::observations::Observations;
 use super::profiles::Profiles;
 use crate::assembly::presence::Applicant;
 use crate::consensus::node::quorum;
-use crate::log_core::mailbox::profile::Profile;
+use crate::log_core::mailbox::profile::{MemberRole, Profile};
 use ringd_base::injected_bug::is_injected;
 use ringd_config::membership::{LearnerRole, MembershipConfig};
 use ringd_state_machine::state::alarm::Alarms;
@@ -28,9 +28,13 @@ pub enum AutopilotAction {
     RemoveVoter { voter: u64, standby: u64 },
     /// The second step of replacing a voter: promote a standby learner in place of the removed voter.
     PromoteStandby { standby: u64, voter: u64 },
-    /// Remove the silent member whose name or peer URL an applicant has.
-    RemoveFormerSelf { former: u64, applicant: u64 },
-    /// Add an applicant as a learner.
+    /// Remove the silent member whose name or peer URL an applicant has. `standby` steps in if that one fails.
+    RemoveFormerSelf {
+        former: u64,
+        applicant: u64,
+        standby: Option<u64>,
+    },
+    /// Add an applicant: as a learner, unless the cluster has `--max-learners` of them.
     AddApplicant { applicant: u64 },
     /// Transfer leadership to a voter with a higher priority.
     TransferLeadership { to: u64 },
@@ -81,6 +85,8 @@ pub(super) struct MembershipChangePlanner<'a> {
     pub backoff: &'a LeadershipBackoff,
     pub applicants: &'a Applicants,
     pub learners_max: usize,
+    /// For how long this member has known of a removed voter that nobody has replaced.
+    pub vacant_for: Duration,
     pub now: Duration,
 }
 
@@ -95,8 +101,8 @@ impl MembershipChangePlanner<'_> {
                 None
             })
         };
-        let action = possible(self.replacement())
-            .or_else(|| possible(self.succession()))
+        let action = possible(self.standby_promotion())
+            .or_else(|| possible(self.removal()))
             .or_else(|| possible(self.promotion()))
             .or_else(|| possible(self.admission()))
             .or_else(|| possible(self.transfer()));
@@ -157,45 +163,67 @@ impl MembershipChangePlanner<'_> {
         self.now.saturating_sub(candidate.caught_up_since) >= self.stable_time()
     }
 
-    /// The next step in replacing an unreachable voter by a standby.
-    fn replacement(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
-        let standbys = || self.learners(Some(LearnerRole::Standby));
-        if let Some(voter) = self.members.iter().find_map(|member| member.replaces) {
-            // Any standby learner may replace the removed voter, since the chosen one may have failed. A new leader
-            // does not wait for it to stay caught up again, because the cluster is short of a voter meanwhile.
-            let Some(standby) = standbys().min_by_key(|standby| standby.caught_up_since) else {
-                return Err(self.lack_of_standby(voter));
-            };
-            let standby = standby.profile.id;
-            return self.unless_quorum_suffers(AutopilotAction::PromoteStandby { standby, voter });
+    /// The standby learners, whether or not they have caught up.
+    fn standbys(&self) -> impl Iterator<Item = &Profile> {
+        let standbys = (self.members.iter()).filter(|member| self.profiles.role(member) == MemberRole::Standby);
+        standbys.filter_map(|member| self.profiles.get(member.id))
+    }
+
+    fn vacancy(&self) -> Option<u64> {
+        self.members.iter().find_map(|member| member.replaces)
+    }
+
+    /// Fills a vacancy with any standby learner, since the chosen one may have failed. It need not stay caught up for
+    /// the stable time, because the cluster is short of a voter meanwhile.
+    fn standby_promotion(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+        let Some(voter) = self.vacancy() else { return Ok(None) };
+        let standby = (self.learners(Some(LearnerRole::Standby))).min_by_key(|standby| standby.caught_up_since);
+        let standby = standby.ok_or_else(|| self.lack_of_standby(voter))?.profile;
+        let has_successor =
+            self.config.assembles && (self.has_joining_learner() || matches!(self.admission(), Ok(Some(_))));
+        if has_successor && self.vacant_for < Duration::from_millis(standby.standby_delay_ms) {
+            return Ok(None);
+        }
+        let standby = standby.id;
+        self.unless_quorum_suffers(AutopilotAction::PromoteStandby { standby, voter })
+    }
+
+    /// The removal of a silent member, for an applicant that claims its seat or for a standby learner. It waits for no
+    /// other learner, whose promotion may be waiting for it.
+    fn removal(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
+        let mut waiting = Ok(None);
+        let claims =
+            (self.applicants.iter()).filter_map(|applicant| Some((applicant.id, self.former_self(applicant)?)));
+        for (applicant, former) in claims {
+            if self.observations.is_absent(former, self.now) || is_injected!(ReplacesLiveMember) {
+                let is_voter = self.members.voters().any(|voter| voter.id == former) && !is_injected!(ForgetsVacancy);
+                let standby = self.standbys().next().map(|standby| standby.id);
+                let standby = standby.filter(|_| is_voter && self.has_only_ringd_voters());
+                return Ok(Some(AutopilotAction::RemoveFormerSelf {
+                    former,
+                    applicant,
+                    standby,
+                }));
+            } else if self.observations.is_responsive(former, self.now) {
+                waiting = Err((FORMER_SELF_RESPONDS, former));
+            }
         }
         let silences = self.members.voters().map(|voter| (self.silent_for(voter.id), voter.id));
-        let Some((silence, voter)) = silences.max().filter(|_| self.has_only_ringd_voters()) else {
-            return Ok(None);
-        };
+        let (silence, voter) = silences.max().unwrap_or_default();
         let is_due = |standby: &Profile| {
             silence >= Duration::from_millis(standby.standby_delay_ms) || is_injected!(IgnoresDelay)
         };
-        if self.observations.is_responsive(voter, self.now) {
-            return Ok(None);
+        let is_lost = !self.observations.is_responsive(voter, self.now) && self.standbys().any(is_due);
+        if !is_lost || self.vacancy().is_some() || !self.has_only_ringd_voters() {
+            return waiting;
         }
-        match standbys().find(|standby| self.is_stable(standby) && is_due(standby.profile)) {
-            Some(standby) => {
-                let standby = standby.profile.id;
-                if is_injected!(IgnoresOrder) {
-                    return Ok(Some(AutopilotAction::PromoteStandby { standby, voter }));
-                }
-                Ok(Some(AutopilotAction::RemoveVoter { voter, standby }))
-            }
-            None => {
-                let learners = self.members.iter().filter(|member| member.is_learner);
-                let mut profiles = learners.filter_map(|member| self.profiles.get(member.id));
-                match profiles.any(|profile| profile.learner_role == Some(LearnerRole::Standby) && is_due(profile)) {
-                    true => Err(self.lack_of_standby(voter)),
-                    false => Ok(None),
-                }
-            }
+        let mut ready = self.learners(Some(LearnerRole::Standby));
+        let standby = ready.find(|standby| self.is_stable(standby) && is_due(standby.profile));
+        let standby = standby.ok_or_else(|| self.lack_of_standby(voter))?.profile.id;
+        if is_injected!(IgnoresOrder) {
+            return Ok(Some(AutopilotAction::PromoteStandby { standby, voter }));
         }
+        Ok(Some(AutopilotAction::RemoveVoter { voter, standby }))
     }
 
     fn former_self(&self, applicant: &Applicant) -> Option<u64> {
@@ -205,22 +233,13 @@ impl MembershipChangePlanner<'_> {
         former.map(|member| member.id)
     }
 
-    /// The removal of an applicant's former self. It waits for no learner, whose promotion may be waiting for it.
-    fn succession(&self) -> Result<Option<AutopilotAction>, AutopilotObstacle> {
-        let mut waiting = Ok(None);
-        for applicant in self.applicants.iter() {
-            let Some(former) = self.former_self(applicant) else {
-                continue;
-            };
-            if self.observations.is_absent(former, self.now) || is_injected!(ReplacesLiveMember) {
-                let applicant = applicant.id;
-                return Ok(Some(AutopilotAction::RemoveFormerSelf { former, applicant }));
-            }
-            if self.observations.is_responsive(former, self.now) {
-                waiting = Err((FORMER_SELF_RESPONDS, former));
-            }
-        }
-        waiting
+    fn has_joining_learner(&self) -> bool {
+        self.members.iter().any(|member| {
+            member.is_learner
+                && self.profiles.get(member.id).is_none_or(|profile| profile.assembles)
+                && !self.observations.is_absent(member.id, self.now)
+                && !self.is_unfit(member.id)
+        })
     }
 
     /// The addition of the first applicant whose seat is free, unless another is still on its way to a vote.
@@ -229,15 +248,15 @@ impl MembershipChangePlanner<'_> {
             return Ok(None);
         };
         let learners = || self.members.iter().filter(|member| member.is_learner);
-        let is_joining = |learner: &Member| {
-            self.profiles.get(learner.id).is_none_or(|profile| profile.assembles)
-                && !self.observations.is_absent(learner.id, self.now)
-                && !self.is_unfit(learner.id)
-        };
-        if learners().any(is_joining) && !is_injected!(AdmitsConcurrently) {
+        if self.has_joining_learner() && !is_injected!(AdmitsConcurrently) {
             return Ok(None);
         }
-        if let Some(learner) = learners().next().filter(|_| learners().count() >= self.learners_max) {
+        // A voter that does not raise the quorum costs no fault tolerance while it catches up. A learner beyond the
+        // limit is no alternative: etcd would reject that entry whenever it replays the log.
+        let voters = self.members.voters().count();
+        let may_vote = quorum(voters + 1) == quorum(voters) && !self.config.adds_learners;
+        let is_blocked = learners().count() >= self.learners_max && !may_vote;
+        if let Some(learner) = learners().next().filter(|_| is_blocked) {
             return Err((TOO_MANY_LEARNERS, learner.id));
         }
         Ok(Some(AutopilotAction::AddApplicant {
@@ -344,7 +363,7 @@ impl MembershipChangePlanner<'_> {
                     .applicants
                     .get(applicant)
                     .map_or("", |applicant| &applicant.seat.name),
-                "adding learner automatically: it has asked to join"
+                "adding member automatically: it has asked to join"
             ),
             AutopilotAction::TransferLeadership { to } => tracing::info!(
                 to = member,

@@ -1,6 +1,7 @@
 //! The planner's choices among members that have alarms or are out of space.
 
 use super::*;
+use crate::assembly::presence::Seat;
 use crate::log_core::mailbox::profile::SpaceShortage;
 use AutopilotAction::{PromoteLearner, PromoteStandby, RemoveVoter, TransferLeadership};
 use ringd_config::membership::LearnerRole;
@@ -36,6 +37,9 @@ struct Situation {
     silent: &'static [u64],
     /// Whether voter 3 was removed for learner 4.
     has_vacancy: bool,
+    vacant_for: Duration,
+    /// Whether member 6 asks to join.
+    has_applicant: bool,
 }
 
 impl Situation {
@@ -43,6 +47,7 @@ impl Situation {
     fn plan(&self, unfit: &[u64], defect: Defect) -> (Option<AutopilotAction>, Option<u64>) {
         let config = MembershipConfig {
             promotes_learners: true,
+            assembles: self.has_applicant,
             stable_time: Duration::from_secs(5),
             ..MembershipConfig::default()
         };
@@ -56,6 +61,7 @@ impl Situation {
                 ..Member::default()
             });
             let mut profile = Profile::new(id, &config);
+            profile.assembles = false;
             profile.learner_role = self.role;
             profile.leader_priority = if self.has_priorities { id as u32 } else { 0 };
             match unfit.contains(&id).then_some(defect) {
@@ -73,6 +79,21 @@ impl Situation {
             members.remove(3);
             members.record_vacancy(4, 3);
         }
+        let mut applicants = Applicants::default();
+        if self.has_applicant {
+            let seat = Seat {
+                name: "six".to_string(),
+                peer_urls: Vec::new(),
+            };
+            applicants.insert(
+                Applicant {
+                    cluster_id: 1,
+                    id: 6,
+                    seat,
+                },
+                NOW,
+            );
+        }
         let planner = MembershipChangePlanner {
             config: &config,
             members: &members,
@@ -80,8 +101,9 @@ impl Situation {
             profiles: &profiles,
             observations: &Observations::of(1, &[2, 3, 4, 5], self.silent, NOW),
             backoff: &LeadershipBackoff::default(),
-            applicants: &Default::default(),
+            applicants: &applicants,
             learners_max: 2,
+            vacant_for: self.vacant_for,
             now: NOW,
         };
         let (action, obstacle) = planner.plan();
@@ -132,4 +154,28 @@ fn leadership_passes_over_an_unfit_preferred_voter() {
         ..Situation::default()
     };
     situation.assert_order([3, 2], |to| TransferLeadership { to });
+}
+
+#[test]
+fn vacancy_goes_to_an_applicant_until_the_standbys_delay_has_passed() {
+    let plan = |has_vacancy, vacant_for| {
+        let situation = Situation {
+            role: Some(LearnerRole::Standby),
+            has_applicant: true,
+            has_vacancy,
+            vacant_for,
+            ..Situation::default()
+        };
+        situation.plan(&[], Defect::Declines).0
+    };
+    assert_eq!(
+        plan(true, Duration::ZERO),
+        Some(AutopilotAction::AddApplicant { applicant: 6 })
+    );
+    assert_eq!(plan(true, Duration::MAX), Some(PromoteStandby { standby: 4, voter: 3 }));
+    assert_eq!(
+        plan(false, Duration::ZERO),
+        None,
+        "a fourth voter would raise the quorum"
+    );
 }

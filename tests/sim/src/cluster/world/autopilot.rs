@@ -7,6 +7,7 @@ use crate::cluster::audit::LeaderAtMemberChange;
 use crate::cluster::roles::LEARNERS_MAX;
 use crate::model::Op;
 use ringd_config::membership::LearnerRole;
+use ringd_engine::assembly::presence::{Applicant, Seat};
 use ringd_engine::log_core::AutopilotAction;
 use ringd_engine::log_core::mailbox::messages::{MemberChange, Request};
 use ringd_state_machine::state::members::Member as MemberRecord;
@@ -48,6 +49,35 @@ impl SimulatedCluster {
             let id = 1 + self.members.keys().last().copied().unwrap_or_default();
             self.add_learner(leader, id);
         }
+    }
+
+    /// The applicant goes away once the voter is removed, so only a standby learner can replace that.
+    pub(super) fn claim_seat(&mut self, voter: u64) -> Result<(), String> {
+        let (leader, members) = self.membership().ok_or("there is no leader")?;
+        let former = members
+            .iter()
+            .find(|member| member.id == voter)
+            .ok_or("no such voter")?;
+        let seat = Seat {
+            name: former.name.clone(),
+            peer_urls: former.peer_urls.clone(),
+        };
+        let applicant = Applicant {
+            cluster_id: self.members[&leader].cluster_id,
+            id: members.len() as u64 + 1,
+            seat,
+        };
+        let voters = |world: &mut Self| {
+            world
+                .membership()
+                .map(|(_, all)| all.iter().filter(|one| !one.is_learner).count())
+        };
+        let before = voters(self);
+        self.run_until(self.now_us + 1_500_000, |_| Ok(()))?;
+        let applicant = Some(Box::new(applicant));
+        self.send_admin_request(leader, |token| Request::Assembly { token, applicant });
+        self.wait("the voter is removed", |world| voters(world) < before)?;
+        self.wait("the voter is replaced", |world| voters(world) == before)
     }
 
     /// Whether the operator now keeps alarms raised for some members. A third of the seeds have such periods.

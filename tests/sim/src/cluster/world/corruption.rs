@@ -294,7 +294,11 @@ impl SimulatedCluster {
             .collect();
         sources.sort_by_key(|source| *source == request.leader);
         let member = &self.members[&id];
-        let failure = match sources.is_empty() || member.needs_bbolt {
+        let needs_bbolt = sources.is_empty() || member.needs_bbolt;
+        let is_trusted = |id: &u64| request.sources.as_ref().is_none_or(|confirmed| confirmed.contains(id));
+        sources.retain(is_trusted);
+        let failure = match needs_bbolt || sources.is_empty() {
+            true if !needs_bbolt || !is_trusted(&request.leader) => RepairFailure::Other("no confirmed source".into()),
             true if request.leader == 0 || request.leader == id => RepairFailure::Other("no leader".into()),
             true => RepairFailure::NeedsBbolt("no native snapshots".into()),
             false => {

@@ -1,9 +1,9 @@
 //! Gives one member another value for a key, with valid checksums, and updates that key through it or through another
-//! member. No member may exit or raise an alarm, and the odd one must be repaired. Also plays the transport's part when
-//! members compare their values.
+//! member. No member may exit, raise an alarm or get the odd value, and a delta entry must raise the warning. Also
+//! plays the transport's part when members compare their values and hashes.
 //!
-//! This happens under load, but after the other faults: a member that got a snapshot from the odd one before anybody
-//! knew of the difference would rightly have it too.
+//! Seeded runs do this under load, but after the other faults: a member that needs a snapshot while the healthy ones
+//! are down rightly takes the odd one's.
 
 use super::snapshots::{SnapshotTransfer, directory};
 use crate::cluster::member::Member;
@@ -15,18 +15,25 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use ringd_base::io::medium::SeededRng;
 use ringd_engine::log_core::boot::{applied, read_state};
-use ringd_engine::log_core::core::LogCore;
 use ringd_engine::log_core::mailbox::messages::Request;
-use ringd_engine::peer_protocol::messages::{TransportEvent, VersionQuery, VersionReply};
+use ringd_engine::peer_protocol::hashes::MemberHashes;
+use ringd_engine::peer_protocol::messages::{HashRequest, TransportEvent, VersionQuery, VersionReply};
 use ringd_engine::snapshot_receiver::{self, SnapshotReceiver};
+use ringd_state_machine::mvcc::compactions::KvHash;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 use ringd_state_machine::state::delta::find_version;
+use ringd_state_machine::state::hash::KvHasher;
+use ringd_state_machine::state::range::ReadableRevisions;
+use ringd_state_machine::state_table::Operation;
 use ringd_storage::pages::PageStore;
 use std::error::Error;
+use std::time::Duration;
 
 /// A key that the workload does not touch.
 const KEY: &str = "odd";
+/// A second one, whose difference outlasts an update and a compaction of the first.
+const UNTOUCHED_KEY: &str = "odd too";
 const VALUE_BYTES: usize = 2_000;
 /// The most time that a request for a peer's values, or its reply, takes.
 const DELAY_MAX_US: u64 = 300_000;
@@ -81,10 +88,18 @@ impl VersionExchanges {
 fn respond(member: &mut Member, query: &VersionQuery, reports_difference: bool) -> Option<VersionReply> {
     let core = member.core.as_ref()?;
     let view = published(core);
+    let reply = |applied_index, base, next| {
+        Some(VersionReply {
+            query: query.clone(),
+            applied_index,
+            base,
+            next,
+        })
+    };
     if member.features().is_empty() {
-        return Some(VersionReply::Unsupported);
+        return reply(u64::MAX, None, None);
     } else if view.revision < query.base_revision {
-        return Some(VersionReply::Behind);
+        return None;
     }
     let value = |revision: i64| {
         let found = find_version(&core.state().index().pin(), &query.key, revision);
@@ -95,20 +110,34 @@ fn respond(member: &mut Member, query: &VersionQuery, reports_difference: bool) 
         Some(Some(Bytes::copy_from_slice(KeyValueView::decode(&stored)?.value)))
     };
     let (base, next) = (value(query.base_revision)?, value(query.next_revision)?);
-    if let Some(checksum) =
-        (base.as_deref().map(crc32c::crc32c)).filter(|own| *own != query.checksum && reports_difference)
-    {
-        member.requests.push(Request::BaseDiffers {
-            key: query.key.clone(),
-            revision: query.base_revision,
-            checksum,
-        });
+    if base.as_deref().is_some_and(|own| crc32c::crc32c(own) != query.checksum) && reports_difference {
+        member.requests.push(Request::DataDiffers);
     }
-    Some(VersionReply::Found {
-        applied_index: view.applied_index,
-        base,
-        next,
-    })
+    reply(view.applied_index, base, next)
+}
+
+fn hash_at(member: &Member, revision: i64) -> Option<(u64, KvHash)> {
+    let core = (member.core.as_ref()).filter(|core| core.states().allows(Operation::PeerHash))?;
+    let (view, index) = (published(core), core.state().index());
+    let readable = ReadableRevisions {
+        revision: view.revision,
+        compact_revision: view.compact_revision,
+    };
+    let (mut hasher, keys) = (KvHasher::new(revision, readable).ok()?, index.pin());
+    while !hasher.prepare(&keys) {}
+    for (revision, tombstone, stored) in KeyVersionReader::new(&member.disk).records_after(&view, 0).ok()? {
+        hasher.feed(&keys, revision, tombstone, KeyValueView::decode(&stored)?.key, &stored);
+    }
+    Some((member.id, hasher.finish()))
+}
+
+/// The right and the wrong value of a key in a script.
+fn scripted_values(key: &str) -> [Vec<u8>; 2] {
+    let mut random = SeededRng::new(key.len() as u64);
+    let right = Vec::from_iter((0..VALUE_BYTES).map(|_| b'a' + random.below(4) as u8));
+    let mut wrong = right.clone();
+    wrong[VALUE_BYTES / 2] = b'!';
+    [right, wrong]
 }
 
 /// Replaces a value in the page file of a stopped member, by way of etcd's format, which has no checksums.
@@ -140,6 +169,91 @@ fn replace_value(member: &mut Member, old: &[u8], new: &[u8]) -> Result<(), Box<
 }
 
 impl SimulatedCluster {
+    pub(super) fn restore_warning(&mut self, id: u64) {
+        let member = self.member(id);
+        member
+            .inbox
+            .extend(member.has_warning.then_some(TransportEvent::DifferenceRecorded));
+    }
+
+    pub(super) fn ask_peers(
+        &mut self,
+        id: u64,
+        queries: Vec<VersionQuery>,
+        comparison: Option<HashRequest>,
+    ) -> Result<(), String> {
+        for query in queries {
+            if !self.members.values().any(|member| member.is_diverged) {
+                return Err(format!(
+                    "member {id} cannot expand an entry, although none has diverged"
+                ));
+            }
+            for peer in self.members.keys().filter(|peer| **peer != id) {
+                self.mixed.versions.send((id, *peer), query.clone(), None, self.now_us);
+            }
+        }
+        let Some(HashRequest { voters, includes_own }) = comparison else {
+            return Ok(());
+        };
+        let is_peer = |other: &Member| other.cluster_id == self.members[&id].cluster_id && self.can_talk(id, other.id);
+        let asked =
+            || (self.members.values()).filter(|other| if other.id == id { includes_own } else { is_peer(other) });
+        let mut hashes = MemberHashes {
+            voters,
+            hashes: asked().filter_map(|member| hash_at(member, 0)).collect(),
+        };
+        for revision in hashes.common_revisions(id) {
+            let missing = Vec::from_iter(asked().filter(|member| hashes.lacks(member.id, revision)));
+            (hashes.hashes).extend(missing.into_iter().filter_map(|member| hash_at(member, revision)));
+        }
+        let (took, now_us) = (Duration::ZERO, self.now_us);
+        self.member(id).requests.push(Request::Hashes { hashes, took });
+        self.member(id).wake(now_us);
+        Ok(())
+    }
+
+    /// Creates two keys, and gives member `id` other values for them.
+    pub(super) fn alter(&mut self, id: u64) -> Result<(), String> {
+        for key in [KEY, UNTOUCHED_KEY] {
+            let [right, wrong] = scripted_values(key);
+            self.execute(Op::put(key, right.clone()))?;
+            self.restart_with_value(id, &right, &wrong)?;
+        }
+        self.wait("deltas are in use again", |world| world.makes_deltas(id))
+    }
+
+    /// Updates the first of those keys, as a client does that has read the wrong value.
+    pub(super) fn update_altered(&mut self, via: u64) -> Result<(), String> {
+        let [_, mut value] = scripted_values(KEY);
+        value[0] = b'+';
+        (self.update_odd_key(via, value)?.map(drop)).ok_or_else(|| "the update has failed".to_string())
+    }
+
+    /// Checks that only member `id` has the wrong values, and ends its difference.
+    pub(super) fn mend(&mut self, id: u64) -> Result<(), String> {
+        self.await_calm()?;
+        let odd = hash_at(&self.members[&id], 0).ok_or("the odd member has no hash")?.1;
+        let hashes = self.members.values().filter_map(|member| hash_at(member, 0));
+        if hashes.filter(|(_, hash)| *hash == odd).count() > 1 {
+            return Err("the wrong value has spread".to_string());
+        }
+        for key in [KEY, UNTOUCHED_KEY] {
+            self.execute(Op::put(key, Vec::new()))?;
+        }
+        self.compact_all()?;
+        self.await_checkpoint(id)?;
+        self.await_agreement(id)
+    }
+
+    fn await_agreement(&mut self, odd: u64) -> Result<(), String> {
+        self.wait("the warnings have ended", |world| {
+            world.current().iter().all(|id| !world.members[id].has_warning)
+        })?;
+        let member = self.member(odd);
+        (member.is_diverged, member.is_tainted) = (false, false);
+        self.await_calm()
+    }
+
     pub(super) fn deliver_versions(&mut self) {
         let (now_us, exchanges) = (self.now_us, &mut self.mixed.versions);
         for exchange in Vec::from_iter(exchanges.in_flight.extract_if(.., |exchange| exchange.due_us <= now_us)) {
@@ -153,8 +267,8 @@ impl SimulatedCluster {
             let member = self.members.get_mut(&receiver).expect("the member is up");
             member.wake(now_us);
             if let Some(reply) = exchange.reply {
-                let exchange = Box::new((query, reply));
-                member.inbox.push(TransportEvent::Versions { from: peer, exchange });
+                let reply = Box::new(reply);
+                member.inbox.push(TransportEvent::Versions { from: peer, reply });
             } else if let Some(reply) = respond(member, &query, self.canary != InjectedBug::UnreportedDifference) {
                 self.mixed.versions.send((requester, peer), query, Some(reply), now_us);
             }
@@ -184,13 +298,20 @@ impl SimulatedCluster {
     pub(super) fn diverge(&mut self, [odd, via, other]: [u64; 3]) -> Result<(), String> {
         (self.is_load_running, self.load_target) = (true, None);
         let value: Vec<u8> = (0..VALUE_BYTES).map(|_| b'a' + self.random.below(4) as u8).collect();
-        // A compaction would remove the difference, which would hide a member that is not repaired.
+        // A compaction would remove the difference, which would end the warning.
         let compactions = std::mem::take(&mut self.plan.profile.compactions);
         if self.update_odd_key(other, value.clone())?.is_some() {
             self.update_diverged_key(odd, via, value)?;
         }
         self.plan.profile.compactions = compactions;
         Ok(())
+    }
+
+    fn await_calm(&mut self) -> Result<(), String> {
+        if self.is_load_running {
+            return self.await_settled();
+        }
+        self.await_followers()
     }
 
     fn makes_deltas(&self, id: u64) -> bool {
@@ -225,20 +346,18 @@ impl SimulatedCluster {
         // The client has read the value from the member that it writes to.
         let mut update = if via == odd { other.clone() } else { value.clone() };
         update[0] = b'+';
-        let lifetime = self.members[&odd].lifetimes;
         if (self.update_odd_key(via, update)?).is_some_and(|token| self.ledger.was_delta(token)) {
-            self.wait("the diverged member is repaired", |world| {
-                let is_serving = |core: &LogCore| core.is_ready() && !core.is_repairing();
-                let member = &world.members[&odd];
-                member.lifetimes > lifetime && member.core.as_ref().is_some_and(is_serving)
+            self.wait("the difference is reported", |world| {
+                world.members[&odd].has_warning
+                    && world
+                        .current()
+                        .iter()
+                        .any(|id| *id != odd && world.members[id].has_warning)
             })?;
             self.report.divergences += 1;
-        } else {
-            self.restart_with_value(odd, &other, &value)?;
         }
-        let member = self.members.get_mut(&odd).expect("the member exists");
-        (member.is_diverged, member.is_tainted) = (false, false);
-        self.await_settled()
+        self.restart_with_value(odd, &other, &value)?;
+        self.await_agreement(odd)
     }
 
     /// Waits until a member's checkpoint has the entries that are applied now.
@@ -257,7 +376,7 @@ impl SimulatedCluster {
     }
 
     fn restart_with_value(&mut self, id: u64, old: &[u8], new: &[u8]) -> Result<(), String> {
-        self.await_settled()?;
+        self.await_calm()?;
         self.await_checkpoint(id)?;
         let member = self.members.get_mut(&id).expect("the member exists");
         member.exit_cleanly();
@@ -267,6 +386,6 @@ impl SimulatedCluster {
         let switches_deltas = std::mem::take(&mut self.plan.switches_deltas);
         self.start(id)?;
         self.plan.switches_deltas = switches_deltas;
-        self.await_settled()
+        self.await_calm()
     }
 }

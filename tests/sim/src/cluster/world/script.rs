@@ -76,6 +76,14 @@ pub enum Step {
     CorruptPage(u64),
     /// Gives a member another value for a key, and updates that key through the second member.
     Diverge(u64, u64),
+    /// Gives a member other values for two keys, at revisions 2 and 3.
+    Alter(u64),
+    /// Updates the first of them through a member.
+    UpdateAltered(u64),
+    /// Checks that only this member has the other values, and overwrites them.
+    Mend(u64),
+    /// Lets a process without data claim the seat of a voter that is down, and runs until that voter is replaced.
+    Claim(u64),
     /// Runs until a member's checkpoint has all applied entries.
     Checkpoint(u64),
     /// Transfers the leadership to a member.
@@ -249,6 +257,10 @@ impl SimulatedCluster {
             Step::BreakDisk(id) => self.break_disk(id, "write", "wal", 0),
             Step::FillDisk(id) => self.fill_disk(id, 0, u64::MAX),
             Step::DenySegments(id) => self.deny_segments(id, u64::MAX),
+            Step::Alter(id) => self.alter(id)?,
+            Step::UpdateAltered(via) => self.update_altered(via)?,
+            Step::Mend(id) => self.mend(id)?,
+            Step::Claim(id) => self.claim_seat(id)?,
             Step::CorruptWal(id) => self.overwrite_newest_segment(id)?,
             Step::CorruptMetaPages(id) => {
                 (self.member(id).disk).tamper(&page_file(), |file| file.write(0, &[0x55; 8192]));

@@ -18,6 +18,13 @@ const DIVERGED: Condition = Condition {
            replace ID NAME --peer-urls URL`.",
     runbook: "docs/runbooks/corrupt-member.md",
 };
+const DIFFERENCE_FOUND: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A member has found that the members' data differs",
+    cure: "Start all members, and compare them, learners too, with `ringctl endpoint hashkv --cluster`. Keep a copy \
+           of each directory. The warning ends when all agree.",
+    runbook: "docs/runbooks/corrupt-member.md",
+};
 const NOSPACE: Condition = Condition {
     severity: Severity::Critical,
     summary: "The NOSPACE alarm refuses writes",
@@ -84,6 +91,11 @@ pub fn hashes(exam: &Examination, outcome: &mut Outcome) {
         Ok((equal < known().count())
             .then(|| format!("ID {id:x}, hash {hash} at revision {revision}, {side} a majority")))
     });
+    for member in &exam.survey.members {
+        if (member.probe.as_ref()).is_ok_and(|probe| probe.metric("ringd_data_differs") == Some(1.0)) {
+            outcome.add(DIFFERENCE_FOUND, format!("{}: ringd_data_differs is 1", member.name()));
+        }
+    }
 }
 
 pub fn alarms(exam: &Examination, outcome: &mut Outcome) {

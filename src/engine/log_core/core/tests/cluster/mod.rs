@@ -121,14 +121,19 @@ impl Cluster {
             for (id, harness) in &mut self.up {
                 self.replies
                     .extend(harness.settle().into_iter().map(|reply| (*id, reply)));
-                for order in harness.core.take_to_peers() {
+                for order in Vec::from_iter(harness.core.take_to_peers()) {
                     match order {
+                        TransportCommand::CompareHashes(_) => {
+                            let (hashes, took) = Default::default();
+                            harness.core.handle(0, Request::Hashes { hashes, took }, harness.now);
+                        }
                         TransportCommand::Messages(messages) => self.in_flight.extend(messages),
                         TransportCommand::Snapshot { message, root, .. } => self.snapshots.push((*message, root)),
                         TransportCommand::SnapshotDecided(_)
                         | TransportCommand::Checkpoint(_)
                         | TransportCommand::Repair(_)
-                        | TransportCommand::FetchVersions { .. }
+                        | TransportCommand::FetchVersions(_)
+                        | TransportCommand::RecordDifference(_)
                         | TransportCommand::Members { .. }
                         | TransportCommand::ProgressHints { .. } => {}
                     }

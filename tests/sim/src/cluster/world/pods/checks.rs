@@ -110,6 +110,11 @@ impl SimulatedCluster {
                 if let Some(other) = joining.filter(|other| !state.alarms().names(*other)) {
                     return Err(format!("members {applicant} and {other} join at the same time"));
                 }
+                let voters = state.members().voters().count();
+                if voters % 2 == 0 && state.members().iter().count() - voters >= 2 {
+                    // Learners fill `--max-learners`, and this voter does not raise the quorum.
+                    set.enfranchised.insert(applicant);
+                }
                 self.report.joined += 1;
                 set.additions.insert(applicant, (id, clock_us));
             }
