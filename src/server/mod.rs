@@ -434,9 +434,8 @@ impl Server<'_> {
         };
         self.commit_start(&member)?;
         let cores = ServeCores::start(self, &log_doorbell, &readers, &member, check_result)?;
-        let permissions = member.permissions.clone();
-        // This holds the first store, and through it every store that a raft snapshot installs later.
-        drop(member);
+        // The braces drop the rest, which holds the first store and every store that a raft snapshot installs later.
+        let permissions = { member }.permissions;
         // Members that start together compare with each other, so peers are served during the check.
         let doorbell = &cores.acceptor_doorbell;
         let acceptor = AcceptorThread::start_for_peers(startup_peers.stop(), cores.targets, cores.balancer, doorbell);
