@@ -50,6 +50,8 @@ pub const WATCH_ROUND_BYTES: usize = 512 << 10;
 pub const WATCH_SLICE_BYTES: usize = 256 << 10;
 /// Watches that one round of event delivery moves between groups, such as from unsynced to synced.
 pub const WATCH_MOVES: usize = 1024;
+/// Parked watches that resume as soon as their stream is writable.
+pub const WATCH_RESUMED_MIN: usize = 16;
 /// A write wakes a serve core only if it matches a filter of that thread's watched keys. These are the filter's
 /// maximum number of key ranges, and the leading key bytes that it compares.
 pub const WATCH_FILTER_RANGES: usize = 64;

@@ -27,7 +27,7 @@ use crate::limits::{
     WATCH_ADVANCE_WORK, WATCH_BATCH_BYTES, WATCH_BATCH_EVENTS, WATCH_BATCH_PREVIOUS_PART, WATCH_BATCH_RECORDS,
     WATCH_BATCH_REVISIONS, WATCH_DEFERRED_BYTES_MIN, WATCH_LARGE_BATCH_RECORDS, WATCH_LOOKAHEAD_BATCHES,
     WATCH_MISSING_BYTES, WATCH_MISSING_CACHE_PART, WATCH_MISSING_PAGES, WATCH_MOVES, WATCH_OVERSIZED_BYTES,
-    WATCH_OVERSIZED_EVENTS, WATCH_OVERSIZED_EVENTS_PER_WATCH, WATCH_ROUND_BYTES, WATCH_SLICE_BYTES,
+    WATCH_OVERSIZED_EVENTS, WATCH_OVERSIZED_EVENTS_PER_WATCH, WATCH_RESUMED_MIN, WATCH_ROUND_BYTES, WATCH_SLICE_BYTES,
     WATCH_STORED_BYTES_PER_WORK, WATCH_TRANSFER_RECORDS,
 };
 use crate::mvcc::revision::Revision;
@@ -56,6 +56,7 @@ pub(super) struct EventBatchLimits {
     pub round_bytes: usize,
     pub slice_bytes: usize,
     pub moves: usize,
+    pub resumed: usize,
 }
 
 impl EventBatchLimits {
@@ -74,6 +75,7 @@ impl EventBatchLimits {
         round_bytes: WATCH_ROUND_BYTES,
         slice_bytes: WATCH_SLICE_BYTES,
         moves: WATCH_MOVES,
+        resumed: WATCH_RESUMED_MIN,
     };
 
     /// The limits for a reader that may be thrashing the page cache: then one record at a time, without read-ahead.

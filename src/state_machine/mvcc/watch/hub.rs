@@ -8,6 +8,7 @@ mod eager;
 pub(super) mod lagging;
 pub(super) mod moves;
 mod outbox;
+mod parking;
 mod progress;
 mod waiting;
 
@@ -23,9 +24,10 @@ use bytes::Bytes;
 use eager::EagerProgress;
 use hashbrown::HashMap;
 use outbox::Outbox;
+use parking::ResumedPortion;
 use ringd_flow::Flow;
 use slab::Slab;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use waiting::WaitingGroups;
 
@@ -60,6 +62,8 @@ pub struct WatchDeliveryStats {
     pub records: u64,
     /// Steps taken to find the watches that match changed keys.
     pub search_steps: u64,
+    /// How often a watch was parked.
+    pub parkings: u64,
     /// Events sent, counted per watch.
     pub events: u64,
     /// Watch responses sent.
@@ -120,6 +124,8 @@ pub struct WatchHub {
     pub(super) progress_requested: BTreeSet<StreamId>,
     /// Streams that have progress notifications due.
     notifications_due: BTreeSet<StreamId>,
+    /// Writable streams that still have parked watches.
+    resuming: BTreeMap<StreamId, ResumedPortion>,
     eager: EagerProgress,
     outboxes: HashMap<StreamId, Outbox>,
     /// Streams that can take more of a revision too large to buffer, in round-robin order.
@@ -165,6 +171,7 @@ impl WatchHub {
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),
             notifications_due: BTreeSet::new(),
+            resuming: BTreeMap::new(),
             eager: EagerProgress::default(),
             outboxes: HashMap::new(),
             runnable: VecDeque::new(),
@@ -264,6 +271,7 @@ impl WatchHub {
         }
         self.progress_requested.remove(&id);
         self.notifications_due.remove(&id);
+        self.resuming.remove(&id);
         self.eager.close(id);
         self.remove_outbox(id);
     }
@@ -353,6 +361,7 @@ impl WatchHub {
             serial: self.next_serial,
             state: WatchDeliveryState::Canceled,
             quiet: true,
+            served_at: 0,
             suspended_at: None,
         }) as u32;
         self.next_serial += 1;
@@ -432,13 +441,7 @@ impl WatchHub {
         if !stream.notifications_due.is_empty() {
             self.notifications_due.insert(id);
         }
-        self.eager.writable(id, stream);
-        for number in std::mem::take(&mut stream.parked) {
-            match self.watches[number as usize].suspended_at {
-                None => self.join_unsynced(number),
-                Some(_) => self.park(number, 0),
-            }
-        }
+        self.resume(id, self.bounds.resumed);
     }
 
     /// The main revision at which a watch continues.
@@ -495,7 +498,7 @@ impl WatchHub {
         let watch = &mut self.watches[number as usize];
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
             self.unsynced -= usize::from(stream.unsynced.remove(&number));
-            stream.parked.remove(&number);
+            stream.parked.remove(&(watch.served_at, number));
         }
         let state = std::mem::replace(&mut watch.state, WatchDeliveryState::Canceled);
         self.active -= usize::from(state != WatchDeliveryState::Canceled);
@@ -507,18 +510,6 @@ impl WatchHub {
                 self.groups.remove(id);
             }
         }
-    }
-
-    /// Parks a watch until its stream is writable. `first` is the main revision at which it resumes.
-    pub(super) fn park(&mut self, number: u32, first: i64) {
-        self.leave(number);
-        let watch = &mut self.watches[number as usize];
-        watch.state = WatchDeliveryState::Parked;
-        watch.next = watch.next.max(first);
-        self.active += 1;
-        let stream = self.streams.get_mut(&watch.stream).expect("a watch has a stream");
-        self.unsynced += usize::from(stream.unsynced.insert(number));
-        stream.parked.insert(number);
     }
 
     /// Cancels a watch that cannot continue. As in etcd, its id stays in use until the client cancels it too.

@@ -70,6 +70,8 @@ pub(super) struct Watch {
     pub state: WatchDeliveryState,
     /// Whether the watch is due a progress notification at the next timer tick: it got no event since the last tick.
     pub quiet: bool,
+    /// The number of messages that the hub had sent before the last events of this watch.
+    pub served_at: u64,
     /// Since when the watch lacks permission. It stays parked meanwhile.
     pub suspended_at: Option<Duration>,
 }
@@ -100,8 +102,8 @@ pub(super) struct WatchStreamState {
     pub next_id: i64,
     /// Unsynced watches.
     pub unsynced: BTreeSet<u32>,
-    /// Unsynced watches that wait for the stream to become writable, or for permission.
-    pub parked: BTreeSet<u32>,
+    /// Unsynced watches that wait for the stream to become writable, each after its `served_at`.
+    pub parked: BTreeSet<(u64, u32)>,
     /// Watches that want progress notifications.
     pub notified: BTreeSet<u32>,
     /// Watches whose notification is due and not yet sent.

@@ -60,7 +60,6 @@ impl WatchHub {
             match verdict {
                 WatchVerdict::Deliver => {
                     let stream = self.streams.get_mut(&watch.stream).expect("a watch has a stream");
-                    stream.parked.remove(&number);
                     self.eager.writable(watch.stream, stream);
                     // A watch that starts in the future becomes synced at once.
                     self.join_unsynced_at(number, cursor.min(view.revision + 1));

@@ -72,6 +72,7 @@ impl WatchHub {
         context.bytes_left = self.bounds.slice_bytes;
         context.load_in_turn(|context| self.catch_up(is_idle, context));
         context.load_in_turn(|context| self.drain_outboxes(context));
+        context.outcome.more |= self.resume_more(context.sink);
         context.outcome.pressure = self.pressure(view.revision, now);
         self.tick(now, &mut context);
         self.respond_to_progress_requests(&mut context);
@@ -465,6 +466,7 @@ impl WatchHub {
             let watch = &mut self.watches[send.watch as usize];
             watch.next = send.last + 1;
             watch.quiet = false;
+            watch.served_at = self.counters.messages;
             let head = WatchResponsePrefix {
                 watch_id: watch.id,
                 revision: send.revision,

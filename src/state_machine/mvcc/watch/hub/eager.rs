@@ -187,7 +187,7 @@ impl WatchHub {
                 stream.awaited.insert(number, (last, last));
             }
         }
-        let stream = &self.streams[&id];
-        stream.awaited.keys().all(|number| stream.parked.contains(number))
+        let mut awaited = self.streams[&id].awaited.keys();
+        awaited.all(|number| self.watches[*number as usize].state == WatchDeliveryState::Parked)
     }
 }

@@ -74,6 +74,7 @@ impl WatchHub {
             let number = self.watches.insert(Watch {
                 stream: id,
                 serial: self.next_serial,
+                served_at: 0,
                 state: WatchDeliveryState::Canceled,
                 ..watch.clone()
             });

@@ -311,3 +311,26 @@ fn watches_sync_while_their_key_is_written() {
     }
     assert_eq!((hub.counters().events, hub.sizes()), (21 * 40, (1, 40, 0)));
 }
+
+/// The key is written faster than the client reads, so no watch ever catches up.
+#[test]
+fn watches_of_a_narrow_stream_take_turns_at_a_cost_that_follows_the_messages() {
+    const WATCHES: usize = 4000;
+    const WINDOW: usize = 8;
+    let mut fixture = setup::WatchHubFixture::new();
+    for _ in 0..WATCHES {
+        fixture.create(setup::key("k"));
+    }
+    fixture.sink.capacity.insert(1, WINDOW);
+    let mut served = std::collections::BTreeSet::new();
+    for round in 0..WATCHES / WINDOW + 2 {
+        if round % 50 == 0 {
+            fixture.world.write(&[put("k", "x")]);
+        }
+        served.extend(fixture.settle().iter().map(|response| response.watch_id));
+        fixture.hub.writable(1);
+    }
+    let parkings = fixture.hub.counters().parkings as usize;
+    assert!(parkings <= 5 * WATCHES, "{parkings}");
+    assert!(served.len() >= WATCHES * 9 / 10, "{}", served.len());
+}

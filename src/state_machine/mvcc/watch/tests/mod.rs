@@ -345,6 +345,7 @@ fn small_hub(revision: i64) -> WatchHub {
         round_bytes: 300,
         slice_bytes: 100,
         moves: 2,
+        resumed: 1,
     };
     WatchHub::with_bounds(CONFIG, revision, bounds)
 }
