@@ -144,7 +144,11 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         let mut count = 0;
         while count + self.net.spent < NET_EVENTS_PER_ITERATION && !self.net.connections[slot].paused {
             if !self.next_event(slot) {
-                self.net.connections[slot].has_backlog = false;
+                let connection = &mut self.net.connections[slot];
+                connection.has_backlog = false;
+                if (connection.protocol.http2()).is_some_and(|http| http.take_deferred_wakeups()) {
+                    self.net.mark(slot);
+                }
                 return count > 0;
             }
             count += 1;

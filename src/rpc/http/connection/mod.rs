@@ -193,9 +193,12 @@ pub struct Connection {
     /// refused for exceeding `queue_max`.
     ended: u32,
     /// Streams whose producers wait for send capacity.
-    waiting: Vec<StreamKey>,
+    waiting: VecDeque<StreamKey>,
     /// Whether a stream in `waiting` may have gained send capacity.
     recheck_waiting: bool,
+    has_deferred_wakeups: bool,
+    /// Set by the timer, so that a producer that only waits for its turn does not count as stalled.
+    wakes_all: bool,
 }
 
 impl Connection {
@@ -243,8 +246,10 @@ impl Connection {
             queued: 0,
             queue_max: HTTP_CONNECTION_QUEUE_BYTES as u32,
             ended: 0,
-            waiting: Vec::new(),
+            waiting: VecDeque::new(),
             recheck_waiting: false,
+            has_deferred_wakeups: false,
+            wakes_all: false,
             config,
         };
         connection.keepalive.on_read(now);
@@ -409,7 +414,7 @@ impl Connection {
         self.pending
             .extend(streams.keys().map(|stream| Event::Reset { stream, code }));
         self.ready = VecDeque::new();
-        self.waiting = Vec::new();
+        self.waiting = VecDeque::new();
         (self.queued, self.ended) = (0, 0);
     }
 

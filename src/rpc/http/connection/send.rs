@@ -202,12 +202,11 @@ impl Connection {
             .available()
             .min(HTTP_STREAM_QUEUE_BYTES)
             .saturating_sub(found.queued);
-        let shared = self
-            .send
-            .available()
-            .min(HTTP_CONNECTION_QUEUE_BYTES)
-            .saturating_sub(self.queued);
-        own.min(shared)
+        own.min(self.shared_capacity())
+    }
+
+    fn shared_capacity(&self) -> usize {
+        (self.send.available().min(HTTP_CONNECTION_QUEUE_BYTES)).saturating_sub(self.queued)
     }
 
     /// Whether data on a stream would be sent immediately: its queue is empty, and both flow control windows are open.
@@ -241,28 +240,47 @@ impl Connection {
                 if !found.has_pending() {
                     found.progressed = now;
                 }
-                self.waiting.push(stream);
+                self.waiting.push_back(stream);
             }
             self.recheck_waiting = true;
         }
     }
 
+    /// Wakes the producers that have waited longest, as many as the connection has capacity for. Waking thousands for
+    /// each window update would cost the square of their number.
     pub(super) fn wake_producers(&mut self) {
         self.recheck_waiting = false;
-        let mut waiting = std::mem::take(&mut self.waiting);
-        waiting.retain(|stream| {
-            let capacity = self.capacity(*stream);
-            let Some(found) = self.streams.get_mut(*stream) else {
-                return false;
+        let mut wakeups = self.shared_capacity().div_ceil(MIN_WAKE_BYTES);
+        if wakeups > 0 && std::mem::take(&mut self.wakes_all) {
+            wakeups = usize::MAX;
+        }
+        let (has_capacity, mut unvisited) = (wakeups > 0, self.waiting.len());
+        while wakeups > 0 && unvisited > 0 {
+            unvisited -= 1;
+            let Some(stream) = self.waiting.pop_front() else { break };
+            let capacity = self.capacity(stream);
+            let Some(found) = self.streams.get_mut(stream) else {
+                continue;
             };
             if capacity < MIN_WAKE_BYTES && (capacity == 0 || found.queued > 0) {
-                return true;
+                self.waiting.push_back(stream);
+                continue;
             }
             found.wants_writable = false;
-            self.pending.push_back(Event::Writable { stream: *stream });
-            false
-        });
-        self.waiting = waiting;
+            self.pending.push_back(Event::Writable { stream });
+            wakeups -= 1;
+        }
+        self.has_deferred_wakeups = has_capacity && unvisited > 0;
+        if self.waiting.len() > 2 * self.streams.len() {
+            self.waiting.retain(|stream| self.streams.get(*stream).is_some());
+        }
+    }
+
+    /// Whether more producers may be woken, in case the last ones leave capacity. If so, call
+    /// [`next_event`](Self::next_event) again once those have run.
+    pub fn take_deferred_wakeups(&mut self) -> bool {
+        self.recheck_waiting |= self.has_deferred_wakeups;
+        std::mem::take(&mut self.has_deferred_wakeups)
     }
 
     /// Whether [`take_output`](Self::take_output) would return anything.

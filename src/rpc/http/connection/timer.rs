@@ -37,6 +37,7 @@ impl Connection {
         {
             self.finish_drain();
         }
+        self.wakes_all = !self.waiting.is_empty();
         self.expire(now);
     }
 

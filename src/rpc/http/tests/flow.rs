@@ -490,3 +490,20 @@ fn shared_payload_does_not_overtake_queued_data() {
     client.read();
     assert!(client.server.try_send_shared(stream, b"", b"", bulk(5000)));
 }
+
+#[test]
+fn producers_are_woken_in_turn_as_far_as_the_connection_has_capacity() {
+    let mut client = Client::new();
+    let streams = Vec::from_iter((0..400).map(|number| respond(&mut client, 1 + 2 * number)));
+    streams.iter().for_each(|stream| client.server.notify_writable(*stream));
+    let mut woken = client.events();
+    assert_eq!(woken.len(), 16, "one for every 4 KiB of the window");
+    // They have nothing to send, so the others must not wait for a window update.
+    while client.server.take_deferred_wakeups() {
+        woken.extend(client.events());
+    }
+    assert_eq!(
+        woken,
+        Vec::from_iter(streams.into_iter().map(|stream| Event::Writable { stream }))
+    );
+}
