@@ -159,7 +159,10 @@ impl<F: FnMut(&[u8], KeyVersionMetadata) -> ControlFlow<()>> LeafRangeTraversal<
         match &node.kind {
             NodeKind::Inner(inner) => {
                 for (at, bounds) in bounds.children(inner) {
-                    self.range(inner.child(at), bounds)?;
+                    // A queue has only tombstones in front of its first key.
+                    if inner.counts[at] > 0 || inner.changed[at] > self.at_main {
+                        self.range(inner.child(at), bounds)?;
+                    }
                 }
             }
             NodeKind::Leaf(leaf) => {

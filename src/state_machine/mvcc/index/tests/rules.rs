@@ -297,3 +297,23 @@ fn restored_tree_equals_tree_built_by_writes() {
         }
     }
 }
+
+#[test]
+fn first_key_of_a_queue_is_found_in_one_slice_behind_any_number_of_tombstones() {
+    let keys = 5 * crate::limits::INDEX_SLICE_ENTRIES as i64;
+    let mut tree = KeyIndexTree::new();
+    for number in 0..=keys {
+        tree.put(&number.to_be_bytes(), at(2 + number, 0), 0, 0);
+    }
+    for number in 0..keys {
+        tree.delete(&number.to_be_bytes(), at(3 + keys + number, 0));
+    }
+    for deleted in [0, keys / 2, keys] {
+        let mut first = Vec::new();
+        tree.range(b"", RangeEnd::Unbounded, 2 + keys + deleted, |key, _| {
+            first = key.to_vec();
+            std::ops::ControlFlow::Break(())
+        });
+        assert_eq!(first, deleted.to_be_bytes());
+    }
+}
