@@ -7,7 +7,7 @@ pub use replace::validate_set;
 use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::stored_key::stored_key;
-use super::tokens::Tokens;
+use super::tokens::{SweepQueue, Token, Tokens};
 use super::{Principal, ROOT};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -21,6 +21,7 @@ use ringd_proto::etcdserverpb::{
     InternalAuthenticateRequest, InternalRaftRequest,
 };
 use ringd_proto::interval::RangeEnd;
+use rpds::HashTrieMapSync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,9 @@ pub struct Accounts {
     revision: u64,
     users: BTreeMap<String, authpb::User>,
     roles: BTreeMap<String, Role>,
+    /// Each role with each user that has it.
+    grants: BTreeSet<(String, String)>,
+    token_queue: SweepQueue,
     /// The effective permissions; meaningful only while authentication is enabled.
     permissions: Arc<Permissions>,
     changed: BTreeSet<UserOrRoleName>,
@@ -88,7 +92,7 @@ impl Default for Accounts {
     fn default() -> Accounts {
         let permissions = Permissions {
             revision: 1,
-            users: Arc::default(),
+            users: HashTrieMapSync::new_sync(),
             tokens: Tokens::new(SIMPLE_TOKEN_TTL),
         };
         Accounts {
@@ -96,6 +100,8 @@ impl Default for Accounts {
             revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            grants: BTreeSet::new(),
+            token_queue: SweepQueue::new(),
             permissions: Arc::new(permissions),
             changed: BTreeSet::new(),
             is_revision_changed: false,
@@ -123,9 +129,14 @@ impl Accounts {
                 self.changed.insert(UserOrRoleName::User(name.clone()));
             }
         }
-        let is_kept = |name: &str| self.users.get(name).and_then(|user| unchanged(name, user)).is_some();
+        let since = |token: &Token| {
+            let user = self.users.get(&*token.user)?;
+            (unchanged(&token.user, user)?.since == token.since).then_some(user.changed_revision)
+        };
         let permissions = Arc::make_mut(&mut self.permissions);
-        permissions.tokens.inherit(&earlier.tokens, is_kept);
+        permissions
+            .tokens
+            .inherit(&earlier.tokens, since, &mut self.token_queue);
         permissions.users = earlier.users.clone();
         self.recompute_all_permissions();
     }
@@ -310,7 +321,13 @@ impl Accounts {
         // With JWT authentication the proposal has no simple token.
         if !request.simple_token.is_empty() {
             let tokens = &mut Arc::make_mut(&mut self.permissions).tokens;
-            tokens.issue(token.as_bytes(), &request.name, at.now);
+            tokens.issue(
+                token.as_bytes(),
+                &request.name,
+                user.changed_revision,
+                at.now,
+                &mut self.token_queue,
+            );
         }
         Ok(AuthResponse::Token(token))
     }
@@ -360,8 +377,9 @@ impl Accounts {
         if self.is_enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
-        self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        Arc::make_mut(&mut self.permissions).tokens.revoke(name);
+        for role in self.users.remove(name).ok_or(AuthError::UserNotFound)?.roles {
+            self.grants.remove(&(role, name.into()));
+        }
         self.user_changed(name);
         Ok(AuthResponse::Done)
     }
@@ -373,7 +391,6 @@ impl Accounts {
             false => Bytes::new(),
         };
         user.changed_revision = self.revision + 1;
-        Arc::make_mut(&mut self.permissions).tokens.revoke(&request.name);
         self.user_changed(&request.name);
         Ok(AuthResponse::Done)
     }
@@ -387,6 +404,7 @@ impl Accounts {
             return Ok(AuthResponse::Done);
         };
         user.roles.insert(position, request.role.clone());
+        self.grants.insert((request.role.clone(), request.user.clone()));
         self.user_changed(&request.user);
         Ok(AuthResponse::Done)
     }
@@ -401,6 +419,7 @@ impl Accounts {
         if user.roles.len() == before {
             return Err(AuthError::RoleNotGranted);
         }
+        self.grants.remove(&(request.role.clone(), request.name.clone()));
         self.user_changed(&request.name);
         Ok(AuthResponse::Done)
     }
@@ -428,11 +447,12 @@ impl Accounts {
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
         // `role_changed` finds the role's users, so it must run before the role is removed from them.
         self.role_changed(name);
-        for (user, account) in &mut self.users {
-            if let Some(position) = account.roles.iter().position(|role| role == name) {
-                account.roles.remove(position);
-                self.changed.insert(UserOrRoleName::User(user.clone()));
+        for user in self.users_of(name) {
+            if let Some(account) = self.users.get_mut(&user) {
+                account.roles.retain(|role| role != name);
             }
+            self.changed.insert(UserOrRoleName::User(user.clone()));
+            self.grants.remove(&(name.into(), user));
         }
         Ok(AuthResponse::Done)
     }
@@ -487,50 +507,54 @@ impl Accounts {
     fn user_changed(&mut self, name: &str) {
         self.bump_revision();
         self.changed.insert(UserOrRoleName::User(name.into()));
-        self.recompute_permissions(|user, _| user == name);
-        if !self.users.contains_key(name) {
-            let permissions = Arc::make_mut(&mut self.permissions);
-            Arc::make_mut(&mut permissions.users).remove(name);
-        }
+        self.recompute_permissions(name);
     }
 
     fn role_changed(&mut self, name: &str) {
         self.bump_revision();
         self.changed.insert(UserOrRoleName::Role(name.into()));
-        self.recompute_permissions(|_, account| account.roles.iter().any(|role| role == name));
+        for user in self.users_of(name) {
+            self.recompute_permissions(&user);
+        }
     }
 
-    /// Recomputes the effective permissions of all users.
+    fn users_of(&self, role: &str) -> Vec<String> {
+        let from_role = self.grants.range((role.to_owned(), String::new())..);
+        from_role
+            .map_while(|(granted, user)| (granted == role).then(|| user.clone()))
+            .collect()
+    }
+
+    /// Recomputes the grants, and the effective permissions of all users.
     fn recompute_all_permissions(&mut self) {
         let permissions = Arc::make_mut(&mut self.permissions);
         permissions.revision = self.revision;
         // The users that remain pass on their `known_since`.
-        Arc::make_mut(&mut permissions.users).retain(|name, user| {
-            let account = self.users.get(&**name);
-            account.is_some_and(|account| account.changed_revision == user.since)
-        });
-        self.recompute_permissions(|_, _| true);
+        for (name, user) in &permissions.users.clone() {
+            if (self.users.get(&**name)).is_none_or(|account| account.changed_revision != user.since) {
+                permissions.users.remove_mut(name);
+            }
+        }
+        self.grants.clear();
+        for name in Vec::from_iter(self.users.keys().cloned()) {
+            (self.grants).extend(self.users[&name].roles.iter().map(|role| (role.clone(), name.clone())));
+            self.recompute_permissions(&name);
+        }
     }
 
-    /// Recomputes the effective permissions of the selected users, if authentication is enabled.
-    fn recompute_permissions(&mut self, is_selected: impl Fn(&str, &authpb::User) -> bool) {
-        if !self.is_enabled {
-            return;
-        }
-        let mut selected = self
-            .users
-            .iter()
-            .filter(|(name, user)| is_selected(name, user))
-            .peekable();
-        if selected.peek().is_some() {
-            let users = Arc::make_mut(&mut Arc::make_mut(&mut self.permissions).users);
-            for (name, account) in selected {
+    /// Recomputes the effective permissions of a user, if authentication is enabled, or removes a deleted user's.
+    fn recompute_permissions(&mut self, name: &str) {
+        let users = &mut Arc::make_mut(&mut self.permissions).users;
+        match self.users.get(name) {
+            None => _ = users.remove_mut(name),
+            Some(account) if self.is_enabled => {
                 let mut user = User::new(account, &self.roles);
-                if let Some(earlier) = users.get(name.as_str()) {
+                if let Some(earlier) = users.get(name) {
                     user.known_since = earlier.known_since;
                 }
-                users.insert(name.as_str().into(), Arc::new(user));
+                users.insert_mut(name.into(), Arc::new(user));
             }
+            Some(_) => {}
         }
     }
 }
@@ -585,3 +609,6 @@ fn stored_name(key: &[u8], name: &[u8]) -> Option<String> {
         .filter(|_| stored_key(key) == stored_key(name))?;
     Some(name.into())
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,7 +16,6 @@ pub use accounts::{AccountChange, Accounts, AuthResponse, check_request, is_chan
 pub use error::AuthError;
 pub use permissions::{Permissions, Principal, User};
 pub use stored_key::{ORDERED_NAME_BYTES, full_name, stored_key};
-pub use tokens::Tokens;
 
 /// The name of the superuser and of its role.
 pub const ROOT: &str = "root";

@@ -5,9 +5,9 @@ use super::error::AuthError;
 use super::keys::KeySet;
 use super::tokens::Tokens;
 use bytes::Bytes;
-use hashbrown::HashMap;
 use ringd_proto::authpb;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
+use rpds::HashTrieMapSync;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 pub struct Permissions {
     /// The auth revision, which increases with every change to a user or role.
     pub(super) revision: u64,
-    pub(super) users: Arc<HashMap<Box<str>, Arc<User>>>,
+    pub(super) users: HashTrieMapSync<Box<str>, Arc<User>>,
     pub(super) tokens: Tokens,
 }
 
@@ -134,7 +134,10 @@ impl Permissions {
 
     /// The owner of a simple token, if the token is valid.
     pub fn token(&self, text: &[u8], now: Duration) -> Option<Principal<'_>> {
-        self.tokens.user(text, now).map(|name| self.user(name))
+        self.tokens.use_with(text, now, |token| {
+            let user = self.users.get(&token.user).filter(|user| user.since == token.since)?;
+            Some(self.user_with(&token.user, user))
+        })
     }
 }
 

@@ -3,92 +3,81 @@
 //! Each login goes through the raft log, so a member knows the tokens of all logins that it has applied. Expiry is
 //! local: the TTL counts from the token's last use on this member.
 
-use hashbrown::HashMap;
+use crate::limits::TOKENS_SWEPT_PER_LOGIN;
+use rpds::HashTrieMapSync;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The token table is sharded, so that a login copies only one shard.
-const SHARDS: usize = 64;
-
-/// The owner of a token, and the time of its last use in seconds.
 #[derive(Debug)]
-struct Token {
-    user: Box<str>,
+pub(super) struct Token {
+    pub user: Box<str>,
+    /// The user's `since` at the login. The token ends when that changes, so no revocation has to search for it.
+    pub since: u64,
     used_at_s: AtomicU64,
 }
 
-type Shard = HashMap<Box<[u8]>, Arc<Token>>;
+/// The texts of the tokens, in the order in which logins check them for expiry. Views do not include it.
+pub(super) type SweepQueue = VecDeque<Arc<[u8]>>;
 
-/// The copy-on-write table of simple tokens. Clones share unchanged shards.
+/// The table of simple tokens. Clones share all that has not changed.
 #[derive(Clone, Debug)]
-pub struct Tokens {
+pub(super) struct Tokens {
     ttl: Duration,
-    shards: Vec<Arc<Shard>>,
+    by_text: HashTrieMapSync<Arc<[u8]>, Token>,
 }
 
 impl Tokens {
     /// Creates an empty table whose tokens expire `ttl` after their last use.
     pub fn new(ttl: Duration) -> Tokens {
-        let shards = vec![Arc::default(); SHARDS];
-        Tokens { ttl, shards }
+        let by_text = HashTrieMapSync::new_sync();
+        Tokens { ttl, by_text }
     }
 
-    /// The shard of a token, chosen by its first character, which is random.
-    fn shard_index(token: &[u8]) -> usize {
-        usize::from(token.first().copied().unwrap_or_default()) % SHARDS
+    fn unexpired(&self, text: &[u8], now: Duration) -> Option<&Token> {
+        (self.by_text.get(text)).filter(|token| now <= Duration::from_secs(token.used_at_s.load(Relaxed)) + self.ttl)
     }
 
-    /// Whether a token has not expired at `now`.
-    fn is_valid(&self, token: &Token, now: Duration) -> bool {
-        now <= Duration::from_secs(token.used_at_s.load(Relaxed)) + self.ttl
+    /// Issues a token, and drops a few expired ones.
+    pub fn issue(&mut self, text: &[u8], user: &str, since: u64, now: Duration, queue: &mut SweepQueue) {
+        for _ in 0..TOKENS_SWEPT_PER_LOGIN.min(queue.len()) {
+            if self.unexpired(&queue[0], now).is_some() {
+                queue.rotate_left(1);
+            } else if let Some(expired) = queue.pop_front() {
+                self.by_text.remove_mut(&expired);
+            }
+        }
+        let (text, user, used_at_s) = (Arc::<[u8]>::from(text), user.into(), now.as_secs().into());
+        queue.push_back(text.clone());
+        self.by_text.insert_mut(text, Token { user, since, used_at_s });
     }
 
-    /// Issues a token, and drops the expired tokens of its shard.
-    pub(super) fn issue(&mut self, text: &[u8], user: &str, now: Duration) {
-        let mut shard = Shard::clone(&self.shards[Tokens::shard_index(text)]);
-        shard.retain(|_, token| self.is_valid(token, now));
-        let token = Token {
-            user: user.into(),
-            used_at_s: AtomicU64::new(now.as_secs()),
-        };
-        shard.insert(text.into(), Arc::new(token));
-        self.shards[Tokens::shard_index(text)] = Arc::new(shard);
-    }
-
-    /// Revokes all tokens of a user.
-    pub(super) fn revoke(&mut self, user: &str) {
-        for shard in &mut self.shards {
-            if shard.values().any(|token| &*token.user == user) {
-                Arc::make_mut(shard).retain(|_, token| &*token.user != user);
+    /// Adds the tokens of an `earlier` table for which `since` has a value, with the times of their last use.
+    pub fn inherit(&mut self, earlier: &Tokens, since: impl Fn(&Token) -> Option<u64>, queue: &mut SweepQueue) {
+        for (text, token) in &earlier.by_text {
+            if let Some(since) = since(token) {
+                let (user, used_at_s) = (token.user.clone(), token.used_at_s.load(Relaxed).into());
+                queue.push_back(text.clone());
+                self.by_text.insert_mut(text.clone(), Token { user, since, used_at_s });
             }
         }
     }
 
-    /// Adds the tokens of an `earlier` table whose user `is_kept`, with the times of their last use.
-    pub(super) fn inherit(&mut self, earlier: &Tokens, is_kept: impl Fn(&str) -> bool) {
-        for (shard, earlier) in self.shards.iter_mut().zip(&earlier.shards) {
-            let kept = earlier.iter().filter(|(_, token)| is_kept(&token.user));
-            Arc::make_mut(shard).extend(kept.map(|(text, token)| (text.clone(), token.clone())));
-        }
-    }
-
     /// Revokes all tokens.
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         *self = Tokens::new(self.ttl);
     }
 
-    /// Returns the owner of an unexpired token, and refreshes its TTL.
-    pub fn user(&self, text: &[u8], now: Duration) -> Option<&str> {
-        let token = self.shards[Tokens::shard_index(text)].get(text)?;
-        if !self.is_valid(token, now) {
-            return None;
-        }
+    /// Returns the result of `accept` for an unexpired token. If there is one, the token's TTL starts again.
+    pub fn use_with<'a, T>(&'a self, text: &[u8], now: Duration, accept: impl Fn(&'a Token) -> Option<T>) -> Option<T> {
+        let token = self.unexpired(text, now)?;
+        let accepted = accept(token)?;
         // Write at most once a second: threads that share a token would contend for its cache line.
         if token.used_at_s.load(Relaxed) != now.as_secs() {
             token.used_at_s.store(now.as_secs(), Relaxed);
         }
-        Some(&token.user)
+        Some(accepted)
     }
 }
 
@@ -96,28 +85,43 @@ impl Tokens {
 mod tests {
     use super::*;
 
+    fn user<'a>(tokens: &'a Tokens, text: &[u8], seconds: u64) -> Option<&'a str> {
+        tokens.use_with(text, Duration::from_secs(seconds), |token| Some(&*token.user))
+    }
+
     #[test]
     fn token_ttl_counts_from_last_use() {
         let at = Duration::from_secs;
-        let mut tokens = Tokens::new(at(10));
-        tokens.issue(b"abc.1", "ann", at(0));
-        tokens.issue(b"abd.2", "bob", at(0));
+        let (mut tokens, queue) = (Tokens::new(at(10)), &mut SweepQueue::new());
+        tokens.issue(b"abc.1", "ann", 1, at(0), queue);
+        tokens.issue(b"abd.2", "bob", 1, at(0), queue);
         let published = tokens.clone();
-        assert_eq!(published.user(b"abc.1", at(9)), Some("ann"));
-        assert_eq!(published.user(b"abc.1", at(19)), Some("ann"));
+        assert_eq!(user(&published, b"abc.1", 9), Some("ann"));
+        assert_eq!(user(&published, b"abc.1", 19), Some("ann"));
         assert_eq!(
-            (published.user(b"abd.2", at(19)), published.user(b"abc.9", at(19))),
+            (user(&published, b"abd.2", 19), user(&published, b"abc.9", 19)),
             (None, None)
         );
+        tokens.issue(b"aaa.3", "cid", 1, at(20), queue);
+        assert_eq!((tokens.by_text.size(), queue.len()), (2, 2));
         // A clone of the token table that was published earlier is unaffected.
-        tokens.issue(b"aaa.3", "cid", at(20));
-        assert_eq!(tokens.shards[Tokens::shard_index(b"a")].len(), 2);
-        tokens.revoke("ann");
+        tokens.clear();
         assert_eq!(
-            (tokens.user(b"abc.1", at(20)), published.user(b"abc.1", at(20))),
+            (user(&tokens, b"abc.1", 20), user(&published, b"abc.1", 20)),
             (None, Some("ann"))
         );
-        tokens.clear();
-        assert_eq!(tokens.user(b"aaa.3", at(20)), None);
+    }
+
+    #[test]
+    fn login_copies_no_other_token_and_expired_ones_do_not_pile_up() {
+        let at = Duration::from_secs;
+        let (mut tokens, queue) = (Tokens::new(at(1000)), &mut SweepQueue::new());
+        let mut published = tokens.clone();
+        for second in 0..10_000_u64 {
+            published = tokens.clone();
+            tokens.issue(&second.to_le_bytes(), "ann", 1, at(second), queue);
+        }
+        assert!((1000..1300).contains(&published.by_text.size()));
+        assert!(queue.iter().all(|text| Arc::strong_count(text) == 2));
     }
 }

@@ -15,6 +15,9 @@ pub const USAGE_PREFIXES_MAX: usize = 8192;
 pub const USAGE_KEYS_MAX: usize = 100;
 pub const USAGE_KEY_BYTES_MAX: usize = 512;
 
+/// Simple tokens that each login checks for expiry.
+pub const TOKENS_SWEPT_PER_LOGIN: usize = 8;
+
 // Limits of the in-memory key index (`mvcc::index`).
 
 /// Keys that one step of a key index scan visits before it returns a key to resume from: under 1 ms of work.

@@ -72,15 +72,8 @@ impl Accounts {
         if is_same && set.revision <= self.revision {
             return;
         }
-        let tokens = &mut Arc::make_mut(&mut self.permissions).tokens;
-        for name in &changed_users {
-            let since = |users: &BTreeMap<String, User>| users.get(name).map(|user| user.changed_revision);
-            if since(&self.users) != since(&users) {
-                tokens.revoke(name);
-            }
-        }
         if !set.enabled {
-            tokens.clear();
+            Arc::make_mut(&mut self.permissions).tokens.clear();
         }
         self.changed.extend(changed_users.into_iter().map(UserOrRoleName::User));
         self.changed.extend(changed_roles.into_iter().map(UserOrRoleName::Role));
