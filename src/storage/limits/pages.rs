@@ -11,6 +11,8 @@ pub const INLINE_VALUE_MAX_BYTES: usize = 512;
 pub const EXTENT_PACK_BYTES: usize = 32 << 10;
 /// Values are packed into shared overflow pages until these are well filled and this large. Reading one reads them all.
 pub const EXTENT_TARGET_BYTES: usize = 16 << 10;
+/// The alignment of reads. An uncompressed value of at least this size can be read without the rest of its extent.
+pub const READ_BLOCK_BYTES: usize = 4096;
 /// Largest value the store accepts; the request size limit is far lower.
 pub const VALUE_MAX_BYTES: usize = 1 << 30;
 /// Maximum tree height, including leaves. A tree this high would not fit in a file.

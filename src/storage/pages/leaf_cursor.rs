@@ -30,14 +30,14 @@ impl LeafCursor {
         let Some((leaf, index)) = self.seek(root, cache, id)? else {
             return Ok(None);
         };
-        let extent = match Node::new(leaf.bytes()).leaf_entry(index).overflow {
+        let address = self.leaf.as_ref().expect("the record was found in it").1;
+        let extent = match root.overflow_address(cache, &address, &Node::new(leaf.bytes()).leaf_entry(index)) {
             None => None,
-            Some(overflow) => Some(self.extent(root, cache, overflow.extent.address())?),
+            Some(overflow) => Some(self.extent(root, cache, overflow)?),
         };
-        let (_, address) = self.leaf.as_ref().expect("the record was found in it");
         Ok(Some(StoredKeyVersion::new(
             (leaf, index),
-            address,
+            &address,
             extent,
             &root.inner.dictionaries,
         )?))

@@ -13,7 +13,7 @@ pub struct MergedPageRead {
 impl MergedPageRead {
     /// The reads that cover `pages`, in file order.
     pub fn of(mut pages: Vec<PageAddress>) -> Vec<MergedPageRead> {
-        pages.sort_unstable_by_key(|page| page.number);
+        pages.sort_unstable_by_key(PageAddress::offset);
         let mut reads: Vec<MergedPageRead> = Vec::new();
         for page in pages {
             let end = page.offset() + page.length() as u64;

@@ -4,7 +4,7 @@
 //! number, generation (the commit that wrote it) and checksum, so that a stale, torn or misplaced page is detected.
 
 use super::codec::{take_u32, take_u64};
-use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES};
+use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES, READ_BLOCK_BYTES};
 use ringd_base::io::crc::crc32c;
 use std::fmt;
 use std::ops::Range;
@@ -153,13 +153,37 @@ impl ExtentRef {
             kind: StoredPageKind::Extent,
         }
     }
+
+    /// The address of the value at `offset`, if reading it alone saves a third of the extent.
+    pub fn value_address(&self, offset: u32, length: u32, checksum: u32) -> Option<PageAddress> {
+        let (skipped, offset) = (offset / PAGE_BYTES as u32, offset as usize % PAGE_BYTES);
+        let value = PageAddress {
+            number: self.page + skipped,
+            pages: pages_for(offset + length as usize),
+            generation: self.generation,
+            checksum,
+            kind: StoredPageKind::Value {
+                offset: offset as u16,
+                length: length.try_into().ok()?,
+            },
+        };
+        (length as usize >= READ_BLOCK_BYTES && 3 * value.length() <= 2 * self.address().length()).then_some(value)
+    }
 }
 
 /// The kind of page at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum StoredPageKind {
-    Node { tree: u8, level: u8 },
+    Node {
+        tree: u8,
+        level: u8,
+    },
     Extent,
+    /// One value of a shared extent, `offset` bytes into its first page. It has the value's checksum.
+    Value {
+        offset: u16,
+        length: u16,
+    },
 }
 
 /// Identifies a tree node or an extent of overflow pages, so that a reader can load and verify it.
@@ -175,12 +199,21 @@ pub struct PageAddress {
 impl PageAddress {
     /// The byte offset in the file; a multiple of 4096.
     pub fn offset(&self) -> u64 {
-        u64::from(self.number) * PAGE_BYTES as u64
+        u64::from(self.number) * PAGE_BYTES as u64 + self.blocks().start as u64
     }
 
     /// The length in bytes of the addressed page or pages; a multiple of 4096.
     pub fn length(&self) -> usize {
-        self.pages as usize * PAGE_BYTES
+        self.blocks().len()
+    }
+
+    /// The bytes to read, from the start of the first page.
+    fn blocks(&self) -> Range<usize> {
+        let StoredPageKind::Value { offset, length } = self.kind else {
+            return 0..self.pages as usize * PAGE_BYTES;
+        };
+        let (start, end) = (usize::from(offset), usize::from(offset) + usize::from(length));
+        start - start % READ_BLOCK_BYTES..end.next_multiple_of(READ_BLOCK_BYTES)
     }
 
     /// The numbers of the addressed pages.
@@ -202,7 +235,7 @@ impl PageAddress {
     pub fn tree_and_level(&self) -> Option<(u8, u8)> {
         match self.kind {
             StoredPageKind::Node { tree, level } => Some((tree, level)),
-            StoredPageKind::Extent => None,
+            StoredPageKind::Extent | StoredPageKind::Value { .. } => None,
         }
     }
 
@@ -263,7 +296,7 @@ pub enum ReadFailure {
 pub(super) fn checksum(kind: StoredPageKind, bytes: &[u8]) -> u32 {
     match kind {
         StoredPageKind::Node { .. } => crc32c(&bytes[4..]),
-        StoredPageKind::Extent => crc32c(bytes),
+        StoredPageKind::Extent | StoredPageKind::Value { .. } => crc32c(bytes),
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::node::{Node, OverflowLocation};
 use super::page::{Corrupt, PageAddress, StoredPageKind, checksum};
-use crate::limits::pages::PAGE_BYTES;
+use crate::limits::pages::{PAGE_BYTES, READ_BLOCK_BYTES};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -18,6 +18,8 @@ pub(super) enum VerifiedPageBytes {
     /// A node, usually without its last unused bytes. The reference count shares a cache line with the node's header.
     Node(Arc<[u8]>),
     Extent(Arc<Bytes>),
+    /// One value of an extent.
+    Value(Arc<[u8]>),
 }
 
 impl VerifiedPageBytes {
@@ -27,10 +29,15 @@ impl VerifiedPageBytes {
             let reason = format!("short read: got {} of {} bytes", bytes.len(), address.length());
             return Err(address.corrupt(reason));
         }
-        let bytes = &bytes[..address.length()];
+        let bytes = match address.kind {
+            StoredPageKind::Value { offset, length } => {
+                &bytes[usize::from(offset) % READ_BLOCK_BYTES..][..length.into()]
+            }
+            StoredPageKind::Node { .. } | StoredPageKind::Extent => &bytes[..address.length()],
+        };
         match address.kind {
             StoredPageKind::Node { .. } => Node::check(address, bytes).map_err(|reason| address.corrupt(reason))?,
-            StoredPageKind::Extent => {
+            StoredPageKind::Extent | StoredPageKind::Value { .. } => {
                 let computed = checksum(address.kind, bytes);
                 if computed != address.checksum && !cfg!(fuzzing) {
                     let expected = address.checksum;
@@ -49,6 +56,9 @@ impl VerifiedPageBytes {
         if let StoredPageKind::Node { .. } = address.kind {
             return VerifiedPageBytes::Node(bytes[..Node::new(bytes).used().max(TRIMMED_NODE_BYTES)].into());
         }
+        if let StoredPageKind::Value { .. } = address.kind {
+            return VerifiedPageBytes::Value(bytes.into());
+        }
         let mut padded = Vec::with_capacity(address.length());
         padded.extend_from_slice(bytes);
         padded.resize(address.length(), 0);
@@ -57,13 +67,16 @@ impl VerifiedPageBytes {
 
     pub fn bytes(&self) -> &[u8] {
         match self {
-            VerifiedPageBytes::Node(bytes) => bytes,
+            VerifiedPageBytes::Node(bytes) | VerifiedPageBytes::Value(bytes) => bytes,
             VerifiedPageBytes::Extent(bytes) => bytes,
         }
     }
 
     /// The bytes of a leaf entry that are stored in this extent of overflow pages.
     pub fn overflow(&self, overflow: &OverflowLocation) -> &[u8] {
+        if let VerifiedPageBytes::Value(value) = self {
+            return value;
+        }
         &self.bytes()[overflow.offset as usize..(overflow.offset + overflow.length) as usize]
     }
 }

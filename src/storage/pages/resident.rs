@@ -65,7 +65,7 @@ impl MemoryResidentPage {
     fn node_bytes(&self) -> usize {
         match self.address.kind {
             StoredPageKind::Node { .. } => self.address.length(),
-            StoredPageKind::Extent => 0,
+            StoredPageKind::Extent | StoredPageKind::Value { .. } => 0,
         }
     }
 }
@@ -238,7 +238,7 @@ impl SharedResidentPages {
         }
         let (slot, guard) = (self.new_slot(address.number as usize), &epoch::pin());
         // In a file of several times the limit, pages share slots.
-        if address.kind == StoredPageKind::Extent && entry(slot, guard).is_some_and(|other| self.is_protected(other)) {
+        if address.tree_and_level().is_none() && entry(slot, guard).is_some_and(|other| self.is_protected(other)) {
             return;
         }
         // An excess is left to `resize`, which evicts it in steps.

@@ -9,10 +9,10 @@ pub(super) mod prefetch;
 
 use super::cache::PageCache;
 use super::compression::Dictionaries;
-use super::node::Node;
+use super::node::{LeafEntry, Node};
 use super::page::{NodeRef, PageAddress, ReadFailure, TREE_COUNT, TreeId};
 use super::page_bytes::VerifiedPageBytes;
-use super::record::{RecordId, StoredKeyVersion};
+use super::record::{RecordId, StoredKeyVersion, parse};
 use super::resident::SharedResidentPages;
 use bytes::Bytes;
 use crossbeam_epoch::{self as epoch, Guard};
@@ -308,11 +308,32 @@ impl Root {
             return Ok(None);
         };
         let entry = Node::new(leaf.bytes()).leaf_entry(index);
-        let extent = match entry.overflow {
+        let extent = match self.overflow_address(cache, address, &entry) {
             None => None,
-            Some(overflow) => Some(self.load(cache, &overflow.extent.address())?),
+            Some(address) => Some(self.load(cache, &address)?),
         };
         Ok(Some((leaf, index, extent)))
+    }
+
+    /// The address from which to read an entry's overflow bytes. In a store that exceeds the memory, the extent's other
+    /// values would be evicted unread, so a request reads only its own if the record has a checksum of those bytes.
+    pub(super) fn overflow_address(
+        &self,
+        cache: &PageCache,
+        leaf: &PageAddress,
+        entry: &LeafEntry<'_>,
+    ) -> Option<PageAddress> {
+        let overflow = entry.overflow?;
+        let extent = overflow.extent.address();
+        let is_record = leaf.tree_and_level() == Some((TreeId::Records as u8, 0));
+        if !is_record || !cache.is_for_requests() || self.fits_in_memory() {
+            return Some(extent);
+        }
+        let plain = parse(entry).filter(|record| record.dictionary.is_none() && record.key_overflow == 0);
+        let value = plain.and_then(|record| {
+            (overflow.extent).value_address(overflow.offset, overflow.length, record.head.value_checksum?)
+        });
+        Some(value.filter(|_| !self.is_loaded(cache, &extent)).unwrap_or(extent))
     }
 
     /// The leaf at `address` and the index of `key` in it.

@@ -135,7 +135,7 @@ impl PageStreamExporter {
             return Some(());
         };
         match address.kind {
-            StoredPageKind::Extent => {
+            StoredPageKind::Extent | StoredPageKind::Value { .. } => {
                 if self.resume.is_none() {
                     out.extend_from_slice(self.take(&address)?.bytes());
                 }

@@ -226,3 +226,39 @@ fn pages_of_scans_and_of_old_commits_do_not_become_resident() {
     read_from(&mut disk, &store, &old, PageCache::for_requests(0), 900);
     assert_eq!(in_memory(store.root(), [100, 500, 900].into_iter()), [100]);
 }
+
+#[test]
+fn request_to_a_large_store_reads_only_the_blocks_of_its_value() {
+    use rand::{RngCore, SeedableRng};
+    let (mut rng, mut disk) = (rand::rngs::StdRng::seed_from_u64(1), MemoryDisk::new());
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), with_capacity(0)).unwrap();
+    let mut batch = CheckpointBatch::default();
+    for main in 2..302 {
+        let mut value = vec![0; 9_850 + main as usize];
+        rng.fill_bytes(&mut value);
+        let value = value.into();
+        batch.records.push(KeyVersionToStore {
+            value,
+            ..record(main, "key", 0)
+        });
+    }
+    let root = store.run(&mut disk, batch.cut()).unwrap().unwrap().root;
+    for expected in &batch.records {
+        let (cache, mut last) = (&mut PageCache::for_requests(1 << 20), None);
+        let found = load(&mut disk, &store, &root, cache, |cache| {
+            last = root.missing_page(cache, expected.id, true).or(last);
+            root.record(cache, expected.id)
+        });
+        assert_eq!(found.unwrap().unwrap().view(), expected.view());
+        let again = LeafCursor::default().record(&root, cache, expected.id);
+        assert_eq!(again.unwrap().unwrap().view(), expected.view());
+        let value = last.unwrap();
+        assert!(value.length() <= 16 << 10, "{value:?}");
+        let (mut bytes, _) = disk.read(store.file(), value.offset(), value.length()).unwrap();
+        bytes[5000] ^= 1;
+        assert!(matches!(
+            root.insert(cache, &value, &bytes),
+            Err(ReadFailure::Corrupt(_))
+        ));
+    }
+}
