@@ -34,6 +34,7 @@ BENCHMARKS = {
     "goals": Benchmark("goals", "puts, gets and watches against etcd 3.5.1, with goals for the ratios"),
     "overload": Benchmark("overload", "throughput and latency at up to five times the peak rate"),
     "growth": Benchmark("growth", "how costs grow from 1 to 30 million keys"),
+    "large-store": Benchmark("large_store", "a store of 30 GB in a memory budget of 2 GiB"),
     "restart": Benchmark("restart", "the time from process start until a server is ready"),
     "learner-join": Benchmark("learner_join", "put latency while a fourth member joins"),
     "lost-volume": Benchmark("lost_volume", "the time until a member that lost its volume votes again"),
