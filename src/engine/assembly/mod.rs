@@ -10,7 +10,8 @@
 //! the membership changes.
 
 pub mod obstacle;
-pub mod picture;
 pub mod plan;
 pub mod presence;
 pub mod volume;
+
+pub use plan::picture;

@@ -1,6 +1,8 @@
 //! The next step of a candidate or a member, given its picture of the peers (safety rules 60 to 64). Each step needs
 //! its proof from the table of irreversible steps in `docs/internals/safety.md`.
 
+pub mod picture;
+
 use super::obstacle::{LostMajority, Obstacle};
 use super::picture::{Peer, Picture, Source};
 use super::presence::{Applicant, Candidate, MemberReport, Presence, Seat};

@@ -4,8 +4,8 @@
 //! In each round the caller asks the [`Picture::targets`], records their responses, and takes the step from `plan`. A
 //! call only adds an address to ask, and only a response that names the right seat and token is evidence.
 
-use super::obstacle::DataCopy;
-use super::presence::{FoundingFlags, MemberReport, Presence, PresenceResponse, Seat};
+use crate::assembly::obstacle::DataCopy;
+use crate::assembly::presence::{FoundingFlags, MemberReport, Presence, PresenceResponse, Seat};
 use crate::limits::assembly::{
     CALLER_MEMORY, CALLERS_MAX, PEERS_MAX, ROUND_PAUSE, ROUND_PAUSE_MIN, SETTLED_PEER_PAUSE,
 };
