@@ -28,7 +28,7 @@ OPTIONS = (
     Option("--settings", None, "only these", nargs="+", choices=[each.name for each in SETTINGS]),
     Option("--scales", SCALES, "multiples of the usual size", nargs="+", type=options.at_least(1)),
     options.ONE_SERVER,
-    Option("--jobs", 4, "runs side by side", type=options.at_least(1)),
+    Option("--jobs", 6, "runs side by side", type=options.at_least(1)),
     Option("--output", None, "for the results; the runs that it has are kept", type=Path, metavar="DIRECTORY"),
     Option("--data", WORK, "for the members' files; a tmpfs avoids a busy disk", type=Path, metavar="DIRECTORY"),
     Option("--redo", None, "repeat the selected runs: all, or the flagged and failed", choices=("all", "flagged")),

@@ -30,7 +30,7 @@ SHAPES = (
     Shape("transaction-size", 400, "put keys=N batch=N times=5 guarded; get count=5 batch=N"),
     Shape("deletions", 800, "put keys=N batch=100 | delete keys=N; compact; range"),
     Shape("range-deletion", 3_000, "put keys=N batch=100 | delete keys=N batch=N; compact; range"),
-    Shape("tombstones", 2_000, "put keys=N batch=100; delete keys=N batch=100 | range limit=1 times=1000", False),
+    Shape("tombstones", 2_000, "put keys=N batch=100; delete keys=N batch=100 | range limit=1 times=500", False),
     Shape("whole-range", 10_000, "put keys=N batch=100 bytes=300 | range times=3"),
     Shape("sorted-range", 2_000, "put keys=N batch=100 | range sort=key; range sort=modified"),
     Shape("sorted-values", 2_000, "put keys=N batch=100 bytes=300 | range sort=value"),
@@ -47,10 +47,10 @@ SHAPES = (
     Shape("watches-in-all", 2_000, "connect count=100; watch count=N streams=100 keys=N; put keys=N batch=100"),
     Shape("watches-from-the-past", 200, "put keys=N batch=100 times=5 | watch count=N keys=N past"),
     Shape("connections", 200, "connect count=N; put keys=N; get count=N"),
-    Shape("users", 100, "users count=N"),
+    Shape("users", 100, "protect | users count=N"),
     Shape("permissions", 50, "put keys=N batch=100 | protect keys=N; login; get count=N"),
-    Shape("tokens", 150, "put; protect | login count=N; get count=N"),
-    Shape("lock-waiters", 100, "connect count=8; grant count=N | lock times=10"),
+    Shape("tokens", 300, "put; protect | login count=N; get count=N"),
+    Shape("lock-waiters", 150, "connect count=8; grant count=N | lock times=10"),
 )
 
 

@@ -9,8 +9,9 @@ use ringd_proto::etcdserverpb as pb;
 use std::io;
 
 /// Each is the name of a user and of that user's role, and the password.
-const ACCOUNTS: [&str; 2] = ["root", TENANT];
-const TENANT: &str = "tenant";
+const ACCOUNTS: [&str; 2] = [ROOT, TENANT];
+const ROOT: &str = "root";
+pub const TENANT: &str = "tenant";
 /// These calls are slow in etcd, where more would run into the request timeout.
 const IN_FLIGHT_MAX: usize = 100;
 
@@ -24,6 +25,7 @@ pub fn add_users(session: &mut Session, step: &Step) -> io::Result<()> {
     });
     session.calls(RpcMethod::UserAdd, IN_FLIGHT_MAX, requests, |_, ()| Ok(()))?;
     let mut listed: pb::AuthUserListResponse = session.call(RpcMethod::UserList, &())?;
+    listed.users.retain(|name| !ACCOUNTS.contains(&name.as_str()));
     listed.users.sort_unstable();
     expect_equal("users, equal to the added ones", listed.users == names, true)
 }
@@ -52,17 +54,19 @@ pub fn protect(session: &mut Session, model: &Model, step: &Step) -> io::Result<
         ACCOUNTS.map(|name| pb::AuthRoleAddRequest { name: name.into() }),
     )?;
     session.apply(RpcMethod::UserGrantRole, ACCOUNTS.map(membership))?;
-    session.calls(RpcMethod::RoleGrantPermission, IN_FLIGHT_MAX, grants, |_, ()| Ok(()))?;
-    session.apply(RpcMethod::AuthEnable, [()])
+    session.apply(RpcMethod::AuthEnable, [()])?;
+    login(session, ROOT, 1)?;
+    session.calls(RpcMethod::RoleGrantPermission, IN_FLIGHT_MAX, grants, |_, ()| Ok(()))
 }
 
-pub fn login(session: &mut Session, step: &Step) -> io::Result<()> {
+pub fn login(session: &mut Session, name: &str, count: usize) -> io::Result<()> {
     let request = pb::AuthenticateRequest {
-        name: TENANT.into(),
-        password: TENANT.into(),
+        name: name.into(),
+        password: name.into(),
     };
-    let mut tokens = std::mem::take(&mut session.tokens);
-    let requests = std::iter::repeat_n(request, step.count);
+    session.tokens.clear();
+    let mut tokens = Vec::new();
+    let requests = std::iter::repeat_n(request, count);
     session.calls(
         RpcMethod::Authenticate,
         IN_FLIGHT_MAX,

@@ -53,7 +53,7 @@ fn run(session: &mut Session, model: &mut Model, step: &Step) -> io::Result<()> 
         Action::Watch => session.watch(model, step),
         Action::Users => auth::add_users(session, step),
         Action::Protect => auth::protect(session, model, step),
-        Action::Login => auth::login(session, step),
+        Action::Login => auth::login(session, auth::TENANT, step.count),
         Action::Lock => locks::contend(session, model, step),
     }
 }

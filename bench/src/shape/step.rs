@@ -34,7 +34,7 @@ pub enum Action {
     Watch,
     /// Adds `count` users.
     Users,
-    /// Enables auth, with a user who has a permission for each of `keys` keys.
+    /// Enables auth, logs in as root, and gives another user a permission for each of `keys` keys.
     Protect,
     /// Gets `count` tokens of that user, which later calls use in turn.
     Login,
