@@ -128,6 +128,8 @@ pub const API_MEMORY_POLL: Duration = Duration::from_millis(5);
 pub const API_EVICTION_WAIT: Duration = Duration::from_millis(250);
 /// Memory per key-value while it is sorted, apart from its key.
 pub const API_SORTED_ROW_BYTES: usize = 96;
+/// Bytes of its first value that a sort keeps, to skip what the other values share with it.
+pub const API_SORT_PIVOT_BYTES: usize = 4 << 10;
 /// Copies of a value that a sort or a compare holds at once, while it reads the next one.
 pub const API_VALUE_COPIES: usize = 3;
 /// Memory per range of a streamed transaction, apart from its keys.

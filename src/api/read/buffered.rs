@@ -305,8 +305,8 @@ fn run_short(ranges: &mut [RangeEvaluator], keys: &impl KeyIndexReader, net: &mu
     ranges.iter_mut().all(|run| {
         let is_whole = run.step(keys);
         net.charge_keys(run.counted());
-        let is_short = is_whole && run.rows().len() <= left;
-        left = left.saturating_sub(run.rows().len());
+        let is_short = is_whole && run.found() <= left;
+        left = left.saturating_sub(run.found());
         is_short
     })
 }

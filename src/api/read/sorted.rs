@@ -7,8 +7,8 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::value_order;
-use crate::api::read::walk::{RangeIterator, value_memory, with_value};
-use crate::limits::{API_SLICE_ROWS, API_SORTED_ROW_BYTES, API_WALK_ROWS};
+use crate::api::read::walk::{RangeIterator, row_size, value_memory, with_value};
+use crate::limits::{API_SORT_PIVOT_BYTES, API_SORTED_ROW_BYTES, API_WALK_ROWS};
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey};
 use std::cmp::Ordering;
@@ -82,6 +82,12 @@ struct SortedRow {
     row: RangeResultKey,
 }
 
+impl SortedRow {
+    fn bytes(&self) -> usize {
+        API_SORTED_ROW_BYTES + self.row.key.as_ref().map_or(0, |key| key.len())
+    }
+}
+
 /// The key-values that a pass has selected so far.
 #[derive(Default)]
 struct Selection {
@@ -118,6 +124,10 @@ impl SortedRange {
             self.left = 0;
             return Ok(RangeIterator::of_index(run));
         }
+        if run.top_rows().is_some() {
+            self.left = 0;
+            return top_rows(cx, run, memory).await;
+        }
         let mut selection = self.select(cx, &mut run, memory).await?;
         self.truncate(cx, &mut selection, usize::MAX).await?;
         self.after = selection.last;
@@ -135,8 +145,9 @@ impl SortedRange {
         memory: &mut SortMemory,
     ) -> Result<Selection, TaskExit> {
         let mut selection = Selection::default();
-        let rows_max = self.left.saturating_mul(2).max(API_SLICE_ROWS);
+        let rows_max = self.left.saturating_mul(2).max(API_WALK_ROWS);
         let (mut position, mut value_bytes, mut is_done) = (0, 0, false);
+        let mut pivot = None;
         while !is_done {
             is_done = run.step_within(&cx.index().pin(), API_WALK_ROWS);
             for row in run.take_unsorted_rows() {
@@ -144,9 +155,13 @@ impl SortedRange {
                 let sort_key = if run.needs_values() {
                     value_bytes = value_memory(cx, &row).await?.max(value_bytes);
                     memory.reserve_pass(cx, selection.bytes + value_bytes).await?;
-                    with_value(cx, &row, |value| run.sort_key(position, &row, value)).await?
+                    let code = |value: &[u8]| {
+                        let start = || value[..value.len().min(API_SORT_PIVOT_BYTES)].to_vec();
+                        value_order::code(pivot.get_or_insert_with(start), value)
+                    };
+                    run.sort_key(position, &row, with_value(cx, &row, code).await?)
                 } else {
-                    run.sort_key(position, &row, &[])
+                    run.sort_key(position, &row, [0; 8])
                 };
                 let row = SortedRow {
                     sort_key,
@@ -154,7 +169,7 @@ impl SortedRange {
                     row,
                 };
                 if self.is_selected(cx, &row, &selection).await? {
-                    selection.bytes += self.bytes_of(&row);
+                    selection.bytes += row.bytes();
                     selection.rows.push(row);
                 }
             }
@@ -166,12 +181,6 @@ impl SortedRange {
             cx.check_open()?;
         }
         Ok(selection)
-    }
-
-    fn bytes_of(&self, sorted: &SortedRow) -> usize {
-        // A sort by value copies the key-values that tie, and ranks them.
-        let copies = if self.run.needs_values() { 2 } else { 1 };
-        copies * API_SORTED_ROW_BYTES + sorted.row.key.as_ref().map_or(0, |key| key.len())
     }
 
     async fn is_selected(&self, cx: &Context, row: &SortedRow, selection: &Selection) -> Result<bool, TaskExit> {
@@ -209,7 +218,7 @@ impl SortedRange {
         }
         let before = rows.len();
         while rows.len() > self.left || (rows.len() > 1 && *bytes > bytes_max) {
-            *bytes -= rows.pop().map_or(0, |dropped| self.bytes_of(&dropped));
+            *bytes -= rows.pop().map_or(0, |dropped| dropped.bytes());
         }
         if rows.len() < before {
             *last = rows.last().cloned();
@@ -220,13 +229,26 @@ impl SortedRange {
     /// Sorts key-values that have the same sort key. Their ranks take its place meanwhile.
     async fn sort_by_whole_value(&self, cx: &Context, tied: &mut [SortedRow]) -> Result<(), TaskExit> {
         let sort_key = tied[0].sort_key;
-        let rows: Vec<RangeResultKey> = tied.iter().map(|sorted| sorted.row.clone()).collect();
-        for (sorted, rank) in tied.iter_mut().zip(value_order::ranks(cx, &rows).await?) {
-            sorted.sort_key = self.run.sort_key(sorted.position, &sorted.row, &rank);
+        let ranks = value_order::ranks(cx, tied, |sorted| &sorted.row).await?;
+        for (sorted, rank) in tied.iter_mut().zip(ranks) {
+            sorted.sort_key = self.run.sort_key(sorted.position, &sorted.row, rank);
         }
         tied.sort_unstable_by_key(|sorted| (sorted.sort_key, sorted.position));
         tied.iter_mut().for_each(|sorted| sorted.sort_key = sort_key);
         serve::yield_now().await;
         cx.check_open()
+    }
+}
+
+/// The only pass of a range whose evaluator selects the key-values itself.
+async fn top_rows(cx: &Context, mut run: RangeEvaluator, memory: &mut SortMemory) -> Result<RangeIterator, TaskExit> {
+    loop {
+        let is_done = run.step(&cx.index().pin());
+        memory.reserve_pass(cx, run.rows().iter().map(row_size).sum()).await?;
+        if is_done {
+            return Ok(RangeIterator::of_rows(run.finish(|_| &[])));
+        }
+        serve::yield_now().await;
+        cx.check_open()?;
     }
 }

@@ -313,7 +313,7 @@ async fn measure_range(
 ) -> Result<(usize, ResponseEncodingStep), TaskExit> {
     let walk = if !run.rows().is_empty() {
         memory.charge(run.rows().iter().map(row_size).sum());
-        let ranks = value_order::ranks(cx, if run.needs_values() { run.rows() } else { &[] }).await?;
+        let ranks = value_order::ranks(cx, if run.needs_values() { run.rows() } else { &[] }, |row| row).await?;
         RangeIterator::of_rows(run.finish(|at| &ranks[at][..]))
     } else if run.is_in_key_order() {
         RangeIterator::of_index(run)
@@ -381,6 +381,7 @@ pub(in crate::api) fn held_bytes(
         let mut run = RangeEvaluator::resolved(range, revision, at_main);
         if run.projection() != ResponseFieldSelection::FromIndex {
             let rows = usize::try_from(RangeEvaluator::rows_at_most(range, keys, at_main)).unwrap_or(usize::MAX);
+            let rows = rows.min(run.top_rows().unwrap_or(usize::MAX));
             bytes = bytes.saturating_add(rows.saturating_mul(size_of::<RangeResultKey>()));
             continue;
         }

@@ -1,64 +1,74 @@
 //! Orders key-values by value while holding only two values at a time.
 //!
-//! A merge sort that reads a value for each comparison.
+//! A value may have to come from the disk, and real values begin alike, so neither comparing pairs nor sorting by the
+//! first bytes will do. Each value is instead read once, and reduced to where and how it differs from a pivot. Only
+//! the values that still tie are read again, with one of them as the pivot.
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::read::walk::with_value;
 use crate::limits::API_WALK_ROWS;
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::range::RangeResultKey;
+use std::cmp::Ordering;
 
-/// For each key-value, its rank when sorted by value, as big-endian bytes. Equal values get equal ranks.
-pub(super) async fn ranks(cx: &Context, rows: &[RangeResultKey]) -> Result<Vec<[u8; 8]>, TaskExit> {
-    let mut values = SortValueReader { cx, rows, reads: 0 };
-    let mut order: Vec<usize> = (0..rows.len()).collect();
-    let mut width = 1;
-    while width < order.len() {
-        let mut merged = Vec::with_capacity(order.len());
-        for pair in order.chunks(2 * width) {
-            let (left, right) = pair.split_at(width.min(pair.len()));
-            values.merge([left, right], &mut merged).await?;
+/// A code that never descends as `value` ascends. No other value has the code of the pivot itself.
+pub(super) fn code(pivot: &[u8], value: &[u8]) -> [u8; 8] {
+    let shared = shared_length(pivot, value);
+    let last_class = 2 * pivot.len() + 1;
+    let class = match value.get(shared).cmp(&pivot.get(shared)) {
+        Ordering::Less | Ordering::Equal => shared,
+        Ordering::Greater => last_class - shared,
+    };
+    let rest = u64::from_be_bytes(std::array::from_fn(|at| value.get(shared + at).copied().unwrap_or(0)));
+    let class_bits = last_class.ilog2() + 1;
+    ((class as u64) << (u64::BITS - class_bits) | rest >> class_bits).to_be_bytes()
+}
+
+fn shared_length(left: &[u8], right: &[u8]) -> usize {
+    const BLOCK: usize = 16;
+    let blocks = left.as_chunks::<BLOCK>().0.iter().zip(right.as_chunks::<BLOCK>().0);
+    let start = BLOCK * blocks.take_while(|(left, right)| left == right).count();
+    let bytes = left[start..].iter().zip(&right[start..]);
+    start + bytes.take_while(|(left, right)| left == right).count()
+}
+
+/// For each item, its rank when sorted by value, as big-endian bytes. Equal values get equal ranks.
+pub(super) async fn ranks<T>(
+    cx: &Context,
+    items: &[T],
+    row_of: impl Fn(&T) -> &RangeResultKey,
+) -> Result<Vec<[u8; 8]>, TaskExit> {
+    let row = |at: usize| row_of(&items[at]);
+    let mut ranks = vec![[0; 8]; items.len()];
+    let mut order = Vec::from_iter(0..items.len());
+    let mut ties = Vec::from_iter((items.len() > 1).then_some(0..items.len()));
+    let mut reads = 0usize;
+    while let Some(tie) = ties.pop() {
+        // At random, so that no order of the values takes quadratic time.
+        let pivot = with_value(cx, row(order[rand::random_range(tie.clone())]), <[u8]>::to_vec).await?;
+        let mut start = tie.start;
+        let tied = &mut order[tie];
+        // This is their order in the page file.
+        tied.sort_unstable_by_key(|&at| row(at).revision);
+        for &at in &*tied {
+            ranks[at] = with_value(cx, row(at), |value| code(&pivot, value)).await?;
+            reads += 1;
+            if reads.is_multiple_of(API_WALK_ROWS) {
+                serve::yield_now().await;
+                cx.check_open()?;
+            }
         }
-        (order, width) = (merged, 2 * width);
-    }
-    let (mut ranks, mut rank, mut last) = (vec![[0; 8]; rows.len()], 0u64, Vec::new());
-    for at in order {
-        let value = values.read(at).await?;
-        rank += u64::from(value != last);
-        (ranks[at], last) = (rank.to_be_bytes(), value);
+        tied.sort_unstable_by_key(|&at| u64::from_be_bytes(ranks[at]));
+        let pivot_code = code(&pivot, &pivot);
+        let mut rest = &*tied;
+        while let Some(alike) = rest.chunk_by(|&left, &right| ranks[left] == ranks[right]).next() {
+            if alike.len() > 1 && ranks[alike[0]] != pivot_code {
+                ties.push(start..start + alike.len());
+            }
+            alike.iter().for_each(|&at| ranks[at] = (start as u64).to_be_bytes());
+            start += alike.len();
+            rest = &rest[alike.len()..];
+        }
     }
     Ok(ranks)
-}
-
-struct SortValueReader<'a> {
-    cx: &'a Context,
-    rows: &'a [RangeResultKey],
-    reads: usize,
-}
-
-impl SortValueReader<'_> {
-    async fn read(&mut self, at: usize) -> Result<Vec<u8>, TaskExit> {
-        self.reads += 1;
-        if self.reads.is_multiple_of(API_WALK_ROWS) {
-            serve::yield_now().await;
-            self.cx.check_open()?;
-        }
-        with_value(self.cx, &self.rows[at], <[u8]>::to_vec).await
-    }
-
-    async fn merge(&mut self, mut runs: [&[usize]; 2], merged: &mut Vec<usize>) -> Result<(), TaskExit> {
-        let mut heads = [None, None];
-        while runs.iter().all(|run| !run.is_empty()) {
-            for (head, run) in heads.iter_mut().zip(runs) {
-                if head.is_none() {
-                    *head = Some(self.read(run[0]).await?);
-                }
-            }
-            let lower = usize::from(heads[1] < heads[0]);
-            merged.push(runs[lower][0]);
-            (runs[lower], heads[lower]) = (&runs[lower][1..], None);
-        }
-        merged.extend(runs.into_iter().flatten());
-        Ok(())
-    }
 }

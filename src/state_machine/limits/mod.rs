@@ -22,6 +22,8 @@ pub const TOKENS_SWEPT_PER_LOGIN: usize = 8;
 
 /// Keys that one step of a key index scan visits before it returns a key to resume from: under 1 ms of work.
 pub const INDEX_SLICE_ENTRIES: usize = 4096;
+/// The largest limit for which a sorted range drops key-values during its scan. Each drop searches those that it keeps.
+pub const RANGE_TOP_ROWS_MAX: usize = 16;
 /// Maximum size of the log core's hash table of index entries, which suffices for two million keys.
 pub const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 /// Unused key index allocations freed (about 50 µs) after each batch of applied entries, unless the batch retired more.

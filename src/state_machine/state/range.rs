@@ -4,6 +4,7 @@
 //! steps, each of which seeks again in the index that it is given. Values are fetched afterwards, by revision. Only a
 //! sort by value needs them to select the key-values.
 
+use crate::limits::RANGE_TOP_ROWS_MAX;
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::revision::Revision;
 use crate::state::error::StateError;
@@ -210,19 +211,32 @@ impl RangeEvaluator {
 
     fn collect(&mut self, keys: &impl KeyIndexReader, start: &[u8], rows_max: usize) {
         let end = RangeEnd::from_request(&self.request.range_end);
+        let top_rows = self.top_rows().unwrap_or(usize::MAX);
         let RangeQueryResult { rows, count, .. } = &mut self.result;
         let (request, before) = (&self.request, rows.len());
         let stop_at = before.saturating_add(rows_max.min(self.stop_after - self.found));
         let with_key = self.projection == ResponseFieldSelection::FromIndex;
+        let mut last = None;
         let resume = keys.range(start, end, self.at_main, &mut |key, meta| {
             *count += 1;
             if matches_filters(request, &meta) {
-                rows.push(RangeResultKey {
+                self.found += 1;
+                let mut row = RangeResultKey {
                     revision: meta.revision,
                     create_revision: meta.create_revision,
                     version: meta.version,
-                    key: with_key.then(|| key.into()),
-                });
+                    key: None,
+                };
+                if rows.len() == top_rows {
+                    let (last_key, at) = *last.get_or_insert_with(|| last_in_response(request, rows));
+                    if sort_key(request, rows.len(), &row, [0; 8]) >= last_key {
+                        return ControlFlow::Continue(());
+                    }
+                    rows.remove(at);
+                    last = None;
+                }
+                row.key = with_key.then(|| key.into());
+                rows.push(row);
             }
             if rows.len() < stop_at {
                 ControlFlow::Continue(())
@@ -230,7 +244,6 @@ impl RangeEvaluator {
                 ControlFlow::Break(())
             }
         });
-        self.found += self.result.rows.len() - before;
         if let Some(key) = resume {
             let key = Bytes::from(key);
             if self.found < self.stop_after {
@@ -281,6 +294,18 @@ impl RangeEvaluator {
         self.result.count as usize
     }
 
+    /// The number of key-values found so far, including those that were taken or dropped.
+    pub fn found(&self) -> usize {
+        self.found
+    }
+
+    /// The limit of a sorted range that holds no more key-values than that, like the reads of a lock's waiters.
+    pub fn top_rows(&self) -> Option<usize> {
+        let is_selective = || self.stop_after == usize::MAX && !self.is_in_key_order() && !self.needs_values();
+        self.limit()
+            .filter(|&limit| limit <= RANGE_TOP_ROWS_MAX && is_selective())
+    }
+
     /// The key-values found so far and not yet taken.
     pub fn rows(&self) -> &[RangeResultKey] {
         &self.result.rows
@@ -302,17 +327,10 @@ impl RangeEvaluator {
         std::mem::take(&mut self.result.rows)
     }
 
-    /// A number that ascends in response order, for the key-value at `position` in key order. Of `value` it has only
-    /// the first bytes, so a sort by value must compare the values whose numbers are equal.
-    pub fn sort_key(&self, position: usize, row: &RangeResultKey, value: &[u8]) -> u64 {
-        let ascending = match SortTarget::try_from(self.request.sort_target) {
-            Ok(SortTarget::Value) => u64::from_be_bytes(std::array::from_fn(|at| value.get(at).copied().unwrap_or(0))),
-            Ok(SortTarget::Version) => row.version as u64,
-            Ok(SortTarget::Create) => row.create_revision as u64,
-            Ok(SortTarget::Mod) => row.revision.main as u64,
-            Ok(SortTarget::Key) | Err(_) => position as u64,
-        };
-        if self.is_descending() { !ascending } else { ascending }
+    /// A number that ascends in response order, for the key-value at `position` in key order. A sort by value
+    /// takes it from the big-endian `value_code`.
+    pub fn sort_key(&self, position: usize, row: &RangeResultKey, value_code: [u8; 8]) -> u64 {
+        sort_key(&self.request, position, row, value_code)
     }
 
     pub fn is_descending(&self) -> bool {
@@ -386,6 +404,28 @@ impl RangeEvaluator {
             Ok(SortTarget::Key) | Err(_) => {}
         }
     }
+}
+
+#[inline]
+fn sort_key(request: &RangeRequest, position: usize, row: &RangeResultKey, value_code: [u8; 8]) -> u64 {
+    let ascending = match SortTarget::try_from(request.sort_target) {
+        Ok(SortTarget::Value) => u64::from_be_bytes(value_code),
+        Ok(SortTarget::Version) => row.version as u64,
+        Ok(SortTarget::Create) => row.create_revision as u64,
+        Ok(SortTarget::Mod) => row.revision.main as u64,
+        Ok(SortTarget::Key) | Err(_) => position as u64,
+    };
+    if request.sort_order == SortOrder::Descend as i32 {
+        !ascending
+    } else {
+        ascending
+    }
+}
+
+/// The sort key and the position of the key-value that the response would have last. `rows` are in key order.
+fn last_in_response(request: &RangeRequest, rows: &[RangeResultKey]) -> (u64, usize) {
+    let keyed = |(at, row)| (sort_key(request, at, row, [0; 8]), at);
+    rows.iter().enumerate().map(keyed).max().unwrap_or_default()
 }
 
 fn matches_filters(request: &RangeRequest, meta: &KeyVersionMetadata) -> bool {

@@ -1,5 +1,6 @@
 //! Reads that are larger than the memory for reads, with the smallest budget.
 
+use crate::compression::misses;
 use crate::large_writes::{assert_within_budget, fill, key, start_small, value};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost::Message;
@@ -162,6 +163,9 @@ fn ranges_that_need_several_passes_are_sorted_in_every_order() {
             sorted(SortTarget::Key, SortOrder::Descend, KEYS),
             sorted(SortTarget::Version, SortOrder::Ascend, KEYS - 1),
             sorted(SortTarget::Create, SortOrder::Descend, 1),
+            sorted(SortTarget::Key, SortOrder::Descend, 16),
+            sorted(SortTarget::Version, SortOrder::Descend, 16),
+            sorted(SortTarget::Mod, SortOrder::Ascend, 17),
             sorted(SortTarget::Value, SortOrder::Descend, 0),
             sorted(SortTarget::Value, SortOrder::Ascend, 10),
             pb::RangeRequest {
@@ -181,6 +185,55 @@ fn ranges_that_need_several_passes_are_sorted_in_every_order() {
         check(&oldest, merged_stream(&channel, &oldest).await);
     });
     assert_within_budget(&server);
+}
+
+#[test]
+fn values_that_are_prefixes_of_each_other_or_differ_late_are_sorted() {
+    let server = start_small();
+    server.with_channel(async |channel| {
+        for number in 0..600 {
+            let mut value = vec![0; [0, 7, 15, 4095, 5000][(number + 4) % 5]];
+            value.extend(
+                incompressible(number, number % 13)
+                    .iter()
+                    .map(|byte| [0, 0, 1, 255][usize::from(byte % 4)]),
+            );
+            channel.put(key(number), value).await;
+        }
+        let all = channel.range(&etcd::get_prefix("key/")).await.kvs;
+        for (order, limit) in [
+            (SortOrder::Ascend, 0),
+            (SortOrder::Descend, 0),
+            (SortOrder::Descend, 70),
+        ] {
+            let request = sorted(SortTarget::Value, order, limit);
+            assert!(
+                channel.range(&request).await.kvs == expected(&all, &request),
+                "{request:?}"
+            );
+        }
+    });
+}
+
+#[test]
+fn sort_by_value_reads_values_that_begin_alike_as_often_as_a_list() {
+    let mut server = start_small();
+    server.with_channel(async |channel| {
+        for number in 0..1000 {
+            let value = [incompressible("head", 100), incompressible(number, 100_000)].concat();
+            channel.put(key(number), value).await;
+        }
+    });
+    server.restart_cleanly();
+    let misses = |request: pb::RangeRequest| {
+        let before = misses(&server);
+        server.with_channel(async |channel| assert_eq!(merged_stream(&channel, &request).await.count, 1000));
+        misses(&server) - before
+    };
+    let listing = misses(etcd::get_prefix("key/"));
+    let sorting = misses(sorted(SortTarget::Value, SortOrder::None, 0));
+    // The sort reads the values, and then the response does.
+    assert!(sorting < 3.0 * listing, "{sorting} misses, and {listing} for a list");
 }
 
 fn assert_json_has_value(server: &Server, path: &str, body: &str, value: &[u8]) {
