@@ -158,6 +158,11 @@ pub fn stopped() -> Status {
     Status::new(Code::Unavailable, "etcdserver: server stopped")
 }
 
+/// A serve core has no room for another in-process stream.
+pub fn too_many_calls() -> Status {
+    Status::new(Code::ResourceExhausted, "too many calls in flight")
+}
+
 /// The encoded request is longer than `--max-request-bytes`.
 pub fn too_large() -> Status {
     Status::new(Code::InvalidArgument, "etcdserver: request is too large")

@@ -111,7 +111,9 @@ pub const NET_BURST_RECEIVED_BYTES: u64 = 1 << 20;
 /// Largest output buffer kept by an idle connection.
 pub const NET_SPARE_BYTES: usize = 16 * 1024;
 /// In-process gRPC calls that each serve core may have in flight on behalf of clients.
-pub const NET_LOCAL_CALLS: usize = 16_384;
+pub const NET_LOCAL_CALLS: usize = 2 * NET_LOCAL_STREAMS;
+/// Beyond so many of them, endless ones are refused. Otherwise a lock's waiters could leave no room for its unlock.
+pub const NET_LOCAL_STREAMS: usize = 16_384;
 /// How long a finished connection waits for the peer to close.
 pub const NET_LINGER: Duration = Duration::from_secs(1);
 /// How long shutdown waits for connection tasks after their sockets are closed.

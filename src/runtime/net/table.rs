@@ -12,7 +12,7 @@ use super::plain::NonGrpcHttp2Requests;
 use super::protocol::ConnectionProtocol;
 use super::sink::ResponseSink;
 use crate::limits::placement::{ACTIVE_WORK, MOVE_INTERVAL};
-use crate::limits::{NET_KEYS_PER_EVENT, NET_SHORT_MESSAGES_PART};
+use crate::limits::{NET_KEYS_PER_EVENT, NET_LOCAL_STREAMS, NET_SHORT_MESSAGES_PART};
 use crate::reactor::balancer::ConnectionCounts;
 use crate::reactor::serve::{Notify, SocketStream};
 use bytes::Bytes;
@@ -306,6 +306,11 @@ impl Net {
             GrpcCallLocator::Stream(id) => self.grpc(call.connection).is_some_and(|grpc| grpc.is_open(id)),
             GrpcCallLocator::Local(id) => self.locals.get(id).is_some_and(InProcessCallState::is_open),
         }
+    }
+
+    /// Whether there is room for a new call that lasts until its client cancels it.
+    pub fn admits_endless(&self, call: Call) -> bool {
+        matches!(call.id, GrpcCallLocator::Stream(_)) || self.locals.len() <= NET_LOCAL_STREAMS
     }
 
     /// Marks a call that lasts until its client cancels it, such as a watch. Its producer must stop while it has no

@@ -27,6 +27,7 @@ mod large_writes;
 mod lenient_settings;
 mod lists;
 mod live_copy;
+mod lock_waiters;
 mod long_calls;
 mod lost_wal;
 mod many_cores;

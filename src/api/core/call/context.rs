@@ -141,7 +141,8 @@ impl ApiCore {
         F: Future<Output = Result<(), TaskExit>> + 'static,
     {
         let (connections, caller, reads_at) = (task.connections.clone(), task.caller, task.reads_at.clone());
-        let body = body(task);
+        // An `async` block stores a future twice if it captures and awaits it, and these have kilobytes.
+        let body = Box::pin(body(task));
         let task = async move {
             let result = body.await;
             connections.with(|core, net| {

@@ -155,6 +155,11 @@ impl RequestHandler for ApiCore {
     fn started(&mut self, net: &mut Net, call: Call, head: ParsedHeaders, timeout: Option<Duration>) -> u64 {
         let (status, refused) = match head {
             ParsedHeaders::Known(AcceptedCallHeaders {
+                method, credentials, ..
+            }) if method.is_endless() && !net.admits_endless(call) => {
+                (error::too_many_calls(), Some(RefusedCall { method, credentials }))
+            }
+            ParsedHeaders::Known(AcceptedCallHeaders {
                 method,
                 has_version,
                 is_go_client,
