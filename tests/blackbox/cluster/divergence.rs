@@ -137,8 +137,11 @@ fn rule_53_warning_survives_restarts_until_all_members_agree() {
 fn rule_53_member_that_misses_an_update_and_a_compaction_keeps_the_right_data() {
     let mut cluster = diverged_and_running(&[]);
     let (wrong, right) = values();
-    diverge_at(&mut cluster, 0, "second", &right, &wrong);
-    start_odd_member(&mut cluster);
+    // The updates overwrite two differences. Without a third, the hashes would agree and end the warning.
+    for key in ["second", "third"] {
+        diverge_at(&mut cluster, 0, key, &right, &wrong);
+        start_odd_member(&mut cluster);
+    }
     cluster.members[1].kill();
     update_through(&cluster, ODD, "second");
     let (_, revision) = update_through(&cluster, ODD, "second");
