@@ -5,6 +5,19 @@
 //! Backups of 0.1.0 have no clock periods. Their times never go back: after the clock was set back, they stand still
 //! until it has caught up. A restore by time warns if the next revision's `time` equals its `not_before`, or its
 //! segment's `SYNCED` equals `SEALED`.
+//!
+//! # Fields
+//!
+//! `TIMELINE` is a number of six digits, a dash and eight random hexadecimal digits. The other fields are decimal, and
+//! `SEQUENCE` has twelve digits. Times are microseconds since the Unix epoch. Other names are ignored.
+//!
+//! * `SEQUENCE`: of a segment: its number, from 0 in each timeline. Of a full backup: the first segment to apply to it
+//! * `REVISION`, `TIME`: the full backup's revision, and when its first bytes arrived
+//! * `AFTER`, `LAST`: the segment has the revisions above `AFTER` up to `LAST`, each complete; none if they are equal
+//! * `COMPACT`: the cluster's compact revision as far as it was known, or 0
+//! * `SYNCED`: every revision committed before this time is at most `LAST`. 0 and 1 start a clock period, and 2 is an
+//!   unknown time
+//! * `SEALED`: no record of the segment has a later time
 
 use crate::target::{FULL_EXTENSION, SEGMENT_EXTENSION};
 use crate::{Moment, Timestamp};

@@ -1,12 +1,10 @@
 //! The container format of every backup object: a signature, then checksummed frames.
 //!
-//! The first frame is a JSON header, each further frame is a block, and an empty frame ends the object. A frame's
-//! checksum continues that of the previous one, so frames cannot be dropped or reordered unnoticed. Checksums and
-//! headers are not encrypted, so the backup process can verify and continue a backup without the private key.
+//! A frame's checksum continues that of the previous one, so frames cannot be dropped or reordered unnoticed.
 //!
 //! # Metadata
 //!
-//! `docs/internals/backup-format.md` has the byte layout. Backups of 0.1.0 lack the fields marked with \*.
+//! Backups of 0.1.0 lack the fields marked with \*.
 //!
 //! * `writer`: a random string. Blocks: none.
 //! * `head`: a `position`, and the path of the newest `full` backup or null. Blocks: none.
@@ -30,6 +28,23 @@
 //! * `origin`: the `reason` why the previous timeline ended, and the `runtime` at which this one started; or null.
 //!
 //! For a backup of 0.1.0, `keys` is computed from the stored objects. If those are encrypted, a new timeline starts.
+//!
+//! # Layout
+//!
+//! Integers are little-endian, and checksums are CRC-32C.
+//!
+//! ```text
+//! signature    "ringdbak", version u32, checksum u32 of these 12 bytes
+//! frame ...    length u64, payload, checksum u32 of length and payload, continued from the previous checksum
+//! ```
+//!
+//! The first frame is the header, each further one is a block, and a frame of length 0 ends the object. A reader
+//! rejects an unknown version and ignores unknown fields. The header is JSON: the object's own `path`, whether its
+//! blocks are `encrypted`, and `metadata`. Headers are never encrypted, so the backup process can verify and continue a
+//! backup without the private key.
+//!
+//! A block is one zstd frame with its content size. If the object is encrypted, that frame is wrapped in one age file.
+//! It holds about 16 MiB of records at most, or one larger revision. Each record is preceded by its length as a varint.
 
 use super::encryption::Identities;
 use super::record::{BackupRecord, decode_block};

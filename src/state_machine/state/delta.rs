@@ -7,6 +7,21 @@
 //!
 //! Bounds on memory and on bytes in flight count the expanded size. The receiving member applies `--max-request-bytes`
 //! to the request, and no member expands an entry past 1.5 MiB, whatever its flags.
+//!
+//! # Layout
+//!
+//! Members send each other the same bytes. Numbers are varints unless noted.
+//!
+//! * the byte 0: No protobuf message starts with it, so a program that does not know the format fails, and skips
+//!   nothing.
+//! * length: of the request; at most 1 572 864
+//! * key offset, key length: the key's position in `before`
+//! * base revision: the mod revision of the *base*, the version of the key that the blocks refer to; 0 for none
+//! * checksum: CRC-32C of the value, 4 bytes, little-endian
+//! * length, `before`: the request's bytes before the value
+//! * length, `after`: its bytes after the value
+//! * length, block; repeated: 32 KiB of the value each, as an LZ4 block. The dictionary of block `n`, counted from 0,
+//!   is the last 64 KiB of the base's first 32 `n` + 48 KiB.
 
 use crate::limits::deltas::{
     DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_RANDOM_DISTINCT_BYTES, DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS,

@@ -19,6 +19,12 @@
 //! * A snapshot record that was above the commit index when written, and that a hard state in the same batch commits,
 //!   means that another member's snapshot was installed. The log restarts after it, and earlier entries are not
 //!   contiguous with it.
+//!
+//! # Rewriting the last batch
+//!
+//! A sync alone is not enough: after an earlier failed one, the kernel's cache can return bytes that it will never
+//! write. For the same reason, the next 4 MiB are zeroed. After a torn write, the rest of what the largest batch can
+//! cover is zeroed and synced before those.
 
 mod reader;
 pub(super) mod repair;
