@@ -5,7 +5,7 @@
 //! `RINGD_CLUSTER_ALL` continues after a failure.
 
 use ringd_sim::cluster::Feature::{self, *};
-use ringd_sim::cluster::{FAULTS, InjectedBug, RunStats, Step, run, run_script};
+use ringd_sim::cluster::{FAULTS, InjectedBug, RunStats, Step, run, run_script, site};
 use ringd_sim::counters;
 use ringd_sim::driver::{PassedSeedReports, SimulationSuite};
 
@@ -95,6 +95,16 @@ fn cluster_invariants_hold_with_assembly() {
         .covers_in_long_runs(counters! {
             returns interrupted_foundings abandoned_foundings lost_majorities
         });
+}
+
+#[test]
+fn cluster_invariants_hold_with_an_operator() {
+    SUITE
+        .run(40, |seed| {
+            site::run(seed, InjectedBug::None, &site::draw_incidents(seed))
+        })
+        .covers(counters! { acknowledged bootstraps replaced_volumes restores proxy_responses followed_advice })
+        .covers_in_long_runs(counters! { set_aside visits recoveries rivalries });
 }
 
 #[test]

@@ -362,6 +362,7 @@ impl Member {
         self.boot.options.first_id = (self.id << 48) + (self.lifetimes << 32);
         self.boot.repair = RepairOptions {
             allowance: self.boot.repair.allowance,
+            bumps_revision: self.boot.repair.bumps_revision,
             ..RepairOptions::default()
         };
         let mut boot = self.boot.clone();

@@ -23,6 +23,7 @@ mod ledger;
 mod member;
 mod network;
 mod roles;
+pub mod site;
 mod world;
 
 pub use super::report::{InjectedBug, RunStats, SimulationFailure};

@@ -152,7 +152,7 @@ fn draw_workload(
 }
 
 /// The members' configuration. A script's sizes are fixed, so that its steps have the same effect with any seed.
-pub(super) fn configure(seed: u64, features: &[Feature], canary: InjectedBug, is_scripted: bool) -> ClusterConfig {
+pub fn configure(seed: u64, features: &[Feature], canary: InjectedBug, is_scripted: bool) -> ClusterConfig {
     let has = |feature| features.contains(&feature);
     let random = &mut stream(seed, "configuration");
     let (profile, swarm) = draw_workload(seed, features, is_scripted, random);

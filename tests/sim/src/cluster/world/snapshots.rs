@@ -74,7 +74,7 @@ enum SnapshotStepResult {
 }
 
 /// The directory into which snapshots are received.
-pub(super) fn directory() -> PathBuf {
+pub fn directory() -> PathBuf {
     page_file().parent().expect("it is in a directory").to_path_buf()
 }
 
@@ -145,7 +145,7 @@ impl SnapshotTransfer {
     }
 
     /// The next part of the snapshot; `None` at the end.
-    pub(super) fn part(&mut self, disk: Option<&FaultyDisk>) -> Result<Option<Vec<u8>>, String> {
+    pub fn part(&mut self, disk: Option<&FaultyDisk>) -> Result<Option<Vec<u8>>, String> {
         let (export, cache) = match &mut self.body {
             SnapshotSourceBytes::Copy(bytes) if bytes.is_empty() => return Ok(None),
             SnapshotSourceBytes::Copy(bytes) => return Ok(Some(std::mem::take(bytes))),

@@ -1,0 +1,86 @@
+//! The operator reads a host's `/readyz`, and does as it says.
+
+use super::host::{OWN, Phase, STRANGER, host_of};
+use super::state::Site;
+use super::volumes::{move_away, request_recovery};
+use ringd_engine::assembly::obstacle::{DataCopy, LostMajority, Obstacle};
+use ringd_engine::log_core::core::LogCore;
+
+/// The operator follows advice that has stood for this long.
+const READING_US: u64 = 3_000_000;
+
+impl Site {
+    pub fn obey(&mut self) -> Result<(), String> {
+        let has_stood = |host: &usize| {
+            let process = &self[*host].process;
+            let advises = process.obstacle.is_some() || process.phase == Phase::Removed;
+            advises && self.now_us >= process.obstacle_us.max(self.obeyed_us) + READING_US
+        };
+        let advisers = Vec::from_iter(OWN.filter(has_stood));
+        if advisers.is_empty() {
+            return Ok(());
+        }
+        let host = advisers[self.random.below(advisers.len() as u64) as usize];
+        match self[host].process.obstacle.clone() {
+            None if host > self.size => self.stop(host),
+            None => self.relist(host, self.size),
+            Some(Obstacle::Silent(names)) => self.start_named(&names),
+            Some(Obstacle::OtherFlags(_)) => self.roll()?,
+            Some(Obstacle::CopiedVolume(name)) => self.mount(host_of(&name), None),
+            Some(Obstacle::ForeignVolume(_)) => self.move_data_away(host),
+            Some(Obstacle::SeveralClusters(copies)) => self.choose_cluster(&copies),
+            Some(Obstacle::MajorityLost(LostMajority {
+                survivor: Some(name), ..
+            })) => self.recover(host_of(&name)),
+            Some(Obstacle::MajorityLost(lost)) if !lost.silent.is_empty() => self.start_named(&lost.silent),
+            Some(Obstacle::MajorityLost(_) | Obstacle::OldData(_)) => {
+                self.check_restore_advice(host)?;
+                self.restore_except(0)?;
+            }
+            Some(Obstacle::Listening | Obstacle::Founder(_) | Obstacle::NoLeader(_) | Obstacle::Unreached(_)) => {
+                return Ok(());
+            }
+        }
+        self.note(format_args!("the operator follows m{host}"));
+        self.obeyed_us = self.now_us;
+        self.stats.followed_advice += 1;
+        Ok(())
+    }
+
+    fn start_named(&mut self, names: &[String]) {
+        for host in names.iter().map(|name| host_of(name)).filter(|host| *host != STRANGER) {
+            if !self[host].list.is_empty() {
+                self.start(host);
+            }
+        }
+    }
+
+    fn recover(&mut self, host: usize) {
+        if !request_recovery(&mut self[host].member.disk.helper(u64::MAX)).is_ok_and(|offers| offers) {
+            self.note(format_args!("m{host} offers no recovery"));
+        }
+    }
+
+    fn move_data_away(&mut self, host: usize) {
+        self.note(format_args!("the operator moves the data of m{host} away"));
+        self.stop(host);
+        move_away(&mut self[host].member.disk).expect("the disk works");
+        self.start(host);
+    }
+
+    /// Keeps the cluster of a random copy. Forks have one cluster ID, but different leaders.
+    fn choose_cluster(&mut self, copies: &[DataCopy]) {
+        let clusters = Vec::from_iter(copies.iter().filter_map(|copy| {
+            let host = Some(host_of(&copy.name)).filter(|host| *host != STRANGER)?;
+            let leader = self[host]
+                .core()
+                .map(LogCore::member_report)
+                .map(|report| report.leader);
+            Some((host, (copy.cluster_id?, leader)))
+        }));
+        if let Some((_, chosen)) = clusters.get(self.random.below(clusters.len().max(1) as u64) as usize) {
+            let others = clusters.iter().filter(|(_, cluster)| cluster != chosen);
+            others.for_each(|(host, _)| self.move_data_away(*host));
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The startup and the exit of a host's process.
+
+use super::host::{Phase, Process, seat};
+use super::state::Site;
+use super::volumes::create_data_directory;
+use crate::member::data_directory;
+use ringd_base::io::disk::{Disk, DiskError};
+use ringd_engine::assembly::obstacle::Obstacle;
+use ringd_engine::assembly::picture::Picture;
+use ringd_engine::assembly::presence::Candidate;
+use ringd_engine::assembly::volume::{MemberVolume, SetAside, VolumeContents};
+use ringd_engine::log_core::boot::repair;
+use ringd_engine::log_core::core::{FatalError, LogCore};
+use ringd_storage::wal::Metadata;
+use std::mem::discriminant;
+
+/// The most time that the supervisor takes to start a process.
+const START_US: u64 = 1_000_000;
+
+impl Site {
+    pub fn stop(&mut self, host: usize) {
+        let seed = self.random.bits();
+        self[host].member.crash(seed, true);
+        self[host].process = Process::default();
+        self[host].restart_us = None;
+    }
+
+    pub fn start(&mut self, host: usize) {
+        if !self[host].is_supervised() {
+            self[host].restart_us = Some(self.now_us + self.random.below(START_US));
+        }
+    }
+
+    pub fn exit(&mut self, host: usize) {
+        self[host].member.exit_cleanly();
+        self[host].process = Process::default();
+        self.start(host);
+    }
+
+    pub fn on_volume<T>(
+        &mut self,
+        host: usize,
+        step: impl FnOnce(&MemberVolume, &mut dyn Disk) -> Result<T, DiskError>,
+    ) -> T {
+        let volume = MemberVolume {
+            data: data_directory(),
+            wal: self[host].member.wal_directory().to_path_buf(),
+        };
+        step(&volume, &mut self[host].member.disk.helper(u64::MAX)).expect("the disk works")
+    }
+
+    fn begin(&mut self, host: usize) -> Result<(), String> {
+        self[host].process.started_us = self.now_us;
+        self[host].picture = Picture::new(seat(host), self[host].token.to_string(), self[host].flags(), self.now());
+        self[host].process.next_us = self.now_us + self[host].picture.pause().as_micros() as u64;
+        self.on_volume(host, |_, disk| create_data_directory(disk));
+        self[host].member.boot.replica.force_new_cluster = false;
+        match self.on_volume(host, MemberVolume::open) {
+            VolumeContents::Member { forces_new_cluster } => {
+                self[host].member.boot.replica.force_new_cluster = forces_new_cluster;
+                self[host].member.boot.repair.bumps_revision = forces_new_cluster;
+                self.start_core(host)
+            }
+            VolumeContents::Candidate { has_old_data } => {
+                let random = self.random.bits();
+                self[host].process.phase = Phase::Joining(Candidate {
+                    id: self.on_volume(host, |volume, disk| volume.candidate_id(disk, random)),
+                    has_old_data,
+                    flags: self[host].flags(),
+                });
+                Ok(())
+            }
+        }
+    }
+
+    pub fn start_core(&mut self, host: usize) -> Result<(), String> {
+        let now_us = self.now_us;
+        let timeouts = self.random.bits();
+        let started = self[host].member.start(now_us, timeouts);
+        started.map_err(|error| format!("m{host} failed to start: {error}"))?;
+        self.on_volume(host, MemberVolume::commit_start);
+        self[host].process.phase = Phase::Member;
+        let core = self[host].core().expect("it has started");
+        let own = core.member_report();
+        match self[host].picture.check_volume(own.id, &own.members) {
+            Ok(leads_alone) => core.raft_status().set_contested(leads_alone),
+            Err(obstacle) => {
+                self[host].member.exit_cleanly();
+                self[host].process.phase = Phase::Failing;
+                self.show(host, Some(obstacle));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn on_exit(&mut self, host: usize, end: FatalError) -> Result<(), String> {
+        let now_us = self.now_us;
+        let timeouts = self.random.bits();
+        let member = &mut self[host].member;
+        let identity = member.core.as_ref().expect("it has run").identity();
+        let result = match end {
+            FatalError::Removed => return self.leave(host, SetAside::Removed),
+            FatalError::Installed => member.resume_after_install(now_us, timeouts, false),
+            FatalError::Restart(restart) => {
+                self.note(format_args!("m{host} restarts for {restart:?}"));
+                self.exit(host);
+                let metadata = Metadata {
+                    node_id: identity.member_id,
+                    cluster_id: identity.cluster_id,
+                };
+                let member = &mut self[host].member;
+                repair::prepare_restart(&mut member.disk, &mut member.boot.clone(), metadata, restart)
+            }
+            FatalError::LogLost(_) => {
+                self.note(format_args!("m{host} exits: {end}"));
+                self.exit(host);
+                Ok(())
+            }
+            error => Err(error.into()),
+        };
+        result.map_err(|error| format!("m{host} failed: {error}"))
+    }
+
+    pub fn leave(&mut self, host: usize, reason: SetAside) -> Result<(), String> {
+        self.note(format_args!("m{host} sets its data aside: {reason:?}"));
+        self.stats.set_aside += 1;
+        if reason == SetAside::Removed {
+            self.check_departure(host)?;
+        }
+        let stays_out = reason == SetAside::Removed && self[host].picture.stays_out;
+        self.exit(host);
+        self.on_volume(host, |volume, disk| volume.leave(disk, reason));
+        if stays_out {
+            self.on_volume(host, MemberVolume::open);
+            self[host].restart_us = None;
+            self[host].process.phase = Phase::Removed;
+            self[host].process.obstacle_us = self.now_us;
+        }
+        self.check_copies()
+    }
+
+    pub fn show(&mut self, host: usize, obstacle: Option<Obstacle>) {
+        let kind = |obstacle: &Obstacle| {
+            let names_survivor = matches!(obstacle, Obstacle::MajorityLost(lost) if lost.survivor.is_some());
+            (discriminant(obstacle), names_survivor)
+        };
+        if self[host].process.obstacle.as_ref().map(kind) != obstacle.as_ref().map(kind) {
+            self.note(format_args!("m{host} shows {obstacle:x?}"));
+            self[host].process.obstacle_us = self.now_us;
+        }
+        self[host].process.obstacle = obstacle;
+    }
+
+    pub fn supervise(&mut self, host: usize) -> Result<(), String> {
+        let now_us = self.now_us;
+        if self[host].restart_us.take_if(|at_us| *at_us <= now_us).is_some() {
+            self.begin(host)?;
+        }
+        let host = &mut self[host];
+        if !host.process.has_served && host.core().is_some_and(LogCore::is_ready) {
+            host.process.has_served = true;
+            host.picture.stays_out = true;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,185 @@
+//! The peer transport between hosts. Lost messages and broken snapshots are left to the other cluster runs.
+
+use super::host::seat;
+use super::state::Site;
+use crate::cluster::world::snapshots::{SnapshotTransfer, directory};
+use raft::eraftpb::Message;
+use ringd_engine::assembly::presence::proves_removal;
+use ringd_engine::consensus::replica::Identity;
+use ringd_engine::log_core::core::LogCore;
+use ringd_engine::log_core::mailbox::messages::Request;
+use ringd_engine::peer_protocol::messages::{SnapshotInstallDecision, TransportEvent};
+use ringd_engine::snapshot_receiver::{self, SnapshotReceiver};
+use ringd_state_machine::state::backend::EtcdDbExporter;
+use ringd_state_machine::state::features::FeatureSet;
+
+const LATENCY_US: u64 = 500;
+pub const PROXY_BODY: &str = "<html>denied</html>";
+
+/// The fate of a request to a peer port.
+#[derive(PartialEq)]
+pub enum Link {
+    Open,
+    Cut,
+    Proxy(u16),
+}
+
+impl Site {
+    pub fn link(&self, from: usize, to: usize) -> Link {
+        match self.faults.proxy {
+            _ if self.faults.split.is_some_and(|last| (from <= last) != (to <= last)) => Link::Cut,
+            Some((host, status)) if host.is_none_or(|host| host == to) => Link::Proxy(status),
+            _ => Link::Open,
+        }
+    }
+
+    /// Opens a host's streams, and polls the profiles of its peers.
+    pub fn dial_peers(&mut self, host: usize) {
+        let Some(own) = self[host].core().map(LogCore::identity) else {
+            return;
+        };
+        for (id, peer) in Vec::from_iter(self[host].peers()) {
+            let link = self.link(host, peer);
+            let status = match link {
+                Link::Open => self.accept_stream(peer, id, own, host),
+                Link::Cut => None,
+                Link::Proxy(status) => {
+                    self.stats.proxy_responses += 1;
+                    Some(status)
+                }
+            };
+            let is_removed = match (&link, status) {
+                (Link::Proxy(status), _) => proves_removal(*status, PROXY_BODY, None, own.cluster_id),
+                (_, Some(410)) => proves_removal(
+                    410,
+                    "removed member",
+                    Some(&format!("{:x}", own.cluster_id)),
+                    own.cluster_id,
+                ),
+                _ => false,
+            };
+            if is_removed {
+                self.notify(host, TransportEvent::Removed { by: id });
+            }
+            let is_connected = link == Link::Open && matches!(status, Some(200 | 404));
+            let connected = &mut self[host].process.connected;
+            if is_connected && connected.insert(id) {
+                let features = FeatureSet::ALL;
+                self.notify(host, TransportEvent::Connected { id, is_connected });
+                self.notify(host, TransportEvent::Supports { id, features });
+            } else if !is_connected && connected.remove(&id) {
+                self.notify(host, TransportEvent::Connected { id, is_connected });
+            }
+            if is_connected
+                && (self[host].member.core.as_mut()).is_some_and(|core| core.autopilot().needs_profiles())
+                && let Some(core) = &mut self[peer].member.core
+            {
+                let profile = core.autopilot().own_profile();
+                self.request(host, |_| Request::PeerProfile { profile });
+            }
+        }
+    }
+
+    /// The response of `host` to a stream request for the member `id`.
+    pub fn accept_stream(&mut self, host: usize, id: u64, caller: Identity, address: usize) -> Option<u16> {
+        let now = self.now();
+        self[host]
+            .picture
+            .note_call(caller.member_id, &seat(address).peer_urls, now);
+        let core = self[host].core()?;
+        let members = core.state().members();
+        if core.identity().cluster_id != caller.cluster_id {
+            return Some(412);
+        }
+        if members.is_removed(caller.member_id) {
+            return Some(410);
+        }
+        if core.identity().member_id != id {
+            return Some(412);
+        }
+        let status = members.get(caller.member_id).map_or(404, |_| 200);
+        // Two processes with one ID take the stream from each other.
+        if !self[host].process.streams.contains_key(&caller.member_id) || self.random.coin() {
+            self[host].process.streams.insert(caller.member_id, address);
+        }
+        Some(status)
+    }
+
+    fn accepts(&self, host: usize, cluster_id: u64, message: &Message) -> bool {
+        let member_id = message.to;
+        self[host].core().is_some_and(|core| {
+            core.identity() == Identity { cluster_id, member_id } && !core.state().members().is_removed(message.from)
+        })
+    }
+
+    /// The sender's cluster ID, and the host that takes its message.
+    fn destination(&self, from: usize, message: &Message) -> Option<(u64, usize)> {
+        let cluster_id = self[from].core()?.identity().cluster_id;
+        let to = self[from].route(message.to)?;
+        (self.link(from, to) == Link::Open && self.accepts(to, cluster_id, message)).then_some((cluster_id, to))
+    }
+
+    pub fn send(&mut self, from: usize, message: Message) {
+        let at_us = self.now_us + LATENCY_US;
+        match self.destination(from, &message) {
+            Some((cluster_id, to)) => self.in_flight.push_back((at_us, cluster_id, to, message)),
+            None => {
+                self[from].process.streams.remove(&message.to);
+                self[from].member.inbox.push(TransportEvent::Unreachable(message.to));
+            }
+        }
+    }
+
+    pub fn deliver_due_messages(&mut self) {
+        while let Some((_, cluster_id, to, message)) = self.in_flight.pop_front_if(|next| next.0 <= self.now_us) {
+            if self.accepts(to, cluster_id, &message) {
+                self.notify(to, TransportEvent::Message(Box::new(message)));
+            }
+        }
+    }
+
+    pub fn export(&self, host: usize, export: EtcdDbExporter) -> Result<Vec<u8>, String> {
+        let mut transfer = SnapshotTransfer::bbolt(Message::default(), export, 0, self.now_us);
+        let mut bytes = Vec::new();
+        while let Some(part) = transfer.part(Some(&self[host].member.disk))? {
+            bytes.extend(part);
+        }
+        Ok(bytes)
+    }
+
+    pub fn send_snapshot(&mut self, from: usize, message: Message, export: EtcdDbExporter) -> Result<(), String> {
+        let id = message.to;
+        let destination = self.destination(from, &message);
+        let destination = destination.filter(|(_, to)| !self[*to].member.is_receiving);
+        if let Some((_, to)) = destination {
+            let bytes = self.export(from, export)?;
+            let member = &mut self[to].member;
+            member.is_receiving = true;
+            let compression = member.compression();
+            let disk = &mut member.disk.helper(u64::MAX);
+            let mut receiver = SnapshotReceiver::begin(disk, &directory(), message).expect("the disk works");
+            receiver.append(disk, &bytes).expect("the disk works");
+            let (snapshot, _) = receiver.finish(disk, compression).expect("the snapshot is intact");
+            self.notify(to, TransportEvent::Snapshot(snapshot));
+        }
+        let received = destination.is_some();
+        self[from]
+            .member
+            .inbox
+            .push(TransportEvent::SnapshotSent { id, received });
+        Ok(())
+    }
+
+    /// Carries out a member's decision on the snapshot that it has received.
+    pub fn stage_snapshot(&mut self, host: usize) {
+        let member = &mut self[host].member;
+        let Some(decision) = member.decision.take() else { return };
+        member.is_receiving = false;
+        if decision == Ok(SnapshotInstallDecision::Install) {
+            let staged = snapshot_receiver::stage(&mut member.disk.helper(u64::MAX), &directory());
+            self.notify(host, TransportEvent::SnapshotStaged(staged));
+        } else {
+            snapshot_receiver::discard(&mut member.disk.helper(u64::MAX), &directory());
+        }
+    }
+}
