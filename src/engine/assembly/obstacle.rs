@@ -31,6 +31,12 @@ pub enum Obstacle {
     Founder(String),
     #[error("waiting for the cluster of {} to elect a leader", .0.join(", "))]
     NoLeader(Vec<String>),
+    #[error(
+        "waiting for the voters {}, which --initial-cluster lacks; keep all volumes and start them, and run `ringctl \
+         member prune` before shrinking",
+        .0.join(", ")
+    )]
+    Unpruned(Vec<String>),
     #[error("waiting for {} to reach this member at its peer URL", .0.join(", "))]
     Unreached(Vec<String>),
     #[error(

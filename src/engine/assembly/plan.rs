@@ -29,7 +29,7 @@ pub enum CandidateStep {
         /// Whether a listed member names this leader. No other may be sent root's password.
         is_listed: bool,
     },
-    /// Draw another ID: this one was added and removed again.
+    /// Draw another ID: this one was removed, or another process has used it.
     Redraw,
     Wait(Obstacle),
 }
@@ -56,7 +56,7 @@ impl Picture {
         }
         self.update(&Presence::Candidate(own.clone()), now);
         let is_outvoted = is_injected!(FoundsWithMajority) && self.reports().count() < quorum(self.peers.len());
-        let step = if self.reports().any(|(_, report)| report.removed.contains(&own.id)) {
+        let step = if self.is_spent(own.id) {
             Ok(CandidateStep::Redraw)
         } else if let Some(identity) = self.admission(own) {
             Ok(CandidateStep::Start(identity))
@@ -112,6 +112,8 @@ impl Picture {
                 }
                 obstacle => MemberStep::Unready(obstacle),
             };
+        } else if let Some(obstacle) = self.unpruned(own) {
+            return MemberStep::Unready(obstacle);
         }
         let unreached = self.unreached_by(own);
         self.is_reached |= own.is_led() && unreached.is_empty();
@@ -185,6 +187,31 @@ impl Picture {
         )
     }
 
+    /// Whether a candidate's ID was removed, or used by a process whose volume this one is an image of.
+    fn is_spent(&self, id: u64) -> bool {
+        let has_used = |one: &Member| one.id == id && !(self.seat.is_held_by(one) && one.client_urls.is_empty());
+        self.reports()
+            .any(|(_, report)| report.removed.contains(&id) || report.members.iter().any(has_used))
+    }
+
+    /// Whether a member names a leader that does not deny it. A learner never forgets its last one.
+    fn has_leader(&self, report: &MemberReport) -> bool {
+        let denies = |other: &MemberReport| other.id == report.leader && other.leader == 0;
+        report.leader != 0 && !self.reports_of(report.cluster_id).any(denies)
+    }
+
+    /// Names the silent voters that are not listed, if there is no quorum without them. Nobody would look for those.
+    fn unpruned(&self, report: &MemberReport) -> Option<Obstacle> {
+        let runs = |voter: &&Member| {
+            self.reports_of(report.cluster_id)
+                .any(|other| other.id == voter.id && !other.has_lost_log)
+        };
+        let is_unpruned = |peer: &Peer| peer.source != Source::Listed && peer.silence.is_some();
+        let names = sorted_names(report.voters().filter(|voter| self.in_seat_of(voter).any(is_unpruned)));
+        let lacks_quorum = report.voters().filter(runs).count() < quorum(report.voters().count());
+        (report.leader == 0 && lacks_quorum && !names.is_empty()).then_some(Obstacle::Unpruned(names))
+    }
+
     fn admission(&self, own: &Candidate) -> Option<Identity> {
         self.reports().find_map(|(_, report)| {
             let is_own = |member: &&Member| {
@@ -238,12 +265,17 @@ impl Picture {
         let led = || {
             self.reports().filter_map(|(peer, report)| {
                 let leader = report.members.iter().find(|member| member.id == report.leader)?;
-                (!report.is_contested).then_some((peer.source == Source::Listed, report, leader))
+                (!report.is_contested && self.has_leader(report)).then_some((
+                    peer.source == Source::Listed,
+                    report,
+                    leader,
+                ))
             })
         };
         let Some((is_listed, report, leader)) = led().max_by_key(|(listed, report, _)| (*listed, report.last_term))
         else {
             let deadlock = self.reports().find_map(|(_, report)| self.deadlock(report.cluster_id));
+            let deadlock = deadlock.or_else(|| self.reports().find_map(|(_, report)| self.unpruned(report)));
             let names = self.reports().map(|(peer, _)| peer.name());
             return Err(deadlock.unwrap_or_else(|| Obstacle::NoLeader(names.collect())));
         };
@@ -265,10 +297,16 @@ impl Picture {
     fn deadlock(&self, cluster_id: u64) -> Option<Obstacle> {
         let running = || self.related().filter_map(Peer::report).filter(|report| report.has_data);
         let is_injected = is_injected!(RecoversBesideCluster);
-        if running().any(|report| report.cluster_id != cluster_id) && !is_injected {
+        // A leader that has never heard of a voter descends from an older volume.
+        let is_orphan = |one: &MemberReport| {
+            let is_unaware = |other: &MemberReport| !other.has_member(one.id) && !other.removed.contains(&one.id);
+            one.voters().any(|voter| voter.id == one.id)
+                && running().any(|other| other.leader == other.id && is_unaware(other))
+        };
+        if running().any(|report| report.cluster_id != cluster_id || is_orphan(report)) && !is_injected {
             return Some(Obstacle::SeveralClusters(self.copies()));
         }
-        let has_leader = running().any(|report| report.cluster_id == cluster_id && report.leader != 0);
+        let has_leader = running().any(|report| report.cluster_id == cluster_id && self.has_leader(report));
         self.lost_majority(cluster_id)
             .filter(|_| !has_leader)
             .map(Obstacle::MajorityLost)
