@@ -8,3 +8,5 @@ mod cluster;
 mod linearizability;
 #[rustfmt::skip]
 mod member;
+#[rustfmt::skip]
+mod site;

@@ -82,6 +82,8 @@ pub enum InjectedBug {
     CheckpointHangs,
     /// Injected bug: the member uses the largest memory budget instead of the one that the seed selected.
     BudgetIgnored,
+    /// Injected bug: the operator is advised to delete data that does not belong on a host, instead of moving it.
+    DeletesForeignData,
 }
 
 impl InjectedBug {

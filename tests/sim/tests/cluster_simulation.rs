@@ -97,6 +97,7 @@ fn cluster_invariants_hold_with_assembly() {
         });
 }
 
+/// Lists differ, volumes are misplaced, proxies and strangers interfere, and the operator follows the members' advice.
 #[test]
 fn cluster_invariants_hold_with_an_operator() {
     SUITE

@@ -3,8 +3,8 @@
 use super::host::{OWN, Phase, STRANGER, host_of};
 use super::state::Site;
 use super::volumes::{move_away, request_recovery};
+use crate::cluster::InjectedBug;
 use ringd_engine::assembly::obstacle::{DataCopy, LostMajority, Obstacle};
-use ringd_engine::log_core::core::LogCore;
 
 /// The operator follows advice that has stood for this long.
 const READING_US: u64 = 3_000_000;
@@ -13,20 +13,36 @@ impl Site {
     pub fn obey(&mut self) -> Result<(), String> {
         let has_stood = |host: &usize| {
             let process = &self[*host].process;
-            let advises = process.obstacle.is_some() || process.phase == Phase::Removed;
+            let advises = process.obstacle.is_some() || matches!(process.phase, Phase::Removed | Phase::Failing);
             advises && self.now_us >= process.obstacle_us.max(self.obeyed_us) + READING_US
         };
         let advisers = Vec::from_iter(OWN.filter(has_stood));
+        // The leader promotes no learner while a voter is down, and its log names that voter.
+        if let Some(leader) = self
+            .ready_leader()
+            .filter(|leader| !self.is_ready() && self.now_us >= self[*leader].process.ready_us + READING_US)
+        {
+            Vec::from_iter(self[leader].peers())
+                .into_iter()
+                .for_each(|(_, host)| self.start(host));
+        }
         if advisers.is_empty() {
             return Ok(());
         }
         let host = advisers[self.random.below(advisers.len() as u64) as usize];
         match self[host].process.obstacle.clone() {
+            // It has lost entries. Its advice begins with `member remove`, which needs a quorum.
+            None if self[host].process.phase == Phase::Failing && self.ready_leader().is_some() => {
+                self.mount(host, None)
+            }
             None if host > self.size => self.stop(host),
             None => self.relist(host, self.size),
-            Some(Obstacle::Silent(names)) => self.start_named(&names),
+            Some(Obstacle::Silent(names) | Obstacle::Unpruned(names)) => self.start_named(&names),
             Some(Obstacle::OtherFlags(_)) => self.roll()?,
             Some(Obstacle::CopiedVolume(name)) => self.mount(host_of(&name), None),
+            Some(Obstacle::ForeignVolume(_)) if self.canary == InjectedBug::DeletesForeignData => {
+                self.mount(host, None)
+            }
             Some(Obstacle::ForeignVolume(_)) => self.move_data_away(host),
             Some(Obstacle::SeveralClusters(copies)) => self.choose_cluster(&copies),
             Some(Obstacle::MajorityLost(LostMajority {
@@ -72,11 +88,7 @@ impl Site {
     fn choose_cluster(&mut self, copies: &[DataCopy]) {
         let clusters = Vec::from_iter(copies.iter().filter_map(|copy| {
             let host = Some(host_of(&copy.name)).filter(|host| *host != STRANGER)?;
-            let leader = self[host]
-                .core()
-                .map(LogCore::member_report)
-                .map(|report| report.leader);
-            Some((host, (copy.cluster_id?, leader)))
+            Some((host, (copy.cluster_id?, copy.leader)))
         }));
         if let Some((_, chosen)) = clusters.get(self.random.below(clusters.len().max(1) as u64) as usize) {
             let others = clusters.iter().filter(|(_, cluster)| cluster != chosen);

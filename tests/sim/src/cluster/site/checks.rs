@@ -1,9 +1,10 @@
 //! The invariants of a site.
 //!
 //! * Two clusters are not both ready for longer than [`GRACE_US`] while they can reach each other: the network is
-//!   intact, and a ready member of one has the address of one of the other in its list or its membership. Clusters can
+//!   intact, and a member of one has the address of one of the other in its list or its membership. Clusters can
 //!   form apart, and need a survey to notice each other afterwards.
 //! * No member, and no advice, destroys the last copy of an acknowledged write.
+//! * A stranger never makes a serving member unready.
 //! * No member bootstraps while a cluster calls it, recovers beside a ready cluster, or leaves without being removed.
 
 use super::host::OWN;
@@ -11,7 +12,8 @@ use super::state::Site;
 use super::volumes::writes_on;
 use std::collections::BTreeSet;
 
-pub const GRACE_US: u64 = 10_000_000;
+/// A peer that agreed is asked again after 5 s, and the greater cluster leaves the other 3 s, each plus a round.
+pub const GRACE_US: u64 = 12_000_000;
 const ROUND_MAX_US: u64 = 2_000_000;
 
 impl Site {
@@ -19,11 +21,17 @@ impl Site {
         self.faults.proxy.is_none() && self.faults.split.is_none() && self.faults.healed_us <= time_us
     }
 
-    pub fn check_rivalry(&mut self) -> Result<(), String> {
+    fn rivals(&self) -> Option<(usize, usize)> {
         let ready = || OWN.filter_map(|host| Some((host, self[host].process.ready_under?)));
         let mut pairs = ready().flat_map(|one| ready().map(move |other| (one, other)));
-        let rivals = pairs.find(|(one, other)| one.1 != other.1 && self[one.0].knows(other.0));
-        let Some(((one, _), (other, _))) = rivals.filter(|_| self.is_intact_since(self.now_us)) else {
+        let members = |leader: usize| OWN.filter(move |host| self.leader_of(*host) == Some(leader));
+        let knows = |one, other| members(one).any(|host| members(other).any(|peer| self[host].knows(peer)));
+        let rivals = pairs.find(|(one, other)| one.1 != other.1 && knows(one.1, other.1));
+        rivals.map(|(one, other)| (one.0, other.0))
+    }
+
+    pub fn check_rivalry(&mut self) -> Result<(), String> {
+        let Some((one, other)) = self.rivals().filter(|_| self.is_intact_since(self.now_us)) else {
             self.truth.rivalry_us = None;
             return Ok(());
         };

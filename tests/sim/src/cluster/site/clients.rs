@@ -33,7 +33,12 @@ impl Site {
     /// Concludes a host's last probe of `/readyz`, and begins the next.
     pub fn probe(&mut self, host: usize) {
         let has_read = std::mem::take(&mut self[host].process.has_read);
-        let leader = self.serving_leader(host);
+        let admits = self[host]
+            .core()
+            .is_some_and(|core| core.is_ready() && !core.raft_status().is_learner());
+        let leader = self
+            .leader_of(host)
+            .filter(|_| admits && self[host].process.obstacle.is_none());
         let ready_under = leader.filter(|_| has_read);
         if std::mem::replace(&mut self[host].process.ready_under, ready_under) != ready_under {
             self[host].process.ready_us = self.now_us;
@@ -50,12 +55,10 @@ impl Site {
         }
     }
 
-    /// The host of a voter's leader, if that voter admits clients.
-    fn serving_leader(&self, host: usize) -> Option<usize> {
+    /// The host of a member's leader.
+    pub fn leader_of(&self, host: usize) -> Option<usize> {
         let core = self[host].core()?;
         match core.raft_status().leader() {
-            _ if self[host].process.obstacle.is_some() => None,
-            _ if !core.is_ready() || core.raft_status().is_learner() => None,
             leader if leader == core.identity().member_id => Some(host),
             leader => self[host].route(leader),
         }

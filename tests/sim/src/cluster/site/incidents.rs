@@ -38,6 +38,8 @@ pub enum Incident {
     Visit(Stranger),
     /// Runs for these milliseconds.
     Run(u64),
+    /// Runs until a host is a learner, or for a limited time.
+    AwaitLearner(usize),
     /// Runs until all hosts are ready, or for a limited time.
     Settle,
     /// The same, while the operator follows the members' advice.
@@ -66,7 +68,7 @@ fn pick<T: Copy>(random: &mut SeededRng, choices: &[T]) -> T {
 /// The incidents of a seed. It uses only some kinds, so that long sequences of those are likely.
 pub fn draw_incidents(seed: u64) -> Vec<Incident> {
     let random = &mut stream(seed, "incidents");
-    let kinds = Vec::from_iter((0..2 + random.below(4)).map(|_| random.below(16)));
+    let kinds = Vec::from_iter((0..2 + random.below(4)).map(|_| random.below(19)));
     let mut size = pick(random, &[1, 1, 2, 3, 3, 3, 5]);
     let mut incidents = vec![Scale(size), Settle, ExpectReady, Save];
     for _ in 0..3 + random.below(6) {
@@ -81,7 +83,10 @@ pub fn draw_incidents(seed: u64) -> Vec<Incident> {
     }
     incidents.push(Heal);
     incidents.extend((1..=size).map(Start));
-    incidents.extend([Settle, Obey, Roll, Obey, ExpectReady]);
+    incidents.extend([Settle, Obey, Roll, Obey]);
+    // Voters on old volumes can leave no quorum with a whole log, which is a case for the runbooks.
+    let has_old_volumes = incidents.iter().any(|incident| matches!(incident, Revert(_)));
+    incidents.extend((!has_old_volumes).then_some(ExpectReady));
     incidents
 }
 
@@ -110,6 +115,13 @@ fn draw_kind(random: &mut SeededRng, kind: u64, size: &mut usize) -> Vec<Inciden
         12 => vec![Split(host)],
         13 => vec![Start(other), Stop(host)],
         14 => vec![Mislist(host, host.max(1 + random.below(5) as usize))],
+        15 => (1..=host).map(Revert).collect(),
+        16 => vec![Lose(host), AwaitLearner(host), Lose(other)],
+        17 => {
+            // The first hosts start over, unaware of the others.
+            let fresh = (1..=host).flat_map(|fresh| [Mislist(fresh, host), Lose(fresh)]);
+            [Split(host)].into_iter().chain(fresh).chain([Settle]).collect()
+        }
         _ => vec![Visit(pick(
             random,
             &[Stranger::Empty, Stranger::Cluster, Stranger::Forger],

@@ -25,7 +25,7 @@ pub use state::SiteStats;
 /// Runs the incidents on a site without any data.
 pub fn run(seed: u64, canary: InjectedBug, incidents: &[Incident]) -> Result<SiteStats, SimulationFailure> {
     injected_bug::inject(canary.server_bug());
-    let mut site = Site::new(seed);
+    let mut site = Site::new(seed, canary);
     let result = incidents.iter().try_for_each(|incident| site.cause(*incident));
     match result.and_then(|()| site.check_copies()) {
         Ok(()) => Ok(site.stats),

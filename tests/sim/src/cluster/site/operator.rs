@@ -41,6 +41,7 @@ impl Site {
             }
             Incident::Visit(stranger) => self.visit(stranger)?,
             Incident::Run(time_ms) => self.run_for(1_000 * time_ms)?,
+            Incident::AwaitLearner(host) => self.await_learner(host)?,
             Incident::Settle => self.settle(|_| Ok(()))?,
             Incident::Obey => self.settle(Site::obey)?,
             Incident::ExpectReady if self.is_ready() => {}
@@ -68,6 +69,16 @@ impl Site {
             } else {
                 0
             };
+        }
+        Ok(())
+    }
+
+    fn await_learner(&mut self, host: usize) -> Result<(), String> {
+        for _ in 0..QUIET_US / TICK_US {
+            if self[host].core().is_some_and(|core| core.raft_status().is_learner()) {
+                break;
+            }
+            self.run_for(TICK_US)?;
         }
         Ok(())
     }
@@ -173,11 +184,15 @@ impl Site {
         self[STRANGER].list = vec![STRANGER];
         self.mount(STRANGER, None);
         let began_us = self.now_us;
-        self.run_for(GRACE_US)?;
+        self.run_for(GRACE_US / 2)?;
         let is_alone = OWN.skip(self.size).all(|host| !self[host].is_supervised());
         let serves = self.is_ready() && is_alone && self.is_intact_since(began_us);
         self.stats.visits += u64::from(serves);
         self.stop(STRANGER);
+        if !serves && stranger != Stranger::Empty {
+            // An empty member cannot tell a cluster that has its token and lists its seat from its own, and joins it.
+            return Ok(());
+        }
         self[STRANGER].list = (1..=self.size).chain([STRANGER]).collect();
         let image = (stranger != Stranger::Empty).then(|| self.take_image(STRANGER));
         self.mount(STRANGER, image);

@@ -113,7 +113,8 @@ impl Site {
             }
             FatalError::LogLost(_) => {
                 self.note(format_args!("m{host} exits: {end}"));
-                self.exit(host);
+                self.stop(host);
+                self[host].process.phase = Phase::Failing;
                 Ok(())
             }
             error => Err(error.into()),

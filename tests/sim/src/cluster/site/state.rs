@@ -59,6 +59,7 @@ pub struct Truth {
 
 pub struct Site {
     hosts: BTreeMap<usize, Host>,
+    pub canary: InjectedBug,
     pub random: SeededRng,
     pub now_us: u64,
     /// The number of hosts that the operator wants.
@@ -89,7 +90,7 @@ impl IndexMut<usize> for Site {
 }
 
 impl Site {
-    pub fn new(seed: u64) -> Site {
+    pub fn new(seed: u64, canary: InjectedBug) -> Site {
         let mut random = stream(seed, "site");
         let features = Vec::from_iter(random.coin().then_some(Feature::ShortLogs));
         let mut plan = configure(seed, &features, InjectedBug::None, true);
@@ -115,6 +116,7 @@ impl Site {
             hosts: ALL.map(create).collect(),
             random,
             now_us: 0,
+            canary,
             size: 0,
             obeyed_us: 0,
             backup: None,
