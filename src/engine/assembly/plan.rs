@@ -99,7 +99,7 @@ impl Picture {
         if let Some(reason) = self.reason_to_leave(own, now) {
             return MemberStep::Leave(reason);
         }
-        if self.yields_to_rival(own, now) && !is_injected!(IgnoresRivals) {
+        if self.yields_to_rival(own, now) && !is_injected!(IgnoresRivals) && !is_injected!(RecoversBesideCluster) {
             return MemberStep::Withdraw(Obstacle::SeveralClusters(self.copies()));
         }
         if own.leader != 0 {
