@@ -9,7 +9,6 @@ const TEST_ONLY: &[&str] = &[
     "grpc::request::encode_binary",
     "http::connection::send::has_output",
     "http::stream::from_u64",
-    "io::faulty::after_power_cut",
     "io::faulty::clear_events",
     "io::faulty::durable_contents",
     "io::memory::volume_mut",

@@ -71,7 +71,7 @@ pub fn move_away(disk: &mut FaultyDisk) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Follows `restore-cluster.md` on a stopped host.
+/// Follows `docs/runbooks/restore-cluster.md` on a stopped host.
 pub fn restore(host: &mut Host, number: usize, backup: &[u8], token: &str) -> Result<(), BackupError> {
     let voters = initial_members(&host.flags().members, token);
     let disk = &mut host.member.disk;
