@@ -239,7 +239,7 @@ fn migration_survives_kills_at_random_moments() {
 }
 
 /// The number of page cache misses, summed over all threads.
-pub fn misses(server: &Server) -> f64 {
+fn misses(server: &Server) -> f64 {
     // Each core publishes its counters four times a second.
     std::thread::sleep(Duration::from_millis(600));
     let metrics = server.metrics();

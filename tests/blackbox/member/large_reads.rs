@@ -1,6 +1,5 @@
 //! Reads that are larger than the memory for reads, with the smallest budget.
 
-use crate::compression::misses;
 use crate::large_writes::{assert_within_budget, fill, key, start_small, value};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost::Message;
@@ -216,7 +215,7 @@ fn values_that_are_prefixes_of_each_other_or_differ_late_are_sorted() {
 }
 
 #[test]
-fn sort_by_value_reads_values_that_begin_alike_as_often_as_a_list() {
+fn sort_by_value_reads_values_that_begin_alike_once() {
     let mut server = start_small();
     server.with_channel(async |channel| {
         for number in 0..1000 {
@@ -225,15 +224,18 @@ fn sort_by_value_reads_values_that_begin_alike_as_often_as_a_list() {
         }
     });
     server.restart_cleanly();
-    let misses = |request: pb::RangeRequest| {
-        let before = misses(&server);
-        server.with_channel(async |channel| assert_eq!(merged_stream(&channel, &request).await.count, 1000));
-        misses(&server) - before
+    let read_bytes = || {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", server.process_id())).expect("I/O counters");
+        let bytes = io
+            .lines()
+            .find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok());
+        bytes.expect("a number")
     };
-    let listing = misses(etcd::get_prefix("key/"));
-    let sorting = misses(sorted(SortTarget::Value, SortOrder::None, 0));
-    // The sort reads the values, and then the response does.
-    assert!(sorting < 3.0 * listing, "{sorting} misses, and {listing} for a list");
+    let before = read_bytes();
+    let smallest = sorted(SortTarget::Value, SortOrder::Ascend, 1);
+    server.with_channel(async |channel| assert_eq!(channel.range(&smallest).await.count, 1000));
+    let per_value = (read_bytes() - before) / 1000;
+    assert!(per_value < 200_000, "{per_value} bytes read for each value");
 }
 
 fn assert_json_has_value(server: &Server, path: &str, body: &str, value: &[u8]) {

@@ -35,7 +35,7 @@ fn waiters_that_arrive_together_stay_within_the_budget() {
 }
 
 #[test]
-fn unlock_succeeds_while_observers_take_all_nested_streams() {
+fn concurrent_unlocks_succeed_while_observers_take_all_nested_streams() {
     let server = Server::subject_of_fixed_size("1GiB", &[]);
     server.with_channel(async |channel| {
         channel
@@ -66,9 +66,9 @@ fn unlock_succeeds_while_observers_take_all_nested_streams() {
             refused.expect_err("no room to wait").message,
             "too many calls in flight"
         );
-        channel
-            .call::<()>(etcd::UNLOCK, &UnlockRequest { key: held.key })
-            .await
-            .expect("an unlock");
+        let unlock = UnlockRequest { key: held.key };
+        for unlocked in join_all((0..32).map(|_| channel.call::<()>(etcd::UNLOCK, &unlock))).await {
+            unlocked.expect("an unlock");
+        }
     });
 }
