@@ -2,72 +2,81 @@
 //!
 //! Every ancestor of the cgroup may set a limit, so the lowest one applies.
 
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 /// The cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The CPU quota in CPU seconds per second, if there is one.
 pub fn cpu_quota() -> Option<f64> {
-    lowest_limit(Path::new(ROOT), &groups_of_this_process(), &CPU)
+    lowest_quota(Path::new(ROOT), &groups_of_this_process())
 }
 
-/// The memory limit in bytes, if there is one.
-pub fn memory_limit() -> Option<u64> {
-    lowest_limit(Path::new(ROOT), &groups_of_this_process(), &MEMORY)
+fn lowest_quota(root: &Path, groups: &str) -> Option<f64> {
+    let quota = |group: &PathBuf| quota_of_version_2(group).or_else(|| quota_of_version_1(group));
+    directories(root, groups, "cpu")
+        .iter()
+        .filter_map(quota)
+        .reduce(f64::min)
+}
+
+/// The files of the memory limits. They stay open, so that a lack of descriptors does not look like a lifted limit.
+#[derive(Debug)]
+pub struct MemoryLimitFiles(Vec<File>);
+
+impl MemoryLimitFiles {
+    pub fn of_this_process() -> MemoryLimitFiles {
+        MemoryLimitFiles::open(Path::new(ROOT), &groups_of_this_process())
+    }
+
+    fn open(root: &Path, groups: &str) -> MemoryLimitFiles {
+        // Above `memory.high` a cgroup is throttled until it barely runs, which is no better than being killed.
+        const NAMES: [&str; 3] = ["memory.limit_in_bytes", "memory.max", "memory.high"];
+        let groups = directories(root, groups, "memory");
+        let paths = groups.iter().flat_map(|group| NAMES.map(|name| group.join(name)));
+        MemoryLimitFiles(paths.filter_map(|path| File::open(path).ok()).collect())
+    }
+
+    /// The current limit in bytes. Without one, it is larger than any machine's memory.
+    pub fn read(&self) -> io::Result<u64> {
+        self.0.iter().try_fold(u64::MAX, |lowest, file| {
+            let mut buffer = [0; 32];
+            let length = file.read_at(&mut buffer, 0)?;
+            match String::from_utf8_lossy(&buffer[..length]).trim() {
+                "max" => Ok(lowest),
+                text => Ok(lowest.min(text.parse().map_err(io::Error::other)?)),
+            }
+        })
+    }
 }
 
 fn groups_of_this_process() -> String {
     std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
 }
 
-/// How to read a limit in each cgroup version.
-struct CgroupLimitReader<T> {
-    /// The controller's name in version 1, which is also the directory of its hierarchy.
-    controller: &'static str,
-    version_1: fn(&Path) -> Option<T>,
-    version_2: fn(&Path) -> Option<T>,
-}
-
-const CPU: CgroupLimitReader<f64> = CgroupLimitReader {
-    controller: "cpu",
-    version_1: quota_of_version_1,
-    version_2: quota_of_version_2,
-};
-
-const MEMORY: CgroupLimitReader<u64> = CgroupLimitReader {
-    controller: "memory",
-    // Without a limit, the file holds a number larger than any machine's memory.
-    version_1: |group| number(group, "memory.limit_in_bytes"),
-    version_2: |group| {
-        // Above `memory.high` a cgroup is throttled until it barely runs, which is no better than being killed.
-        let bounds = ["memory.max", "memory.high"].map(|name| number(group, name));
-        bounds.into_iter().flatten().min()
-    },
-};
-
-/// The lowest limit of the cgroups in `groups`, the contents of `/proc/self/cgroup`.
-fn lowest_limit<T: PartialOrd>(root: &Path, groups: &str, bound: &CgroupLimitReader<T>) -> Option<T> {
-    let mut found: Vec<T> = Vec::new();
+/// The cgroups in `groups`, the contents of `/proc/self/cgroup`, that may have `controller`, and their ancestors.
+fn directories(root: &Path, groups: &str, controller: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else {
             continue;
         };
-        let (read, base) = if controllers.is_empty() {
-            (bound.version_2, root.to_path_buf())
-        } else if controllers.split(',').any(|name| name == bound.controller) {
-            (bound.version_1, root.join(bound.controller))
+        let base = if controllers.is_empty() {
+            root.to_path_buf()
+        } else if controllers.split(',').any(|name| name == controller) {
+            root.join(controller)
         } else {
             continue;
         };
         // In a container the cgroup path may be the host's, in which case only the root cgroup is readable.
         let relative = Path::new(path.trim_start_matches('/'));
-        found.extend(relative.ancestors().filter_map(|ancestor| read(&base.join(ancestor))));
+        found.extend(relative.ancestors().map(|ancestor| base.join(ancestor)));
     }
     found
-        .into_iter()
-        .reduce(|one, other| if other < one { other } else { one })
 }
 
 /// `cpu.max`: `max 100000` or `200000 100000`, in microseconds per period.
@@ -102,43 +111,64 @@ mod tests {
         let group = root.path().join("a/b");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("cpu.max"), "max 100000\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), "0::/a/b\n", &CPU), None);
+        assert_eq!(lowest_quota(root.path(), "0::/a/b\n"), None);
         fs::write(root.path().join("a/cpu.max"), "150000 100000\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), "0::/a/b\n", &CPU), Some(1.5));
+        assert_eq!(lowest_quota(root.path(), "0::/a/b\n"), Some(1.5));
         let group = root.path().join("cpu/docker/x");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("cpu.cfs_quota_us"), "50000\n").unwrap();
         fs::write(group.join("cpu.cfs_period_us"), "100000\n").unwrap();
         let groups = "4:memory:/x\n3:cpu,cpuacct:/docker/x\n";
-        assert_eq!(lowest_limit(root.path(), groups, &CPU), Some(0.5));
+        assert_eq!(lowest_quota(root.path(), groups), Some(0.5));
+    }
+
+    #[test]
+    fn open_files_show_a_changed_memory_limit_in_both_versions() {
+        for (groups, name) in [("0::/memory", "memory.max"), ("4:memory:/", "memory.limit_in_bytes")] {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir(root.path().join("memory")).unwrap();
+            let path = root.path().join("memory").join(name);
+            fs::write(&path, "1000\n").unwrap();
+            let files = MemoryLimitFiles::open(root.path(), groups);
+            for (text, limit) in [
+                ("2000\n", Some(2000)),
+                ("max\n", Some(u64::MAX)),
+                ("5\n", Some(5)),
+                ("", None),
+            ] {
+                fs::write(&path, text).unwrap();
+                assert_eq!(files.read().ok(), limit);
+            }
+        }
     }
 
     /// A systemd service has its limit in its own cgroup, and the root has no limit files.
     #[test]
     fn lowest_memory_limit_of_all_ancestors_applies() {
         let root = tempfile::tempdir().unwrap();
+        let limit = |groups| MemoryLimitFiles::open(root.path(), groups).read().unwrap();
         let group = root.path().join("system.slice/ringd.service");
         fs::create_dir_all(&group).unwrap();
         let groups = "0::/system.slice/ringd.service\n";
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), None);
+        assert_eq!(limit(groups), u64::MAX);
         fs::write(group.join("memory.max"), "max\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), None);
+        assert_eq!(limit(groups), u64::MAX);
         fs::write(root.path().join("system.slice/memory.max"), "2147483648\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(2 << 30));
+        assert_eq!(limit(groups), 2 << 30);
         fs::write(group.join("memory.max"), "1073741824\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(1 << 30));
+        assert_eq!(limit(groups), 1 << 30);
         // `memory.high` applies too, in the cgroup itself or in an ancestor.
         fs::write(group.join("memory.high"), "805306368\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(768 << 20));
+        assert_eq!(limit(groups), 768 << 20);
         fs::write(root.path().join("system.slice/memory.high"), "max\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(768 << 20));
+        assert_eq!(limit(groups), 768 << 20);
         fs::write(root.path().join("system.slice/memory.high"), "671088640\n").unwrap();
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(640 << 20));
+        assert_eq!(limit(groups), 640 << 20);
         let group = root.path().join("memory");
         fs::create_dir_all(&group).unwrap();
         fs::write(group.join("memory.limit_in_bytes"), "536870912\n").unwrap();
         // As seen from inside a container: the path is the host's, and the root is the container's own group.
         let groups = "4:memory:/docker/0123\n0::/\n";
-        assert_eq!(lowest_limit(root.path(), groups, &MEMORY), Some(512 << 20));
+        assert_eq!(limit(groups), 512 << 20);
     }
 }

@@ -10,4 +10,5 @@ pub mod limits;
 pub mod memory;
 pub mod metrics;
 pub mod protobuf;
+pub mod tally;
 pub mod varint;

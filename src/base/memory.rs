@@ -2,13 +2,20 @@
 //!
 //! Each [`Class`] is guaranteed its floor, and may grow to its ceiling into whatever the others do not hold. The caches
 //! stay out of the way of every class that is growing, so such a class waits at most until the log core has evicted.
-//! Nobody is notified when a limit rises: a thread that waits for memory polls. `budget` has the bounds, and the
-//! program's `Server::pool` is the one instance.
+//! Nobody is notified when a limit rises: a thread that waits for memory polls. `budget` has the bounds and the
+//! one instance.
 
 use crate::limits::{POOL_GROWTH_FACTOR, POOL_INDEX_GROWTH_PART, POOL_REPORT_BYTES};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+
+/// The memory that an allocation of `size` bytes takes. mimalloc has four size classes for each power of two, and the
+/// untouched pages of a large allocation are not resident.
+pub fn allocation_bytes(size: usize) -> usize {
+    let step = (size.next_power_of_two() / 8).clamp(16, 4096);
+    (size + step - 1) & !(step - 1)
+}
 
 /// A use of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,9 +83,11 @@ impl PoolBounds {
 #[derive(Clone, Debug)]
 pub struct Pool(Arc<PoolState>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct PoolState {
-    bounds: PoolBounds,
+    total: AtomicUsize,
+    floors: [AtomicUsize; Class::ALL.len()],
+    ceilings: [AtomicUsize; Class::ALL.len()],
     used: [AtomicUsize; Class::ALL.len()],
     /// The most that each class has recently held or asked for.
     wanted: [AtomicUsize; Class::ALL.len()],
@@ -86,15 +95,25 @@ struct PoolState {
 
 impl Pool {
     pub fn new(bounds: PoolBounds) -> Pool {
-        Pool(Arc::new(PoolState {
-            bounds,
-            used: Default::default(),
-            wanted: Default::default(),
-        }))
+        let pool = Pool(Arc::default());
+        pool.resize(bounds);
+        pool
+    }
+
+    /// Replaces the bounds. A class that exceeds its new limit keeps its bytes, and gets no more.
+    pub fn resize(&self, bounds: PoolBounds) {
+        self.0.total.store(bounds.total, Relaxed);
+        for class in Class::ALL {
+            self.0.floors[class as usize].store(bounds.of(class).floor, Relaxed);
+            self.0.ceilings[class as usize].store(bounds.of(class).ceiling, Relaxed);
+        }
     }
 
     pub fn bounds(&self, class: Class) -> ClassBounds {
-        self.0.bounds.of(class)
+        let floor = self.0.floors[class as usize].load(Relaxed);
+        // During a resize, the two may belong to different budgets.
+        let ceiling = self.0.ceilings[class as usize].load(Relaxed).max(floor);
+        ClassBounds { floor, ceiling }
     }
 
     /// The bytes that `class` holds, on all threads.
@@ -119,7 +138,7 @@ impl Pool {
         let others = Class::ALL.into_iter().filter(|other| *other != class);
         let taken = others.map(|other| held(other).max(self.bounds(other).floor));
         let ClassBounds { floor, ceiling } = self.bounds(class);
-        let rest = taken.fold(self.0.bounds.total, usize::saturating_sub);
+        let rest = taken.fold(self.0.total.load(Relaxed), usize::saturating_sub);
         rest.clamp(floor, ceiling)
     }
 

@@ -2,17 +2,19 @@
 //! table.
 
 use crate::limits::{
-    CACHES_SLACK_BYTES, CHECKPOINT_DIRTY_BYTES, CHECKPOINT_EARLY_BYTES, DICTIONARIES_SMALL_BUDGET_BYTES,
-    GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX, SERVE_CORE_CACHE_BYTES, UNSTORED_BYTES_MAX,
-    WINDOW_BYTES_MAX,
+    BUDGET_GROWTH_FACTOR, CACHES_SLACK_BYTES, CHECKPOINT_DIRTY_BYTES, CHECKPOINT_EARLY_BYTES,
+    DICTIONARIES_SMALL_BUDGET_BYTES, GRPC_OVERHEAD_BYTES, LOG_CORE_CACHE_BYTES, PROPOSALS_PENDING_BYTES_MAX,
+    SERVE_CORE_CACHE_BYTES, UNSTORED_BYTES_MAX, WINDOW_BYTES_MAX,
 };
 use crate::log_core::memory::{INDEX_SIXTEENTHS, MemoryLimits};
-use ringd_base::cgroup;
-use ringd_base::memory::{Class, PoolBounds};
+use ringd_base::cgroup::MemoryLimitFiles;
+use ringd_base::memory::{Class, Pool, PoolBounds};
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_config::{self as config, Config, ConfigError};
 use ringd_storage::limits::pages::DICTIONARIES_BYTES;
 use ringd_storage::pages::CompressionOptions;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The limits that follow from `--memory-budget`, in bytes. Writes and page caches have memory set aside, because they
 /// must always make progress; the rest is the pool. A limit is raised if it cannot hold the largest message.
@@ -49,11 +51,12 @@ impl MemoryBudget {
 
     /// The configured memory budget, or by default half of the available memory.
     pub fn of(config: &Config) -> MemoryBudget {
-        let total = match config.memory_budget {
-            0 => default_total(),
-            bytes => bytes,
-        };
-        MemoryBudget::new(total, config.max_request_bytes)
+        MemoryBudget::on_this_machine(config.memory_budget, config.max_request_bytes)
+    }
+
+    /// The budget of a server with these flags, under this process's limits.
+    pub fn on_this_machine(flag: u64, max_request_bytes: usize) -> MemoryBudget {
+        MemoryBudget::within(available_memory(), flag, max_request_bytes)
     }
 
     /// A warning if the configured budget exceeds the available memory.
@@ -63,18 +66,30 @@ impl MemoryBudget {
 
     /// The limits for a memory budget of `total` bytes.
     pub fn new(total: u64, max_request_bytes: usize) -> MemoryBudget {
+        MemoryBudget::within(u64::MAX, total, max_request_bytes)
+    }
+
+    fn within(available: u64, flag: u64, max_request_bytes: usize) -> MemoryBudget {
+        let total = if flag == 0 {
+            (available / 2).max(MEMORY_BUDGET_MIN)
+        } else {
+            flag
+        };
         let bytes = usize::try_from(total).unwrap_or(usize::MAX);
         let message = max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let unstored = (total / 32 * 3).min(UNSTORED_BYTES_MAX);
         let pending_max = (bytes / 32).min(PROPOSALS_PENDING_BYTES_MAX).max(message);
         let cache = (bytes / 64).min(LOG_CORE_CACHE_BYTES);
         let page_caches = bytes / 128 * 5;
-        let index_max = bytes / 16 * INDEX_SIXTEENTHS;
+        // Deleting all keys can double the index. That must fit the budget, or else leave room in the container.
+        let affordable = (available / 2).saturating_mul(INDEX_SIXTEENTHS as u64) / total;
+        let index_sixteenths = affordable.clamp(8, INDEX_SIXTEENTHS as u64) as usize;
+        let index_max = bytes / 16 * index_sixteenths;
         let dictionaries = (bytes / 512 * 5).max(bytes.saturating_sub(DICTIONARIES_SMALL_BUDGET_BYTES) / 18);
         // Uncheckpointed changes are held twice, as entries and as events, and the log core has two page caches.
         let set_aside = pending_max.saturating_add(2 * unstored as usize + 2 * cache + page_caches);
         let floor = (bytes / 32).max(message);
-        let caches_max = (bytes / 4).max((bytes / 3 * 2).saturating_sub(CACHES_SLACK_BYTES));
+        let caches_max = (bytes / 4).max((bytes / 4 * 3).saturating_sub(CACHES_SLACK_BYTES));
         let pool = PoolBounds::new(bytes.saturating_sub(set_aside), |class| match class {
             Class::Index => (0, index_max + dictionaries),
             Class::Requests => (floor, bytes / 8),
@@ -84,13 +99,14 @@ impl MemoryBudget {
             Class::Caches => (bytes / 64, caches_max),
         });
         let log_core = MemoryLimits {
-            window: caches_max.min(WINDOW_BYTES_MAX),
+            window: (bytes / 4).min(WINDOW_BYTES_MAX),
             checkpoint_at: (unstored / 3).min(CHECKPOINT_DIRTY_BYTES),
             early_checkpoint_at: CHECKPOINT_EARLY_BYTES,
             unstored_max: unstored,
             pending_max,
             cache,
             index_max,
+            index_sixteenths,
             pool,
         };
         MemoryBudget {
@@ -102,34 +118,90 @@ impl MemoryBudget {
     }
 }
 
-/// The compression options of a tool that builds a page file. The server will hold all its dictionaries in memory, so
-/// they get their share of `ETCD_MEMORY_BUDGET`, or else of this machine's default budget.
+/// A running member's budget and its pool. A default budget follows the container's limit. Clones share it.
+#[derive(Clone, Debug)]
+pub struct LiveBudget {
+    pool: Pool,
+    flag: u64,
+    max_request_bytes: usize,
+    machine: u64,
+    available: Arc<AtomicU64>,
+    /// `None` if the budget is given.
+    limit: Option<Arc<MemoryLimitFiles>>,
+}
+
+impl LiveBudget {
+    pub fn of(config: &Config) -> LiveBudget {
+        let available = available_memory();
+        let budget = MemoryBudget::within(available, config.memory_budget, config.max_request_bytes);
+        LiveBudget {
+            pool: Pool::new(budget.log_core.pool),
+            flag: config.memory_budget,
+            max_request_bytes: config.max_request_bytes,
+            machine: machine_memory(),
+            available: Arc::new(available.into()),
+            limit: (config.memory_budget == 0).then(|| Arc::new(MemoryLimitFiles::of_this_process())),
+        }
+    }
+
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// The memory from which the budget is derived. Each core polls it, and then resizes its own shares.
+    pub fn available(&self) -> u64 {
+        self.available.load(Ordering::Relaxed)
+    }
+
+    pub fn current(&self) -> MemoryBudget {
+        MemoryBudget::within(self.available(), self.flag, self.max_request_bytes)
+    }
+
+    /// The budget for which to size a table that cannot grow.
+    pub fn largest_expected(&self) -> MemoryBudget {
+        let available = self.available().saturating_mul(BUDGET_GROWTH_FACTOR).min(self.machine);
+        MemoryBudget::within(available, self.flag, self.max_request_bytes)
+    }
+
+    /// Reads the container's limit, and resizes the pool if it has changed. An unreadable limit changes nothing.
+    pub fn refresh(&self) -> MemoryBudget {
+        let before = self.current();
+        if let Some(Ok(limit)) = self.limit.as_deref().map(MemoryLimitFiles::read) {
+            self.available.store(limit.min(self.machine), Ordering::Relaxed);
+        }
+        let budget = self.current();
+        if budget != before {
+            self.pool.resize(budget.log_core.pool);
+            tracing::info!(
+                previous = before.total,
+                "memory-budget" = budget.total,
+                "memory limit has changed; resizing the memory budget"
+            );
+        }
+        budget
+    }
+}
+
+/// [`compression_within`] the budget of `ETCD_MEMORY_BUDGET`.
 pub fn offline_compression(is_enabled: bool) -> Result<CompressionOptions, ConfigError> {
-    let share = |total| MemoryBudget::new(total, 0).dictionaries;
-    let dictionary_bytes = match total_of_environment()? {
-        0 => share(default_total()).max(DICTIONARIES_BYTES),
-        total => share(total),
-    };
-    Ok(CompressionOptions {
-        is_enabled,
-        dictionary_bytes,
-    })
-}
-
-/// The budget of a server that starts with this process's environment and limits.
-pub fn offline_budget() -> Result<MemoryBudget, ConfigError> {
-    let total = Some(total_of_environment()?).filter(|total| *total > 0);
-    Ok(MemoryBudget::new(total.unwrap_or_else(default_total), 0))
-}
-
-fn total_of_environment() -> Result<u64, ConfigError> {
     let variable = std::env::var("ETCD_MEMORY_BUDGET").ok().filter(|text| !text.is_empty());
-    let total = config::memory_budget(variable.as_deref().unwrap_or("0"));
-    total.map_err(|error| ConfigError::new(format!("ETCD_MEMORY_BUDGET: {error}")))
+    let flag = config::memory_budget(variable.as_deref().unwrap_or("0"));
+    let flag = flag.map_err(|error| ConfigError::new(format!("ETCD_MEMORY_BUDGET: {error}")))?;
+    Ok(compression_within(flag, is_enabled))
 }
 
-fn default_total() -> u64 {
-    (available_memory() / 2).max(MEMORY_BUDGET_MIN)
+/// The compression options of a tool that builds a page file. The server will hold all its dictionaries in memory, so
+/// they get their share of its `--memory-budget`, or else of this machine's default budget.
+pub fn compression_within(flag: u64, is_enabled: bool) -> CompressionOptions {
+    let share = MemoryBudget::on_this_machine(flag, 0).dictionaries;
+    CompressionOptions {
+        is_enabled,
+        dictionary_bytes: if flag == 0 {
+            share.max(DICTIONARIES_BYTES)
+        } else {
+            share
+        },
+    }
 }
 
 fn overcommit_warning(requested: u64, machine: u64) -> Option<String> {
@@ -143,12 +215,14 @@ fn overcommit_warning(requested: u64, machine: u64) -> Option<String> {
 
 /// RAM or the cgroup's limit, whichever is less.
 fn available_memory() -> u64 {
+    machine_memory().min(MemoryLimitFiles::of_this_process().read().unwrap_or(u64::MAX))
+}
+
+fn machine_memory() -> u64 {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let total = line
-        .and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok())
-        .map_or(1 << 30, |kib| kib << 10);
-    cgroup::memory_limit().map_or(total, |limit| limit.min(total))
+    line.and_then(|line| line.trim().split(' ').next()?.parse::<u64>().ok())
+        .map_or(1 << 30, |kib| kib << 10)
 }
 
 #[cfg(test)]
@@ -173,6 +247,12 @@ mod tests {
                 (limits.checkpoint_at, limits.unstored_max)
             );
         }
+    }
+
+    #[test]
+    fn doubled_index_fits_a_container_that_the_budget_nearly_fills() {
+        let index_max = |flag: u64| MemoryBudget::within(256 << 20, flag << 20, REQUEST).log_core.index_max >> 20;
+        assert_eq!([0, 64, 128, 144, 208].map(index_max), [88, 44, 88, 81, 104]);
     }
 
     #[test]

@@ -127,6 +127,12 @@ impl<C> WriteBacklog<C> {
         }
     }
 
+    /// Changes [`WriteLimits::bytes`].
+    pub fn set_bytes_limit(&mut self, bytes: usize) {
+        self.has_shrunk |= bytes > self.limits.bytes;
+        self.limits.bytes = bytes;
+    }
+
     /// Reports this core's writes to the other serve cores, and learns theirs.
     pub fn exchange(&mut self, member: &MemberBacklog) {
         (self.shared_count).exchange(&member.count, self.count, REPORTED_WRITES_STEP);

@@ -112,6 +112,8 @@ pub const API_SMALL_LOADS: usize = 8;
 pub const API_SLICE_ROWS: usize = 1000;
 /// Key-values that a long range fetches from the index at a time.
 pub const API_WALK_ROWS: usize = 128;
+/// This much of a range is always measured from its leaves, so that a corrupt one gives an error instead of a reset.
+pub const API_VERIFIED_BYTES: usize = 1 << 20;
 /// Paginated lists whose remaining key count a serve core remembers, and the most bytes of their range's bounds.
 pub const API_LIST_REMAINDERS: usize = 64;
 pub const API_LIST_REMAINDER_KEY_BYTES: usize = 2048;

@@ -178,10 +178,10 @@ impl ServeCores {
         let Server {
             config,
             roles,
-            budget,
             security,
             ..
         } = server;
+        let budget = server.memory.current();
         let (balancer, mut moves) = balancer(server)?;
         let doorbells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let doorbells: Vec<Doorbell> = doorbells.collect::<Result<_, _>>()?;
@@ -194,7 +194,7 @@ impl ServeCores {
         let mut cores = ServeCores::empty(peer_port, balancer, new_doorbell("accept")?, exporter);
         let mut settings = settings(server, member, local);
         let mut observers = cores.start_observers(config, &doorbells, &mut settings)?.into_iter();
-        let net = net_options(config, security, &server.pool);
+        let net = net_options(config, security, server.memory.pool());
         let serving = Arc::new(AtomicUsize::new(roles.serve.len()));
         for (number, role) in roles.serve.iter().enumerate() {
             let doorbell = doorbells[number].clone();
@@ -479,7 +479,7 @@ async fn dispatch_replies(
 }
 
 fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIdentity) -> ApiServerSettings {
-    let (config, budget, cores) = (server.config, &server.budget, server.roles.serve.len());
+    let (config, budget, cores) = (server.config, server.memory.current(), server.roles.serve.len());
     let identity = member.identity;
     let prefixes = &config.diagnostics.metrics_prefixes;
     let request_timeout = Duration::from_secs(5) + 2 * config.election_timeout;
@@ -521,11 +521,11 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
             timeout: request_timeout,
         },
         read_memory: ReadMemoryBudget::new(
-            server.pool.clone(),
+            server.memory.pool().clone(),
             config.max_request_bytes + ringd_engine::limits::GRPC_OVERHEAD_BYTES,
         ),
         member_backlog: Arc::default(),
-        pool: server.pool.clone(),
+        memory: server.memory.clone(),
         listener_roles: listener_kinds(config).into_iter().map(|kind| kind.offer).collect(),
         listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
         http_access: config.http_access.clone(),

@@ -14,7 +14,7 @@ use crate::limits::{
 };
 use crate::peers::settled::SettledIndex;
 use ringd_base::io::disk::{Disk, DiskError};
-use ringd_base::memory::Pool;
+use ringd_engine::budget::LiveBudget;
 use ringd_engine::consensus::replica::Identity;
 use ringd_engine::conversion::link_old_name;
 use ringd_engine::limits::repair::STARTUP_REPAIRS_MAX;
@@ -95,7 +95,7 @@ pub struct LogThread {
     /// The parameters for recovering the storage and starting raft.
     pub boot: BootOptions,
     /// The memory that the log core shares with the serve cores.
-    pub pool: Pool,
+    pub memory: LiveBudget,
     /// The repairs that limit further ones.
     pub repairs: RepairHistory,
     /// Lets other threads wake the log core.
@@ -196,8 +196,10 @@ impl LogThread {
             // Start a new compression thread after each snapshot installation, so that no stale result arrives.
             ports.compression = self.start_compression(&mut core);
             let (shutdown, mut has_been_ready) = (&self.shutdown, false);
-            let mut on_ready = || {
-                if !std::mem::replace(&mut has_been_ready, true) {
+            let mut available = 0;
+            let mut on_iteration = |core: &mut LogCore| {
+                follow_budget(core, &self.memory, &mut available);
+                if core.is_ready() && !std::mem::replace(&mut has_been_ready, true) {
                     self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
                     self.repairs.conclude(&self.boot.wal_directory);
                 }
@@ -207,7 +209,7 @@ impl LogThread {
                 &mut reactor,
                 &mut ports,
                 shutdown,
-                &mut on_ready,
+                &mut on_iteration,
                 began,
                 &activity,
             ) {
@@ -258,6 +260,7 @@ impl LogThread {
     fn start(&mut self, began: Instant) -> Result<(LogReactor, LogCore, Arc<MvccStoreHandle>), BootError> {
         self.boot_cpus.pin_this_thread();
         self.boot.repair.allowance = self.repairs.allowance(repairs::unix_time(), began.elapsed());
+        self.boot.options.memory = self.memory.current().log_core;
         let mut reactor = self.reactor()?;
         let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
         link_old_name(
@@ -266,7 +269,7 @@ impl LogThread {
         );
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
-        core.share_memory(&self.pool);
+        core.share_memory(self.memory.pool(), &self.memory.current());
         core.set_wal_buffer(huge_page::buffer());
         if self.boot_cpus.cpus().len() == 1 {
             // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice.
@@ -331,7 +334,7 @@ fn serve(
     reactor: &mut LogReactor,
     ports: &mut LogCoreMailboxes,
     shutdown: &Shutdown,
-    on_ready: &mut dyn FnMut(),
+    on_iteration: &mut dyn FnMut(&mut LogCore),
     began: Instant,
     activity: &ThreadActivity,
 ) -> Result<(), FatalError> {
@@ -359,9 +362,7 @@ fn serve(
         send_replies(core, &mut ports.cores);
         send_to_peers(core, &mut ports.peers);
         reactor.end_iteration();
-        if core.is_ready() {
-            on_ready();
-        }
+        on_iteration(core);
         if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
             shutdown.transfer_done.store(true, Ordering::Release);
         }
@@ -401,6 +402,14 @@ fn serve(
             };
             reactor.wait(Some(until.max(Duration::from_micros(100))), has_work);
         }
+    }
+}
+
+/// Resizes the log core's shares unless they were derived from the memory that is `available` now.
+fn follow_budget(core: &mut LogCore, memory: &LiveBudget, available: &mut u64) {
+    if *available != memory.available() {
+        *available = memory.available();
+        core.share_memory(memory.pool(), &memory.current());
     }
 }
 

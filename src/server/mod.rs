@@ -37,11 +37,11 @@ use repairs::RepairHistory;
 use resources::{listen, lock};
 use ringd_base::io::disk::DiskError;
 use ringd_base::io::file_system::FileSystem;
-use ringd_base::memory::{Class, Pool};
+use ringd_base::memory::Class;
 use ringd_config::cluster::has_log;
 use ringd_config::{CLUSTER_VERSION, Config, ConfigError, ETCD_VERSION, IoDriver, WalWriteMode};
 use ringd_engine::assembly::obstacle::Obstacle;
-use ringd_engine::budget::MemoryBudget;
+use ringd_engine::budget::{LiveBudget, MemoryBudget};
 use ringd_engine::consensus::replica::ReplicaOptions;
 use ringd_engine::conversion::ConversionError;
 use ringd_engine::limits::{GRPC_OVERHEAD_BYTES, LOADER_READS, PIN_BYTES_MAX};
@@ -211,7 +211,8 @@ enum MainThreadEvent {
 
 /// Runs a member until it receives a termination signal or fails.
 pub fn run(config: &Config) -> Result<(), ServerError> {
-    let budget = MemoryBudget::of(config);
+    let memory = LiveBudget::of(config);
+    let budget = memory.current();
     logging::log_configuration(config);
     let termination = block_signals()?;
     let mut available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
@@ -220,8 +221,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         // Threads that are started from now on inherit this CPU affinity mask.
         CpuSet::of(&available.cpus).pin_this_thread();
     }
-    ringd_runtime::reactor::allocator::start(budget.total)
-        .map_err(system("start the thread that releases free memory"))?;
+    start_allocator(memory.clone())?;
     let roles = assign((config.cores > 0).then_some(config.cores), &available, budget.total)?;
     let driver = choose(requested_driver(config.io_driver), roles.serve.len())?;
     if let Some(warning) = MemoryBudget::warning(config) {
@@ -265,8 +265,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         version_hold: imported.and_then(ClusterVersionCap::new).map(Arc::new),
         driver,
         roles,
-        budget,
-        pool: Pool::new(budget.log_core.pool),
+        memory,
         assembly,
         security,
         events,
@@ -277,6 +276,12 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         Some(assembly) => assembly::conclude(assembly, result, &server.event_receiver),
         None => result,
     }
+}
+
+/// The allocator's thread wakes every second anyway, so it also follows the container's limit.
+fn start_allocator(memory: LiveBudget) -> Result<(), ServerError> {
+    let started = ringd_runtime::reactor::allocator::start(move || memory.refresh().total);
+    started.map_err(system("start the thread that releases free memory"))
 }
 
 /// Prepares the bootstrap with `--initial-cluster-state=new` or `existing`.
@@ -316,8 +321,7 @@ struct Server<'a> {
     version_hold: Option<Arc<ClusterVersionCap>>,
     driver: IoBackendKind,
     roles: ThreadPlacements,
-    budget: MemoryBudget,
-    pool: Pool,
+    memory: LiveBudget,
     assembly: Option<Arc<Assembly>>,
     security: TlsContexts,
     events: mpsc::Sender<MainThreadEvent>,
@@ -334,8 +338,9 @@ impl Server<'_> {
         shutdown: &Arc<Shutdown>,
     ) -> LogThread {
         let recovers = bootstrap.forces_new_cluster;
-        let mut boot = boot(self.config, &self.roles, &self.budget, readers, bootstrap);
+        let mut boot = boot(self.config, &self.roles, &self.memory.current(), readers, bootstrap);
         boot.repair.bumps_revision = recovers;
+        boot.pages.resident_growth_bytes = self.memory.largest_expected().ceiling(Class::Caches);
         if let Some(hold) = &self.version_hold {
             boot.cluster_version = hold.version.to_string();
         }
@@ -355,7 +360,7 @@ impl Server<'_> {
             },
             boot_cpus: self.roles.cpus(),
             boot,
-            pool: self.pool.clone(),
+            memory: self.memory.clone(),
             doorbell: doorbell.clone(),
             shutdown: shutdown.clone(),
             ready: Some(self.events.clone()),

@@ -11,6 +11,7 @@ const ROOT: &str = "/sys/fs/cgroup";
 /// A cgroup of version 1 or 2. Drop it after its processes have exited.
 pub struct MemoryCgroup {
     directory: PathBuf,
+    limit: &'static str,
 }
 
 impl MemoryCgroup {
@@ -34,11 +35,16 @@ impl MemoryCgroup {
         };
         let directory = parent.join(format!("ringd-test-{}", rand::random::<u32>()));
         fs::create_dir(&directory)?;
-        let group = Self { directory };
+        let group = Self { directory, limit };
         fs::write(group.directory.join(limit), bytes.to_string())?;
         // A kernel without swap lacks the file.
         let _ = fs::write(group.directory.join(swap), "0");
         Ok(group)
+    }
+
+    /// Changes the limit, as an in-place resize of a pod does.
+    pub fn resize(&self, bytes: u64) {
+        fs::write(self.directory.join(self.limit), bytes.to_string()).expect("a limit above the usage");
     }
 
     /// Makes the program start in this cgroup.

@@ -2,11 +2,12 @@
 
 use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
+use super::member_settings::MemberSettings;
 use super::{forecast, output};
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::{input, values};
-use ringd_engine::budget::{offline_budget, offline_compression};
+use ringd_engine::budget::{MemoryBudget, compression_within};
 use ringd_engine::conversion::{
     self, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,
     SnapAndWalDirs,
@@ -15,8 +16,10 @@ use ringd_engine::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
 use ringd_engine::log_core::boot::directory::snap_directory;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
+use ringd_storage::pages::CompressionOptions;
 use std::error::Error;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::time::Duration;
 
 #[derive(clap::Args)]
@@ -24,9 +27,12 @@ pub struct ImportArguments {
     #[command(flatten)]
     directory: directory::DataDirFlags,
     /// Compress large values, like ringd's flag of this name
-    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
-    value_compression: bool,
+    value_compression: Option<bool>,
+    /// The member's config file, instead of its variables
+    #[arg(long, value_name = "FILE")]
+    config_file: Option<PathBuf>,
     /// Report whether the import will succeed and what it needs, and change nothing; etcd may be running
     #[arg(long)]
     dry_run: bool,
@@ -46,9 +52,9 @@ pub struct ExportArguments {
     #[arg(long, conflicts_with_all = ["etcd_version", "quota_backend_bytes"])]
     for_older_ringd: bool,
     /// etcd's flag of this name, to warn if the database is near or above it; 0 is etcd's default, 2 GiB
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "BYTES",
+    #[arg(long, allow_negative_numbers = true, value_name = "BYTES",
           value_parser = quota_bytes)]
-    quota_backend_bytes: i64,
+    quota_backend_bytes: Option<i64>,
 }
 
 /// Plain digits are decimal, even after a zero.
@@ -64,8 +70,11 @@ fn etcd_version(text: &str) -> Result<MinorVersion, String> {
 }
 
 pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    let member = MemberSettings::read(arguments.config_file.as_deref())?;
+    let compresses = arguments.value_compression.unwrap_or(member.value_compression);
+    let compression = compression_within(member.memory_budget, compresses);
     if arguments.dry_run {
-        return dry_run(arguments);
+        return dry_run(arguments, member, compression);
     }
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
@@ -73,7 +82,7 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
         return report_nothing_to_import(&arguments.directory, &directories);
     }
     let options = EtcdImportOptions {
-        compression: offline_compression(arguments.value_compression)?,
+        compression,
         lock_timeout: if timeout.is_zero() { Duration::MAX } else { timeout },
         member: None,
     };
@@ -86,22 +95,29 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
 }
 
 /// Takes no lock, which would keep a server from starting.
-fn dry_run(arguments: &ImportArguments) -> Result<(), Box<dyn Error>> {
-    let flags = &arguments.directory;
+fn dry_run(
+    arguments: &ImportArguments,
+    member: MemberSettings,
+    compression: CompressionOptions,
+) -> Result<(), Box<dyn Error>> {
+    // Only here: a real import of a copied data directory must not convert the original's WAL.
+    let flags = &directory::DataDirFlags {
+        data_dir: arguments.directory.data_dir.clone(),
+        wal_dir: arguments.directory.wal_dir.clone().or(member.wal_dir),
+    };
     for path in [&flags.data_dir].into_iter().chain(&flags.wal_dir) {
         let path = path.clone();
         std::fs::metadata(&path).map_err(|source| DirectoryError::Unreadable { path, source })?;
     }
     let directories = SnapAndWalDirs::new(OsFileSystem, &flags.data_dir, &flags.wal());
-    let compression = offline_compression(arguments.value_compression)?;
     let outcome = conversion::dry_run(&directories, compression, &mut progress_bar("checking"))?;
     let text = match outcome {
         DryRunOutcome::Nothing => return report_nothing_to_import(flags, &directories),
         DryRunOutcome::Empty => "etcd's database is empty and has no WAL; the import will remove it.\n".to_string(),
         DryRunOutcome::Completes => "A conversion was interrupted; the import will first complete it.\n".to_string(),
         DryRunOutcome::Imports(found) => {
-            let quota = effective_quota(arguments.quota_backend_bytes.unwrap_or(0));
-            forecast::describe(&found, &offline_budget()?, quota)
+            let quota = effective_quota(arguments.quota_backend_bytes.unwrap_or(member.quota_backend_bytes));
+            forecast::describe(&found, &MemoryBudget::on_this_machine(member.memory_budget, 0), quota)
         }
     };
     for directory in [snap_directory(&flags.data_dir), flags.wal()] {
@@ -156,7 +172,9 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
     };
     let mut disk = ReadOnlyDisk::open()?;
     let mut summary = conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
-    let warning = quota_warning(&summary, arguments.quota_backend_bytes);
+    // The way back must not depend on valid settings.
+    let configured = || MemberSettings::read(None).map_or(0, |member| member.quota_backend_bytes);
+    let warning = quota_warning(&summary, arguments.quota_backend_bytes.unwrap_or_else(configured));
     summary.warnings.extend(warning);
     report(
         &format!("exported {data} for etcd {}", target.short()),

@@ -16,6 +16,7 @@ mod dump_logs;
 mod forecast;
 mod hashkv;
 mod log;
+mod member_settings;
 mod output;
 mod page_file;
 mod pages;

@@ -54,11 +54,12 @@ use peer_link::PeerLink;
 use reads::pins::ReadPins;
 use reads::read_path::ReadPath;
 use reads::store::MvccStoreHandle;
-use ringd_base::memory::{Account, Class, Pool};
+use ringd_base::memory::{Account, Class};
 use ringd_base::metrics::{KeyPrefixMetrics, Registry, ScrubMetrics};
 use ringd_config::auth::{AuthConfig, JwtConfig, TokenKind};
 use ringd_config::feature_gates::FeatureGates;
 use ringd_config::http_access::BrowserAccessPolicy;
+use ringd_engine::budget::LiveBudget;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
@@ -119,7 +120,7 @@ pub struct ApiServerSettings {
     /// The memory budget of long reads, shared by all serve cores.
     pub read_memory: ReadMemoryBudget,
     /// The member's memory.
-    pub pool: Pool,
+    pub memory: LiveBudget,
     /// The role of each listener, by listener index.
     pub listener_roles: Arc<[ListenerRole]>,
     /// Whether each listener's URL requires TLS, by listener index.
@@ -264,7 +265,7 @@ impl ApiCore {
             hints: ProgressHintOutbox::default(),
             renewers: LeaseRenewers::default(),
             leases: LeaseQueues::default(),
-            lease_memory: settings.pool.account(Class::Requests, 0),
+            lease_memory: settings.memory.pool().account(Class::Requests, 0),
             observers: CallObservers::new(settings.max_txn_operations),
             reads: ReadPath::new(store, pages, &settings.read_memory),
             pins: ReadPins::new(readers, number, metrics.clone()),
@@ -315,14 +316,20 @@ impl ApiCore {
         self.watches.tick(now);
     }
 
-    /// Evicts idle pages from the page cache, and updates the memory gauges. Called periodically.
-    pub fn count_memory(&self, net: &Net) {
+    /// Follows the budget, evicts idle pages from the page cache, and updates the memory gauges. Called periodically.
+    pub fn count_memory(&mut self, net: &Net) {
+        let budget = self.settings.memory.current();
+        self.log.writes.set_bytes_limit(budget.log_core.pending_max / 2);
+        self.reads
+            .pages
+            .resize(budget.page_cache(self.settings.metrics.cores().count()));
         self.reads.pages.cache().shed(net.now());
         let (metrics, pages) = (&*self.metrics, self.reads.pages.cache().usage());
         let (used, limits) = net.memory();
         metrics.answers.set(used.responses, limits.responses);
         metrics.requests.set(used.requests, limits.requests);
         metrics.page_cache.set(pages.bytes, pages.capacity);
+        metrics.connection_bytes.set(net.connection_bytes() as u64);
         metrics.page_hits.set(pages.hits);
         metrics.page_misses.set(pages.misses);
     }

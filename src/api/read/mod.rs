@@ -11,6 +11,7 @@
 //! reports read the whole store, and take turns in a `scan_queue`.
 
 pub(super) mod buffered;
+mod lengths;
 pub(super) mod long_range;
 mod long_txn;
 pub mod memory;

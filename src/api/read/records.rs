@@ -72,6 +72,11 @@ impl PageReader {
         PageReader::new(PageFileReader::new(file), self.cache_bytes)
     }
 
+    pub fn resize(&mut self, cache_bytes: usize) {
+        self.cache_bytes = cache_bytes;
+        self.cache().resize(cache_bytes);
+    }
+
     /// A reader with a small cache of its own, for a long scan that would displace the pages that requests need.
     pub fn for_scan(&self) -> PageReader {
         let cache_bytes = SCAN_CACHE_BYTES.min(self.cache_bytes / 4);

@@ -2,6 +2,7 @@
 //! copied without waiting.
 
 use crate::api::encode::{self, row_bytes};
+use crate::api::read::lengths::RecordLengths;
 use crate::api::read::read_ahead;
 use crate::api::read::records::{PageReader, Records, encoded_length, record_id};
 use crate::limits::API_WALK_READ_AHEADS;
@@ -31,6 +32,8 @@ pub struct KeyValueBatch {
     near: LeafCursor,
     /// How often pages were read ahead for these key-values.
     read_aheads: usize,
+    /// The lengths that the index has supplied; `None` unless a measurement wants them.
+    pub(super) lengths: Option<RecordLengths>,
 }
 
 /// A key version that is in memory.
@@ -77,6 +80,7 @@ impl KeyValueBatch {
             oldest_main: 0,
             near: LeafCursor::default(),
             read_aheads: 0,
+            lengths: None,
         }
     }
 
@@ -125,7 +129,8 @@ impl KeyValueBatch {
 
     /// If the next key-value needs the disk, reads ahead for the rest of the batch. Returns whether it did.
     pub async fn read_ahead(&mut self, reader: &PageReader, view: &View, with_values: bool) -> bool {
-        let revisions = self.rows.iter().map(|row| row.revision);
+        let unknown = self.rows.iter().filter(|row| self.known_length(row).is_none());
+        let revisions = unknown.map(|row| row.revision);
         let has_read = self.read_aheads < API_WALK_READ_AHEADS
             && read_ahead::load_records(reader, view, revisions, with_values).await > 0;
         self.read_aheads += usize::from(has_read);
@@ -142,6 +147,10 @@ impl KeyValueBatch {
         self.rows.pop_front()
     }
 
+    fn known_length(&self, row: &RangeResultKey) -> Option<usize> {
+        self.lengths.as_ref()?.get(&row.revision).copied()
+    }
+
     /// The encoded length of the next key-value, if it is a whole record that is in memory. Does not read the value.
     pub fn next_length(
         &mut self,
@@ -153,6 +162,9 @@ impl KeyValueBatch {
             .rows
             .front()
             .filter(|_| projection == ResponseFieldSelection::Record)?;
+        if let Some(length) = self.known_length(row) {
+            return Some(length);
+        }
         prefetch_leaves(&self.rows, 0, view, cache);
         if let Some(event) = view.window.event(row.revision) {
             return Some(event.len());

@@ -2,9 +2,10 @@
 
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode::{self, row_bytes};
+use crate::api::read::lengths::MeasuringIndex;
 use crate::api::read::records::Records;
 use crate::api::read::rows::KeyValueBatch;
-use crate::limits::{API_PART_BYTES, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_WALK_ROWS};
+use crate::limits::{API_PART_BYTES, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_VERIFIED_BYTES, API_WALK_ROWS};
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -151,7 +152,15 @@ pub(super) async fn fill(cx: &Context, walk: &mut RangeIterator) -> Result<bool,
         match &mut walk.source {
             KeyValueSource::Index { done: true, .. } => return Ok(false),
             KeyValueSource::Index { run, done } => {
-                *done = run.step_within(&cx.index().pin(), API_WALK_ROWS);
+                let index = cx.index().pin();
+                *done = match &mut walk.batch.lengths {
+                    Some(lengths) => {
+                        lengths.clear();
+                        let lengths = lengths.into();
+                        run.step_within(&MeasuringIndex { index, lengths }, API_WALK_ROWS)
+                    }
+                    None => run.step_within(&index, API_WALK_ROWS),
+                };
                 walk.batch.refill(run.take_rows().into());
             }
             KeyValueSource::SortedRows { held, next } => {
@@ -259,6 +268,12 @@ pub(super) async fn measure(
             });
         }
         let view = view.get_or_insert_with(|| cx.view());
+        if length > API_VERIFIED_BYTES
+            && walk.projection == ResponseFieldSelection::Record
+            && !view.pages.fits_in_memory()
+        {
+            walk.batch.lengths.get_or_insert_default();
+        }
         let add = |record_length: usize| {
             let is_taken = !is_chunk_full(rows, length);
             if is_taken {

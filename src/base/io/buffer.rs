@@ -1,5 +1,6 @@
 //! A byte buffer aligned for O_DIRECT.
 
+use crate::tally::{DISK_BUFFERS, Tallied};
 use std::ops::{Deref, DerefMut};
 
 /// Alignment of address, offset and length for O_DIRECT. A device that needs more gets buffered I/O.
@@ -18,6 +19,7 @@ pub struct AlignedBuffer {
     bytes: Vec<u8>,
     start: usize,
     length: usize,
+    _tallied: Tallied,
 }
 
 impl AlignedBuffer {
@@ -33,7 +35,12 @@ impl AlignedBuffer {
         let start = bytes.as_ptr().align_offset(alignment);
         assert!(alignment >= ALIGNMENT && start <= alignment);
         bytes.truncate(start + length);
-        AlignedBuffer { bytes, start, length }
+        AlignedBuffer {
+            bytes,
+            start,
+            length,
+            _tallied: DISK_BUFFERS.count(length + alignment),
+        }
     }
 
     /// The maximum length that the buffer can have without reallocating.

@@ -12,6 +12,8 @@ pub struct ProcessStats {
     pub cpu_s: f64,
     /// Resident memory.
     pub resident_bytes: u64,
+    /// The part of it that is mapped from files: the program, its libraries and the kernel's rings.
+    pub mapped_bytes: u64,
     /// The size of the virtual address space.
     pub virtual_bytes: u64,
     /// The address space limit; infinite if there is none.
@@ -43,6 +45,11 @@ impl ProcessStats {
         ProcessStats {
             cpu_s: (field(14) + field(15)) / TICKS_PER_SECOND,
             resident_bytes: number_after(&status, "VmRSS:").unwrap_or(0) << 10,
+            mapped_bytes: ["RssFile:", "RssShmem:"]
+                .iter()
+                .filter_map(|name| number_after(&status, name))
+                .sum::<u64>()
+                << 10,
             virtual_bytes: number_after(&status, "VmSize:").unwrap_or(0) << 10,
             virtual_max_bytes: limit(&limits, "Max address space"),
             descriptors: descriptors(),

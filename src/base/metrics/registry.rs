@@ -165,6 +165,8 @@ pub struct CoreMetrics {
     pub requests: MemoryBudgetGauges,
     /// Memory of the page cache.
     pub page_cache: MemoryBudgetGauges,
+    /// Memory of the connections themselves.
+    pub connection_bytes: Cell,
     /// Page cache hits.
     pub page_hits: Cell,
     /// Page cache misses.
@@ -229,6 +231,7 @@ impl CoreMetrics {
             answers: MemoryBudgetGauges::default(),
             requests: MemoryBudgetGauges::default(),
             page_cache: MemoryBudgetGauges::default(),
+            connection_bytes: Cell::default(),
             page_hits: Cell::default(),
             page_misses: Cell::default(),
             healthy: Cell::default(),

@@ -599,6 +599,11 @@ impl Node {
         self.raw.store().bytes_after(0)
     }
 
+    /// The memory of those entries, without their payloads.
+    pub fn entry_table_bytes(&self) -> usize {
+        self.raw.store().table_bytes()
+    }
+
     /// The index of the oldest entry that can still be sent to a lagging follower.
     pub fn first_index(&self) -> u64 {
         self.raw.raft.raft_log.first_index()

@@ -178,6 +178,11 @@ impl LogStorage {
         self.bytes_after(self.applied)
     }
 
+    /// The memory of the entries, without their payloads.
+    pub fn table_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<StoredEntry>()
+    }
+
     /// Payload bytes of the entries in memory after `index`.
     pub fn bytes_after(&self, index: u64) -> usize {
         (self.bytes_to(self.last()) - self.bytes_to(index.min(self.last()))) as usize

@@ -8,6 +8,8 @@ use crate::limits::conversion::DRY_RUN_SAMPLE_BYTES;
 use crate::log_core::boot::database::OLD_PAGE_FILE;
 use ringd_base::io::disk::{Disk, OpenMode};
 use ringd_base::io::memory::MemoryDisk;
+use ringd_base::memory::allocation_bytes;
+use ringd_state_machine::limits::LEASE_KEY_SLOT_BYTES;
 use ringd_state_machine::state::backend::{KeyBucketDecoder, names};
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -103,7 +105,8 @@ fn scan(database: &EtcdDatabase, progress: Progress<'_>) -> Result<(StoreEstimat
             estimate.revision = record.id.main;
             let is_new = keys.insert(hasher.hash_one(&record.key));
             estimate.index_bytes += if is_new {
-                INDEX_KEY_BYTES + record.key.len() as u64
+                let length = allocation_bytes(record.key.len());
+                INDEX_KEY_BYTES + (length + usize::from(record.lease != 0) * (length + LEASE_KEY_SLOT_BYTES)) as u64
             } else {
                 INDEX_REVISION_BYTES
             };

@@ -227,8 +227,10 @@ pub const RESIDENT_AGE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the caches are resized, and how often the pool forgets a part of its peaks.
 pub const CACHES_INTERVAL: Duration = Duration::from_millis(20);
 pub const POOL_AGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The caches leave this much of their part of a large budget to the program and the allocator's free memory.
-pub const CACHES_SLACK_BYTES: usize = 128 << 20;
+/// The caches leave this much of their part of the budget to the program, its buffers and the allocator's free memory.
+pub const CACHES_SLACK_BYTES: usize = 32 << 20;
+/// The resident set's table suits a budget that grows by this factor. Beyond it, more pages compete for a slot.
+pub const BUDGET_GROWTH_FACTOR: u64 = 16;
 /// Compression dictionaries get a larger part of the memory budget above this size.
 pub const DICTIONARIES_SMALL_BUDGET_BYTES: usize = 384 << 20;
 /// Maximum size of a serve core's page cache.

@@ -9,7 +9,7 @@ use ringd_base::memory::{Class, PoolBounds};
 use ringd_storage::limits::pages::{BOOT_LEAVES, BOOT_LEAVES_MIN, PAGE_BYTES, RESERVE_PAGES};
 use ringd_storage::pages::CacheUsage;
 
-/// The part of the memory budget that the index and the leases may take.
+/// The largest part of the memory budget that the index and the leases may take.
 pub const INDEX_SIXTEENTHS: usize = 11;
 
 /// The log core's limits within `--memory-budget`, in bytes. The default has every limit at its maximum.
@@ -30,6 +30,8 @@ pub struct MemoryLimits {
     pub cache: usize,
     /// The limit for index and leases. Above it, writes that add to them are refused with NOSPACE.
     pub index_max: usize,
+    /// The part of the budget that `index_max` is.
+    pub index_sixteenths: usize,
     /// The pool that the index shares with the caches and the serve cores.
     pub pool: PoolBounds,
 }
@@ -83,7 +85,7 @@ impl MemoryLimits {
             return None;
         }
         let with_margin = index as u64 * CHECKPOINT_QUOTA_MARGIN / (CHECKPOINT_QUOTA_MARGIN - 1);
-        let needed = (with_margin * 16 / INDEX_SIXTEENTHS as u64).div_ceil(1 << 20);
+        let needed = (with_margin * 16 / self.index_sixteenths as u64).div_ceil(1 << 20);
         Some(format!(
             "the key index takes {index} bytes, but its share of --memory-budget is {}: puts and lease grants are \
              refused with NOSPACE; restart with --memory-budget={needed}MiB or more, or delete keys and compact",
@@ -102,6 +104,7 @@ impl Default for MemoryLimits {
             pending_max: PROPOSALS_PENDING_BYTES_MAX,
             cache: LOG_CORE_CACHE_BYTES,
             index_max: usize::MAX,
+            index_sixteenths: INDEX_SIXTEENTHS,
             pool: PoolBounds::new(usize::MAX, |_| (0, usize::MAX)),
         }
     }
@@ -116,12 +119,18 @@ pub struct MemoryUse {
     pub unstored: u64,
     /// Payloads of the raft log in memory: uncheckpointed and unapplied entries, and those kept for lagging followers.
     pub entries: usize,
+    /// The table of those entries.
+    pub entry_table: usize,
     /// Bytes of proposals that are not applied yet.
     pub proposals: usize,
     /// Bytes of the key index and the leases.
     pub index: usize,
-    /// The part of `index` that counts against its limit.
+    /// The bytes that count against the limit of `index`.
     pub index_charged: usize,
+    /// The hash table in front of the index.
+    pub index_cache: usize,
+    /// The list of compacted records that checkpoints have yet to delete.
+    pub compacted: usize,
     /// The log core's two page caches: for the key-values that apply and compaction read, and for checkpoints.
     pub cache: CacheUsage,
     /// The shared page cache (resident set), which all threads read.

@@ -134,6 +134,13 @@ impl Net {
         (self.memory.used, self.memory.limits())
     }
 
+    /// The memory of the connections themselves, without requests and responses.
+    pub fn connection_bytes(&self) -> usize {
+        /// A connection's read task and protocol state.
+        const STATE_BYTES: usize = 4 << 10;
+        self.connections.capacity() * size_of::<Connection>() + self.connections.len() * STATE_BYTES
+    }
+
     /// The client of a connection that is still open.
     pub fn peer(&self, connection: ConnectionKey) -> Option<&ClientInfo> {
         let slot = self.find(connection)?;

@@ -1,5 +1,5 @@
 //! Controls when the server's allocator, mimalloc, returns free memory to the OS: after bursts of work and while the
-//! process is nearly idle, but not under load.
+//! process is nearly idle, but under load only if it nears its budget.
 //!
 //! A compaction frees hundreds of megabytes that the following writes need again. Returning them would stall a thread
 //! and then cost a page fault for every 4 KiB. A small memory budget has no space for such free memory, and pays that.
@@ -23,27 +23,48 @@ static TRIM_THREAD: OnceLock<Thread> = OnceLock::new();
 static IS_TRIM_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Configures the allocator and starts the thread behind [`trim`]. Call it before the caller is pinned to one CPU.
-pub fn start(memory_budget: u64) -> std::io::Result<()> {
-    let purge_delay = match memory_budget < RETAIN_FREE_MEMORY_BUDGET_MIN {
-        true => SMALL_BUDGET_PURGE_DELAY_MS,
-        false => PURGE_DELAY_MS,
-    };
-    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, purge_delay);
-    let trimmer = thread::Builder::new().name("trim".to_string()).spawn(run_trimmer)?;
+/// That thread polls `memory_budget`, which may block.
+pub fn start(memory_budget: impl Fn() -> u64 + Send + 'static) -> std::io::Result<()> {
+    let budget = memory_budget();
+    set_purge_delay(budget);
+    let trimmer = thread::Builder::new().name("trim".to_string());
+    let trimmer = trimmer.spawn(move || run_trimmer(budget, memory_budget))?;
     TRIM_THREAD.get_or_init(|| trimmer.thread().clone());
     Ok(())
 }
 
-fn run_trimmer() {
+fn set_purge_delay(budget: u64) {
+    let delay = if budget < RETAIN_FREE_MEMORY_BUDGET_MIN {
+        SMALL_BUDGET_PURGE_DELAY_MS
+    } else {
+        PURGE_DELAY_MS
+    };
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, delay);
+}
+
+fn run_trimmer(mut budget: u64, memory_budget: impl Fn() -> u64) {
     // mimalloc ignores a collection on a thread that has never allocated.
     drop(std::hint::black_box(Box::new(0u8)));
     loop {
         let before = process_cpu_time();
         thread::park_timeout(TRIM_INTERVAL);
-        if IS_TRIM_REQUESTED.swap(false, Ordering::AcqRel) || process_cpu_time() < before + TRIM_IDLE_CPU_TIME {
+        let previous = std::mem::replace(&mut budget, memory_budget());
+        if budget != previous {
+            set_purge_delay(budget);
+        }
+        let is_idle = process_cpu_time() < before + TRIM_IDLE_CPU_TIME;
+        if IS_TRIM_REQUESTED.swap(false, Ordering::AcqRel) || is_idle || is_near(budget) {
             mimalloc::collect(true);
         }
     }
+}
+
+/// Whether the process could exceed `budget` before the next check.
+fn is_near(budget: u64) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    kibibytes.is_some_and(|kibibytes| kibibytes << 10 > budget / 4 * 3)
 }
 
 fn process_cpu_time() -> Duration {
@@ -61,6 +82,11 @@ pub fn trim() {
         IS_TRIM_REQUESTED.store(true, Ordering::Release);
         trimmer.unpark();
     }
+}
+
+/// The allocator's statistics, as JSON. Those of other threads lag by a few megabytes.
+pub fn statistics() -> String {
+    mimalloc::stats_json().map_or_else(String::new, |text| text.as_str().to_string())
 }
 
 /// For a program that uses the C library's allocator instead: makes it unmap large buffers when they are freed. By
@@ -146,7 +172,7 @@ mod tests {
             };
             blocks.iter().filter(is_resident).count()
         };
-        start(u64::MAX).unwrap();
+        start(|| u64::MAX).unwrap();
         // SAFETY: the layout is not empty, and each block is written within it and then freed once.
         let blocks = unsafe {
             let blocks: Vec<_> = (0..64).map(|_| MiMalloc.alloc(layout)).collect();

@@ -28,11 +28,18 @@ pub const RANGE_TOP_ROWS_MAX: usize = 16;
 pub const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 /// Unused key index allocations freed (about 50 µs) after each batch of applied entries, unless the batch retired more.
 pub const INDEX_FREE_PIECES: usize = 1024;
+/// The same on each raft tick, so that an idle member is soon rid of a mass deletion's garbage.
+pub const INDEX_IDLE_FREE_PIECES: usize = 8 * INDEX_FREE_PIECES;
+/// Until its checkpoint, a key's deletion takes the key's length and this much: 40 for the event, 48 for a longer
+/// revision list, and 24 for a copy of its leaf.
+pub const DELETION_BYTES: usize = 112;
 
 // Limits of leases and their expiry.
 
 /// A lease keeps up to this many keys in a list, and more in a tree.
 pub const LEASE_KEYS_IN_LIST: usize = 32;
+/// The memory of a key's place in that list or tree, which may be half empty.
+pub const LEASE_KEY_SLOT_BYTES: usize = 32;
 /// Stale lease timer entries are not purged while there are fewer than this.
 pub const LEASE_STALE_ENTRIES_MIN: usize = 1024;
 /// Lease timer entries examined per loop iteration.

@@ -17,12 +17,25 @@ pub type RemovedRecord = (Revision, bool);
 #[derive(Clone, Debug, Default)]
 pub struct RemovedRecords {
     /// No bucket is empty.
-    buckets: BTreeMap<i64, Arc<Vec<RemovedRecord>>>,
+    buckets: BTreeMap<i64, Arc<Vec<PackedRecord>>>,
     len: usize,
 }
 
 fn bucket_of(main: i64) -> i64 {
     main.div_euclid(COMPACTION_BUCKET_REVISIONS)
+}
+
+/// A record within its bucket, in a third of the memory and in the same order.
+type PackedRecord = u64;
+
+fn pack((revision, is_tombstone): RemovedRecord) -> PackedRecord {
+    let offset = revision.main.rem_euclid(COMPACTION_BUCKET_REVISIONS) as u64;
+    offset << 33 | u64::from(revision.sub) << 1 | u64::from(is_tombstone)
+}
+
+fn unpack(bucket: i64, record: PackedRecord) -> RemovedRecord {
+    let main = bucket * COMPACTION_BUCKET_REVISIONS + (record >> 33) as i64;
+    (Revision::new(main, (record >> 1) as u32), record & 1 == 1)
 }
 
 impl RemovedRecords {
@@ -32,6 +45,11 @@ impl RemovedRecords {
 
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// The memory of the records.
+    pub fn bytes(&self) -> usize {
+        self.len * size_of::<PackedRecord>()
     }
 
     /// Adds all records of `other`.
@@ -45,10 +63,10 @@ impl RemovedRecords {
 
     /// The records in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = RemovedRecord> {
-        self.buckets.values().flat_map(|bucket| {
+        self.buckets.iter().flat_map(|(number, bucket)| {
             let mut sorted = bucket.to_vec();
             sorted.sort_unstable();
-            sorted
+            sorted.into_iter().map(|record| unpack(*number, record))
         })
     }
 
@@ -57,7 +75,7 @@ impl RemovedRecords {
         let number = bucket_of(first.main);
         let mut buckets = self.buckets.split_off(&number);
         if let Some(bucket) = buckets.remove(&number) {
-            let (before, after): (Vec<_>, Vec<_>) = bucket.iter().partition(|(revision, _)| *revision < first);
+            let (before, after): (Vec<_>, Vec<_>) = bucket.iter().partition(|record| **record < pack((first, false)));
             self.buckets
                 .extend((!before.is_empty()).then(|| (number, Arc::new(before))));
             buckets.extend((!after.is_empty()).then(|| (number, Arc::new(after))));
@@ -74,7 +92,7 @@ pub struct RemovedRecordsCursor {
     records: RemovedRecords,
     /// The number of the bucket that `sorted` holds.
     bucket: Option<i64>,
-    sorted: Vec<Revision>,
+    sorted: Vec<PackedRecord>,
 }
 
 impl RemovedRecordsCursor {
@@ -90,23 +108,27 @@ impl RemovedRecordsCursor {
         if self.bucket.replace(number) != Some(number) {
             let records = self.records.buckets.get(&number).map_or(&[][..], |bucket| &bucket[..]);
             self.sorted.clear();
-            self.sorted.extend(records.iter().map(|(revision, _)| *revision));
+            self.sorted.extend(records.iter().map(|record| record | 1));
             self.sorted.sort_unstable();
         }
-        self.sorted.binary_search(&revision).is_ok()
+        self.sorted.binary_search(&pack((revision, true))).is_ok()
     }
 }
 
 /// Collects records in any order. Adding one is several times cheaper than in [`RemovedRecords`], whose buckets are
 /// ordered and shared.
 #[derive(Debug, Default)]
-pub struct RemovedRecordsBuilder(FxHashMap<i64, Vec<RemovedRecord>>);
+pub struct RemovedRecordsBuilder(FxHashMap<i64, Vec<PackedRecord>>);
+
+impl Extend<RemovedRecord> for RemovedRecordsBuilder {
+    fn extend<I: IntoIterator<Item = RemovedRecord>>(&mut self, records: I) {
+        for record in records {
+            self.0.entry(bucket_of(record.0.main)).or_default().push(pack(record));
+        }
+    }
+}
 
 impl RemovedRecordsBuilder {
-    pub fn push(&mut self, record: RemovedRecord) {
-        self.0.entry(bucket_of(record.0.main)).or_default().push(record);
-    }
-
     pub fn build(self) -> RemovedRecords {
         let len = self.0.values().map(Vec::len).sum();
         let buckets = self.0.into_iter().map(|(number, bucket)| (number, Arc::new(bucket)));
@@ -120,7 +142,7 @@ impl RemovedRecordsBuilder {
 impl Extend<RemovedRecord> for RemovedRecords {
     fn extend<I: IntoIterator<Item = RemovedRecord>>(&mut self, records: I) {
         for record in records {
-            Arc::make_mut(self.buckets.entry(bucket_of(record.0.main)).or_default()).push(record);
+            Arc::make_mut(self.buckets.entry(bucket_of(record.0.main)).or_default()).push(pack(record));
             self.len += 1;
         }
     }
@@ -129,7 +151,7 @@ impl Extend<RemovedRecord> for RemovedRecords {
 impl FromIterator<RemovedRecord> for RemovedRecords {
     fn from_iter<I: IntoIterator<Item = RemovedRecord>>(records: I) -> RemovedRecords {
         let mut builder = RemovedRecordsBuilder::default();
-        records.into_iter().for_each(|record| builder.push(record));
+        builder.extend(records);
         builder.build()
     }
 }

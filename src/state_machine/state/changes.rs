@@ -7,7 +7,7 @@
 use crate::auth::{AccountChange, Accounts, stored_key};
 use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::index::{self, IndexRebuildBatch, IndexWriter, KeyIndexTree, NEWEST};
-use crate::mvcc::removed::RemovedRecords;
+use crate::mvcc::removed::{RemovedRecords, RemovedRecordsBuilder};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::view::View;
 use crate::mvcc::window::{EventWindow, EventWindowSnapshot};
@@ -169,7 +169,7 @@ pub struct StateRestorer {
     finished: i64,
     marker: Option<Revision>,
     /// Records that a compaction removed but that are still in the page store.
-    removed: Vec<(Revision, bool)>,
+    removed: RemovedRecordsBuilder,
 }
 
 impl StateRestorer {
@@ -188,7 +188,7 @@ impl StateRestorer {
             scheduled: -1,
             finished: -1,
             marker: None,
-            removed: Vec::new(),
+            removed: RemovedRecordsBuilder::default(),
         }
     }
 
@@ -266,7 +266,7 @@ impl StateRestorer {
                 ControlFlow::Continue(())
             });
         }
-        let compaction = Compaction::restored(self.scheduled, self.finished, self.removed);
+        let compaction = Compaction::restored(self.scheduled, self.finished, self.removed.build());
         let fields = self.root.fields();
         let stored = fields.revision.max(self.keys.last_revision().main);
         let revision = stored.max(compaction.compact_revision()).max(1);

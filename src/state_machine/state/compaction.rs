@@ -74,7 +74,7 @@ pub(crate) struct Compaction {
 
 impl Compaction {
     /// Restores the compaction state from the checkpointed scheduled and finished compact revisions (-1 if absent).
-    pub fn restored(scheduled: i64, finished: i64, removed: Vec<(Revision, bool)>) -> Compaction {
+    pub fn restored(scheduled: i64, finished: i64, removed: RemovedRecords) -> Compaction {
         Compaction {
             compact_revision: scheduled.max(finished),
             finished,
@@ -82,7 +82,7 @@ impl Compaction {
             unreported: Vec::new(),
             position: start(finished),
             method: RemovalMethod::Undecided,
-            removed: removed.into_iter().collect(),
+            removed,
             changed: false,
         }
     }
@@ -194,14 +194,8 @@ impl State {
                 false => RemovalMethod::ScanRecords,
             };
         }
-        let mut removed = Vec::new();
-        if let RemovalMethod::WalkIndex {
-            next_key,
-            removed: walked,
-        } = &mut self.compaction.method
-        {
-            let next = self.index.prune_from(next_key, budget, target, &mut removed);
-            removed.into_iter().for_each(|record| walked.push(record));
+        if let RemovalMethod::WalkIndex { next_key, removed } = &mut self.compaction.method {
+            let next = self.index.prune_from(next_key, budget, target, removed);
             let Some(next) = next else {
                 return self.compaction.finish(target);
             };
@@ -214,9 +208,8 @@ impl State {
         }
         let mut records = window.scan(from).take_while(|record| record.revision.main <= target);
         for record in records.by_ref().take(budget) {
-            self.index.prune(record.key(), target, &mut removed);
+            self.index.prune(record.key(), target, &mut self.compaction.removed);
         }
-        self.compaction.removed.extend(removed);
         match records.next() {
             Some(next) => {
                 self.compaction.position = next.revision;
@@ -242,15 +235,13 @@ impl State {
         let Some(target) = self.compaction_target() else {
             return;
         };
-        let mut removed = Vec::new();
         for keys in keys.chunks(PREFETCH_BATCH) {
             let batch: [&[u8]; PREFETCH_BATCH] = std::array::from_fn(|at| keys.get(at).map_or(&[][..], K::as_ref));
             self.index.prefetch(&batch[..keys.len()]);
             for key in keys {
-                self.index.prune(key.as_ref(), target, &mut removed);
+                self.index.prune(key.as_ref(), target, &mut self.compaction.removed);
             }
         }
-        self.compaction.removed.extend(removed);
         self.compaction.position = next;
     }
 }

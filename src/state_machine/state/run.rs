@@ -137,6 +137,8 @@ impl State {
         };
         if response.is_some() {
             self.revision = writing.revision();
+        } else {
+            self.index.release_outgrown();
         }
         response.ok_or(running)
     }
@@ -280,6 +282,7 @@ impl State {
                 let deleted = writing.changes as usize;
                 return Some(ApplyResponse::LeaseRevoke { id, deleted });
             };
+            self.lessor.release_key(&key);
             self.run_delete(writing, &key);
         }
         None

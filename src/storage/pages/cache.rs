@@ -113,6 +113,14 @@ impl PageCache {
         self.is_for_requests
     }
 
+    /// Changes the capacity, and evicts the pages that exceed a smaller one.
+    pub fn resize(&mut self, capacity: usize) {
+        self.capacity = capacity;
+        while self.bytes > capacity && self.entries.len() > CACHE_MIN_ENTRIES {
+            self.evict();
+        }
+    }
+
     /// The cache's current size and hit counters.
     pub fn usage(&self) -> CacheUsage {
         CacheUsage {

@@ -10,7 +10,7 @@ use super::compression::CheckpointValueWriter;
 use super::defragmentation::{DefragmentationWork, PageOwner};
 use super::free::{FileSizeLimitReached, FreeSpace, FreedPageRange, PageAllocationUndoLog};
 use super::node::Node;
-use super::page::{ExtentRef, PageAddress, StoredPageKind, pages_for};
+use super::page::{ExtentRef, PageAddress, StoredPageKind, TreeId, pages_for};
 use super::resident::SharedResidentPages;
 use crate::limits::pages::{CATCH_UP_GROWTH_PAGES, CHUNK_PAGES, PAGE_BYTES, SPARE_WRITE_BUFFERS, WRITE_BYTES};
 use ringd_base::io::buffer::AlignedBuffer;
@@ -44,6 +44,8 @@ pub(super) struct CheckpointPageWriter {
     pub freed: Vec<FreedPageRange>,
     /// Pages written so far.
     pub pages_written: u32,
+    /// The change of the padding in the records' extents, in bytes.
+    pub padding_change: i64,
     /// Pages at or above this number are moved towards the start of the file, up to the checkpoint's limit.
     pub relocate_from: u32,
     pub relocate_budget: u32,
@@ -79,6 +81,7 @@ impl CheckpointPageWriter {
             resident,
             freed: Vec::new(),
             pages_written: 0,
+            padding_change: 0,
             relocate_from: u32::MAX,
             relocate_budget: 0,
             merges_extents: false,
@@ -136,6 +139,9 @@ impl CheckpointPageWriter {
             kind,
         };
         self.resident.insert(address, bytes);
+        if matches!(kind, StoredPageKind::Node { tree, level: 0 } if tree == TreeId::Records as u8) {
+            self.padding_change += Node::new(bytes).padding_bytes() as i64;
+        }
         if let (Some(owners), StoredPageKind::Node { tree, level }) = (&mut self.owners, kind) {
             PageOwner::list(page, tree, level, Node::new(bytes), owners);
         }

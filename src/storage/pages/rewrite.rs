@@ -267,6 +267,9 @@ impl BTreeRewriter {
             return Err(TreeRewriteInterruption::Missing(self.nodes_ahead(address, cache, out)));
         };
         out.free(child.page, 1, child.generation);
+        if level == 0 && self.tree == TreeId::Records {
+            out.padding_change -= Node::new(block.bytes()).padding_bytes() as i64;
+        }
         if let Some(frame) = self.frames.last_mut() {
             frame.next += 1;
         }

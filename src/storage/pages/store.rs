@@ -56,6 +56,8 @@ pub struct Options {
     pub compression: CompressionOptions,
     /// The most bytes of pages kept in memory for all threads (the resident set).
     pub resident_bytes: usize,
+    /// The size for which its table is laid out, if [`PageStore::set_memory`] may raise that limit.
+    pub resident_growth_bytes: usize,
     /// Recognizes the first page of another program's file. A checkpoint that finds one fails before it writes.
     pub is_foreign: Option<fn(&[u8]) -> bool>,
 }
@@ -72,6 +74,7 @@ impl Options {
             boot_leaves: BOOT_LEAVES,
             compression: CompressionOptions::enabled(true),
             resident_bytes: 0,
+            resident_growth_bytes: 0,
             is_foreign: None,
         }
     }
@@ -138,6 +141,8 @@ pub struct PageStore {
     /// The WAL version that commits record.
     pub(super) wal_version: u32,
     pub(super) dictionaries: DictionaryTable,
+    /// The bytes of the records' extents that hold no value. It is not stored, so the startup scan has to supply it.
+    pub padding_bytes: u64,
     /// The value encoder; `None` while compression is off, and while a compression job or a checkpoint has it.
     pub(super) encoder: Option<Box<ValueCompressor>>,
     pub(super) meta_slot: usize,
@@ -256,7 +261,12 @@ impl PageStore {
         let (stored, compression) = (dictionaries.dictionaries.clone(), options.compression);
         let encoder =
             (compression.is_enabled).then(|| Box::new(ValueCompressor::new(&stored, compression.dictionary_bytes)));
-        let resident = SharedResidentPages::new(options.resident_bytes);
+        let resident = SharedResidentPages::new(options.resident_bytes.max(options.resident_growth_bytes));
+        resident.resize(ResidentSetSize {
+            floor: options.resident_bytes,
+            limit: options.resident_bytes,
+            ends_period: false,
+        });
         let root = Root::new(
             meta.generation,
             meta.trees,
@@ -290,6 +300,7 @@ impl PageStore {
             activity: StoreActivity::Idle,
             dead: false,
             sizes: (0, 0),
+            padding_bytes: 0,
             space_return_off: false,
             extra_headroom: 0,
             planned_headroom: 0,
@@ -344,6 +355,14 @@ impl PageStore {
         self.root.inner.resident.resize(ResidentSetSize { limit, ..size });
     }
 
+    /// Changes the [`Options`] of these names. Dictionaries beyond a lower limit stay while values use them.
+    pub fn set_memory(&mut self, cache_bytes: usize, resident_bytes: usize, dictionary_bytes: usize) {
+        self.cache.resize(cache_bytes.max(WRITER_CACHE_BYTES_MIN));
+        self.options.cache_bytes = cache_bytes;
+        self.options.resident_bytes = resident_bytes;
+        self.options.compression.dictionary_bytes = dictionary_bytes;
+    }
+
     /// The memory of the compression dictionaries, and its limit.
     pub fn dictionary_usage(&self) -> CacheUsage {
         CacheUsage {
@@ -385,7 +404,11 @@ impl PageStore {
     /// A job that compresses `records` ahead of the next checkpoint, whose input must include the result. `None` while
     /// compression is off or a checkpoint is running.
     pub fn compression_job(&mut self, records: Records) -> Option<CompressionJob> {
-        let encoder = self.encoder.take()?;
+        let mut encoder = self.encoder.take()?;
+        // A defragmentation sets its own limit, and restores this one at its end.
+        if self.defragmentation.is_none() {
+            encoder.set_limit(self.options.compression.dictionary_bytes);
+        }
         Some(CompressionJob { encoder, records })
     }
 

@@ -113,7 +113,10 @@ impl EventHistorySources for WatchHistoryReader<'_> {
 impl Watches {
     /// The watches of serve core `number`, with the store at `revision`.
     pub(in crate::api::core) fn new(settings: &ApiServerSettings, number: usize, revision: i64) -> Watches {
-        let keys = settings.pool.account(Class::WatchKeys, settings.max_request_bytes);
+        let keys = settings
+            .memory
+            .pool()
+            .account(Class::WatchKeys, settings.max_request_bytes);
         let config = WatchHubConfig {
             cluster_id: settings.identity.cluster_id,
             member_id: settings.identity.member_id,

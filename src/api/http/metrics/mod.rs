@@ -7,6 +7,7 @@
 mod diagnostics;
 mod flow;
 mod membership;
+mod memory;
 mod peers;
 mod placeholders;
 mod process;

@@ -1,5 +1,6 @@
-//! Metrics that etcd does not have: thread activity, mailboxes, page caches, group commits and the memory budget.
+//! Metrics that etcd does not have: thread activity, mailboxes, page caches and group commits.
 
+use super::memory::{self, LOG};
 use crate::api::core::ApiCore;
 use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use ringd_base::metrics::{CoreMetrics, MetricsText};
@@ -7,15 +8,6 @@ use ringd_engine::limits::LEADER_CHANGES_WINDOW;
 use ringd_engine::log_core::mailbox::messages::Status;
 use ringd_engine::log_core::memory::MemoryUse;
 use ringd_runtime::reactor::activity::{MailboxGauge, ThreadStats};
-use ringd_storage::pages::CacheUsage;
-
-/// The value of the metric label `core` for the log core.
-const LOG: &str = "log";
-/// The value of the metric label `core` for resources that all serve cores share.
-const ALL_SERVE: &str = "serve";
-
-/// One component's part of the memory budget: thread name, component name, bytes used, and limit.
-type MemoryShareRow<'a> = (&'a str, &'static str, u64, u64);
 
 /// Writes all ringd-specific metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status>) {
@@ -46,13 +38,7 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     put_moves(text, &cores);
     let memory = status.map(|status| &status.memory);
     put_page_caches(text, &cores, memory);
-    let reads = &settings.read_memory;
-    // Long reads may temporarily hold twice their memory budget, so that is the limit to report.
-    let reads = (ALL_SERVE, "reads", reads.used() as u64, 2 * reads.max() as u64);
-    let of_cores = cores.iter().flat_map(|(name, core)| of_serve_core(name, core));
-    let of_log = memory.into_iter().flat_map(|memory| of_log_core(LOG, memory));
-    let shares: Vec<MemoryShareRow> = of_cores.chain([reads]).chain(of_log).collect();
-    put_memory(text, &shares);
+    memory::put(text, settings, &cores, memory);
 }
 
 fn put_deltas(text: &mut MetricsText, status: &Status) {
@@ -153,54 +139,5 @@ fn put_page_caches(text: &mut MetricsText, cores: &[(&str, &CoreMetrics)], memor
     text.family("ringd_page_cache_misses_total", Counter, help);
     for (name, _, misses) in &numbers {
         text.series(&[("core", name)], *misses as f64);
-    }
-}
-
-/// The use and limit of each part of the memory budget that belongs to a serve core.
-fn of_serve_core<'a>(name: &'a str, core: &CoreMetrics) -> [MemoryShareRow<'a>; 3] {
-    let shares = [
-        ("answers", &core.answers),
-        ("requests", &core.requests),
-        ("page-cache", &core.page_cache),
-    ];
-    shares.map(|(share, bytes)| (name, share, bytes.used.get(), bytes.limit.get()))
-}
-
-/// The use and limit of each part of the memory budget that belongs to the log core. The limit for the event window
-/// includes the limit for records that are not checkpointed yet.
-fn of_log_core<'a>(name: &'a str, memory: &MemoryUse) -> [MemoryShareRow<'a>; 7] {
-    let (limits, CacheUsage { bytes, capacity, .. }) = (&memory.limits, memory.cache);
-    let window = limits.window as u64 + limits.unstored_max;
-    [
-        (name, "window", memory.window as u64, window),
-        (name, "unstored", memory.unstored, limits.unstored_max),
-        (name, "proposals", memory.proposals as u64, limits.pending_max as u64),
-        (name, "index", memory.index as u64, limits.index_max as u64),
-        (name, "page-cache", bytes as u64, capacity as u64),
-        (
-            name,
-            "resident-pages",
-            memory.resident.bytes as u64,
-            memory.resident.capacity as u64,
-        ),
-        (
-            name,
-            "dictionaries",
-            memory.dictionaries.bytes as u64,
-            memory.dictionaries.capacity as u64,
-        ),
-    ]
-}
-
-fn put_memory(text: &mut MetricsText, shares: &[MemoryShareRow]) {
-    let help = "Bytes in use of a share of --memory-budget.";
-    text.family("ringd_memory_used_bytes", Gauge, help);
-    for (core, share, used, _) in shares {
-        text.series(&[("core", core), ("share", share)], *used as f64);
-    }
-    let help = "Size in bytes of a share of --memory-budget.";
-    text.family("ringd_memory_limit_bytes", Gauge, help);
-    for (core, share, _, limit) in shares {
-        text.series(&[("core", core), ("share", share)], *limit as f64);
     }
 }

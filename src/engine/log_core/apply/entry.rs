@@ -6,6 +6,7 @@
 use super::loader::{ApplyPageLoader, KeyValueFetchProgress};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
+use crate::limits::LEASE_BYTES;
 use crate::log_core::fatal::FatalError;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::storage::checkpoint::CheckpointScheduler;
@@ -168,7 +169,10 @@ impl EntryApplier {
         let appended = state.window().appended_bytes() - written;
         checkpoints.count_growth(appended);
         current.record_bytes += appended;
-        let unstored = current.record_bytes.max(current.entry.length as u64);
+        // A checkpoint holds far more for a changed lease than the few bytes of its entry.
+        let request = &current.entry.request;
+        let leases = usize::from(request.lease_grant.is_some() || request.lease_revoke.is_some());
+        let unstored = current.record_bytes.max(current.entry.length as u64) + (leases * LEASE_BYTES) as u64;
         checkpoints.count_applied(unstored - std::mem::replace(&mut current.counted_bytes, unstored));
         match progress {
             ApplyProgress::More => {

@@ -89,6 +89,11 @@ impl ApplyPageLoader {
         self.cache.usage()
     }
 
+    pub fn resize_cache(&mut self, cache_bytes: usize) {
+        self.cache.resize(cache_bytes);
+        self.read_batch_bytes = cache_bytes / 2;
+    }
+
     /// Whether the I/O request ID `token` belongs to the loader.
     pub fn owns(&self, token: u64) -> bool {
         self.tokens.contains(&token)

@@ -144,7 +144,8 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         None => open_pages(disk, &boot)?,
     };
     let began = Instant::now();
-    let (state, migration) = restore(disk, &store, boot.lessor, boot.decoders)?;
+    let (state, migration, padding_bytes) = restore(disk, &store, boot.lessor, boot.decoders)?;
+    store.padding_bytes = padding_bytes;
     tracing::info!(
         keys = state.keys().keys(),
         revisions = state.keys().revisions(),
@@ -251,7 +252,7 @@ pub fn check_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<AppliedSt
 
 /// Restores the state from a page file, for an offline tool.
 pub fn read_state<D: Disk>(disk: &mut D, store: &PageStore) -> Result<State, BootError> {
-    restore(disk, store, LessorConfig::default(), 0).map(|(state, _)| state)
+    restore(disk, store, LessorConfig::default(), 0).map(|(state, ..)| state)
 }
 
 /// The bootstrap entry for `member`. Name and client URLs are empty until the member publishes them.

@@ -21,19 +21,19 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::Scope;
 
 /// Rebuilds the state from the page store's newest checkpoint. Also returns the large values that are still in the
-/// uncompressed format 1.
+/// uncompressed format 1, and [`PageStore::padding_bytes`].
 pub(super) fn restore<D: Disk>(
     disk: &mut D,
     store: &PageStore,
     lessor: LessorConfig,
     decoders: usize,
-) -> Result<(State, FileFormatMigration), BootError> {
+) -> Result<(State, FileFormatMigration, u64), BootError> {
     let root = store.root().clone();
     let mut restore = StateRestorer::new(lessor, &root);
     for tree in TreeId::ALL.into_iter().filter(|tree| *tree != TreeId::Records) {
         restore_tree(disk, store, &root, tree, &mut restore)?;
     }
-    let migration = std::thread::scope(|scope| {
+    let (migration, padding_bytes) = std::thread::scope(|scope| {
         let decoders = (0..decoders).map_while(|number| LeafPageDecoderThread::start(scope, number));
         let mut records = IndexRebuildPipeline {
             store,
@@ -45,11 +45,12 @@ pub(super) fn restore<D: Disk>(
             spare: Vec::new(),
         };
         let result = records.run(disk);
+        let padding_bytes = records.scan.padding_bytes();
         // Leave no disk operation in flight, even after an error.
         let migration = records.scan.stop(store, disk);
-        result.map(|()| migration)
+        result.map(|()| (migration, padding_bytes))
     })?;
-    Ok((restore.finish(), migration))
+    Ok((restore.finish(), migration, padding_bytes))
 }
 
 fn restore_tree<D: Disk>(

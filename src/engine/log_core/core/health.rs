@@ -84,6 +84,10 @@ impl Health {
         }
     }
 
+    pub fn set_unapplied_max(&mut self, bytes: usize) {
+        self.incoming.unapplied_max = bytes;
+    }
+
     /// Takes over what a snapshot installation does not cure.
     pub fn inherit(&mut self, previous: Health) {
         self.readiness = previous.readiness;

@@ -53,6 +53,10 @@ impl Requests {
         }
     }
 
+    pub fn set_pending_max(&mut self, bytes: usize) {
+        self.proposals.bytes_max = bytes;
+    }
+
     /// Fails the requests that cannot outlast a snapshot installation.
     pub fn into_handoff(mut self, replies: &mut Replies) -> Requests {
         // Entries that this member appended or began to apply may or may not be in the snapshot.

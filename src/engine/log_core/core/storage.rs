@@ -215,6 +215,10 @@ impl Storage {
             CompactionStep::Idle => false,
             CompactionStep::More => {
                 self.compaction.pace(&cx.state, background, now);
+                // Pruning copies index entries, and without writes nothing else would release the old ones.
+                if cx.state.keys().has_much_garbage() {
+                    self.publish(cx);
+                }
                 true
             }
             CompactionStep::Finished(summary, mut done) => {

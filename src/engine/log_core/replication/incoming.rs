@@ -22,7 +22,7 @@ pub struct RaftMessageValidator {
     report_at: Duration,
     log_loss: LogLossDetector,
     pub bound: BoundProposalFilter,
-    unapplied_max: usize,
+    pub unapplied_max: usize,
 }
 
 /// The raft state that messages are validated against.

@@ -50,7 +50,7 @@ pub struct Proposals {
     /// The proposal timeout.
     timeout: Duration,
     /// The most proposal bytes that may wait to be applied.
-    bytes_max: usize,
+    pub bytes_max: usize,
     /// See [`Self::allow_excess`].
     excess_bytes: usize,
     /// Whether clients' proposals are bound to a term, and proposed again after it (`bound_proposals`).

@@ -128,7 +128,7 @@ mod tests {
             (sizes.window + sizes.resident.limit) >> 20
         };
         let [empty, half, full] = [0, 80, 176].map(&mut mebibytes);
-        assert_eq!((empty, full), (64, 4));
+        assert_eq!((empty, full), (156, 4));
         assert!(full < half && half < empty, "{half}");
         pool.take(Class::Requests, 4 << 20);
         assert_eq!(mebibytes(80), half - 8);

@@ -23,6 +23,7 @@ use super::headroom::Headroom;
 use super::retention::LogRetention;
 use super::shrink::BackgroundShrink;
 use super::views::ViewPublisher;
+use crate::budget::MemoryBudget;
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
@@ -36,10 +37,11 @@ use crate::log_core::options::Options;
 use bytes::Bytes;
 use defragment::Defragmentations;
 use ringd_base::io::disk::{Disk, DiskCompletion, DiskError};
+use ringd_base::memory::Class;
 use ringd_flow::BackgroundBudget;
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
-use ringd_state_machine::mvcc::removed::{RemovedRecord, RemovedRecords};
+use ringd_state_machine::mvcc::removed::RemovedRecords;
 use ringd_state_machine::state::{CheckpointChanges, State};
 use ringd_storage::pages::{
     CheckpointAbortReason, CheckpointInput, CheckpointProgress, DefragmentationError, DurableCheckpoint,
@@ -253,9 +255,17 @@ impl CheckpointScheduler {
         self.memory
     }
 
+    /// Changes those shares. The caches and the limits for writes follow with the next [`Self::resize`].
+    pub fn set_budget(&mut self, budget: &MemoryBudget) {
+        self.memory = budget.log_core;
+        self.retention.bytes_max = self.memory.catchup_max();
+        self.store
+            .set_memory(self.memory.cache, budget.ceiling(Class::Caches), budget.dictionaries);
+    }
+
     /// The memory that counts with the index: the dictionaries and the queued deletions.
     pub fn index_bytes(&self) -> usize {
-        self.store.dictionary_usage().bytes + self.deletions.queued() * size_of::<RemovedRecord>()
+        self.store.dictionary_usage().bytes + self.removed_records().bytes()
     }
 
     /// Resizes the caches, and the memory for uncheckpointed changes beside an index of `index_bytes`.
@@ -268,6 +278,11 @@ impl CheckpointScheduler {
     /// The size of the page file plus the bytes waiting to be stored in it.
     pub fn size(&self) -> u64 {
         self.store.size() + self.dirty_growth + self.cut_growth
+    }
+
+    /// The size that counts against the quota. It omits padding, of which etcd's smaller pages have less.
+    pub fn charged_size(&self) -> u64 {
+        self.size().saturating_sub(self.store.padding_bytes)
     }
 
     /// Counts bytes that apply has added to the state.
@@ -363,7 +378,7 @@ impl CheckpointScheduler {
         }
         self.defragmentations.cut(changes.compact_revision);
         (self.compression).cut(&changes, state.window().large_bytes(), &mut self.store);
-        let quota_left = (self.quota_bytes).saturating_sub(self.size() + state.keys().bytes() as u64);
+        let quota_left = (self.quota_bytes).saturating_sub(self.charged_size());
         self.phase = Phase::Cut(PendingCheckpoint {
             changes,
             membership,

@@ -36,7 +36,7 @@ pub struct LogRetention {
     /// The number of entries that are always retained.
     entries: u64,
     /// The most bytes of retained entries that stay in memory.
-    bytes_max: usize,
+    pub bytes_max: usize,
     disk: Option<DiskLimits>,
     /// The WAL may have dropped the entries up to this index, even if they are still in memory.
     dropped: u64,

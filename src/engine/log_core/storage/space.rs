@@ -16,6 +16,7 @@ use bytes::Bytes;
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
 use ringd_proto::interval::RangeEnd;
+use ringd_state_machine::limits::DELETION_BYTES;
 use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::outcome::Outcome;
@@ -45,7 +46,7 @@ pub struct AppliedWrite {
 /// The member's space limits and current shortages.
 pub struct StorageSpaceTracker {
     quota_bytes: Option<u64>,
-    memory: MemoryLimits,
+    pub memory: MemoryLimits,
     /// How long to wait for a proposed alarm to be applied.
     alarm_timeout: Duration,
     /// The deadline of this member's pending NOSPACE proposal.
@@ -183,7 +184,7 @@ impl StorageSpaceTracker {
         checkpoints: &CheckpointScheduler,
     ) -> Option<SpaceShortage> {
         match self.quota_bytes.filter(|_| !state.standby().has_source()) {
-            Some(quota) if checkpoints.size() + bytes as u64 >= quota => Some(SpaceShortage::Quota),
+            Some(quota) if checkpoints.charged_size() + bytes as u64 >= quota => Some(SpaceShortage::Quota),
             _ => is_index_full.then_some(SpaceShortage::Index),
         }
     }
@@ -210,7 +211,7 @@ impl StorageSpaceTracker {
             return WriteSpaceVerdict::Refused;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
-        let (size, index) = (checkpoints.size(), charged_index_bytes(state, &self.memory));
+        let (size, index) = (checkpoints.charged_size(), charged_index_bytes(state, &self.memory));
         let reason = (self.memory.index_overflow(index)).filter(|_| lacks == SpaceShortage::Index);
         let reason = reason.as_deref().unwrap_or("message exceeded backend quota");
         let (quota, index_max) = (self.quota_bytes, self.memory.index_max);
@@ -235,7 +236,7 @@ impl StorageSpaceTracker {
         };
         let disk = self.shortage.is_some().then_some(SpaceShortage::Disk);
         let index = charged_index_bytes(state, &self.memory) as u64;
-        report.lacks = disk.or(report.exceeded_by(checkpoints.size(), index));
+        report.lacks = disk.or(report.exceeded_by(checkpoints.charged_size(), index));
         report
     }
 
@@ -282,7 +283,7 @@ impl StorageSpaceTracker {
         let index_max = self.memory.index_max;
         let has_space = self
             .quota_bytes
-            .is_none_or(|quota| checkpoints.size() < quota - quota / CHECKPOINT_QUOTA_MARGIN)
+            .is_none_or(|quota| checkpoints.charged_size() < quota - quota / CHECKPOINT_QUOTA_MARGIN)
             && charged_index_bytes(state, &self.memory) < index_max - index_max / CHECKPOINT_QUOTA_MARGIN as usize;
         let can_follow = is_standby && !self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state);
         if !(has_space || can_follow) || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
@@ -421,7 +422,7 @@ impl StorageSpaceTracker {
     }
 }
 
-/// The database size as the quota counts it, with and without the page file's free pages.
+/// The database size, with and without the page file's free pages.
 pub fn sizes(checkpoints: &CheckpointScheduler) -> (u64, u64) {
     let (size, store) = (checkpoints.size(), checkpoints.store());
     (size, size - store.size().saturating_sub(store.size_in_use()))
@@ -431,19 +432,31 @@ pub fn sizes(checkpoints: &CheckpointScheduler) -> (u64, u64) {
 pub fn expected_lack(report: &SpaceReport, state: &State, checkpoints: &CheckpointScheduler) -> Option<SpaceShortage> {
     let (_, size_in_use) = sizes(checkpoints);
     let index_max = report.index_bytes_max.map_or(usize::MAX, |max| max as usize);
-    let index = index_bytes(state) - exempt_index_bytes(state, index_max);
-    let expected = report.exceeded_by(size_in_use, index as u64);
+    let index = charged_within(state, index_max);
+    let expected = report.exceeded_by(
+        size_in_use.saturating_sub(checkpoints.store().padding_bytes),
+        index as u64,
+    );
     (report.lacks).or(expected.filter(|_| report.applied_index < state.applied_index()))
 }
 
 /// The memory used by keys, their revisions and leases.
 pub fn index_bytes(state: &State) -> usize {
-    state.keys().bytes() + state.lessor().len() * LEASE_BYTES + state.quotas().bytes() + state.standby().bytes()
+    let leases = state.lessor().len() * LEASE_BYTES + state.lessor().key_bytes();
+    state.keys().bytes() + leases + state.quotas().bytes() + state.standby().bytes()
 }
 
-/// The part of [`index_bytes`] that counts against the index's share of the memory budget.
+/// The bytes that count against the index's share of the memory budget.
 pub fn charged_index_bytes(state: &State, memory: &MemoryLimits) -> usize {
-    index_bytes(state) - exempt_index_bytes(state, memory.index_max)
+    charged_within(state, memory.index_max)
+}
+
+/// One entry can delete all keys, and is applied whole. The budget allows for twice the share at that peak, so short
+/// keys, whose deletion takes more than they do, count as half of it.
+fn charged_within(state: &State, index_max: usize) -> usize {
+    let held = index_bytes(state) - exempt_index_bytes(state, index_max);
+    let deletion = state.keys().live_keys() * DELETION_BYTES + state.keys().live_key_bytes();
+    held.max(held.midpoint(deletion))
 }
 
 /// How much of the tombstones that the last compaction kept does not count against a share of `index_max` bytes. They

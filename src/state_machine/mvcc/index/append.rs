@@ -21,6 +21,8 @@ use std::{
 pub struct AppendOnlyBlock {
     bytes: Box<[UnsafeCell<u8>]>,
     length: AtomicUsize,
+    #[cfg(not(loom))]
+    _tallied: ringd_base::tally::Tallied,
 }
 
 // SAFETY: bytes at or above `length` are touched by the one `AppendOnlyBlockWriter` alone (it can't be cloned); bytes
@@ -65,6 +67,8 @@ impl AppendOnlyBlockWriter {
             block: Arc::new(AppendOnlyBlock {
                 bytes: zeroed(capacity),
                 length: AtomicUsize::new(0),
+                #[cfg(not(loom))]
+                _tallied: ringd_base::tally::EVENT_BLOCKS.count(capacity),
             }),
         }
     }

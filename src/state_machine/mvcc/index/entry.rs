@@ -4,7 +4,7 @@
 //! entries too, without a list. An entry costs 16 bytes plus the key.
 
 use super::list::{KeyRevisions, RevisionList, RevisionListHeader};
-use super::sync::{AtomicPtr, Ordering};
+use super::sync::{AtomicPtr, AtomicU32, Ordering};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::mem::offset_of;
 use std::ptr::null_mut;
@@ -13,8 +13,8 @@ use std::ptr::null_mut;
 struct IndexEntryHeader {
     /// The key's revision list; null in a separator.
     list: AtomicPtr<RevisionListHeader>,
-    /// The length of the key's newest value. Only the writer reads and writes it.
-    value_length: u32,
+    /// The length of the key's newest value. The writer stores it after it has appended that value's revision.
+    value_length: AtomicU32,
     key_length: u32,
 }
 
@@ -51,7 +51,7 @@ impl Entry {
         // padded head, so the fields are written one by one.
         unsafe {
             (&raw mut (*head).list).write(AtomicPtr::new(list));
-            (&raw mut (*head).value_length).write(0);
+            (&raw mut (*head).value_length).write(AtomicU32::new(0));
             (&raw mut (*head).key_length).write(key_length);
             head.cast::<u8>()
                 .add(KEY)
@@ -108,20 +108,22 @@ impl Entry {
     /// The length of the key's newest value.
     ///
     /// # Safety
-    /// The entry must not be freed; writer only.
+    /// The entry must not be freed.
     pub unsafe fn value_length(self) -> usize {
-        // SAFETY: the caller guarantees that the entry is alive, and no other thread accesses this field.
-        unsafe { (&raw const (*self.0).value_length).read() as usize }
+        // SAFETY: the caller guarantees that the entry is alive.
+        unsafe { (*self.0).value_length.load(Ordering::Acquire) as usize }
     }
 
     /// # Safety
-    /// As [`Entry::value_length`].
+    /// The entry must not be freed; writer only.
     pub unsafe fn set_value_length(self, length: usize) {
-        // SAFETY: the caller guarantees that the entry is alive, and no other thread accesses this field.
+        // SAFETY: the caller guarantees that the entry is alive.
         unsafe {
             // Readers share the entry's cache line, which an unchanged length should not take from them.
             if self.value_length() != length {
-                (&raw mut (*self.0).value_length).write(u32::try_from(length).unwrap_or(u32::MAX));
+                (*self.0)
+                    .value_length
+                    .store(u32::try_from(length).unwrap_or(u32::MAX), Ordering::Release);
             }
         }
     }

@@ -7,7 +7,7 @@ use super::read::IndexTreeRoot;
 use super::sync::{Guard, pin};
 use super::tree::KeyIndexTree;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
-use crate::limits::INDEX_FREE_PIECES;
+use crate::limits::{INDEX_FREE_PIECES, INDEX_IDLE_FREE_PIECES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use ringd_proto::interval::RangeEnd;
@@ -17,6 +17,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 /// One published state of the index: the B+tree root, and the view published with it.
+#[derive(Clone)]
 struct PublishedKeyIndex<V> {
     root: *mut IndexTreeNode,
     /// Main revision of the newest change under this tree root. The keys' revision lists may hold newer ones by now.
@@ -85,6 +86,15 @@ impl<V> PinnedIndex<'_, V> {
     /// compact revision first.
     pub fn get(&self, key: &[u8], at_main: i64) -> Option<KeyVersionMetadata> {
         self.root().get(key, self.clamp_revision(at_main))
+    }
+
+    /// The length of the value that `key` got at `revision`, which this state contains. `None` if it has changed.
+    pub fn value_length(&self, key: &[u8], revision: Revision) -> Option<usize> {
+        let entry = self.root().entry(key)?;
+        // SAFETY: the guard keeps the entry and its lists alive. The length is loaded first: if it is that of a later
+        // value, the list shows that value's revision.
+        let (length, newest) = unsafe { (entry.value_length(), entry.revisions().newest()?) };
+        (newest.revision == revision).then_some(length)
     }
 
     /// [`PinnedIndex::get`] at several revisions, with one lookup of the key.
@@ -216,6 +226,21 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         self.free(INDEX_FREE_PIECES.max(2 * retired));
     }
 
+    /// Frees outgrown revision lists in the middle of a long change, by publishing the visible state again.
+    pub fn release_outgrown(&mut self)
+    where
+        V: Clone,
+    {
+        let retired = self.tree.outgrown.len();
+        if retired >= INDEX_FREE_PIECES {
+            let visible = self.index.pin().published().clone();
+            self.index
+                .current
+                .replace(visible, std::mem::take(&mut self.tree.outgrown));
+            self.free(2 * retired);
+        }
+    }
+
     /// Drops the views that readers have released and frees some of their index memory, as
     /// [`IndexWriter::publish`] does. Call it periodically while nothing is published, since old views also pin disk
     /// pages. Returns whether more is ready to be freed, not counting what readers still hold.
@@ -223,7 +248,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         let guard = pin();
         guard.flush();
         drop(guard);
-        self.free(INDEX_FREE_PIECES);
+        self.free(INDEX_IDLE_FREE_PIECES);
         !self.released.is_empty()
     }
 
@@ -276,7 +301,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
     }
 
     /// See [`KeyIndexTree::prune`].
-    pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
+    pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut impl Extend<(Revision, bool)>) {
         self.tree.prune(key, compact_main, removed);
     }
 
@@ -286,7 +311,7 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         start: &[u8],
         budget: usize,
         compact_main: i64,
-        removed: &mut Vec<(Revision, bool)>,
+        removed: &mut impl Extend<(Revision, bool)>,
     ) -> Option<ResumeKey> {
         self.tree.prune_from(start, budget, compact_main, removed)
     }

@@ -21,6 +21,8 @@ const HAS_LEASES: u32 = 2;
 const CAPACITY_SHIFT: u32 = 2;
 /// The most revisions that one key can have in the index at a time: 2^30, some 16 GiB.
 const MAX_CAPACITY: usize = (u32::MAX >> CAPACITY_SHIFT) as usize;
+/// The most slots that a list gains at once, so that one put cannot take the index far beyond its limit.
+const GROWTH_MAX: usize = 1 << 18;
 
 const ALIGN: usize = align_of::<Slot<RevisionListEntry>>();
 const ELEMENTS: usize = size_of::<RevisionListHeader>().next_multiple_of(ALIGN);
@@ -200,15 +202,21 @@ impl RevisionList {
         true
     }
 
-    /// A copy with capacity for at least two more revisions, and with leases if `leases` or if this list has them.
+    /// A copy with capacity for more revisions, and with leases if `leases` or if this list has them. A `tombstone`
+    /// gets only its own slot, since most deleted keys stay deleted.
     ///
     /// # Safety
     /// The list must not be freed.
-    pub unsafe fn grown(self, leases: bool) -> RevisionList {
+    pub unsafe fn grown(self, tombstone: bool, leases: bool) -> RevisionList {
         // SAFETY: the caller guarantees that the list is alive; the copy is not shared yet.
         unsafe {
             let revisions = self.revisions();
-            let capacity = revisions.length + (revisions.length / 2).max(2);
+            let spare = if tombstone {
+                1
+            } else {
+                (revisions.length / 2).clamp(2, GROWTH_MAX)
+            };
+            let capacity = revisions.length + spare;
             let leases = leases || self.shape() & HAS_LEASES != 0;
             let copy = RevisionList::new(capacity, revisions.origin(), leases);
             for index in 0..revisions.length {

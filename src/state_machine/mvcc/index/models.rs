@@ -74,7 +74,7 @@ fn append(entry: Entry, main: i64, lease: i64) -> Vec<RetiredRevisionList> {
         if list.push(Revision::new(main, 0), false, lease) {
             return Vec::new();
         }
-        let grown = list.grown(lease != 0);
+        let grown = list.grown(false, lease != 0);
         assert!(grown.push(Revision::new(main, 0), false, lease));
         entry.set_list(grown);
         vec![RetiredRevisionList(list)]

@@ -15,9 +15,11 @@ use super::node::{INNER_CHILDREN, IndexTreeNode, InnerTreeNode, LEAF_KEYS, LeafT
 use super::read::IndexTreeRoot;
 use super::read::prefetch::ALLOCATION_LINES;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
+use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use entry_cache::{IndexEntryCache, KeyHash};
+use ringd_base::memory::allocation_bytes as cost;
 use ringd_proto::interval::RangeEnd;
 use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all};
 use std::ops::ControlFlow;
@@ -33,6 +35,8 @@ pub struct KeyIndexTree {
     /// Whether the tree was ever published; if not, removed nodes, entries and lists are freed at once.
     shared: bool,
     garbage: Vec<RetiredAllocation>,
+    /// Lists that a larger one has replaced. Unlike the other garbage, the published root does not lead to them.
+    pub(super) outgrown: Vec<RetiredAllocation>,
     entry_cache: IndexEntryCache,
     bytes: usize,
     nodes: usize,
@@ -53,11 +57,6 @@ unsafe impl Sync for KeyIndexTree {}
 struct NodeSplit {
     separator: Entry,
     right: *mut IndexTreeNode,
-}
-
-/// The memory cost of an allocation of `size` bytes, including the allocator's overhead.
-fn cost(size: usize) -> usize {
-    (size + size_of::<usize>()).next_multiple_of(16)
 }
 
 /// The keys of which only a tombstone is left, and the memory of their entries and lists.
@@ -107,6 +106,7 @@ impl KeyIndexTree {
             batch: 0,
             shared: false,
             garbage: Vec::new(),
+            outgrown: Vec::new(),
             entry_cache: IndexEntryCache::new(),
             bytes: NODE_COST,
             nodes: 1,
@@ -136,6 +136,16 @@ impl KeyIndexTree {
     /// Keys in the tree, deleted ones that a compaction has not removed yet included.
     pub fn keys(&self) -> usize {
         self.keys
+    }
+
+    /// The keys that are not deleted.
+    pub fn live_keys(&self) -> usize {
+        self.root().node().live() as usize
+    }
+
+    /// Whether so much waits to be freed that it is worth a publication.
+    pub fn has_much_garbage(&self) -> bool {
+        self.garbage.len() >= INDEX_FREE_PIECES
     }
 
     /// The total length of the keys that are not deleted.
@@ -363,7 +373,7 @@ impl KeyIndexTree {
     /// Keeps all revisions above `compact_main` and the newest one at or below it, unless that is a tombstone from
     /// before `compact_main`. A tombstone at exactly `compact_main` is still visible to a watch from there, and is
     /// removed by the next compaction. A key with no revision left is removed from the tree.
-    pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
+    pub fn prune(&mut self, key: &[u8], compact_main: i64, removed: &mut impl Extend<(Revision, bool)>) {
         if let Some(entry) = self.entry(key) {
             self.prune_entry(entry, compact_main, removed);
         }
@@ -375,7 +385,7 @@ impl KeyIndexTree {
         start: &[u8],
         budget: usize,
         compact_main: i64,
-        removed: &mut Vec<(Revision, bool)>,
+        removed: &mut impl Extend<(Revision, bool)>,
     ) -> Option<ResumeKey> {
         let mut entries = Vec::new();
         let next = self.root().walk(start, budget, |entry, revisions| {
@@ -396,7 +406,7 @@ impl KeyIndexTree {
         next
     }
 
-    fn prune_entry(&mut self, entry: Entry, compact_main: i64, removed: &mut Vec<(Revision, bool)>) {
+    fn prune_entry(&mut self, entry: Entry, compact_main: i64, removed: &mut impl Extend<(Revision, bool)>) {
         // SAFETY: the entry is in the writer's tree, and is retired only after the last use of these.
         let (key, list, revisions) = unsafe { (entry.key(), entry.list(), entry.revisions()) };
         let obsolete = revisions.obsolete_at(compact_main);
@@ -453,14 +463,18 @@ impl KeyIndexTree {
             if list.push(revision, tombstone, lease) {
                 return;
             }
-            let grown = list.grown(lease != 0);
+            let grown = list.grown(tombstone, lease != 0);
             assert!(
                 grown.push(revision, tombstone, lease),
                 "a grown list has spare capacity"
             );
             self.account_list(grown);
             entry.set_list(grown);
-            self.retire_list(list);
+            self.bytes -= cost(list.size());
+            let retired = RetiredAllocation::List(list);
+            if self.shared {
+                self.outgrown.push(retired);
+            }
         }
     }
 
@@ -742,6 +756,7 @@ impl KeyIndexTree {
         let mut old = std::mem::replace(self, tree);
         self.shared = true;
         self.garbage.append(&mut old.garbage);
+        self.garbage.append(&mut old.outgrown);
         self.garbage
             .push(RetiredAllocation::Subtree(std::mem::replace(&mut old.root, null_mut())));
     }
@@ -750,6 +765,7 @@ impl KeyIndexTree {
     pub(super) fn seal(&mut self) -> Vec<RetiredAllocation> {
         self.batch += 1;
         self.shared = true;
+        self.garbage.append(&mut self.outgrown);
         std::mem::take(&mut self.garbage)
     }
 }

@@ -1,7 +1,7 @@
 //! One block of the in-memory event window: records in revision order, with their fixed-size headers ("heads") and
 //! their bytes in separate buffers.
 //!
-//! A head is 48 bytes; a record is found by binary search over the heads. Both parts are append-only, so a block is
+//! A head is 32 bytes; a record is found by binary search over the heads. Both parts are append-only, so a block is
 //! read while its last records are being written.
 
 use super::CachedEventRef;
@@ -14,8 +14,9 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// The size of an encoded record header (`CachedEventHeader`), in bytes.
-pub(super) const HEAD_BYTES: usize = 48;
-const TOMBSTONE: u8 = 1;
+pub(super) const HEAD_BYTES: usize = 32;
+/// Marks a tombstone in a header's `start`. Only a block's first record can be longer than a usual block.
+const TOMBSTONE: u32 = 1 << 31;
 
 /// The fixed-size header of a record in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,10 +28,6 @@ struct CachedEventHeader {
     /// The offset of the event's encoded `KeyValue` in the block's bytes, and its length.
     start: u32,
     length: u32,
-    /// Length of the `KeyValue` prefix that etcd's database stores: all of it, or only the key field of a tombstone.
-    stored_length: u32,
-    /// Length of the key.
-    key_length: u32,
 }
 
 impl CachedEventHeader {
@@ -40,15 +37,12 @@ impl CachedEventHeader {
         let words = [
             self.revision.sub,
             self.previous.sub,
-            self.start,
+            self.start | if self.tombstone { TOMBSTONE } else { 0 },
             self.length,
-            self.stored_length,
-            self.key_length,
         ];
         for (at, word) in words.into_iter().enumerate() {
             out[16 + 4 * at..20 + 4 * at].copy_from_slice(&word.to_le_bytes());
         }
-        out[40] = if self.tombstone { TOMBSTONE } else { 0 };
     }
 
     fn decode(bytes: &[u8]) -> CachedEventHeader {
@@ -57,11 +51,9 @@ impl CachedEventHeader {
         CachedEventHeader {
             revision: Revision::new(long(0), word(16)),
             previous: Revision::new(long(8), word(20)),
-            tombstone: bytes[40] == TOMBSTONE,
-            start: word(24),
+            tombstone: word(24) & TOMBSTONE != 0,
+            start: word(24) & !TOMBSTONE,
             length: word(28),
-            stored_length: word(32),
-            key_length: word(36),
         }
     }
 }
@@ -109,8 +101,6 @@ impl WindowBlock {
             previous: (head.previous != Revision::ZERO).then_some(head.previous),
             tombstone: head.tombstone,
             event,
-            stored_length: head.stored_length as usize,
-            key_length: head.key_length as usize,
         }
     }
 
@@ -241,11 +231,6 @@ impl EventBlockWriter {
         view: &KeyValueView<'_>,
         length: usize,
     ) {
-        let key_alone = KeyValueView {
-            key: view.key,
-            ..Default::default()
-        };
-        let stored_length = if tombstone { key_alone.encoded_length() } else { length };
         let start = self.bytes.length();
         self.bytes.append(length, |mut out| {
             prefetch_ahead_of(out);
@@ -257,8 +242,6 @@ impl EventBlockWriter {
             tombstone,
             start: start as u32,
             length: length as u32,
-            stored_length: stored_length as u32,
-            key_length: view.key.len() as u32,
         };
         self.heads.append(HEAD_BYTES, |out| head.encode(out));
     }

@@ -6,7 +6,7 @@
 //! next checkpoint (a scan of the records not yet in the page store). Whole blocks are dropped from the old end, and
 //! only once the page store has their records (safety rule 12).
 //!
-//! Each record takes 48 bytes plus its encoded `KeyValue`. A lookup is O(log blocks), plus O(log n) within the block,
+//! Each record takes 32 bytes plus its encoded `KeyValue`. A lookup is O(log blocks), plus O(log n) within the block,
 //! where n counts its records that share a main revision. Both usually take one step.
 
 mod block;
@@ -17,10 +17,11 @@ use super::revision::Revision;
 use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SPARE_PART};
 use block::{EventBlockWriter, WindowBlock};
 use bytes::Bytes;
-use ringd_base::varint::varint_length;
+use ringd_base::varint::take_varint;
 use ringd_storage::limits::pages::UNCOMPRESSED_VALUE_MAX_BYTES;
 use ringd_storage::pages::prefetch::{PREFETCH_BATCH, prefetch_all, prefetch_bytes};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Cache lines of a record to prefetch; the hardware prefetcher fetches the rest.
@@ -41,8 +42,6 @@ pub struct CachedEventRef<'a> {
     pub tombstone: bool,
     /// The encoded `KeyValue` as sent in events and responses. A tombstone has only the key and mod revision.
     event: &'a [u8],
-    stored_length: usize,
-    key_length: usize,
 }
 
 impl<'a> CachedEventRef<'a> {
@@ -53,18 +52,27 @@ impl<'a> CachedEventRef<'a> {
 
     /// The encoded `KeyValue` as the `key` bucket stores it: only the key for a tombstone.
     pub fn stored(&self) -> &'a [u8] {
-        &self.event[..self.stored_length]
+        if self.tombstone {
+            &self.event[..self.key_range().end]
+        } else {
+            self.event
+        }
     }
 
     /// The record's key.
     pub fn key(&self) -> &'a [u8] {
-        // The key is the `KeyValue`'s first protobuf field: a one-byte tag, the length, then the key.
-        let start = if self.key_length == 0 {
-            0
-        } else {
-            1 + varint_length(self.key_length as u64)
+        &self.event[self.key_range()]
+    }
+
+    /// Unless it is empty, the key is the `KeyValue`'s first protobuf field: a one-byte tag, the length, then the key.
+    fn key_range(&self) -> Range<usize> {
+        const KEY_TAG: u8 = 0x0a;
+        let Some((&KEY_TAG, mut rest)) = self.event.split_first() else {
+            return 0..0;
         };
-        &self.event[start..start + self.key_length]
+        let length = take_varint(&mut rest).expect("the window holds what apply encoded");
+        let start = self.event.len() - rest.len();
+        start..start + length as usize
     }
 
     /// The record's decoded `KeyValue` fields.

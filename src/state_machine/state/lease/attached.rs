@@ -30,6 +30,7 @@ impl AttachedKeys {
                     return;
                 };
                 if list.len() < LEASE_KEYS_IN_LIST {
+                    list.reserve_exact(1);
                     list.insert(at, key.into());
                 } else {
                     let mut tree = BTreeSet::from_iter(std::mem::take(list));

@@ -11,7 +11,7 @@ mod deadlines;
 mod delegation;
 mod takeover;
 
-use crate::limits::{LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIMER_BUDGET};
+use crate::limits::{LEASE_KEY_SLOT_BYTES, LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIMER_BUDGET};
 use crate::state::error::StateError;
 use attached::AttachedKeys;
 use deadlines::LeaseDeadlineHeap;
@@ -19,6 +19,7 @@ use delegation::DelegatedLeaseExpiry;
 pub use delegation::DelegatedRenewer;
 use indexmap::IndexMap;
 use prost::Message;
+use ringd_base::memory::allocation_bytes;
 use ringd_proto::leasepb;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,6 +62,7 @@ pub struct Lessor {
     outdated_checkpoints: Vec<i64>,
     /// Leases that the next page store checkpoint has to write or delete.
     changed: BTreeSet<i64>,
+    key_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -259,12 +261,25 @@ impl Lessor {
             .map(|lease| std::mem::take(&mut lease.keys).into_iter())
     }
 
+    /// Stops counting a key that [`Lessor::take_keys`] has returned.
+    pub(crate) fn release_key(&mut self, key: &[u8]) {
+        self.key_bytes -= attached_bytes(key);
+    }
+
+    /// The memory of the leases' copies of their keys.
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
     /// Removes a lease, whose keys are gone already.
     pub(crate) fn revoke(&mut self, id: i64) {
         let Some(lease) = self.leases.swap_remove(&id) else {
             return;
         };
         debug_assert_eq!(lease.keys.len(), 0, "keys are deleted before their lease is revoked");
+        if self.leases.len() < self.leases.capacity() / 8 {
+            self.leases.shrink_to(2 * self.leases.len());
+        }
         self.changed.insert(id);
         let leases = &self.leases;
         if lease.wake_at.is_some() {
@@ -293,14 +308,18 @@ impl Lessor {
     /// Attaches a key. Ignores an unknown lease, which a key-value restored at startup may refer to.
     pub fn attach(&mut self, id: i64, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id) {
+            let before = lease.keys.len();
             lease.keys.insert(key);
+            self.key_bytes += (lease.keys.len() - before) * attached_bytes(key);
         }
     }
 
     /// Detaches a key.
     pub fn detach(&mut self, id: i64, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id) {
+            let before = lease.keys.len();
             lease.keys.remove(key);
+            self.key_bytes -= (before - lease.keys.len()) * attached_bytes(key);
         }
     }
 
@@ -584,6 +603,10 @@ impl Lessor {
             self.checkpoints.push(now + interval, id);
         }
     }
+}
+
+fn attached_bytes(key: &[u8]) -> usize {
+    allocation_bytes(key.len()) + LEASE_KEY_SLOT_BYTES
 }
 
 fn seconds(duration: Duration) -> i64 {

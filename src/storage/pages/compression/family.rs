@@ -7,6 +7,7 @@ use super::class::class_of;
 use super::lz4::{Compressor, Lz4DictionarySource};
 use crate::limits::pages::{DICTIONARY_NAME_BYTES_MAX, FAMILY_BACKOFF_MAX, FAMILY_CANDIDATES_MAX};
 use indexmap::IndexMap;
+use ringd_base::tally::{COMPRESSION, Tallied};
 use std::sync::Arc;
 
 /// The key up to its last `-` or `/`, which Kubernetes' `generateName` makes common to siblings. `None` if that is only
@@ -29,6 +30,7 @@ struct CandidateDictionary {
     /// How many values to skip after this candidate dictionary failed a trial, and how many of them are left.
     backoff: u32,
     skips: u32,
+    _tallied: Tallied,
 }
 
 /// Candidate dictionaries for the groups of sibling keys (families) that have no dictionary, oldest first.
@@ -76,6 +78,7 @@ impl CandidateDictionary {
             saved: 0,
             backoff,
             skips: backoff / 2,
+            _tallied: COMPRESSION.count(value.len()),
         }
     }
 }

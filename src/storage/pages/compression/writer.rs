@@ -6,6 +6,7 @@ use crate::limits::pages::{COMPRESS_BATCH_VALUES, UNCOMPRESSED_VALUE_MAX_BYTES};
 use crate::pages::changes::{Records, TreeUpdates};
 use crate::pages::record::{KeyVersionToStore, RecordId, ValueStorageFormat};
 use bytes::Bytes;
+use ringd_base::tally::{COMPRESSION, Tallied};
 use std::collections::VecDeque;
 
 /// Compression of the next checkpoint's values, to be run on any thread. It holds the store's only encoder, so its
@@ -19,6 +20,7 @@ pub struct CompressionJob {
 pub struct CompressedValues {
     encoder: Box<ValueCompressor>,
     values: VecDeque<(RecordId, StoredLargeValue)>,
+    tallied: Tallied,
 }
 
 impl CompressionJob {
@@ -32,7 +34,13 @@ impl CompressionJob {
             values.extend(ids.zip(self.encoder.encode_all(&batch, &mut progress)));
         }
         let encoder = self.encoder;
-        CompressedValues { encoder, values }
+        let blocks = values.iter().filter_map(|(_, value)| value.compressed.as_ref());
+        let tallied = COMPRESSION.count(blocks.map(|(block, _)| block.len()).sum());
+        CompressedValues {
+            encoder,
+            values,
+            tallied,
+        }
     }
 }
 
@@ -46,6 +54,7 @@ pub struct CheckpointValueWriter {
     pub encoder: Option<Box<ValueCompressor>>,
     /// Values that are already compressed, in record order.
     ready: VecDeque<(RecordId, StoredLargeValue)>,
+    _tallied: Option<Tallied>,
     references: ReferenceChanges,
     /// Whether any record was written with a value checksum or a compressed value, which needs file format 2.
     pub has_encoded: bool,
@@ -57,13 +66,14 @@ pub struct CheckpointValueWriter {
 
 impl CheckpointValueWriter {
     pub fn new(encoder: Option<Box<ValueCompressor>>, job: Option<CompressedValues>) -> CheckpointValueWriter {
-        let (encoder, ready) = match job {
-            Some(job) => (Some(job.encoder), job.values),
-            None => (encoder, VecDeque::new()),
+        let (encoder, ready, tallied) = match job {
+            Some(job) => (Some(job.encoder), job.values, Some(job.tallied)),
+            None => (encoder, VecDeque::new(), None),
         };
         CheckpointValueWriter {
             encoder,
             ready,
+            _tallied: tallied,
             references: ReferenceChanges::new(),
             has_encoded: false,
             compressed_bytes: 0,

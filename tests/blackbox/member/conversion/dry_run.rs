@@ -33,6 +33,35 @@ fn running_etcd_of_each_version_gets_a_forecast() {
 }
 
 #[test]
+fn forecast_uses_the_variables_and_the_config_file_of_the_member() {
+    let elsewhere = tempfile::tempdir().expect("a directory");
+    let wal = elsewhere.path().join("wal").display().to_string();
+    let server = Server::start(Program::Reference, &[&format!("--wal-dir={wal}")]);
+    put_keys(&server, 0..20, 1000);
+    let file = elsewhere.path().join("etcd.yaml").display().to_string();
+    let text = format!("quota-backend-bytes: 7340032\nmemory-budget: 77MiB\nwal-dir: {wal}\n");
+    std::fs::write(&file, text).expect("a file");
+    let forecast = |flags: &[&str], config_file: &str| {
+        let mut command = std::process::Command::new(ringctl(&server, &["import"]).get_program());
+        command
+            .args(["import", "--dry-run", "--data-dir"])
+            .arg(server.data_directory())
+            .args(flags);
+        command.envs([
+            ("ETCD_QUOTA_BACKEND_BYTES", "5242880"),
+            ("ETCD_MEMORY_BUDGET", "99MiB"),
+            ("ETCD_WAL_DIR", &wal),
+            ("ETCD_CONFIG_FILE", config_file),
+        ]);
+        ProcessOutput::of(command)
+    };
+    forecast(&["--wal-dir", &wal], "").expect(0, &["of 5 MiB", "has 99 MiB"]);
+    forecast(&["--quota-backend-bytes=6MiB"], "").expect(0, &["of 6 MiB", "will succeed"]);
+    forecast(&[], &file).expect(0, &["of 7 MiB", "has 77 MiB"]);
+    forecast(&["--config-file", &file], "").expect(0, &["of 7 MiB", "has 77 MiB"]);
+}
+
+#[test]
 fn scan_misses_no_key_when_etcd_reuses_the_pages_ahead_of_it() {
     let server = Server::start(Program::Reference, &["--backend-batch-limit=1", "--unsafe-no-fsync"]);
     put_keys(&server, 0..100, 1000);

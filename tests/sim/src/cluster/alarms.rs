@@ -24,10 +24,15 @@ const REVISION_BYTES_MAX: usize = 64;
 /// Larger log entries are not alarm requests.
 const ALARM_ENTRY_BYTES_MAX: usize = 64;
 
+/// A lease has its own copy of the key, and the allocator rounds each up by at most a quarter.
+fn key_bytes_max(key: &str) -> usize {
+    key.len() * 5 / 2
+}
+
 /// The most bytes that a request adds to the key index; 0 if it needs no space.
 pub fn index_growth_max(op: &Op) -> usize {
     match op {
-        Op::Put(put) => put.key.len() + PUT_OVERHEAD_BYTES_MAX,
+        Op::Put(put) => key_bytes_max(&put.key) + PUT_OVERHEAD_BYTES_MAX,
         Op::Grant { .. } => PUT_OVERHEAD_BYTES_MAX,
         Op::Txn { then, otherwise, .. } => {
             let branch = |ops: &[Op]| ops.iter().map(index_growth_max).sum::<usize>();
@@ -39,7 +44,10 @@ pub fn index_growth_max(op: &Op) -> usize {
 
 /// An upper bound for the key index's size in bytes: its size if compaction had removed none of the model's history.
 pub fn index_bytes_max(model: &ReferenceKvStore) -> usize {
-    let keys: usize = model.keys().map(|key| key.len() + KEY_OVERHEAD_BYTES_MAX).sum();
+    let keys: usize = model
+        .keys()
+        .map(|key| key_bytes_max(key) + KEY_OVERHEAD_BYTES_MAX)
+        .sum();
     keys + model.history().len() * REVISION_BYTES_MAX + 2 * PUT_OVERHEAD_BYTES_MAX
 }
 

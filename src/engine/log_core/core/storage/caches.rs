@@ -1,6 +1,7 @@
 //! Gathers the facts for the cache planner, and gives the caches the sizes that it returns.
 
 use super::Storage;
+use crate::budget::MemoryBudget;
 use crate::log_core::core::{LogContext, LogCore};
 use crate::log_core::memory::MemoryUse;
 use crate::log_core::storage::caches::{CacheFacts, CachePlanner};
@@ -17,13 +18,18 @@ impl Storage {
             return;
         }
         let keys = cx.state.keys();
+        // An entry is applied whole, so the caches must give way to the events of a mass deletion.
+        let overrun = self
+            .checkpoints
+            .unstored_bytes()
+            .saturating_sub(self.checkpoints.memory().unstored_max);
         let facts = CacheFacts {
-            index_bytes: index_bytes + table_bytes + self.checkpoints.index_bytes(),
+            index_bytes: index_bytes + table_bytes + self.checkpoints.index_bytes() + overrun as usize,
             live_bytes: keys.live_key_bytes() + keys.live_value_bytes(),
             appended_bytes: cx.state.window().appended_bytes(),
         };
         let sizes = self.caches.plan(facts, now);
-        self.checkpoints.resize(sizes, facts.index_bytes);
+        self.checkpoints.resize(sizes, facts.index_bytes - overrun as usize);
         // Without writes nothing else trims the window, and the published view keeps its blocks.
         if self.applier.is_idle() && cx.views.index() == cx.state.applied_index() {
             let before = cx.state.window().bytes();
@@ -39,9 +45,16 @@ impl Storage {
 }
 
 impl LogCore {
-    /// Moves the index and the caches into the pool that the serve cores use. During startup they have their own.
-    pub fn share_memory(&mut self, pool: &Pool) {
-        self.storage.caches = CachePlanner::new(pool, self.storage.checkpoints.memory().window);
+    /// Resizes all shares to `budget`, and moves the index and the caches into the pool that the serve cores use.
+    /// During startup they have their own.
+    pub fn share_memory(&mut self, pool: &Pool, budget: &MemoryBudget) {
+        let limits = budget.log_core;
+        self.storage.caches = CachePlanner::new(pool, limits.window);
+        self.storage.checkpoints.set_budget(budget);
+        self.storage.space.memory = limits;
+        self.storage.loader.resize_cache(limits.cache);
+        self.requests.set_pending_max(limits.pending_max);
+        self.health.set_unapplied_max(limits.unapplied_max());
     }
 
     /// The memory used by the raft log, the state machine and their caches.
@@ -51,9 +64,12 @@ impl LogCore {
             window: self.cx.state.window().bytes(),
             unstored: self.storage.checkpoints.unstored_bytes(),
             entries: self.cx.replica.node_ref().entry_bytes(),
+            entry_table: self.cx.replica.node_ref().entry_table_bytes(),
             proposals: self.requests.proposals().bytes(),
             index: space::index_bytes(&self.cx.state),
             index_charged: space::charged_index_bytes(&self.cx.state, &self.storage.checkpoints.memory()),
+            index_cache: self.cx.state.keys().entry_cache_bytes(),
+            compacted: self.storage.checkpoints.removed_records().bytes(),
             cache: store.cache_usage() + self.storage.loader.cache_usage(),
             resident: store.resident_usage(),
             dictionaries: store.dictionary_usage(),

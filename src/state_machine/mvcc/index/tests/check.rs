@@ -3,6 +3,7 @@
 use super::model::ReferenceKeyIndex;
 use crate::mvcc::index::node::{INNER_CHILDREN, IndexTreeNode, NodeKind};
 use crate::mvcc::index::{IndexWriter, KeyIndexReader, KeyIndexTree, KeyVersionMetadata};
+use ringd_base::memory::allocation_bytes as cost;
 use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
@@ -103,10 +104,6 @@ struct IndexSizeTotals {
     nodes: usize,
     kept_tombstones: usize,
     kept_tombstone_bytes: usize,
-}
-
-fn cost(size: usize) -> usize {
-    (size + 8).next_multiple_of(16)
 }
 
 /// Checks the subtree of a node, whose keys must lie in `low..high`, and returns its depth.

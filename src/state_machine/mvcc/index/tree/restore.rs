@@ -26,7 +26,7 @@ impl KeyIndexTree {
         &mut self,
         batch: &IndexRebuildBatch,
         compact_main: i64,
-        removed: &mut Vec<(Revision, bool)>,
+        removed: &mut impl Extend<(Revision, bool)>,
     ) -> Result<(), RestoreError> {
         assert!(!self.shared, "cannot restore into a published tree");
         let Some((first, last)) = batch.span() else {
@@ -44,7 +44,7 @@ impl KeyIndexTree {
             if revision.main <= compact_main {
                 loader.discard_key(record.key, removed);
                 if tombstone && revision.main < compact_main {
-                    removed.push((revision, true));
+                    removed.extend([(revision, true)]);
                     continue;
                 }
             }
@@ -114,7 +114,7 @@ impl IndexBatchLoader<'_> {
     }
 
     /// Removes a key from the index being restored, because a compaction had removed all of its records so far.
-    fn discard_key(&mut self, key: &[u8], removed: &mut Vec<(Revision, bool)>) {
+    fn discard_key(&mut self, key: &[u8], removed: &mut impl Extend<(Revision, bool)>) {
         let keys = &self.leaf(key).keys;
         let Ok(at) = keys.search(key) else {
             return;

@@ -1,0 +1,254 @@
+//! The memory budget as one pool: it follows the container's limit, lends idle memory to the caches, has room to
+//! delete what it has accepted, and shows in the metrics.
+
+use ringd::proto::etcdserverpb as pb;
+use std::path::Path;
+use support::cgroup::MemoryCgroup;
+use support::server::{Program, Server};
+use support::{etcd, incompressible, wait};
+
+const MIB: u64 = 1 << 20;
+const LEASE: i64 = 7;
+
+/// The usual temporary directory may be a tmpfs, whose files count as memory and are not read from a disk.
+fn start(cgroup: Option<&MemoryCgroup>, flags: &[&str]) -> Server {
+    let flags = [&["--cores=1", "--unsafe-no-fsync", "--scrub-interval=0"], flags].concat();
+    let mut server = Server::prepare_in(Path::new(env!("CARGO_TARGET_TMPDIR")), Program::Ringd, &flags);
+    let mut command = server.command(Program::Ringd);
+    cgroup.inspect(|cgroup| cgroup.confine(&mut command));
+    server.spawn_command(command).expect("a process");
+    server.wait_until_healthy().expect("a healthy member");
+    server
+}
+
+/// The sum of the series of `family` whose labels contain `label`.
+fn sum(metrics: &str, family: &str, label: &str) -> u64 {
+    let series = metrics
+        .lines()
+        .filter(|line| line.starts_with(family) && line.contains(label));
+    series
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum::<f64>() as u64
+}
+
+fn used(server: &Server, share: &str) -> u64 {
+    sum(&server.metrics(), "ringd_memory_used_bytes", &format!("\"{share}\""))
+}
+
+fn limits(server: &Server) -> [u64; 7] {
+    let metrics = server.metrics();
+    let shares = [
+        "index",
+        "unstored",
+        "proposals",
+        "page-cache",
+        "dictionaries",
+        "reads",
+        "window",
+    ];
+    shares.map(|share| sum(&metrics, "ringd_memory_limit_bytes", share))
+}
+
+/// Makes the puts until one gets NOSPACE, and returns how many were accepted.
+fn put_all(server: &Server, mut puts: impl Iterator<Item = pb::PutRequest>) -> usize {
+    server.with_channel(async |channel| {
+        let mut accepted = 0;
+        loop {
+            let txn = etcd::txn(puts.by_ref().take(125).map(pb::request_op::Request::RequestPut));
+            if txn.success.is_empty() {
+                return accepted;
+            }
+            if let Err(status) = channel.call::<pb::TxnResponse>(etcd::TXN, &txn).await {
+                assert!(status.message.contains("database space exceeded"), "{status:?}");
+                return accepted;
+            }
+            accepted += txn.success.len();
+        }
+    })
+}
+
+/// A key for each number below a million, in no order.
+fn scattered_key(number: usize, padding: usize) -> String {
+    format!("k/{:07}{}", number * 618_041 % 1_000_003, "-".repeat(padding))
+}
+
+fn long_keys(numbers: std::ops::Range<usize>) -> impl Iterator<Item = pb::PutRequest> {
+    numbers.map(|number| etcd::put(scattered_key(number, 4000), ""))
+}
+
+/// Lists `prefix`, and returns the bytes that the member has read from disk for it, and the response.
+fn list(server: &Server, prefix: &str, revision: i64) -> (u64, pb::RangeResponse) {
+    let read_bytes = || {
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", server.process_id()));
+        sum(&counters.expect("I/O counters"), "read_bytes", "")
+    };
+    let before = read_bytes();
+    let response = server.call(etcd::RANGE, &etcd::get_prefix_at(prefix, revision));
+    (read_bytes() - before, response)
+}
+
+fn await_checkpoint(server: &Server) {
+    wait::until("a checkpoint", || used(server, "unstored") == 0);
+}
+
+#[test]
+fn raised_limit_ends_nospace_without_a_restart() {
+    let Some(cgroup) = MemoryCgroup::create(128 * MIB) else {
+        return;
+    };
+    let server = start(Some(&cgroup), &[]);
+    let accepted = put_all(&server, long_keys(0..30_000));
+    assert!(accepted < 12_000, "{accepted}");
+    cgroup.resize(2048 * MIB);
+    let expected = start(None, &["--memory-budget=1GiB"]);
+    wait::until("the shares have grown", || limits(&server) == limits(&expected));
+    wait::until("NOSPACE has ended", || put_all(&server, long_keys(0..1)) == 1);
+    assert_eq!(put_all(&server, long_keys(30_000..50_000)), 20_000);
+}
+
+#[test]
+fn lowered_limit_shrinks_the_caches_of_a_default_budget_only() {
+    let Some(cgroup) = MemoryCgroup::create(2048 * MIB) else {
+        return;
+    };
+    let explicit = start(Some(&cgroup), &["--memory-budget=512MiB"]);
+    let server = start(Some(&cgroup), &[]);
+    let value = incompressible(0, 8000);
+    put_all(
+        &server,
+        (0..14_000).map(|number| etcd::put(format!("/registry/secrets/{number}"), &value)),
+    );
+    await_checkpoint(&server);
+    list(&server, "/", 0);
+    assert!(used(&server, "resident-pages") > 100 * MIB);
+    let given = limits(&explicit);
+    wait::until("free memory is returned", || server.usage().resident_bytes < 210 * MIB);
+    cgroup.resize(256 * MIB);
+    wait::until("the member is within its budget", || {
+        server.usage().resident_bytes < 128 * MIB
+    });
+    assert_eq!(list(&server, "/", 0).1.kvs.len(), 14_000);
+    assert!(used(&server, "resident-pages") < 80 * MIB);
+    assert_eq!(limits(&explicit), given);
+}
+
+#[test]
+fn caches_use_idle_memory_for_a_scattered_list_and_give_it_back() {
+    let server = start(None, &["--memory-budget=128MiB"]);
+    put_all(
+        &server,
+        (0..100_000).map(|number| etcd::put(scattered_key(number, 14), [7; 300])),
+    );
+    await_checkpoint(&server);
+    let [first, second] = [(); 2].map(|()| list(&server, "k/", 0).0 / MIB);
+    assert!(first < 45 && second < 5, "read {first} and {second} MiB");
+    put_all(&server, long_keys(0..30_000));
+    assert!(used(&server, "resident-pages") < 4 * MIB);
+    let peak = server.usage().peak_resident_bytes / MIB;
+    assert!(peak < 160, "{peak} MiB");
+}
+
+#[test]
+fn list_that_exceeds_the_caches_reads_each_page_once() {
+    let server = start(None, &["--memory-budget=64MiB"]);
+    server.with_channel(async |channel| channel.grant_lease(LEASE, 9000).await);
+    let key = |number: usize| format!("k/{number:06}");
+    let value = |number: usize| vec![7; 280 + number % 100];
+    let lease = |number: usize| LEASE * i64::from(number.is_multiple_of(9));
+    put_all(
+        &server,
+        (0..150_000).map(|number| etcd::leased_put(key(number), value(number), lease(number))),
+    );
+    // The index has only the new lengths of these keys.
+    let revision = server.put(&key(100_000), "short") - 1;
+    let _: pb::DeleteRangeResponse = server.call(etcd::DELETE_RANGE, &etcd::delete_prefix("k/1200"));
+    await_checkpoint(&server);
+    let size = server.with_channel(async |channel| channel.status().await.db_size_in_use) as u64;
+    let (read, response) = list(&server, "k/", revision);
+    assert!(
+        response
+            .kvs
+            .iter()
+            .map(|found| found.value.to_vec())
+            .eq((0..150_000).map(value))
+    );
+    assert!(read < size / 4 * 5, "read {read} bytes of {size}");
+}
+
+/// Fills the default budget of a 128 MiB container, and then deletes, restarts and compacts within that container.
+fn empty_a_full_member(padding: usize, lease: i64, delete: impl Fn(&Server)) {
+    let mut server = start(None, &["--memory-budget=64MiB"]);
+    let check = |server: &Server, step: &str, limit: u64| {
+        // The kernel can drop the program's pages, and a debug build has many.
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).expect("a status");
+        let program = sum(&status.replace(" kB", ""), "RssFile", "") << 10;
+        let peak = (server.usage().peak_resident_bytes - program) / MIB;
+        println!("{step}: {peak} MiB");
+        assert!(peak < limit, "{step} took {peak} MiB");
+    };
+    server.with_channel(async |channel| channel.grant_lease(LEASE, 9000).await);
+    let keys = put_all(
+        &server,
+        (0..).map(|number| etcd::leased_put(scattered_key(number, padding), "", lease)),
+    );
+    check(&server, &format!("storing {keys} keys"), 72);
+    delete(&server);
+    check(&server, "deleting", 112);
+    server.kill();
+    server.spawn().expect("a process");
+    let count = || server.try_call::<pb::RangeResponse>(etcd::RANGE, &etcd::count_prefix("k/"));
+    wait::until("it is live", || server.http_body("/livez").is_ok());
+    let left = wait::until("it serves", count);
+    assert_eq!(left.count, 0);
+    server.with_channel(async |channel| channel.compact(left.header.expect("a header").revision, true).await);
+    await_checkpoint(&server);
+    check(&server, "restarting and compacting", 112);
+}
+
+#[test]
+fn range_delete_of_a_full_index_fits_the_container() {
+    for (padding, lease) in [(0, 0), (30, LEASE), (1010, 0)] {
+        empty_a_full_member(padding, lease, |server| {
+            let _: pb::DeleteRangeResponse = server.call(etcd::DELETE_RANGE, &etcd::delete_prefix("k/"));
+        });
+    }
+}
+
+/// An expiry proposes the same entry.
+#[test]
+fn revocation_of_a_full_index_fits_the_container() {
+    for padding in [0, 1010] {
+        empty_a_full_member(padding, LEASE, |server| {
+            let _: pb::LeaseRevokeResponse = server.call(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE });
+        });
+    }
+}
+
+#[test]
+fn metrics_attribute_nine_tenths_of_the_resident_memory() {
+    let server = start(None, &["--memory-budget=1GiB"]);
+    let check = |step: &str| {
+        let metrics = server.metrics();
+        let percent = 100 * sum(&metrics, "ringd_memory_used_bytes", "") / sum(&metrics, "process_resident_memory", "");
+        let shares: Vec<_> = metrics.lines().filter(|line| line.contains("memory_used")).collect();
+        assert!((90..=115).contains(&percent), "{percent}% {step}: {shares:#?}");
+    };
+    server.with_channel(async |channel| channel.grant_lease(LEASE, 9000).await);
+    put_all(
+        &server,
+        (0..100_000).map(|number| etcd::leased_put(scattered_key(number, 200), [7; 300], LEASE)),
+    );
+    check("after writes");
+    list(&server, "k/", 0);
+    check("after a list");
+    server.with_channel(async |channel| {
+        let mut stream = channel.watch(etcd::watch("w")).await;
+        for round in 0..100 {
+            (0..500).for_each(|key| stream.create_watch(etcd::watch(format!("w/{round}/{key}"))));
+            for _ in 0..500 {
+                stream.watch_response().await;
+            }
+        }
+        check("with watches");
+    });
+}
