@@ -32,7 +32,7 @@ pub enum FatalError {
     #[error(transparent)]
     LogLost(#[from] RaftLogLossError),
     /// The member was removed from its cluster.
-    #[error("this member was removed from the cluster; its data directory can be deleted")]
+    #[error("this member was removed from the cluster; keep its data directory until the cluster is healthy")]
     Removed,
     /// The cluster version is newer than this release supports.
     #[error("{0}; start a newer version on this data directory")]
