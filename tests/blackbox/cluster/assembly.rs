@@ -408,6 +408,22 @@ fn enforced_root_password_closes_an_open_cluster_but_never_opens_a_closed_one() 
 }
 
 #[test]
+fn enforced_root_password_applies_to_a_root_without_one() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut pods = Pods::prepare(1, &[]);
+    pods.start(0..1, 1);
+    pods.await_voters(1);
+    pods.ringctl(0, &["user", "add", "root", "--no-password"])
+        .expect(0, &[]);
+    assert!(pods.0[0].stop().success());
+    pods.0[0].set_overrides(&[password_flag(&directory, "secret"), "--enforce-root-password".into()]);
+    pods.start(0..1, 1);
+    pods.await_voters(1);
+    pods.ringctl(0, &["get", "colour"]).expect(1, &["user name is empty"]);
+    pods.ringctl(0, &[ROOT, "put", "colour", "blue"]).expect(0, &["OK"]);
+}
+
+#[test]
 fn invalid_flags_are_named() {
     let directory = tempfile::tempdir().expect("a directory");
     let long = password_flag(&directory, &"x".repeat(73));

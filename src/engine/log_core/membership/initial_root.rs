@@ -6,7 +6,7 @@
 
 use ringd_base::injected_bug::is_injected;
 use ringd_proto::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
     InternalRaftRequest,
 };
 use ringd_state_machine::auth::ROOT;
@@ -21,15 +21,11 @@ pub fn is_due(state: &State, is_enforced: bool) -> bool {
     is_wanted && state.accounts().permissions().is_none() && !is_injected!(ServesBeforeRootPassword)
 }
 
-/// The entries that create root and enable authentication. A restored backup may have a root with another password.
+/// The entries that create root and enable authentication. An existing root is replaced, because one that was added
+/// with `--no-password` ignores a change of its password.
 #[allow(clippy::useless_conversion, reason = "some of the fields are boxed")]
 pub fn requests(hash: &str) -> [InternalRaftRequest; 5] {
     let add = AuthUserAddRequest {
-        name: ROOT.to_string(),
-        hashed_password: hash.to_string(),
-        ..Default::default()
-    };
-    let change = AuthUserChangePasswordRequest {
         name: ROOT.to_string(),
         hashed_password: hash.to_string(),
         ..Default::default()
@@ -39,8 +35,8 @@ pub fn requests(hash: &str) -> [InternalRaftRequest; 5] {
         role: ROOT.to_string(),
     };
     let mut requests: [InternalRaftRequest; 5] = Default::default();
-    requests[0].auth_user_add = Some(add.into());
-    requests[1].auth_user_change_password = Some(change.into());
+    requests[0].auth_user_delete = Some(AuthUserDeleteRequest { name: ROOT.to_string() }.into());
+    requests[1].auth_user_add = Some(add.into());
     requests[2].auth_role_add = Some(AuthRoleAddRequest { name: ROOT.to_string() }.into());
     requests[3].auth_user_grant_role = Some(grant.into());
     requests[4].auth_enable = Some(AuthEnableRequest {}.into());
