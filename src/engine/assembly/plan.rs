@@ -323,16 +323,18 @@ impl Picture {
             .reports()
             .filter(|(_, report)| report.has_data && !report.has_lost_log && is_kept(report));
         let best = survivors
-            .map(|(peer, report)| (report.last_term, report.last_index, peer.name()))
-            .max();
+            .max_by_key(|(peer, report)| (report.last_term, report.last_index, peer.name()))
+            .map(|(peer, _)| peer);
         let is_silent = |voter: &&Member| self.in_seat_of(voter).all(|peer| peer.silence.is_some());
         let mut silent = BTreeSet::from_iter(sorted_names(kept.iter().copied().filter(is_silent)));
-        // The membership may be outdated, and the cluster may go on among the other listed members.
-        let listed = self.peers.iter().filter(|peer| peer.source == Source::Listed);
+        // The membership may be outdated, and the cluster may go on among the other listed members. The survivor
+        // waits for those in its own list, which may be longer.
+        let is_listed = |peer: &&Peer| peer.source == Source::Listed || best.is_some_and(|best| best.lists(&peer.seat));
+        let listed = self.peers.iter().filter(is_listed);
         silent.extend(listed.filter(|peer| peer.silence.is_some()).map(Peer::name));
         Some(LostMajority {
             lost: sorted_names(lost.into_iter()),
-            survivor: best.filter(|_| silent.is_empty()).map(|(.., name)| name),
+            survivor: best.filter(|_| silent.is_empty()).map(Peer::name),
             silent: silent.into_iter().collect(),
             copies: self.copies(),
         })

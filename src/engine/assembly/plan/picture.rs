@@ -97,6 +97,12 @@ impl Peer {
         })
     }
 
+    /// Whether its `--initial-cluster` has `seat`.
+    pub fn lists(&self, seat: &Seat) -> bool {
+        let mut listed = self.last.iter().flat_map(|last| &last.listed);
+        listed.any(|listed| listed.shares_url(&seat.peer_urls))
+    }
+
     /// The seats in its list and in its membership.
     fn named(&self) -> Vec<Seat> {
         let Some(last) = self

@@ -210,6 +210,21 @@ fn survivor_that_lists_only_itself_recovers() {
 }
 
 #[test]
+fn recovery_is_not_advised_while_the_survivor_waits_for_its_longer_list() {
+    let mut pods = Pods::filled(2, &[]);
+    pods.0[0].stop();
+    pods.lose(1);
+    pods.start(0..1, 3);
+    pods.start(1..2, 2);
+    pods.await_readyz(0..2, &["503", "majority of the volumes", "start pod-2"]);
+    pods.0[0].stop();
+    pods.start(0..1, 2);
+    pods.await_readyz(0..2, &["503", "ringctl recover", "on pod-0"]);
+    pods.recover(0).expect(0, &[]);
+    pods.assert_has_key(1);
+}
+
+#[test]
 fn recovery_of_a_lagging_survivor_reuses_no_revision() {
     let mut pods = Pods::filled(3, &[]);
     pods.assert_has_key(2);
