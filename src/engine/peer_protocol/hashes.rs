@@ -63,8 +63,8 @@ impl MemberHashes {
         telling.any(|hash| self.count_voters(hash, true) >= quorum(self.voters.len()))
     }
 
-    /// Whether enough voters for a quorum have compared with member `id`, and do not confirm it. Those can commit
-    /// without a member that waits for its snapshot.
+    /// Whether enough voters for a quorum have compared with member `id`, and do not confirm it. If one of them waits
+    /// for its snapshot, nothing may commit until another voter breaks the tie.
     pub fn contradict(&self, id: u64) -> bool {
         let is_refuted = |hash: &KvHash| {
             let others = self.count_voters(hash, false);
