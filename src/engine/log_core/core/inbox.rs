@@ -1,7 +1,7 @@
 //! Dispatches requests from the serve cores and events from the peer transport to the groups.
 
 use super::LogCore;
-use crate::log_core::mailbox::leases::LeaseCheck;
+use crate::log_core::mailbox::leases::{LeaseCheck, run_checks};
 use crate::log_core::mailbox::messages::{Reply, Request};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
@@ -43,8 +43,8 @@ impl LogCore {
                 self.confirm(ReadWaiter::Leases(waiter(token), operation, ids), now)
             }
             Request::CheckLeases { token, checks, writes } => {
-                let check = |LeaseCheck { user, id }| cx.state.check_lease(&user.0, user.1, id, writes);
-                let permitted = checks.into_iter().map(check).collect();
+                let check = |LeaseCheck { user, id }: &LeaseCheck| cx.state.check_lease(&user.0, user.1, *id, writes);
+                let permitted = run_checks(&checks, check);
                 cx.replies.send(core, Reply::LeasesChecked { token, permitted });
             }
             Request::Leader { token } => self.reply_with_leader(core, token),
