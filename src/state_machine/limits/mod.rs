@@ -83,6 +83,8 @@ pub const COMPACTION_BITMAP_REVISIONS_MAX: i64 = 1 << 28;
 
 /// Keys that a range deletion collects per step before it deletes them.
 pub const APPLY_SLICE_KEYS: usize = 1024;
+/// The length of their copies at which it collects no more.
+pub const APPLY_SLICE_KEY_BYTES: usize = 512 << 10;
 /// Cost of one step of a key index scan, against the work budget for applying raft entries. Writing a key costs 1.
 pub const APPLY_SLICE_COST: usize = 128;
 /// Applying a put costs one more unit of the work budget for every this many bytes of its encoded `KeyValue`.

@@ -7,7 +7,7 @@
 pub(super) mod replicated;
 pub(super) mod txn;
 
-use crate::limits::{APPLY_SLICE_COST, APPLY_SLICE_KEYS};
+use crate::limits::{APPLY_SLICE_COST, APPLY_SLICE_KEY_BYTES, APPLY_SLICE_KEYS};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::state::State;
@@ -241,10 +241,12 @@ impl State {
             }
             let slice = APPLY_SLICE_KEYS.min(*budget);
             let mut keys: Vec<Box<[u8]>> = Vec::new();
+            let mut key_bytes = 0;
             let end = RangeEnd::from_request(&deletion.end);
             let resume = self.keys().range(&start, end, deletion.at_main, |key, _| {
                 keys.push(key.into());
-                if keys.len() < slice {
+                key_bytes += key.len();
+                if keys.len() < slice && key_bytes < APPLY_SLICE_KEY_BYTES {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())

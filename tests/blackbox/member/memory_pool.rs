@@ -214,6 +214,22 @@ fn range_delete_of_a_full_index_fits_the_container() {
     }
 }
 
+#[test]
+fn range_delete_of_long_keys_copies_them_only_into_its_events() {
+    const KEYS: usize = 1000;
+    const KEY_BYTES: usize = 65_000;
+    let server = start(None, &["--memory-budget=128MiB"]);
+    for first in (0..KEYS).step_by(10) {
+        let puts = (first..first + 10).map(|number| etcd::put(scattered_key(number, KEY_BYTES), ""));
+        assert_eq!(put_all(&server, puts), 10);
+    }
+    let before = server.usage().peak_resident_bytes;
+    let response: pb::DeleteRangeResponse = server.call(etcd::DELETE_RANGE, &etcd::delete_prefix("k/"));
+    assert_eq!(response.deleted, KEYS as i64);
+    let grown = server.usage().peak_resident_bytes.saturating_sub(before);
+    assert!(grown < (KEYS * KEY_BYTES / 3 * 4) as u64, "grew by {} MiB", grown / MIB);
+}
+
 /// An expiry proposes the same entry.
 #[test]
 fn revocation_of_a_full_index_fits_the_container() {
