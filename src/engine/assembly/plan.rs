@@ -9,7 +9,7 @@ use super::presence::{Applicant, Candidate, MemberReport, Presence, Seat};
 use super::volume::SetAside;
 use crate::consensus::node::quorum;
 use crate::consensus::replica::Identity;
-use crate::limits::assembly::{BOOTSTRAP_LISTEN, RIVAL_GRACE};
+use crate::limits::assembly::{BOOTSTRAP_LISTEN, RIVAL_GRACE, SETTLED_PEER_PAUSE};
 use ringd_base::injected_bug::is_injected;
 use ringd_state_machine::state::members::Member;
 use std::collections::BTreeSet;
@@ -146,13 +146,17 @@ impl Picture {
     /// the greater only if that has not. So neither needs the other to know of it.
     fn yields_to_rival(&mut self, own: &MemberReport, now: Duration) -> bool {
         let (mut has_rival, mut is_urgent) = (false, !self.is_reached);
+        let is_starting = now < self.started_at + SETTLED_PEER_PAUSE;
         for peer in &mut self.peers {
             let Some(other) = peer.report() else {
                 peer.is_remembered &= peer.silence.is_some() && (peer.source <= Source::Member || peer.is_calling(now));
                 continue;
             };
             let is_in_known_seat = peer.source <= Source::Member && peer.name() == peer.seat.name;
-            let claims_seat = own.voters().count() == 1 && other.members.iter().any(|one| self.seat.is(&Seat::of(one)));
+            // A mere list counts only if it had the seat when this process started, as on a retired machine.
+            let was_listed = (is_starting || peer.is_remembered) && peer.named().iter().any(|seat| self.seat.is(seat));
+            let is_member = other.members.iter().any(|one| self.seat.is(&Seat::of(one)));
+            let claims_seat = own.voters().count() == 1 && (is_member || was_listed);
             let is_foreign = other.cluster_id != own.cluster_id;
             let is_rival = (is_in_known_seat || claims_seat && other.outranks(own) || is_injected!(TrustsStrangers))
                 && (is_foreign && other.is_led() || own.has_forked_from(other) || own.predates(other))

@@ -104,7 +104,7 @@ impl Peer {
     }
 
     /// The seats in its list and in its membership.
-    fn named(&self) -> Vec<Seat> {
+    pub fn named(&self) -> Vec<Seat> {
         let Some(last) = self
             .last
             .as_ref()

@@ -277,3 +277,19 @@ fn files_that_were_set_aside_are_never_deleted() {
     pods.start(0..1, 2);
     pods.await_readyz(0..1, &["503", "keep the copies on pod-1"]);
 }
+
+#[test]
+fn single_member_that_starts_in_a_retired_seat_withdraws_instead_of_the_cluster_that_lists_it() {
+    let mut pods = Pods::filled(2, &[]);
+    let alone = format!("pod-2={}", pods.0[2].peer_url());
+    pods.0[2].set_initial_cluster("pod-2", alone, false);
+    pods.0[2].spawn().expect("a member starts");
+    pods.await_readyz(2..3, &["200 OK"]);
+    pods.0[2].stop();
+    pods.0[0].stop();
+    pods.start(0..1, 3);
+    pods.assert_has_key(0);
+    pods.0[2].spawn().expect("a member starts");
+    pods.await_readyz(2..3, &["503", "several clusters"]);
+    pods.assert_has_key(0);
+}
