@@ -171,7 +171,7 @@ pub struct Connection {
     encoder: Encoder,
     output: Vec<u8>,
     /// A decaying maximum of the output buffer's length when it was taken.
-    recent_output_bytes: usize,
+    recent_output_bytes: u32,
     /// Large payloads that are sent from their shared buffers instead of being copied into `output`.
     shared: ZeroCopyPayloads,
     last_data: Option<send::LastDataFrame>,
@@ -180,7 +180,7 @@ pub struct Connection {
     /// Whether the longer timeout for unread responses applies.
     tolerates_pauses: bool,
     /// Bytes of control frames in `output`.
-    control_bytes: usize,
+    control_bytes: u32,
     send: SendWindow,
     /// The peer's SETTINGS_INITIAL_WINDOW_SIZE.
     peer_window: u32,
@@ -193,7 +193,7 @@ pub struct Connection {
     /// refused for exceeding `queue_max`.
     ended: u32,
     /// Streams whose producers wait for send capacity.
-    waiting: VecDeque<StreamKey>,
+    waiting: Vec<StreamKey>,
     /// Whether a stream in `waiting` may have gained send capacity.
     recheck_waiting: bool,
     has_deferred_wakeups: bool,
@@ -246,7 +246,7 @@ impl Connection {
             queued: 0,
             queue_max: HTTP_CONNECTION_QUEUE_BYTES as u32,
             ended: 0,
-            waiting: VecDeque::new(),
+            waiting: Vec::new(),
             recheck_waiting: false,
             has_deferred_wakeups: false,
             wakes_all: false,
@@ -414,7 +414,7 @@ impl Connection {
         self.pending
             .extend(streams.keys().map(|stream| Event::Reset { stream, code }));
         self.ready = VecDeque::new();
-        self.waiting = VecDeque::new();
+        self.waiting = Vec::new();
         (self.queued, self.ended) = (0, 0);
     }
 
@@ -435,8 +435,8 @@ impl Connection {
 
     /// Counts a control frame of `length` bytes against the limit on unsent control frames.
     fn count_control(&mut self, length: usize) {
-        self.control_bytes += length;
-        if self.control_bytes > HTTP_CONTROL_BYTES {
+        self.control_bytes += length as u32;
+        if self.control_bytes as usize > HTTP_CONTROL_BYTES {
             self.fail(StreamOrConnError::calm("too many unread control frames"));
         }
     }

@@ -240,7 +240,7 @@ impl Connection {
                 if !found.has_pending() {
                     found.progressed = now;
                 }
-                self.waiting.push_back(stream);
+                self.waiting.push(stream);
             }
             self.recheck_waiting = true;
         }
@@ -254,23 +254,24 @@ impl Connection {
         if wakeups > 0 && std::mem::take(&mut self.wakes_all) {
             wakeups = usize::MAX;
         }
-        let (has_capacity, mut unvisited) = (wakeups > 0, self.waiting.len());
-        while wakeups > 0 && unvisited > 0 {
-            unvisited -= 1;
-            let Some(stream) = self.waiting.pop_front() else { break };
+        let (mut visited, count) = (0, self.waiting.len());
+        while wakeups > 0 && visited < count {
+            let stream = self.waiting[visited];
+            visited += 1;
             let capacity = self.capacity(stream);
             let Some(found) = self.streams.get_mut(stream) else {
                 continue;
             };
             if capacity < MIN_WAKE_BYTES && (capacity == 0 || found.queued > 0) {
-                self.waiting.push_back(stream);
+                self.waiting.push(stream);
                 continue;
             }
             found.wants_writable = false;
             self.pending.push_back(Event::Writable { stream });
             wakeups -= 1;
         }
-        self.has_deferred_wakeups = has_capacity && unvisited > 0;
+        self.has_deferred_wakeups = 0 < visited && visited < count;
+        self.waiting.drain(..visited);
         if self.waiting.len() > 2 * self.streams.len() {
             self.waiting.retain(|stream| self.streams.get(*stream).is_some());
         }
@@ -302,7 +303,7 @@ impl Connection {
         self.now = now;
         self.schedule();
         if !self.output.is_empty() {
-            self.recent_output_bytes = self.output.len().max(self.recent_output_bytes / 4 * 3);
+            self.recent_output_bytes = (self.output.len() as u32).max(self.recent_output_bytes / 4 * 3);
         }
         self.control_bytes = 0;
         self.last_data = None;
@@ -419,7 +420,7 @@ impl Connection {
     #[inline]
     fn reserve_output(&mut self, length: usize) {
         if self.output.capacity() - self.output.len() < length {
-            let usual = self.recent_output_bytes + self.recent_output_bytes / 2;
+            let usual = self.recent_output_bytes as usize * 3 / 2;
             let needed = self.output.len() + length;
             let capacity = if needed > HTTP_DIRECT_BYTES {
                 needed.max(usual)
