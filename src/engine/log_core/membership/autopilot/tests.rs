@@ -49,6 +49,7 @@ impl Situation {
             promotes_learners: true,
             assembles: self.has_applicant,
             stable_time: Duration::from_secs(5),
+            standby_delay: Duration::from_secs(1),
             ..MembershipConfig::default()
         };
         let (mut members, mut alarms) = (Members::default(), Alarms::default());
