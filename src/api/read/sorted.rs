@@ -7,8 +7,8 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::value_order;
-use crate::api::read::walk::{RangeIterator, row_size, value_memory, with_value};
-use crate::limits::{API_SORT_PIVOT_BYTES, API_SORTED_ROW_BYTES, API_WALK_ROWS};
+use crate::api::read::walk::{RangeIterator, row_size, value_memory, with_cached_value, with_value};
+use crate::limits::{API_SORT_PIVOT_BYTES, API_SORTED_ROW_BYTES, API_VALUE_COPIES, API_WALK_ROWS};
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey};
 use std::cmp::Ordering;
@@ -146,20 +146,31 @@ impl SortedRange {
     ) -> Result<Selection, TaskExit> {
         let mut selection = Selection::default();
         let rows_max = self.left.saturating_mul(2).max(API_WALK_ROWS);
-        let (mut position, mut value_bytes, mut is_done) = (0, 0, false);
+        let (mut position, mut is_done) = (0, false);
+        let small_bytes = usize::from(run.needs_values()) * API_VALUE_COPIES * API_SORT_PIVOT_BYTES;
+        let mut value_bytes = small_bytes;
         let mut pivot = None;
         while !is_done {
             is_done = run.step_within(&cx.index().pin(), API_WALK_ROWS);
             for row in run.take_unsorted_rows() {
                 position += 1;
                 let sort_key = if run.needs_values() {
-                    value_bytes = value_memory(cx, &row).await?.max(value_bytes);
-                    memory.reserve_pass(cx, selection.bytes + value_bytes).await?;
-                    let code = |value: &[u8]| {
+                    let mut code = |value: &[u8]| {
                         let start = || value[..value.len().min(API_SORT_PIVOT_BYTES)].to_vec();
                         value_order::code(pivot.get_or_insert_with(start), value)
                     };
-                    run.sort_key(position, &row, with_value(cx, &row, code).await?)
+                    // Small values need no further reservation, and no yield.
+                    let if_small = |value: &[u8]| (value.len() <= API_SORT_PIVOT_BYTES).then(|| code(value));
+                    let cached = (value_bytes == small_bytes).then(|| with_cached_value(cx, &row, if_small)?);
+                    let code = match cached.flatten() {
+                        Some(code) => code,
+                        None => {
+                            value_bytes = value_memory(cx, &row).await?.max(value_bytes);
+                            memory.reserve_pass(cx, selection.bytes + value_bytes).await?;
+                            with_value(cx, &row, code).await?
+                        }
+                    };
+                    run.sort_key(position, &row, code)
                 } else {
                     run.sort_key(position, &row, [0; 8])
                 };

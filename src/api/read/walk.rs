@@ -3,7 +3,7 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::encode::{self, row_bytes};
 use crate::api::read::lengths::MeasuringIndex;
-use crate::api::read::records::Records;
+use crate::api::read::records::{Records, record_id};
 use crate::api::read::rows::KeyValueBatch;
 use crate::limits::{API_PART_BYTES, API_STREAM_ROWS_MIN, API_VALUE_COPIES, API_VERIFIED_BYTES, API_WALK_ROWS};
 use ringd_runtime::reactor::serve;
@@ -217,6 +217,16 @@ pub(super) async fn with_value<R>(
         serve::yield_now().await;
     }
     Ok(taken)
+}
+
+/// Passes the value of a key-value to `take` without copying it, if it is in memory.
+pub(super) fn with_cached_value<R>(cx: &Context, row: &RangeResultKey, take: impl FnOnce(&[u8]) -> R) -> Option<R> {
+    let index = cx.index().pin();
+    if let Some(event) = index.view().window.event(row.revision) {
+        return Some(take(KeyValueView::decode(event)?.value));
+    }
+    let stored = (index.view().pages).record(&mut cx.pages().cache(), record_id(row.revision));
+    Some(take(stored.ok()??.view().value))
 }
 
 /// The memory to reserve before a key-value's value is compared or sorted.
