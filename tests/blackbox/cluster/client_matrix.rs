@@ -49,7 +49,7 @@ macro_rules! on_etcd {
 on_ringd! {
     restarted_alone [CatchingUp] restarted_alone;
     restarted_leader [Stopping Finishing] restarted_leader;
-    replacing_itself [Joining] joining;
+    replacing_itself [Joining Newcomer] joining;
     #[ignore = "soak"] long_repair [Corrupt Halted Draining Repairing] down;
     #[ignore = "soak"] serving [Serving] serving;
     #[ignore = "soak"] down [] down;
@@ -66,6 +66,8 @@ on_ringd! {
     #[ignore = "soak"] repaired_leader [Corrupt Draining Repairing Installing] down;
     #[ignore = "soak"] repaired_beside_etcd [Silent] down;
     #[ignore = "soak"] diverged [Diverged] down;
+    #[ignore = "soak"] removed [Departing Removed] down;
+    #[ignore = "soak"] contested [Contested] restarted_alone;
 }
 
 on_etcd!(serving down restarted restarted_leader restarted_alone cut_off cut_off_leader frozen sent_a_snapshot joining);

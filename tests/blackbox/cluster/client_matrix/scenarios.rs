@@ -1,6 +1,7 @@
 //! The scenarios. Each checks that the subject has reached its state, and leaves it able to recover.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use ringd::proto::etcdserverpb as pb;
@@ -109,6 +110,45 @@ pub fn joining(run: &mut Run) {
     wait::until("it has a WAL", || wal.exists());
     run.hold();
     run.expect_unready(UNREADY);
+}
+
+/// The subject is asked to remove itself, and is replaced later.
+pub fn removed(run: &mut Run) {
+    run.bootstrap(&["--strict-reconfig-check=false"]);
+    let id = block_on(run.cluster.id(SUBJECT));
+    run.connect(OTHER);
+    run.call::<()>(SUBJECT, etcd::MEMBER_REMOVE, &pb::MemberRemoveRequest { id });
+    assert!(run.subject().wait_for_exit().success());
+    run.hold();
+    fs::remove_dir_all(run.subject().data_directory()).expect("a data directory");
+    let add = etcd::add_member(run.subject().peer_url(), false);
+    run.call::<()>(1, etcd::MEMBER_ADD, &add);
+    run.cluster.join(SUBJECT, "three", &PEERS);
+    run.spawn();
+}
+
+/// The subject restarts on the volume of a cluster in which it was alone.
+pub fn contested(run: &mut Run) {
+    let data = run.subject().data_directory();
+    let rename = |from: &Path, to: &Path| fs::rename(from, to).expect("a data directory");
+    let (foreign, own) = (data.with_file_name("foreign"), data.with_file_name("own"));
+    let alone = format!("three={}", run.subject().peer_url());
+    run.subject().set_initial_cluster("three", alone, false);
+    run.subject().spawn().expect("it starts");
+    run.expect_http("/readyz", "200 OK");
+    run.subject().stop();
+    rename(&data, &foreign);
+    run.bootstrap(&["--initial-cluster-state=auto"]).connect(OTHER);
+    run.subject().kill();
+    rename(&data, &own);
+    rename(&foreign, &data);
+    run.spawn();
+    run.expect_unready("several clusters");
+    run.hold();
+    run.subject().kill();
+    rename(&data, &foreign);
+    rename(&own, &data);
+    run.spawn();
 }
 
 fn lose_volume(run: &mut Run) {
