@@ -66,7 +66,7 @@ on_ringd! {
     #[ignore = "soak"] repaired_leader [Corrupt Draining Repairing Installing] down;
     #[ignore = "soak"] repaired_beside_etcd [Silent] down;
     #[ignore = "soak"] diverged [Diverged] down;
-    #[ignore = "soak"] removed [Departing Removed] down;
+    #[ignore = "soak"] removed [Departing Removed] joining;
     #[ignore = "soak"] contested [Contested] restarted_alone;
 }
 

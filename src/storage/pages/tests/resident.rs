@@ -231,7 +231,12 @@ fn pages_of_scans_and_of_old_commits_do_not_become_resident() {
 fn request_to_a_large_store_reads_only_the_blocks_of_its_value() {
     use rand::{RngCore, SeedableRng};
     let (mut rng, mut disk) = (rand::rngs::StdRng::seed_from_u64(1), MemoryDisk::new());
-    let mut store = PageStore::create(&mut disk, Path::new(PATH), with_capacity(0)).unwrap();
+    // Without compression, records have no checksums.
+    let options = Options {
+        compression: CompressionOptions::enabled(true),
+        ..with_capacity(0)
+    };
+    let mut store = PageStore::create(&mut disk, Path::new(PATH), options).unwrap();
     let mut batch = CheckpointBatch::default();
     for main in 2..302 {
         let mut value = vec![0; 9_850 + main as usize];

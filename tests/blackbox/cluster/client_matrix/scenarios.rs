@@ -112,18 +112,20 @@ pub fn joining(run: &mut Run) {
     run.expect_unready(UNREADY);
 }
 
-/// The subject is asked to remove itself, and is replaced later.
+/// The subject is asked to remove itself, and joins again when it is restarted.
 pub fn removed(run: &mut Run) {
-    run.bootstrap(&["--strict-reconfig-check=false"]);
+    run.bootstrap(&[
+        "--initial-cluster-state=auto",
+        "--member-stable-time=5s",
+        "--strict-reconfig-check=false",
+    ]);
     let id = block_on(run.cluster.id(SUBJECT));
     run.connect(OTHER);
     run.call::<()>(SUBJECT, etcd::MEMBER_REMOVE, &pb::MemberRemoveRequest { id });
-    assert!(run.subject().wait_for_exit().success());
+    run.expect_unready("removed");
     run.hold();
-    fs::remove_dir_all(run.subject().data_directory()).expect("a data directory");
-    let add = etcd::add_member(run.subject().peer_url(), false);
-    run.call::<()>(1, etcd::MEMBER_ADD, &add);
-    run.cluster.join(SUBJECT, "three", &PEERS);
+    run.subject().kill();
+    give_root_password(run);
     run.spawn();
 }
 
@@ -161,11 +163,15 @@ pub fn replacing_itself(run: &mut Run) {
     run.bootstrap(&["--initial-cluster-state=auto", "--member-stable-time=5s"])
         .connect(OTHER);
     lose_volume(run);
+    give_root_password(run);
+    start_alone(run, "waiting for");
+}
+
+fn give_root_password(run: &mut Run) {
     let password = run.subject().data_directory().with_file_name("password");
     fs::write(&password, "root").expect("a file");
     let flag = format!("--initial-root-password-file={}", password.display());
     run.subject().set_overrides(&[flag]);
-    start_alone(run, "waiting for");
 }
 
 pub fn importing(run: &mut Run) {
