@@ -30,6 +30,8 @@ pub const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 pub const INDEX_FREE_PIECES: usize = 1024;
 /// The same on each raft tick, so that an idle member is soon rid of a mass deletion's garbage.
 pub const INDEX_IDLE_FREE_PIECES: usize = 8 * INDEX_FREE_PIECES;
+/// A node of a replaced tree counts as this many, because a leaf is freed together with its keys.
+pub const INDEX_SUBTREE_PIECES: usize = 16;
 /// Until its checkpoint, a key's deletion takes the key's length and this much: 40 for the event, 48 for a longer
 /// revision list, and 24 for a copy of its leaf.
 pub const DELETION_BYTES: usize = 112;

@@ -7,7 +7,7 @@ use super::read::IndexTreeRoot;
 use super::sync::{Guard, pin};
 use super::tree::KeyIndexTree;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
-use crate::limits::{INDEX_FREE_PIECES, INDEX_IDLE_FREE_PIECES};
+use crate::limits::{INDEX_FREE_PIECES, INDEX_IDLE_FREE_PIECES, INDEX_SUBTREE_PIECES};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use ringd_proto::interval::RangeEnd;
@@ -252,19 +252,21 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         !self.released.is_empty()
     }
 
-    fn free(&mut self, pieces: usize) {
+    fn free(&mut self, mut pieces: usize) {
         for (published, garbage) in self.index.current.released() {
             drop(published);
             self.released.extend(garbage);
         }
-        for freed in 0..pieces {
+        for freed in 0_usize.. {
             if freed % PREFETCH_BATCH == 0 {
                 // Freeing reads and writes the start of each block, which has left the CPU cache.
                 prefetch_all(self.released.iter().rev().map(RetiredAllocation::address), 1);
             }
-            let Some(piece) = self.released.pop() else {
+            let Some(piece) = self.released.pop_if(|_| pieces > 0) else {
                 break;
             };
+            let is_subtree = matches!(piece, RetiredAllocation::Subtree(_));
+            pieces = pieces.saturating_sub(if is_subtree { INDEX_SUBTREE_PIECES } else { 1 });
             piece.free(&mut self.released);
         }
     }
