@@ -102,6 +102,8 @@ fn outrun_the_log(cluster: &Cluster) {
     for number in 0..200 {
         cluster.members[ODD].put("filler", number.to_string());
     }
+    // Only a checkpoint releases them, and this waits for one.
+    cluster.members[ODD].call::<()>(etcd::DEFRAGMENT, &pb::DefragmentRequest {});
 }
 
 #[test]

@@ -38,7 +38,8 @@ fn fill(server: &Server, members: &[Server], free_bytes: i64) {
     while !is_filled() {
         while !is_filled() {
             let revision = status(server).header.expect("a header").revision;
-            try_put(server, &format!("/fill/{revision}"), 100_000).expect("there is space");
+            // Whole pages, because the size includes padding and the quota does not.
+            try_put(server, &format!("/fill/{revision}"), 13 * 8192).expect("there is space");
         }
         // A checkpoint leaves holes between values of this size, which count against the quota.
         for member in members {
