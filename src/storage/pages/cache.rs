@@ -131,6 +131,12 @@ impl PageCache {
         }
     }
 
+    /// The size of the pages that only this cache holds. The resident set reports those that it shares.
+    pub fn unshared_bytes(&self) -> usize {
+        let own = self.map.values().filter(|page| !page.block.is_shared());
+        own.map(|page| self.entries[page.index].length).sum()
+    }
+
     /// Whether `bytes` more fit without an eviction.
     pub fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes + bytes <= self.capacity

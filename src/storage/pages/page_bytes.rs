@@ -65,6 +65,13 @@ impl VerifiedPageBytes {
         VerifiedPageBytes::Extent(Arc::new(padded.into()))
     }
 
+    pub fn is_shared(&self) -> bool {
+        match self {
+            VerifiedPageBytes::Node(bytes) | VerifiedPageBytes::Value(bytes) => Arc::strong_count(bytes) > 1,
+            VerifiedPageBytes::Extent(bytes) => Arc::strong_count(bytes) > 1,
+        }
+    }
+
     pub fn bytes(&self) -> &[u8] {
         match self {
             VerifiedPageBytes::Node(bytes) | VerifiedPageBytes::Value(bytes) => bytes,
