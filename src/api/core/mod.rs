@@ -328,9 +328,8 @@ impl ApiCore {
         let (used, limits) = net.memory();
         metrics.answers.set(used.responses, limits.responses);
         metrics.requests.set(used.requests, limits.requests);
-        metrics
-            .page_cache
-            .set(self.reads.pages.cache().unshared_bytes(), pages.capacity);
+        metrics.page_cache.set(pages.bytes, pages.capacity);
+        self.reads.count_shared_pages();
         metrics.connection_bytes.set(net.connection_bytes() as u64);
         metrics.page_hits.set(pages.hits);
         metrics.page_misses.set(pages.misses);

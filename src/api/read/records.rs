@@ -19,6 +19,10 @@ use rustc_hash::FxHashMap;
 use std::cell::{RefCell, RefMut};
 use std::fmt::Display;
 use std::rc::Rc;
+use std::sync::atomic::AtomicUsize;
+
+/// The bytes in the serve cores' page caches that the resident set holds too.
+pub static SHARED_PAGE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Why a record could not be read.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use super::store::MvccStoreHandle;
 use crate::api::core::call::caller::Caller;
 use crate::api::read::memory::{ReadMemoryBudget, ScanKind};
 use crate::api::read::pagination::ListRemainders;
-use crate::api::read::records::PageReader;
+use crate::api::read::records::{PageReader, SHARED_PAGE_BYTES};
 use crate::api::read::scan_queue::ScanQueue;
 use ringd_base::injected_bug::is_injected;
 use ringd_proto::etcdserverpb::RangeRequest;
@@ -12,6 +12,7 @@ use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state_table::ClusterRole;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The store and page cache that one serve core reads from, and its queued gets.
 pub(in crate::api) struct ReadPath {
@@ -20,6 +21,8 @@ pub(in crate::api) struct ReadPath {
     pub index: Arc<SharedKeyIndex<View>>,
     /// Reads the page file of `store`.
     pub pages: PageReader,
+    /// This core's part of [`SHARED_PAGE_BYTES`].
+    shared_bytes: usize,
     pub remainders: ListRemainders,
     /// By [`ScanKind`].
     pub scans: [ScanQueue; 2],
@@ -37,10 +40,18 @@ impl ReadPath {
             index: store.index().clone(),
             store,
             pages,
+            shared_bytes: 0,
             remainders: ListRemainders::default(),
             scans: [ScanKind::Backup, ScanKind::Summary].map(|kind| ScanQueue::new(memory.scan_tickets(kind))),
             gets: Vec::new(),
         }
+    }
+
+    pub(in crate::api::core) fn count_shared_pages(&mut self) {
+        let cache = self.pages.cache();
+        let shared = cache.usage().bytes - cache.unshared_bytes();
+        SHARED_PAGE_BYTES.fetch_add(shared.wrapping_sub(self.shared_bytes), Relaxed);
+        self.shared_bytes = shared;
     }
 
     /// Switches to the new store if a raft snapshot has replaced the current one. Returns whether it switched.

@@ -1,6 +1,7 @@
 //! Attributes the resident memory: to the shares of the budget, and to the uses that have no limit of their own.
 
 use crate::api::core::ApiServerSettings;
+use crate::api::read::records::SHARED_PAGE_BYTES;
 use ringd_base::memory::Class;
 use ringd_base::metrics::MetricType::Gauge;
 use ringd_base::metrics::{CoreMetrics, MetricsText, ProcessStats};
@@ -8,6 +9,7 @@ use ringd_base::tally;
 use ringd_engine::log_core::memory::MemoryUse;
 use ringd_runtime::reactor::allocator;
 use ringd_storage::pages::CacheUsage;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The memory of a watch with a short key, and of a watch stream.
 const WATCH_BYTES: u64 = 400;
@@ -131,6 +133,9 @@ fn put_memory(text: &mut MetricsText, shares: &[MemoryShareRow], others: &[(&str
     for (core, share, used) in others {
         text.series(&[("core", core), ("share", share)], *used as f64);
     }
+    // Negative, so that a sum counts these pages once.
+    let counted_twice = 0.0 - SHARED_PAGE_BYTES.load(Relaxed) as f64;
+    text.series(&[("core", ALL_SERVE), ("share", "counted-twice")], counted_twice);
     let help = "Size in bytes of a share of --memory-budget.";
     text.family("ringd_memory_limit_bytes", Gauge, help);
     for (core, share, _, limit) in shares {
