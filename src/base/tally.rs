@@ -11,7 +11,7 @@ pub struct Tally(AtomicUsize);
 pub static DISK_BUFFERS: Tally = Tally(AtomicUsize::new(0));
 /// Blocks of events: in the event window, kept for reuse, or held by an old view.
 pub static EVENT_BLOCKS: Tally = Tally(AtomicUsize::new(0));
-/// Candidates for dictionaries, and compressed values that await their checkpoint.
+/// Compressed values that await their checkpoint.
 pub static COMPRESSION: Tally = Tally(AtomicUsize::new(0));
 
 impl Tally {

@@ -82,7 +82,7 @@ pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
 pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
 /// CPU cache lines of the next value that are prefetched while one value is compressed.
 pub const COMPRESS_PREFETCH_LINES: usize = 32;
-/// Values that the compression thread sorts by dictionary at a time.
+/// Values that the checkpoint thread sorts by dictionary at a time.
 pub const COMPRESS_BATCH_VALUES: usize = 8192;
 /// A range of records queued for compression ends at this size, or after this many records that need no compression.
 pub const MIGRATION_RANGE_BYTES: usize = 1 << 20;
@@ -114,6 +114,9 @@ pub const RESIDENT_READ_FACTOR: usize = 4;
 pub const CHUNK_PAGES: u32 = 32;
 /// Bytes of a checkpoint that are queued or being written.
 pub const IN_FLIGHT_BYTES: usize = 4 << 20;
+/// The bytes of pages, and the units of work, after which another thread returns the checkpoint that it was lent.
+pub const BUILD_JOB_BYTES: usize = IN_FLIGHT_BYTES / 2;
+pub const BUILD_JOB_UNITS: usize = 1024;
 /// The part of [`IN_FLIGHT_BYTES`] that is submitted to the disk. Higher values doubled the WAL's tail latency.
 pub const WRITING_BYTES: usize = 512 << 10;
 /// The same while checkpoints fall behind: the WAL writes this much in one loop iteration.

@@ -56,6 +56,7 @@ pub use root::prefetch::PrefetchedLeafHints;
 pub use root::{MetadataTreeValue, Root, StateMachineMetadata};
 pub use scan::{KeyVersionScan, MetadataTreeScan, TreeScanProgress};
 pub use scrub::{PageScrubStep, PageScrubber};
+pub use store::build::{BuiltPages, PageBuildJob};
 pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;

@@ -4,6 +4,7 @@
 //! [`PageStore::completed`] (see `checkpoint`). Afterwards the store releases or preallocates disk space (see `space`).
 
 mod blocking;
+pub(super) mod build;
 pub(super) mod check;
 pub(super) mod checkpoint;
 pub(super) mod defragment;
@@ -26,6 +27,7 @@ use crate::limits::pages::{
     BOOT_LEAVES, BOOT_READS, CHUNK_PAGES, OPERATIONS, PAGE_BYTES, RESERVE_PAGES, WRITER_CACHE_BYTES,
     WRITER_CACHE_BYTES_MIN,
 };
+use build::LentCheckpoint;
 use checkpoint::Checkpoint;
 use defragment::Defragmentation;
 use erase::Erasure;
@@ -102,6 +104,8 @@ pub(super) struct PublishedCommitRoot {
 pub(super) enum StoreActivity {
     Idle,
     Checkpoint(Box<Checkpoint>),
+    /// Another thread has the checkpoint, and with it the free space and the cache.
+    Building(Box<LentCheckpoint>),
     SpaceManagement(SpaceManagement),
     Erasure(Erasure),
 }
@@ -153,6 +157,8 @@ pub struct PageStore {
     pub(super) free_list: Option<(ExtentRef, u32)>,
     pub(super) published: Vec<PublishedCommitRoot>,
     pub(super) activity: StoreActivity,
+    /// Whether another thread builds the pages of records.
+    pub(super) offloads_builds: bool,
     pub(super) dead: bool,
     pub(super) sizes: (u64, u64),
     pub(super) space_return_off: bool,
@@ -298,6 +304,7 @@ impl PageStore {
             free_list: meta.free_list,
             published: Vec::new(),
             activity: StoreActivity::Idle,
+            offloads_builds: false,
             dead: false,
             sizes: (0, 0),
             padding_bytes: 0,
@@ -341,7 +348,10 @@ impl PageStore {
 
     /// The size and counters of the checkpoints' page cache.
     pub fn cache_usage(&self) -> CacheUsage {
-        self.cache.usage()
+        match &self.activity {
+            StoreActivity::Building(lent) => lent.cache_usage,
+            _ => self.cache.usage(),
+        }
     }
 
     /// The size and capacity of the pages kept in memory for all threads.
@@ -487,6 +497,7 @@ impl PageStore {
         }
     }
 
+    /// The free space. It is empty while another thread builds pages.
     pub(super) fn space(&self) -> &FreeSpace {
         match &self.activity {
             StoreActivity::Checkpoint(checkpoint) => checkpoint.space(),

@@ -208,7 +208,7 @@ impl ValueCompressor {
     }
 
     /// Encodes the value of a record with this key.
-    pub fn encode(&mut self, key: &[u8], value: &[u8]) -> StoredLargeValue {
+    pub fn encode(&mut self, key: &[u8], value: &Bytes) -> StoredLargeValue {
         let checksum = crc32c(value);
         let compressed = self.compress(key, value).map(|dictionary| {
             if self.arena.capacity() < self.block.len() {
@@ -221,7 +221,7 @@ impl ValueCompressor {
     }
 
     /// Compresses into `block`, and returns the id of the dictionary. `None` if the value does not shrink enough.
-    fn compress(&mut self, key: &[u8], value: &[u8]) -> Option<u32> {
+    fn compress(&mut self, key: &[u8], value: &Bytes) -> Option<u32> {
         let family = family_for(key, value);
         if let Some(id) = family.and_then(|family| self.compress_in_family(family, value)) {
             return Some(id);

@@ -6,8 +6,8 @@
 use super::class::class_of;
 use super::lz4::{Compressor, Lz4DictionarySource};
 use crate::limits::pages::{DICTIONARY_NAME_BYTES_MAX, FAMILY_BACKOFF_MAX, FAMILY_CANDIDATES_MAX};
+use bytes::Bytes;
 use indexmap::IndexMap;
-use ringd_base::tally::{COMPRESSION, Tallied};
 use std::sync::Arc;
 
 /// The key up to its last `-` or `/`, which Kubernetes' `generateName` makes common to siblings. `None` if that is only
@@ -24,13 +24,13 @@ pub fn fits_family(block_bytes: usize, value_bytes: usize) -> bool {
 }
 
 struct CandidateDictionary {
-    value: Arc<[u8]>,
+    /// Shares the memory of its record, since most candidates are never tried. The next commit drops them all.
+    value: Bytes,
     /// Bytes that this candidate would have saved so far as the compression dictionary of its sibling keys.
     saved: usize,
     /// How many values to skip after this candidate dictionary failed a trial, and how many of them are left.
     backoff: u32,
     skips: u32,
-    _tallied: Tallied,
 }
 
 /// Candidate dictionaries for the groups of sibling keys (families) that have no dictionary, oldest first.
@@ -43,7 +43,7 @@ impl CandidateDictionaries {
     pub fn observe(
         &mut self,
         family: &[u8],
-        value: &[u8],
+        value: &Bytes,
         block_bytes: usize,
         compressor: &mut Compressor,
     ) -> Option<Arc<[u8]>> {
@@ -67,18 +67,17 @@ impl CandidateDictionaries {
         if candidate.saved < candidate.value.len() / 3 {
             return None;
         }
-        self.0.shift_remove(family).map(|candidate| candidate.value)
+        self.0.shift_remove(family).map(|candidate| candidate.value[..].into())
     }
 }
 
 impl CandidateDictionary {
-    fn new(value: &[u8], backoff: u32) -> CandidateDictionary {
+    fn new(value: &Bytes, backoff: u32) -> CandidateDictionary {
         CandidateDictionary {
-            value: value.into(),
+            value: value.clone(),
             saved: 0,
             backoff,
             skips: backoff / 2,
-            _tallied: COMPRESSION.count(value.len()),
         }
     }
 }

@@ -172,6 +172,9 @@ fn format_of_keys(meta: &TreeUpdates) -> u32 {
     newest.map_or(0, |(_, format)| format)
 }
 
+/// The result of a unit of work on a tree: its new root once it is finished.
+pub(super) type RewriteStep = Result<Option<TreeRef>, TreeRewriteInterruption>;
+
 /// A running checkpoint.
 pub(in crate::pages) struct Checkpoint {
     pub(super) out: CheckpointPageWriter,
@@ -261,10 +264,23 @@ impl Checkpoint {
         self.out.pop()
     }
 
-    /// Does one bounded unit of work on rewriting the trees.
-    fn unit(&mut self, cache: &mut PageCache, stored: &DictionaryTable) {
+    /// Whether the next unit of work rewrites the tree of records.
+    fn is_at_records(&self) -> bool {
+        matches!(self.phase, CheckpointPhase::Trees)
+            && self.rewriter.tree() == TreeId::Records
+            && self.reads == 0
+            && self.wanted.is_empty()
+    }
+
+    /// Does one bounded unit of work on the trees. Unless the result is `Ok(None)`, it needs [`Self::follow`].
+    pub(super) fn rewrite(&mut self, cache: &mut PageCache) -> RewriteStep {
+        self.rewriter.advance(cache, &mut self.out)
+    }
+
+    /// Goes on to the next tree, wants a missing page, or aborts.
+    pub(super) fn follow(&mut self, step: RewriteStep, stored: &DictionaryTable) {
         let limit_bytes = u64::from(self.out.space.limit) * PAGE_BYTES as u64;
-        match self.rewriter.advance(cache, &mut self.out) {
+        match step {
             Ok(None) => {}
             Ok(Some(root)) => {
                 self.remaining_deletes.append(&mut self.rewriter.remaining);
@@ -423,6 +439,7 @@ impl PageStore {
         match &self.activity {
             StoreActivity::Idle => Ok(CheckpointProgress::Idle),
             StoreActivity::SpaceManagement(_) => Ok(self.step_space_return(disk)),
+            StoreActivity::Building(_) => Ok(CheckpointProgress::Waiting),
             StoreActivity::Erasure(_) => Ok(self.step_erasure(disk)),
             StoreActivity::Checkpoint(checkpoint) if checkpoint.aborted.is_some() => Ok(self.step_abort()),
             StoreActivity::Checkpoint(checkpoint) if checkpoint.awaits_first_page => Ok(self.read_first_page(disk)),
@@ -462,6 +479,10 @@ impl PageStore {
         };
         if checkpoint.aborted.is_some() {
             return CheckpointProgress::Busy;
+        }
+        if self.offloads_builds && checkpoint.is_at_records() {
+            self.lend_checkpoint();
+            return CheckpointProgress::Waiting;
         }
         match checkpoint.phase {
             CheckpointPhase::Reclaim { .. } => CheckpointProgress::Busy,
@@ -510,8 +531,12 @@ impl PageStore {
                         checkpoint.phase = CheckpointPhase::Trees;
                     }
                 }
+                CheckpointPhase::Trees if self.offloads_builds && checkpoint.rewriter.tree() == TreeId::Records => {
+                    return;
+                }
                 CheckpointPhase::Trees if checkpoint.reads == 0 && checkpoint.wanted.is_empty() => {
-                    checkpoint.unit(&mut self.cache, &self.dictionaries)
+                    let step = checkpoint.rewrite(&mut self.cache);
+                    checkpoint.follow(step, &self.dictionaries);
                 }
                 CheckpointPhase::FreeList => {
                     let limit_bytes = u64::from(checkpoint.out.space.limit) * PAGE_BYTES as u64;
@@ -608,6 +633,10 @@ impl PageStore {
     /// Handles the completion of one of the store's operations.
     pub fn completed(&mut self, completion: DiskCompletion) -> Result<(), FatalStoreError> {
         assert!(self.owns(completion.token), "not a token of the store");
+        if let StoreActivity::Building(lent) = &mut self.activity {
+            lent.completions.push(completion);
+            return Ok(());
+        }
         let slot = (completion.token - self.options.tokens.start) as usize;
         let what = self.slots[slot].take().expect("the operation was in flight");
         self.in_flight -= 1;

@@ -107,8 +107,14 @@ impl PageStore {
 
     /// The free bytes beyond the reserve that are known to have disk blocks; `None` if nothing can be preallocated.
     pub fn headroom_bytes(&self) -> Option<u64> {
-        let pages = self.space().backed_pages().saturating_sub(self.space().reserve);
-        (!self.space_return_off).then_some(u64::from(pages) * PAGE_BYTES as u64)
+        (!self.space_return_off).then_some(u64::from(self.headroom_pages()) * PAGE_BYTES as u64)
+    }
+
+    pub(super) fn headroom_pages(&self) -> u32 {
+        match &self.activity {
+            StoreActivity::Building(lent) => lent.headroom_pages,
+            _ => self.space().backed_pages().saturating_sub(self.space().reserve),
+        }
     }
 
     /// The part of the headroom that checkpoints can fill while the WAL waits for space, without competing for it.

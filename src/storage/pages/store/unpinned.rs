@@ -26,7 +26,7 @@ impl PageStore {
             trees: self.root.inner.trees,
             meta_slot: self.meta_slot,
             older_generation: self.older_generation,
-            is_changing: matches!(self.activity, StoreActivity::Checkpoint(_)),
+            is_changing: matches!(self.activity, StoreActivity::Checkpoint(_) | StoreActivity::Building(_)),
         }
     }
 
