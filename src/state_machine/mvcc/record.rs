@@ -99,6 +99,11 @@ impl<'a> KeyValueView<'a> {
         put_varint(out, value_length as u64);
     }
 
+    /// Appends the part of the encoding that follows the value.
+    pub fn encode_after_value(&self, out: &mut impl BufMut) {
+        put_integer(out, 0x30, self.lease);
+    }
+
     /// Reads an encoding made by `encode`, by Go or by prost. `None` when the bytes are not a `KeyValue`.
     pub fn decode(mut bytes: &'a [u8]) -> Option<KeyValueView<'a>> {
         let mut view = KeyValueView::default();

@@ -27,8 +27,10 @@ use crate::limits::deltas::{
     DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_RANDOM_DISTINCT_BYTES, DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS,
     DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
 };
-use crate::mvcc::index::KeyIndexReader;
+use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
+use crate::state::State;
 use crate::state::entry::decode_entry;
 use bytes::{Bytes, BytesMut};
 use ringd_base::io::crc::crc32c;
@@ -212,6 +214,8 @@ pub enum DeltaError {
 pub struct DeltaDecoder {
     /// Its memory is reused once the previous entry is dropped.
     buffer: BytesMut,
+    /// The last entry whose value went into the event window, without that value.
+    frame: Bytes,
 }
 
 impl DeltaDecoder {
@@ -230,20 +234,78 @@ impl DeltaDecoder {
             let entry = self.buffer.split().freeze();
             return check_guard(delta, &entry).map(|()| entry);
         }
-        let (value, mut blocks) = (&mut self.buffer[delta.value()], delta.blocks);
-        for (number, part) in value.chunks_mut(DELTA_BLOCK_BYTES).enumerate() {
-            let block = take_bytes(&mut blocks).ok_or(DeltaError::Malformed)?;
-            if !decompress(block, dictionary(base.unwrap_or_default(), number), part) {
-                return Err(DeltaError::Mismatch);
-            }
+        decode_value(delta, base.unwrap_or_default(), &mut self.buffer[delta.value()])?;
+        Ok(self.buffer.split().freeze())
+    }
+
+    /// Decodes the original entry into `request`, with its value expanded straight into the event window, where apply
+    /// would copy it. `base` is the key's live version, or empty if the entry has none. Returns false if the entry is
+    /// unusual in any way; [`Self::expand`] then gives the entry or the error.
+    pub fn expand_in_window(
+        &mut self,
+        delta: &DeltaEntry<'_>,
+        (base, live): (&[u8], Option<KeyVersionMetadata>),
+        state: &mut State,
+        request: &mut InternalRaftRequest,
+    ) -> bool {
+        prefetch_bytes(base, DECODE_PREFETCH_LINES);
+        // Decoding does not look at the value, so whatever the buffer held last can stand in for it.
+        let mut frame = std::mem::take(&mut self.frame).try_into_mut().unwrap_or_default();
+        frame.resize(frame.len().max(delta.expanded_length()), 0);
+        frame[..delta.before.len()].copy_from_slice(delta.before);
+        frame[delta.value().end..delta.expanded_length()].copy_from_slice(delta.after);
+        self.frame = frame.freeze();
+        let entry = self.frame.slice(..delta.expanded_length());
+        if decode_entry(&entry, request).is_err() {
+            return false;
         }
-        if !blocks.is_empty() {
-            return Err(DeltaError::Malformed);
-        }
-        if crc32c(value) != delta.checksum {
+        let is_as_claimed = |txn: &&mut TxnRequest| GuardedPut::find(txn, &entry, 1) == Some(claimed_put(delta));
+        let success = request
+            .txn
+            .as_mut()
+            .filter(is_as_claimed)
+            .map(|txn| &mut txn.success[0]);
+        let Some(Request::RequestPut(put)) = success.and_then(|only| only.request.as_mut()) else {
+            return false;
+        };
+        let revision = state.readable().revision + 1;
+        let record = KeyValueView {
+            key: delta.key(),
+            create_revision: live.map_or(revision, |live| live.create_revision),
+            mod_revision: revision,
+            version: live.map_or(1, |live| live.version + 1),
+            ..KeyValueView::default()
+        };
+        let mut is_valid = false;
+        let fill = |value: &mut [u8]| is_valid = decode_value(delta, base, value).is_ok();
+        put.value = (state.window_mut().stage(&record, delta.value_length, fill)).unwrap_or_default();
+        is_valid
+    }
+}
+
+fn decode_value(delta: &DeltaEntry<'_>, base: &[u8], value: &mut [u8]) -> Result<(), DeltaError> {
+    let mut blocks = delta.blocks;
+    for (number, part) in value.chunks_mut(DELTA_BLOCK_BYTES).enumerate() {
+        let block = take_bytes(&mut blocks).ok_or(DeltaError::Malformed)?;
+        if !decompress(block, dictionary(base, number), part) {
             return Err(DeltaError::Mismatch);
         }
-        Ok(self.buffer.split().freeze())
+    }
+    if !blocks.is_empty() {
+        return Err(DeltaError::Malformed);
+    }
+    if crc32c(value) != delta.checksum {
+        return Err(DeltaError::Mismatch);
+    }
+    Ok(())
+}
+
+/// The guarded put that a delta entry says it is.
+fn claimed_put(delta: &DeltaEntry<'_>) -> GuardedPut {
+    GuardedPut {
+        key: delta.key.clone(),
+        value: delta.value(),
+        revision: delta.base_revision,
     }
 }
 
@@ -251,13 +313,8 @@ impl DeltaDecoder {
 fn check_guard(delta: &DeltaEntry<'_>, entry: &Bytes) -> Result<(), DeltaError> {
     let mut request = InternalRaftRequest::default();
     decode_entry(entry, &mut request).map_err(|_| DeltaError::Malformed)?;
-    let claimed = GuardedPut {
-        key: delta.key.clone(),
-        value: delta.value(),
-        revision: delta.base_revision,
-    };
     match request.txn.and_then(|txn| GuardedPut::find(&txn, entry, 0)) {
-        Some(found) if found == claimed => Ok(()),
+        Some(found) if found == claimed_put(delta) => Ok(()),
         _ => Err(DeltaError::Unguarded),
     }
 }

@@ -198,6 +198,8 @@ impl AsRef<[u8]> for EventBlockBytes {
 pub struct EventBlockWriter {
     heads: AppendOnlyBlockWriter,
     bytes: AppendOnlyBlockWriter,
+    /// The offset of the bytes at the end that [`Self::stage`] has written, and no header refers to.
+    staged: Option<usize>,
 }
 
 impl EventBlockWriter {
@@ -205,7 +207,11 @@ impl EventBlockWriter {
     pub fn new(bytes: AppendOnlyBlockWriter, average: usize) -> EventBlockWriter {
         let records = (bytes.free() / average.max(16)).max(1) + 1;
         let heads = AppendOnlyBlockWriter::new(records * HEAD_BYTES);
-        EventBlockWriter { heads, bytes }
+        EventBlockWriter {
+            heads,
+            bytes,
+            staged: None,
+        }
     }
 
     /// Whether a record of `length` bytes fits.
@@ -222,17 +228,46 @@ impl EventBlockWriter {
         }
     }
 
+    /// Writes the encoding of `view` up to the end of a value that `fill` writes, and returns that value.
+    pub fn stage(&mut self, view: &KeyValueView<'_>, value_length: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
+        self.staged = Some(self.bytes.length());
+        self.bytes.append(view.encoded_length_with(value_length), |mut out| {
+            prefetch_ahead_of(out);
+            view.encode_before_value(value_length, &mut out);
+            fill(out);
+        });
+        let all = Bytes::from_owner(EventBlockBytes(self.bytes.block().clone()));
+        all.slice(all.len() - value_length..)
+    }
+
+    /// The number of bytes at the end that are the start of the encoding of `view`.
+    pub fn staged_bytes(&self, view: &KeyValueView<'_>) -> usize {
+        let staged = self.staged.map(|start| &self.bytes.block().filled()[start..]);
+        let is_start = |staged: &&[u8]| {
+            KeyValueView::decode(staged).is_some_and(|found| {
+                let fields = |of: &KeyValueView<'_>| (of.create_revision, of.mod_revision, of.version);
+                std::ptr::eq(found.value, view.value) && found.key == view.key && fields(&found) == fields(view)
+            })
+        };
+        staged.filter(is_start).map_or(0, <[u8]>::len)
+    }
+
     /// Appends a record; `view` is its `KeyValue` as a watch event carries it, which encodes to `length` bytes.
+    /// The first `staged_bytes` of those are written already.
     pub fn append(
         &mut self,
         revision: Revision,
         previous: Option<Revision>,
         tombstone: bool,
         view: &KeyValueView<'_>,
-        length: usize,
+        (length, staged_bytes): (usize, usize),
     ) {
-        let start = self.bytes.length();
-        self.bytes.append(length, |mut out| {
+        let start = self.bytes.length() - staged_bytes;
+        self.staged = None;
+        self.bytes.append(length - staged_bytes, |mut out| {
+            if staged_bytes > 0 {
+                return view.encode_after_value(&mut out);
+            }
             prefetch_ahead_of(out);
             view.encode(&mut out);
         });

@@ -338,19 +338,35 @@ impl EventWindow {
         assert!(revision > self.last, "{revision:?} does not follow {:?}", self.last);
         debug_assert_eq!(fields.mod_revision, revision.main);
         let length = fields.encoded_length();
-        if !self.newest.as_ref().is_some_and(|block| block.fits(length)) {
+        let mut staged_bytes = self.newest.as_ref().map_or(0, |block| block.staged_bytes(fields));
+        if !(self.newest.as_ref()).is_some_and(|block| block.fits(length - staged_bytes)) {
             self.start_block(revision, length);
+            staged_bytes = 0;
         }
         self.newest
             .as_mut()
             .expect("just made")
-            .append(revision, previous, tombstone, fields, length);
+            .append(revision, previous, tombstone, fields, (length, staged_bytes));
         self.appended_bytes += (block::HEAD_BYTES + length) as u64;
         if fields.value.len() > UNCOMPRESSED_VALUE_MAX_BYTES {
             self.large_bytes += length as u64;
         }
         self.average = (self.average * 63 + length) / 64;
         self.last = revision;
+    }
+
+    /// Has `fill` write a value where it belongs if the next record has these `fields`, whose own value and lease are
+    /// empty. [`Self::append`] then need not copy it; if another record comes first, the space stays unused. `None` if
+    /// the newest block is too full.
+    pub fn stage(
+        &mut self,
+        fields: &KeyValueView<'_>,
+        value_length: usize,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Option<Bytes> {
+        let fits =
+            |block: &&mut EventBlockWriter| value_length > 0 && block.fits(fields.encoded_length_with(value_length));
+        Some(self.newest.as_mut().filter(fits)?.stage(fields, value_length, fill))
     }
 
     fn start_block(&mut self, first: Revision, length: usize) {

@@ -219,3 +219,34 @@ fn dropped_blocks_are_kept_for_reuse_only_while_asked_for() {
     window.trim(i64::MAX, 0, 0);
     assert!(window.spare.is_empty());
 }
+
+#[test]
+fn staged_value_is_not_copied_unless_its_record_turns_out_differently() {
+    type Change = fn(&mut KeyValueView<'_>);
+    let changes: [(Change, bool); 5] = [
+        (|_| {}, true),
+        (|record| record.lease = 7, true),
+        (|record| record.version = 2, false),
+        (|record| record.key = b"yek", false),
+        (|record| record.value = b"other", false),
+    ];
+    let mut window = filled(1);
+    for (main, (change, is_in_place)) in (3..).zip(changes) {
+        let stage = |window: &mut EventWindow, byte| window.stage(&fields(b"key", b"", main), 5, |it| it.fill(byte));
+        // Like the value of a transaction that fails.
+        stage(&mut window, b'x').unwrap();
+        let value = stage(&mut window, b'v').unwrap();
+        let mut expected = fields(b"key", &value, main);
+        change(&mut expected);
+        window.append(Revision::new(main, 0), None, false, &expected);
+        let view = window.view();
+        let record = view.get(Revision::new(main, 0)).unwrap();
+        assert_eq!(record.fields(), expected);
+        assert_eq!(std::ptr::eq(record.fields().value, &value[..]), is_in_place);
+    }
+    assert_eq!(window.view().scan(Revision::ZERO).count(), 3 + 5);
+    assert_eq!(
+        window.stage(&fields(b"key", b"", 8), 2 * WINDOW_BLOCK_BYTES, |_| {}),
+        None
+    );
+}
