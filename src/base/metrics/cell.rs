@@ -12,6 +12,11 @@ impl Cell {
         self.set(self.get().wrapping_add(amount));
     }
 
+    /// Like [`Self::add`], for a counter that several threads write.
+    pub fn add_shared(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
+    }
+
     /// Subtracts `amount`, saturating at 0.
     pub fn subtract(&self, amount: u64) {
         self.set(self.get().saturating_sub(amount));

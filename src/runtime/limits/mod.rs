@@ -55,6 +55,9 @@ pub const PERIODIC_SLACK: Duration = Duration::from_millis(110);
 pub const RECEIVE_BYTES: usize = 64 * 1024;
 /// The receive buffer is replaced when less than this remains.
 pub const RECEIVE_BYTES_MIN: usize = 16 * 1024;
+/// A thread is short of CPU if it waits for one during this part of the time, or its process uses this part of a quota.
+pub const CPU_SHORTAGE_WAIT_SHARE: f64 = 0.15;
+pub const CPU_SHORTAGE_QUOTA_SHARE: f64 = 0.7;
 /// Maximum buffers in one vectored send.
 pub const WRITE_PARTS: usize = 512;
 /// A write starts in the log core's own thread only this soon after the last write to its file has completed.

@@ -10,7 +10,7 @@ pub const ROTATION_INTERVAL: Duration = Duration::from_millis(20);
 pub const PEAK_LOAD_DECAY: f64 = 0.85;
 /// Above this load a core gets no new connections, and gives some away.
 pub const FULL_LOAD: f64 = 0.7;
-/// The same for the core of the peer transport, whose delays every write pays.
+/// The same for the core of the peer transport, which needs a reserve for snapshots and for dialing peers.
 pub const PEER_CORE_FULL_LOAD: f64 = 0.5;
 /// The peers' core counts as this much busier while another core has less load than this.
 pub const PEER_CORE_BIAS: f64 = 0.25;

@@ -10,6 +10,9 @@ use std::time::Duration;
 pub struct ThreadCpuClock(libc::clockid_t);
 
 impl ThreadCpuClock {
+    /// All threads together.
+    pub(super) const PROCESS: ThreadCpuClock = ThreadCpuClock(libc::CLOCK_PROCESS_CPUTIME_ID);
+
     fn of_this_thread() -> ThreadCpuClock {
         let mut clock = 0;
         // SAFETY: `clock` is a clockid_t that outlives the call, and the calling thread exists.

@@ -5,6 +5,7 @@
 //! between their write and their read, so either the owner sees the work or the ringer sees it asleep.
 
 use super::eventfd::EventFd;
+use super::socket_waits::SocketWaits;
 use super::stall;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -22,6 +23,8 @@ pub struct Doorbell {
 struct ThreadWakeupState {
     owner: String,
     sleeping: AtomicBool,
+    /// Whether the owning thread will soon wake by itself.
+    is_dozing: AtomicBool,
     /// Whether another thread has requested a wakeup since the owning thread last checked.
     rung: AtomicBool,
     /// When another thread woke the sleeping thread, as `stall::now_ns`; 0 once that thread is running again.
@@ -36,6 +39,7 @@ impl Doorbell {
             doorbell: Arc::new(ThreadWakeupState {
                 owner: owner.to_string(),
                 sleeping: AtomicBool::new(false),
+                is_dozing: AtomicBool::new(false),
                 rung: AtomicBool::new(false),
                 rung_at_ns: AtomicU64::new(0),
                 event: EventFd::new()?,
@@ -51,6 +55,20 @@ impl Doorbell {
             self.doorbell.rung_at_ns.store(stall::now_ns(), Ordering::Relaxed);
             self.doorbell.event.signal();
         }
+    }
+
+    /// Like [`Doorbell::ring`], for work that can wait for an owner that is dozing.
+    pub fn ring_unless_dozing(&self) {
+        // The owner ends its dozing before the fence of its next sleep, so it then sees the work.
+        fence(Ordering::SeqCst);
+        if !self.doorbell.is_dozing.load(Ordering::Relaxed) {
+            self.ring();
+        }
+    }
+
+    /// Announces whether the owning thread's next sleep is so short that some work need not end it.
+    pub fn set_dozing(&self, is_dozing: bool) {
+        self.doorbell.is_dozing.store(is_dozing, Ordering::Relaxed);
     }
 
     /// Like [`Doorbell::was_rung`], without consuming the request.
@@ -94,6 +112,22 @@ impl Doorbell {
         }
         self.awake();
     }
+
+    /// Like [`Doorbell::sleep_unless`], but a ready socket ends the sleep too. Polls the sockets even without a sleep.
+    pub(super) fn sleep_with(
+        &self,
+        sockets: &mut SocketWaits,
+        timeout: Option<Duration>,
+        has_work: impl FnOnce() -> bool,
+    ) {
+        self.about_to_sleep();
+        if has_work() {
+            sockets.poll(Duration::ZERO);
+        } else if sockets.poll_with(Some(self.as_raw_fd()), timeout) {
+            self.doorbell.event.consume();
+        }
+        self.awake();
+    }
 }
 
 impl AsRawFd for Doorbell {
@@ -132,6 +166,20 @@ mod tests {
             thread.join().unwrap();
         }
         assert_eq!(turn.load(Ordering::Acquire), 2 * ROUNDS);
+    }
+
+    #[test]
+    fn dozing_owner_is_woken_only_for_work_that_cannot_wait() {
+        let doorbell = Doorbell::new("test").unwrap();
+        let wakes = |is_dozing, ring: fn(&Doorbell)| {
+            doorbell.set_dozing(is_dozing);
+            doorbell.about_to_sleep();
+            ring(&doorbell);
+            doorbell.doorbell.event.wait(Some(Duration::ZERO))
+        };
+        assert!(!wakes(true, Doorbell::ring_unless_dozing));
+        assert!(wakes(true, Doorbell::ring));
+        assert!(wakes(false, Doorbell::ring_unless_dozing));
     }
 
     #[test]

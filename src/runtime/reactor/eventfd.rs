@@ -38,9 +38,11 @@ impl EventFd {
     /// Waits for a signal, for at most `timeout` if given, and consumes all pending signals. Returns whether there were
     /// any.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> bool {
-        if !wait_until_readable(self, timeout) {
-            return false;
-        }
+        wait_until_readable(self, timeout) && self.consume()
+    }
+
+    /// Consumes all pending signals, of which there must be one.
+    pub(super) fn consume(&self) -> bool {
         let mut count = [0u8; 8];
         // SAFETY: `count` has the eight bytes that an eventfd read fills. It doesn't block: this thread is the only
         // reader.
@@ -57,11 +59,16 @@ impl AsRawFd for EventFd {
 
 /// Sleeps until `descriptor` is readable, for at most `timeout` if given. Returns `false` after a timeout or a signal.
 pub(super) fn wait_until_readable(descriptor: &impl AsRawFd, timeout: Option<Duration>) -> bool {
-    let mut poll = libc::pollfd {
+    let polled = libc::pollfd {
         fd: descriptor.as_raw_fd(),
         events: libc::POLLIN,
         revents: 0,
     };
+    poll(&mut [polled], timeout)
+}
+
+/// Like [`wait_until_readable`], for any of several descriptors and their events.
+pub(super) fn poll(descriptors: &mut [libc::pollfd], timeout: Option<Duration>) -> bool {
     let timespec = timeout.map(|timeout| libc::timespec {
         tv_sec: libc::time_t::try_from(timeout.as_secs()).unwrap_or(libc::time_t::MAX),
         tv_nsec: timeout.subsec_nanos().into(),
@@ -69,8 +76,9 @@ pub(super) fn wait_until_readable(descriptor: &impl AsRawFd, timeout: Option<Dur
     let timespec = timespec
         .as_ref()
         .map_or(std::ptr::null(), |timespec| timespec as *const _);
-    // SAFETY: `poll` is one pollfd, `timespec` is null or points to a timespec, both outlive the call.
-    let ready = unsafe { libc::ppoll(&mut poll, 1, timespec, std::ptr::null()) };
+    let count = descriptors.len() as libc::nfds_t;
+    // SAFETY: there are `count` descriptors, `timespec` is null or points to a timespec, and both outlive the call.
+    let ready = unsafe { libc::ppoll(descriptors.as_mut_ptr(), count, timespec, std::ptr::null()) };
     ready > 0
 }
 

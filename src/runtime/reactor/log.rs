@@ -2,11 +2,11 @@
 //!
 //! Each loop iteration drains mailboxes, reaps completions and does its work between
 //! [`LogReactor::begin_iteration`] and [`LogReactor::end_iteration`]. When idle, the loop calls [`LogReactor::wait`],
-//! which sleeps until a disk completion, another thread's wakeup or a timeout. It never spins and never touches a
-//! socket.
+//! which sleeps until a disk completion, a ready socket, another thread's wakeup or a timeout. It never spins.
 
 use super::disk::{DiskOptions, DurableWriteMethod, IoUringDisk, ThreadPoolDisk};
 use super::roles::CpuSet;
+use super::socket_waits::SocketWait;
 use super::{Doorbell, stall, start};
 use crate::limits::{LOG_RING_ENTRIES, STALL_REPORT};
 use ringd_base::io::disk::{Disk, DiskCompletion, Operation};
@@ -124,6 +124,22 @@ impl LogReactor {
         &mut self.disk
     }
 
+    /// Ends `wait` once its socket is ready.
+    pub fn watch(&mut self, wait: SocketWait) {
+        match &mut self.disk {
+            DiskIoDriver::Ring(disk) => disk.watch(wait),
+            DiskIoDriver::Threads(disk) => disk.sockets.add(wait),
+        }
+    }
+
+    /// Finds the ready sockets, for a loop that is too busy to call [`Self::wait`]. A ring reports them with the disk's
+    /// completions.
+    pub fn poll_sockets(&mut self) {
+        if let DiskIoDriver::Threads(disk) = &mut self.disk {
+            disk.sockets.poll(Duration::ZERO);
+        }
+    }
+
     /// Starts timing a loop iteration. Earlier work, such as startup, is not counted.
     pub fn begin_iteration(&mut self) {
         self.iteration_began = Instant::now();
@@ -137,9 +153,9 @@ impl LogReactor {
         took
     }
 
-    /// Between iterations: sleeps until a disk operation completes, another thread wakes this one, or `until` (if
-    /// given) has passed. Returns immediately if a completion is ready or if `has_work`, called after the sleep is
-    /// announced, returns true. May return spuriously.
+    /// Between iterations: sleeps until a disk operation completes, a socket is ready, another thread wakes this one,
+    /// or `until` (if given) has passed. Returns immediately if a completion is ready or if `has_work`, called after
+    /// the sleep is announced, returns true. That must include sockets that are ready. May return spuriously.
     pub fn wait(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
         self.disk.park(until, has_work);
     }

@@ -166,6 +166,13 @@ impl<T, const LANES: usize> Sender<T, LANES> {
         }
     }
 
+    /// Like `ring`, for messages that can wait for a receiver that is dozing.
+    pub fn ring_unless_dozing(&mut self) {
+        if std::mem::take(&mut self.unannounced) {
+            self.receiver_doorbell.ring_unless_dozing();
+        }
+    }
+
     /// Reserves a slot in the queue of priority `lane`. Returns `None` if it is full; the sender is woken when there is
     /// space.
     pub fn reserve(&mut self, lane: usize) -> Option<ReservedMailboxSlot> {

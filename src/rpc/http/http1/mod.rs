@@ -330,6 +330,11 @@ impl Connection {
         self.is_switched && !self.input.is_empty()
     }
 
+    /// Whether the parts of the streamed body are framed as chunks, for a caller that frames them itself.
+    pub fn is_chunked(&self) -> bool {
+        self.response == ResponseState::Streaming { chunked: true }
+    }
+
     /// Sends a part of a streamed body. See [`output_length`](Self::output_length) for backpressure.
     pub fn send_part(&mut self, part: &[u8]) -> Result<(), ResponseError> {
         let ResponseState::Streaming { chunked } = self.response else {

@@ -2,7 +2,7 @@
 //!
 //! Reads, writes, syncs and fallocate go through the ring. The rare metadata operations (open, close, rename, list, …)
 //! run on helper threads that ring the owner's doorbell. The ring polls the doorbell's eventfd, so a single wait covers
-//! disk completions, helpers, mailboxes and a timeout.
+//! disk completions, helpers, mailboxes, sockets and a timeout.
 //!
 //! The kernel always runs syncs and fallocate on its workers. It tries reads and writes in the submitting thread, which
 //! is allowed only on file systems that do not block it (`guarantees`, `recent_writes`).
@@ -15,6 +15,7 @@ use super::pending::PendingOperation;
 use super::recent_writes::RecentWrites;
 use super::workers::DiskWorkerThreads;
 use crate::limits::{DISK_CONTINUATIONS, LOG_RING_ENTRIES};
+use crate::reactor::socket_waits::SocketWait;
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use ringd_base::io::buffer::AlignedBuffer;
@@ -41,6 +42,8 @@ pub enum DurableWriteMethod {
 
 /// `user_data` of the poll on the wakeup eventfd. Others are a key in `in_flight` times two, plus one for a sync.
 const DOORBELL: u64 = u64::MAX;
+/// Set in the `user_data` of a poll on a socket, together with its key in `sockets`.
+const SOCKET: u64 = 1 << 62;
 
 /// The io_uring disk. Bound to the thread that created it.
 pub struct IoUringDisk {
@@ -59,6 +62,9 @@ pub struct IoUringDisk {
     /// Keys of operations that wait for space in the submission queue.
     backlog: VecDeque<usize>,
     ready: VecDeque<DiskCompletion>,
+    /// The sockets that the ring polls, and the keys of those that are not submitted yet.
+    sockets: Slab<SocketWait>,
+    unsubmitted_sockets: Vec<usize>,
     _on_one_thread: PhantomData<Rc<()>>,
 }
 
@@ -114,6 +120,8 @@ impl IoUringDisk {
             in_flight: Slab::new(),
             backlog: VecDeque::new(),
             ready: VecDeque::new(),
+            sockets: Slab::new(),
+            unsubmitted_sockets: Vec::new(),
             _on_one_thread: PhantomData,
         })
     }
@@ -121,6 +129,11 @@ impl IoUringDisk {
     /// Pins the kernel's io-wq workers to the calling thread's current CPUs.
     pub fn confine_kernel_workers(&self) {
         ring::confine_kernel_workers(&self.ring);
+    }
+
+    /// Makes the readiness of a socket end a sleep too.
+    pub fn watch(&mut self, wait: SocketWait) {
+        self.unsubmitted_sockets.push(self.sockets.insert(wait));
     }
 
     /// Submits queued operations and, in the same system call, sleeps until one completes, another thread wakes this
@@ -131,7 +144,7 @@ impl IoUringDisk {
         self.fill_submission_queue();
         self.doorbell.about_to_sleep();
         self.collect_helpers();
-        let sleeps = self.ready.is_empty() && !has_work();
+        let sleeps = self.ready.is_empty() && self.unsubmitted_sockets.is_empty() && !has_work();
         if sleeps {
             self.enter(Some(until));
         } else if ring::needs_enter(&mut self.ring) {
@@ -182,6 +195,15 @@ impl IoUringDisk {
             let poll = opcode::PollAdd::new(types::Fd(self.doorbell.as_raw_fd()), libc::POLLIN as u32).multi(true);
             // SAFETY: the entry holds no pointers, and the wakeup eventfd lives as long as this disk.
             self.doorbell_armed = unsafe { self.ring.submission().push(&poll.build().user_data(DOORBELL)) }.is_ok();
+        }
+        while let Some(&key) = self.unsubmitted_sockets.last() {
+            let wait = &self.sockets[key];
+            let poll = opcode::PollAdd::new(types::Fd(wait.descriptor()), wait.events() as u32).build();
+            // SAFETY: the entry holds no pointers, and the wait keeps the socket open until the poll completes.
+            if unsafe { self.ring.submission().push(&poll.user_data(SOCKET | key as u64)) }.is_err() {
+                return;
+            }
+            self.unsubmitted_sockets.pop();
         }
         while let Some(&key) = self.backlog.front() {
             let entries = self.entries_of(key);
@@ -250,6 +272,10 @@ impl IoUringDisk {
             };
             if entry.user_data() == DOORBELL {
                 self.doorbell_armed &= cqueue::more(entry.flags());
+                continue;
+            }
+            if entry.user_data() & SOCKET != 0 {
+                self.sockets.remove((entry.user_data() & !SOCKET) as usize);
                 continue;
             }
             let (key, is_sync) = ((entry.user_data() / 2) as usize, entry.user_data() % 2 == 1);

@@ -8,6 +8,7 @@ use super::pending::PendingOperation;
 use super::workers::DiskWorkerThreads;
 use crate::reactor::Doorbell;
 use crate::reactor::readers::{CompletedFileRead, FileReadRequest, FileReaderThreadPool};
+use crate::reactor::socket_waits::SocketWaits;
 use ringd_base::io::disk::{Disk, DiskCompletion, DiskOpOutcome, Operation};
 use slab::Slab;
 use std::collections::VecDeque;
@@ -24,6 +25,8 @@ pub struct ThreadPoolDisk {
     /// Completions collected from the threads but not yet returned to the caller.
     ready: VecDeque<DiskCompletion>,
     doorbell: Doorbell,
+    /// The sockets whose readiness also ends a sleep.
+    pub(in crate::reactor) sockets: SocketWaits,
 }
 
 impl ThreadPoolDisk {
@@ -36,21 +39,19 @@ impl ThreadPoolDisk {
             in_flight: Slab::new(),
             ready: VecDeque::new(),
             doorbell: doorbell.clone(),
+            sockets: SocketWaits::default(),
         })
     }
 
     /// Sleeps until an operation completes, another thread wakes this one or `until` has passed. Does not sleep if a
     /// completion is ready or `has_work` returns true.
     pub fn park(&mut self, until: Option<Duration>, has_work: impl FnOnce() -> bool) {
-        self.collect();
-        if !self.ready.is_empty() {
-            return;
-        }
-        let doorbell = self.doorbell.clone();
-        doorbell.sleep_unless(until, || {
+        let (doorbell, mut sockets) = (self.doorbell.clone(), std::mem::take(&mut self.sockets));
+        doorbell.sleep_with(&mut sockets, until, || {
             self.collect();
             !self.ready.is_empty() || has_work()
         });
+        self.sockets = sockets;
     }
 
     /// The description and start time of the oldest in-flight operation.

@@ -17,6 +17,7 @@ mod notify;
 mod operations;
 mod peer_address;
 mod periodic;
+mod polled;
 mod race;
 mod session;
 mod sockets;
@@ -33,8 +34,9 @@ pub use self::files::{PageFile, PageFileReader, report_corruption};
 pub use self::handshake::{accept_tls, connect_tls, receive_hello, watch_revocations};
 pub use self::notify::Notify;
 pub use self::periodic::Periodic;
+pub use self::polled::{PolledSocket, SocketHandle};
 pub use self::stream::{DetachedSocket, SocketStream};
-pub use self::waits::{run_blocking, run_heavy, run_long};
+pub use self::waits::{Completer, await_completion, run_blocking, run_heavy, run_long};
 
 use self::tasks::TaskRunQueueKind;
 use self::waits::Sleep;

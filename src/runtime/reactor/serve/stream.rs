@@ -1,5 +1,6 @@
 //! An async connected socket, with or without TLS. One task may read while another writes.
 
+use super::polled::PolledSocket;
 use super::race::first_ok;
 use super::session::TlsSession;
 use super::sockets::{peek_from, receive_into_capacity, send_to, time_since_input};
@@ -44,6 +45,11 @@ pub struct DetachedSocket {
 }
 
 impl DetachedSocket {
+    /// Makes it a socket for a thread without an executor.
+    pub fn into_polled(self) -> PolledSocket {
+        PolledSocket::new(self.socket, self.session)
+    }
+
     /// Makes it a stream of the calling thread.
     pub fn attach(self) -> SocketStream {
         SocketStream {

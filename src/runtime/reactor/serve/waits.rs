@@ -145,6 +145,32 @@ impl Drop for WakeOnDrop {
     }
 }
 
+/// Passes a result from any thread to the task in [`await_completion`].
+pub struct Completer<T> {
+    // Fields are dropped in this order, so the result is sent, or the channel closed, before the task wakes.
+    result: mpsc::Sender<T>,
+    _wakes: WakeOnDrop,
+}
+
+impl<T> Completer<T> {
+    pub fn complete(self, result: T) {
+        // The send fails only if the task is gone.
+        let _ = self.result.send(result);
+    }
+}
+
+/// Calls `begin`, and waits for the result of the completer that it gets; `None` if that is dropped without one.
+pub async fn await_completion<T>(begin: impl FnOnce(Completer<T>)) -> Option<T> {
+    let (result, outcome) = mpsc::channel();
+    let _wakes = WakeOnDrop(poll_fn(|context| Poll::Ready(context.waker().clone())).await);
+    begin(Completer { result, _wakes });
+    poll_fn(move |_| match outcome.try_recv() {
+        Err(mpsc::TryRecvError::Empty) => Poll::Pending,
+        ended => Poll::Ready(ended.ok()),
+    })
+    .await
+}
+
 /// Runs a blocking function on a helper thread, in FIFO order, without blocking the event loop.
 pub async fn run_blocking<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
     run(function, |pool| &pool.short).await
@@ -174,24 +200,9 @@ async fn run<T: Send + 'static>(
     function: impl FnOnce() -> T + Send + 'static,
     choose: fn(&BlockingThreadPool) -> &BlockingWorkerThread,
 ) -> T {
-    let (sender, outcome) = mpsc::channel();
-    let mut call = Some((function, sender));
-    poll_fn(|context| {
-        if let Some((function, sender)) = call.take() {
-            let wakes = WakeOnDrop(context.waker().clone());
-            let call = move || {
-                // The waker guard is dropped last, so the result is sent, or the channel closed, before the task wakes.
-                let _wakes = wakes;
-                let sender = sender;
-                let _ = sender.send(function());
-            };
-            executor::with(|core| choose(&core.pool).call(Box::new(call)));
-        }
-        match outcome.try_recv() {
-            Ok(outcome) => Poll::Ready(outcome),
-            Err(mpsc::TryRecvError::Empty) => Poll::Pending,
-            Err(mpsc::TryRecvError::Disconnected) => panic!("a blocking call panicked"),
-        }
-    })
-    .await
+    let begin = |completer: Completer<T>| {
+        let call = move || completer.complete(function());
+        executor::with(|core| choose(&core.pool).call(Box::new(call)));
+    };
+    await_completion(begin).await.expect("a blocking call panicked")
 }

@@ -1,0 +1,90 @@
+//! Tells whether the calling thread is short of CPU time: it waits for a CPU, or its process nears a cgroup's quota.
+
+use super::activity::ThreadCpuClock;
+use crate::limits::{CPU_SHORTAGE_QUOTA_SHARE, CPU_SHORTAGE_WAIT_SHARE};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+/// Running totals.
+#[derive(Clone, Copy, Default)]
+struct Sample {
+    at: Duration,
+    /// How long the thread was runnable without running.
+    waited: Duration,
+    /// The CPU time of the process.
+    used: Duration,
+}
+
+impl Sample {
+    fn shows_shortage_since(&self, previous: &Sample, quota: Option<f64>) -> bool {
+        let elapsed = self.at.saturating_sub(previous.at).as_secs_f64();
+        let used = self.used.saturating_sub(previous.used).as_secs_f64();
+        self.waited.saturating_sub(previous.waited).as_secs_f64() > elapsed * CPU_SHORTAGE_WAIT_SHARE
+            || quota.is_some_and(|quota| used > elapsed * quota * CPU_SHORTAGE_QUOTA_SHARE)
+    }
+}
+
+/// Observes the thread that created it.
+pub struct CpuShortageMeter {
+    /// `None` if the kernel keeps no scheduler statistics.
+    statistics: Option<File>,
+    /// In CPU seconds per second.
+    quota: Option<f64>,
+    previous: Sample,
+}
+
+impl CpuShortageMeter {
+    pub fn of_this_thread() -> CpuShortageMeter {
+        CpuShortageMeter {
+            statistics: File::open("/proc/thread-self/schedstat").ok(),
+            quota: ringd_base::cgroup::cpu_quota(),
+            previous: Sample::default(),
+        }
+    }
+
+    /// Whether CPU time was short since the previous call.
+    pub fn is_short(&mut self, now: Duration) -> bool {
+        let sample = Sample {
+            at: now,
+            waited: self.waited().unwrap_or_default(),
+            used: (self.quota).map_or(Duration::ZERO, |_| ThreadCpuClock::PROCESS.cpu_time()),
+        };
+        sample.shows_shortage_since(&std::mem::replace(&mut self.previous, sample), self.quota)
+    }
+
+    /// The second of the file's three numbers.
+    fn waited(&self) -> Option<Duration> {
+        let mut buffer = [0; 64];
+        let length = self.statistics.as_ref()?.read_at(&mut buffer, 0).ok()?;
+        let field = str::from_utf8(&buffer[..length]).ok()?.split(' ').nth(1)?;
+        field.parse().ok().map(Duration::from_nanos)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortage_is_a_long_wait_or_most_of_a_quota() {
+        let is_short = |waited_ms: u64, used_ms: u64, quota| {
+            let sample = |at, waited, used| {
+                let [at, waited, used] = [at, waited, used].map(|ms: u64| Duration::from_millis(9000 + ms));
+                Sample { at, waited, used }
+            };
+            sample(100, waited_ms, used_ms).shows_shortage_since(&sample(0, 0, 0), quota)
+        };
+        assert!(!is_short(2, 400, None));
+        assert!(is_short(50, 10, None));
+        assert!(!is_short(2, 20, Some(0.5)));
+        assert!(is_short(2, 45, Some(0.5)));
+    }
+
+    #[test]
+    fn wait_is_read_wherever_the_kernel_has_the_file() {
+        let meter = CpuShortageMeter::of_this_thread();
+        let exists = std::path::Path::new("/proc/thread-self/schedstat").exists();
+        assert_eq!(meter.waited().is_some(), exists);
+    }
+}

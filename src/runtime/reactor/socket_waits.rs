@@ -1,0 +1,93 @@
+//! Waits for the readiness of sockets, on a thread that has no executor.
+
+use super::eventfd::poll;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// One wait for a socket's readiness. The event loop ends it by dropping it, so the waits of a loop that is replaced
+/// end too. It keeps the socket open, so the descriptor cannot be reused meanwhile.
+#[derive(Debug)]
+pub struct SocketWait(Arc<WaitTarget>);
+
+#[derive(Debug)]
+struct WaitTarget {
+    socket: Arc<OwnedFd>,
+    events: libc::c_short,
+}
+
+impl SocketWait {
+    pub(super) fn descriptor(&self) -> RawFd {
+        self.0.socket.as_raw_fd()
+    }
+
+    pub(super) fn events(&self) -> libc::c_short {
+        self.0.events
+    }
+}
+
+/// Whether one direction of a socket is worth a system call.
+pub(super) struct Readiness {
+    target: Arc<WaitTarget>,
+    needs_wait: bool,
+}
+
+impl Readiness {
+    pub fn new(socket: &Arc<OwnedFd>, events: libc::c_short) -> Readiness {
+        let socket = socket.clone();
+        Readiness {
+            target: Arc::new(WaitTarget { socket, events }),
+            needs_wait: false,
+        }
+    }
+
+    fn has_wait(&self) -> bool {
+        Arc::strong_count(&self.target) > 1
+    }
+
+    pub fn is_ready(&self) -> bool {
+        !self.needs_wait && !self.has_wait()
+    }
+
+    /// Records that the socket has no more input, or no space.
+    pub fn clear(&mut self) {
+        self.needs_wait = !self.has_wait();
+    }
+
+    pub fn take_wait(&mut self) -> Option<SocketWait> {
+        std::mem::take(&mut self.needs_wait).then(|| SocketWait(self.target.clone()))
+    }
+}
+
+/// The pending waits of a thread without io_uring. They are few, so `ppoll` serves, whose timeout is exact.
+#[derive(Default)]
+pub struct SocketWaits {
+    waits: Vec<SocketWait>,
+    descriptors: Vec<libc::pollfd>,
+}
+
+impl SocketWaits {
+    pub fn add(&mut self, wait: SocketWait) {
+        self.waits.push(wait);
+    }
+
+    /// Ends the waits whose sockets are ready. Sleeps for at most `timeout` until there is one.
+    pub fn poll(&mut self, timeout: Duration) {
+        if !self.waits.is_empty() || !timeout.is_zero() {
+            self.poll_with(None, Some(timeout));
+        }
+    }
+
+    /// Like [`Self::poll`], but also ends the sleep if `other` is readable, and returns whether it is.
+    pub(super) fn poll_with(&mut self, other: Option<RawFd>, timeout: Option<Duration>) -> bool {
+        let waits = self.waits.iter().map(|wait| (wait.descriptor(), wait.events()));
+        let all = waits.chain(other.map(|descriptor| (descriptor, libc::POLLIN)));
+        self.descriptors.clear();
+        self.descriptors
+            .extend(all.map(|(fd, events)| libc::pollfd { fd, events, revents: 0 }));
+        poll(&mut self.descriptors, timeout);
+        let mut are_ready = self.descriptors.iter().map(|polled| polled.revents != 0);
+        self.waits.retain(|_| are_ready.next() == Some(false));
+        are_ready.next() == Some(true)
+    }
+}
