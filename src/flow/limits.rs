@@ -24,6 +24,11 @@ pub const WINDOW_BYTES_MIN: u64 = 128 << 10;
 pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
 /// How long writes may queue in the log. A shorter time makes batches smaller, and so costs throughput.
 pub const WINDOW_QUEUE_DELAY: Duration = Duration::from_millis(10);
+/// The same while a light flow writes, which waits behind them, and for how long after its last write.
+pub const WINDOW_LIGHT_QUEUE_DELAY: Duration = Duration::from_millis(2);
+pub const WINDOW_LIGHT_FLOW_TIME: Duration = Duration::from_secs(1);
+/// The writes of other members count as a light flow while they are fewer than this part (1/N) of all entries.
+pub const WINDOW_LIGHT_FOREIGN_PART: u64 = 4;
 /// The base latency is raised once the smallest window has missed the target for this long.
 pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
 /// A write in flight counts against the window for this long, unless the log is known to be slower.

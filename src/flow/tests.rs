@@ -3,8 +3,8 @@
 use super::policy::resource_prefix;
 use super::*;
 use crate::limits::{
-    BUSY_BYTES_PER_SECOND, CALL_COST_BYTES, LOAD_INTERVAL, SLOW_LOG_LATENCY, WINDOW_QUEUE_DELAY,
-    WINDOW_SILENCE_BYTES_MAX,
+    BUSY_BYTES_PER_SECOND, CALL_COST_BYTES, LOAD_INTERVAL, SLOW_LOG_LATENCY, WINDOW_LIGHT_QUEUE_DELAY,
+    WINDOW_QUEUE_DELAY, WINDOW_SILENCE_BYTES_MAX,
 };
 use ringd_base::io::medium::SeededRng;
 use ringd_config::flow::{FlowConfig, FlowSelector, Rate};
@@ -165,6 +165,8 @@ struct FloodedLog {
     busy_until: Duration,
     now: Duration,
     token: u64,
+    /// What happens every 10 ms beside the flood.
+    beside: fn(&mut FloodedLog) -> Option<Verdict<u64>>,
 }
 
 impl FloodedLog {
@@ -182,6 +184,7 @@ impl FloodedLog {
             busy_until: Duration::ZERO,
             now: Duration::ZERO,
             token: 0,
+            beside: |_| None,
         }
     }
 
@@ -201,7 +204,7 @@ impl FloodedLog {
     /// Runs for a second, with `queued` writes waiting. Returns the writes completed, and their longest time in flight.
     fn run(&mut self, queued: usize) -> (u32, Duration) {
         let (mut completed, mut longest) = (0, Duration::ZERO);
-        for _ in 0..10_000 {
+        for step in 0..10_000 {
             self.now += Self::WRITE_TIME;
             self.scheduler.update(self.signals, self.now);
             while let Some((token, since, _)) = self.in_flight.pop_front_if(|write| write.2 <= self.now) {
@@ -211,6 +214,9 @@ impl FloodedLog {
             let mut verdicts = Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll()));
             while self.scheduler.queued().0 < queued {
                 verdicts.extend(self.arrive(flow(1)));
+            }
+            if step % 100 == 0 {
+                verdicts.extend((self.beside)(self));
             }
             for verdict in verdicts {
                 let Verdict::Admit(token) = verdict else { continue };
@@ -241,6 +247,32 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
             "another flow does not wait"
         );
     }
+}
+
+impl FloodedLog {
+    /// Counts 100 applied entries, of which `foreign` are those of other members.
+    fn count_entries(&mut self, foreign: u64) -> Option<Verdict<u64>> {
+        self.signals.applied.0 += 100;
+        self.signals.foreign_entries += foreign;
+        None
+    }
+}
+
+#[test]
+fn window_is_short_only_while_a_light_flow_writes_at_any_member() {
+    let longest_beside = |log: &mut FloodedLog, beside| {
+        log.beside = beside;
+        log.run(1000);
+        log.run(1000);
+        let (completed, longest) = log.run(1000);
+        assert!(completed > 9000, "{completed}");
+        longest
+    };
+    let (log, short) = (&mut FloodedLog::new(MS), (MS + WINDOW_LIGHT_QUEUE_DELAY) * 3 / 2);
+    assert!(longest_beside(log, |log| log.arrive(flow(2))) < short);
+    assert!(longest_beside(log, |_| None) > 2 * short);
+    assert!(longest_beside(log, |log| log.count_entries(1)) < short);
+    assert!(longest_beside(log, |log| log.count_entries(50)) > 2 * short);
 }
 
 #[test]

@@ -9,9 +9,13 @@
 //! rate times *T*. *B* rises if even the smallest window misses *T*, and a brief cut every 5 s lets it fall. A flow
 //! with nothing queued may exceed the window by half. While the log completes nothing, there is nothing to learn from,
 //! so it may hold two WAL batches.
+//!
+//! A light flow passes the queue, but not the window. While one writes, the allowance is therefore 2 ms instead of 10,
+//! at some cost in the heavy flows' throughput.
 
 use crate::limits::{
-    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_PROBE_INTERVAL, WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,
+    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_LIGHT_FLOW_TIME, WINDOW_LIGHT_QUEUE_DELAY, WINDOW_PROBE_INTERVAL,
+    WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,
 };
 use std::time::Duration;
 
@@ -32,6 +36,8 @@ pub(super) struct WriteWindow {
     /// Since when the smallest window has missed the target, and the lowest latency since.
     too_slow: Option<(Duration, Duration)>,
     probed_at: Duration,
+    /// Until when a light flow is expected to write.
+    light_until: Duration,
     round: Round,
 }
 
@@ -43,6 +49,7 @@ impl Default for WriteWindow {
             base_latency: Duration::MAX,
             too_slow: None,
             probed_at: Duration::ZERO,
+            light_until: Duration::ZERO,
             round: Round::default(),
         }
     }
@@ -52,6 +59,11 @@ impl WriteWindow {
     pub fn admitted(&mut self, cost: u64) {
         self.in_flight += cost;
         self.round.peak_in_flight = self.round.peak_in_flight.max(self.in_flight);
+    }
+
+    /// Records that a light flow has found the window full of others' writes.
+    pub fn expect_light_flow(&mut self, now: Duration) {
+        self.light_until = now + WINDOW_LIGHT_FLOW_TIME;
     }
 
     /// How long a write takes that finds another ahead of it in the log. A single stall does not change it.
@@ -87,7 +99,12 @@ impl WriteWindow {
             self.base_latency = lowest;
         }
         // Half of the correction damps the noise of a single round. A stall must not empty the window.
-        let mut factor = f64::midpoint(1.0, target.div_duration_f64(mean).clamp(0.75, 2.0));
+        let aim = if now < self.light_until {
+            self.base_latency + self.base_latency.max(WINDOW_LIGHT_QUEUE_DELAY)
+        } else {
+            target
+        };
+        let mut factor = f64::midpoint(1.0, aim.div_duration_f64(mean).clamp(0.75, 2.0));
         if now >= self.probed_at + WINDOW_PROBE_INTERVAL && mean > target / 2 {
             // A full window would hide that the disk or the network has become faster.
             self.probed_at = now;

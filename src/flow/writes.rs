@@ -8,8 +8,9 @@ use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
 use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::limits::{
-    CALL_COST_BYTES, THROTTLE_POLL, WINDOW_HOLD_TIME, WINDOW_POLL, WINDOW_SILENCE, WINDOW_SILENCE_BYTES_MAX,
-    WINDOW_SILENCE_BYTES_PER_SECOND, WINDOW_SILENCE_RATE_TIME, WRITE_FINISH_TIME, WRITE_QUEUE_BYTES_MAX,
+    CALL_COST_BYTES, LOAD_INTERVAL, THROTTLE_POLL, WINDOW_HOLD_TIME, WINDOW_LIGHT_FOREIGN_PART, WINDOW_POLL,
+    WINDOW_SILENCE, WINDOW_SILENCE_BYTES_MAX, WINDOW_SILENCE_BYTES_PER_SECOND, WINDOW_SILENCE_RATE_TIME,
+    WRITE_FINISH_TIME, WRITE_QUEUE_BYTES_MAX,
 };
 use rustc_hash::FxHashMap;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub struct Signals {
     pub watches: WatchPressure,
     /// Running totals of the entries that were applied, and of their bytes.
     pub applied: (u64, u64),
+    /// A running total of those entries that were not proposed for this member's clients.
+    pub foreign_entries: u64,
 }
 
 /// A write that has stopped waiting.
@@ -81,6 +84,8 @@ pub struct WriteScheduler<T> {
     /// The reason for which the queue was last blocked.
     reason: WaitReason,
     load: LoadMeter,
+    /// When the share of foreign entries was last looked at, and the totals of all entries and of those at that time.
+    foreign_sample: (Duration, u64, u64),
     leader: u64,
     now: Duration,
 }
@@ -97,6 +102,7 @@ impl<T> Default for WriteScheduler<T> {
             throttle: WriteThrottle::default(),
             reason: WaitReason::Wal,
             load: LoadMeter::default(),
+            foreign_sample: Default::default(),
             leader: 0,
             now: Duration::ZERO,
         }
@@ -111,6 +117,7 @@ impl<T> WriteScheduler<T> {
         let (entries, bytes) = signals.applied;
         let is_throttled = self.throttle.rate().is_some();
         (self.load).update(entries * CALL_COST_BYTES + bytes, is_throttled, elapsed);
+        self.detect_foreign_light_flow(entries, signals.foreign_entries);
         // The wait for an election is no latency of the log, and the new leader may be nearer or further away.
         if signals.leader != 0 && std::mem::replace(&mut self.leader, signals.leader) != signals.leader {
             self.window = WriteWindow::default();
@@ -119,11 +126,27 @@ impl<T> WriteScheduler<T> {
         }
     }
 
+    /// The log is shared, so the clients of other members wait behind this member's window too.
+    fn detect_foreign_light_flow(&mut self, entries: u64, foreign: u64) {
+        let (sampled_at, earlier_entries, earlier_foreign) = self.foreign_sample;
+        if self.now < sampled_at + LOAD_INTERVAL {
+            return;
+        }
+        self.foreign_sample = (self.now, entries, foreign);
+        let light = 1..entries.saturating_sub(earlier_entries) / WINDOW_LIGHT_FOREIGN_PART;
+        if light.contains(&foreign.saturating_sub(earlier_foreign)) {
+            self.window.expect_light_flow(self.now);
+        }
+    }
+
     /// Takes a new write. Returns `None` if it has to wait. Unless `has_capacity`, the log takes no write now.
     pub fn arrive(&mut self, flow: Flow, write: PendingWrite<T>, has_capacity: bool) -> Option<Verdict<T>> {
         // A flow with nothing queued has headroom in the window and in the queue. All writes of a busy client may fit
         // into that, so beyond a burst it passes the queue only within its share.
         let is_light = !self.queue.contains(flow);
+        if is_light && !self.queue.is_empty() {
+            self.window.expect_light_flow(self.now);
+        }
         let is_below = |used: u64, limit: u64| used < limit + u64::from(is_light) * limit / 2;
         let is_open = has_capacity && self.throttle.reason().is_none();
         let fits =

@@ -55,10 +55,13 @@ pub const STANDBY_ORDER_POLL: Duration = Duration::from_millis(1);
 
 /// Maximum record decoder threads at startup. The single index writer cannot keep up with more.
 pub const BOOT_DECODERS_MAX: usize = 4;
-/// The compression thread yields its CPU after this many bytes of values, which take about 0.1 ms.
-pub const COMPRESS_YIELD_BYTES: usize = 128 << 10;
+/// The checkpoint thread yields its CPU after this many bytes of values, which take about 0.1 ms.
+pub const CHECKPOINT_YIELD_BYTES: usize = 128 << 10;
+/// While it spreads a checkpoint, it works for this long between two pauses, and no pause is longer than the maximum.
+pub const CHECKPOINT_SLICE: Duration = Duration::from_micros(500);
+pub const CHECKPOINT_PAUSE_MAX: Duration = Duration::from_millis(5);
 /// It yields for at most this long per job, which bounds the delay on a busy host.
-pub const COMPRESS_YIELD_TIME_MAX: Duration = Duration::from_millis(250);
+pub const CHECKPOINT_YIELD_TIME_MAX: Duration = Duration::from_millis(250);
 /// Interval between checkpoints of a lease. Same as etcd.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 

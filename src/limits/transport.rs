@@ -36,6 +36,11 @@ pub const PIPELINE_CONNECTIONS: usize = 4;
 pub const APPEND_BYTES: usize = RAFT_MESSAGE_BYTES_MAX as usize;
 /// The output buffer of a raft stream to a peer is flushed at this size, before more messages are encoded.
 pub const STREAM_WRITE_BYTES: usize = 256 << 10;
+/// The buffer for one read of a stream.
+pub const STREAM_READ_BYTES: usize = 128 << 10;
+/// The reads and writes of one stream in a loop iteration of the log core: about as many bytes as that can apply.
+pub const STREAM_READS_PER_ITERATION: usize = 32;
+pub const STREAM_WRITES_PER_ITERATION: usize = 16;
 
 // Timeouts and intervals of the peer transport.
 
@@ -45,6 +50,10 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Heartbeat interval on an idle stream, which keeps the peer's read from timing out.
 pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(CONNECTION_IO_TIMEOUT.as_nanos() as u64 / 3);
+/// A heartbeat may be this early, so that it needs no wakeup of its own.
+pub const STREAM_TIMER_SLACK: Duration = Duration::from_millis(250);
+/// How often the thread that stands in for a restarting log core looks for new streams and for its own end.
+pub const STREAM_STAND_IN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A peer's connection reuses output buffers up to this size.
 pub const SPARE_OUTPUT_BYTES_MAX: usize = 16 << 10;
 /// Interval between probes of a peer. Same as etcd.

@@ -4,20 +4,19 @@ mod key_versions;
 mod native;
 mod repair;
 
-use super::settled::SettledIndex;
 use super::snapshots::{self, SnapshotSender};
 use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
 use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
 use crate::peers::transport::native::SourceMember;
+use crate::peers::transport::streams::LentStream;
 use crate::peers::transport::{
     LocalFuture, NativeSnapshotHandler, PeerClient, PeerMessageSink, SnapshotBody, Transport,
 };
 use key_versions::KeyVersionClient;
 use native::NativeSnapshots;
 use raft::eraftpb::Message;
-use ringd_engine::consensus::node::quiet::Confirmation;
 use ringd_engine::limits::snapshots::SNAPSHOT_CACHE_BYTES;
 use ringd_engine::limits::{SNAPSHOT_ACCEPT_POLL_INTERVAL, SNAPSHOT_ACCEPT_TIMEOUT};
 use ringd_engine::peer_protocol::messages::{
@@ -25,7 +24,6 @@ use ringd_engine::peer_protocol::messages::{
 };
 use ringd_runtime::reactor::mailbox::{Receiver, SendError, Sender};
 use ringd_runtime::reactor::serve::{self, PageFileReader};
-use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 use ringd_state_machine::state::features::FeatureSet;
 use ringd_storage::pages::CompressionOptions;
@@ -52,13 +50,18 @@ fn record_difference(directory: &Path, differs: bool) {
     }
 }
 
+/// What the peer transport sends to the log core.
+pub enum PeerInput {
+    Event(TransportEvent),
+    Stream(LentStream),
+}
+
 /// The peer transport's ends of the mailboxes (cross-thread queues) that connect it to the log core.
 pub struct TransportMailboxEnds {
     /// Sends transport events to the log core.
-    pub events: Sender<TransportEvent, 1>,
+    pub events: Sender<PeerInput, 1>,
     /// Receives commands from the log core.
     pub commands: Receiver<TransportCommand, 1>,
-    pub settled: SettledIndex,
 }
 
 /// The running peer transport and its link to the log core.
@@ -73,12 +76,9 @@ pub struct RaftTransportBridge {
 
 /// Delivers transport events to the log core, and tracks the snapshot being received.
 struct LogCoreLink {
-    events: RefCell<Sender<TransportEvent, 1>>,
-    settled: SettledIndex,
-    /// Whether a queued raft message needs the log core to wake up.
-    needs_wakeup: Cell<bool>,
+    events: RefCell<Sender<PeerInput, 1>>,
     /// Events for the log core that must not be dropped and did not fit into its queue. At most a few per peer.
-    backlog: RefCell<VecDeque<TransportEvent>>,
+    backlog: RefCell<VecDeque<PeerInput>>,
     /// The directory for received snapshots.
     directory: PathBuf,
     /// How the values of received snapshots are compressed on import.
@@ -107,12 +107,17 @@ enum SnapshotInstallWaitState {
 impl LogCoreLink {
     /// Sends an event to the log core unless its queue is full. Returns whether the event was sent.
     fn try_send(&self, event: TransportEvent) -> bool {
-        self.flush_backlog() && self.events.borrow_mut().send(PEER_LANE, event).is_ok()
+        let input = PeerInput::Event(event);
+        self.flush_backlog() && self.events.borrow_mut().send(PEER_LANE, input).is_ok()
     }
 
     /// Sends an event to the log core now, or as soon as its queue has capacity.
     fn send(&self, event: TransportEvent) {
-        self.backlog.borrow_mut().push_back(event);
+        self.send_input(PeerInput::Event(event));
+    }
+
+    fn send_input(&self, input: PeerInput) {
+        self.backlog.borrow_mut().push_back(input);
         self.flush_backlog();
     }
 
@@ -212,23 +217,11 @@ struct LogCoreSink(Rc<LogCoreLink>, Rc<NativeSnapshots>);
 
 impl PeerMessageSink for LogCoreSink {
     fn step(&self, message: Message) -> bool {
-        let (link, confirmation) = (&self.0, Confirmation::of(&message));
-        let event = TransportEvent::Message(Box::new(message));
-        let is_queued = link.flush_backlog() && link.events.borrow_mut().push(PEER_LANE, event).is_ok();
-        if !is_queued || !confirmation.is_some_and(|queued| link.settled.lets_wait(queued)) {
-            link.needs_wakeup.set(true);
-        }
-        is_queued
+        self.0.try_send(TransportEvent::Message(Box::new(message)))
     }
 
-    fn flush(&self) {
-        if self.0.needs_wakeup.take() {
-            self.0.events.borrow_mut().ring();
-        }
-    }
-
-    fn progress_hints(&self, from: u64, message: ProgressHintMessage) {
-        self.0.try_send(TransportEvent::ProgressHints { from, message });
+    fn drive(&self, stream: LentStream) {
+        self.0.send_input(PeerInput::Stream(stream));
     }
 
     fn unreachable(&self, id: u64) {
@@ -287,8 +280,6 @@ impl RaftTransportBridge {
     ) -> RaftTransportBridge {
         let link = Rc::new(LogCoreLink {
             events: RefCell::new(mailboxes.events),
-            settled: mailboxes.settled,
-            needs_wakeup: Cell::new(false),
             backlog: RefCell::default(),
             directory: page_file.parent().unwrap_or(Path::new(".")).to_path_buf(),
             compression,
@@ -330,7 +321,8 @@ impl RaftTransportBridge {
         while let Some(command) = self.commands.pop() {
             match command {
                 TransportCommand::Messages(messages) => self.transport.send(messages),
-                TransportCommand::ProgressHints { to, message } => self.transport.send_progress_hints(to, &message),
+                // Only streams carry them.
+                TransportCommand::ProgressHints { .. } => {}
                 TransportCommand::Snapshot {
                     message,
                     root,

@@ -8,7 +8,6 @@
 pub mod bridge;
 pub mod key_versions;
 pub mod native;
-pub mod settled;
 pub mod snapshots;
 pub mod transport;
 

@@ -4,7 +4,7 @@ use super::MainThreadEvent;
 use super::Server;
 use super::ServerError;
 use super::audit_log::AuditLog;
-use super::log_thread::{LogCoreHandles, LogCoreMailboxes, PeerTransportMailboxes, ServeCoreMailboxes};
+use super::log_thread::{LogCoreHandles, LogCoreMailboxes, PeerPort, ServeCoreMailboxes};
 use super::resources::listener_kinds;
 use super::security::TlsContexts;
 use super::spans::TraceSpanExporter;
@@ -26,6 +26,7 @@ use crate::limits::{
 };
 use crate::peers::bridge::{RaftTransportBridge, TransportMailboxEnds};
 use crate::peers::transport::Transport;
+use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
 use ringd_base::memory::Pool;
 use ringd_base::metrics::KeyPrefixMetrics;
@@ -126,21 +127,15 @@ fn new_doorbell(name: &str) -> Result<Doorbell, ServerError> {
 }
 
 /// Creates the message queues between the log core and the peer transport, whose thread `doorbell` wakes.
-fn peer_mailboxes(log_doorbell: &Doorbell, doorbell: &Doorbell) -> (PeerTransportMailboxes, TransportMailboxEnds) {
-    let (event_sender, events) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
+fn peer_mailboxes(
+    log_doorbell: &Doorbell,
+    doorbell: &Doorbell,
+    counters: Arc<TransportMetrics>,
+) -> (PeerPort, TransportMailboxEnds) {
+    let (events, inputs) = mailbox([PEER_MAILBOX], log_doorbell, doorbell);
     let (command_sender, commands) = mailbox([PEER_MAILBOX], doorbell, log_doorbell);
-    let port = PeerTransportMailboxes {
-        events,
-        commands: command_sender,
-        backlog: Vec::new(),
-        settled: Default::default(),
-    };
-    let mailboxes = TransportMailboxEnds {
-        events: event_sender,
-        commands,
-        settled: port.settled.clone(),
-    };
-    (port, mailboxes)
+    let port = PeerPort::new(inputs, command_sender, counters);
+    (port, TransportMailboxEnds { events, commands })
 }
 
 /// Creates the balancer and, if connections can move, each serve core's port for that.
@@ -185,14 +180,14 @@ impl ServeCores {
         let (balancer, mut moves) = balancer(server)?;
         let doorbells = roles.serve.iter().map(|role| new_doorbell(&role.name));
         let doorbells: Vec<Doorbell> = doorbells.collect::<Result<_, _>>()?;
-        let (peer_port, mailboxes) = peer_mailboxes(log_doorbell, &doorbells[PEER_CORE]);
         let local = local(config, security, member.identity);
-        let mut peers = Some((local.clone(), mailboxes));
+        let mut settings = settings(server, member, local.clone());
+        let (peer_port, mailboxes) = peer_mailboxes(log_doorbell, &doorbells[PEER_CORE], settings.peers.clone());
+        let mut peers = Some((local, mailboxes));
         let mut initial_check_job = initial_check_job.map(|events| (member.members.clone(), events));
         let exporter = TraceSpanExporter::start(config.distributed_tracing.as_ref(), &doorbells);
         let (exporter, mut tracers) = exporter.map_err(system("start the span exporter"))?;
         let mut cores = ServeCores::empty(peer_port, balancer, new_doorbell("accept")?, exporter);
-        let mut settings = settings(server, member, local);
         let mut observers = cores.start_observers(config, &doorbells, &mut settings)?.into_iter();
         let net = net_options(config, security, server.memory.pool());
         let serving = Arc::new(AtomicUsize::new(roles.serve.len()));
@@ -268,7 +263,7 @@ impl ServeCores {
     }
 
     fn empty(
-        peers: PeerTransportMailboxes,
+        peers: PeerPort,
         balancer: Balancer,
         acceptor_doorbell: Doorbell,
         exporter: TraceSpanExporter,
@@ -280,7 +275,6 @@ impl ServeCores {
             ports: LogCoreMailboxes {
                 cores: Vec::new(),
                 peers,
-                compression: None,
             },
             stops: Vec::new(),
             acceptor_doorbell,

@@ -1,18 +1,21 @@
-//! Runs the log core (raft, WAL, apply and checkpoints) on its thread: each iteration drains the message queues,
-//! advances the log core, sends its output and waits.
+//! Runs the log core (raft, WAL, apply and checkpoints) on its thread: each iteration reads the peer streams and
+//! the mailboxes, advances the log core, sends its output and waits.
 //!
 //! After a snapshot from the leader is installed, a new `LogCore` starts from it and takes over from the old one.
 //! Clients and peers only see a pause.
 
-use super::compression::CompressionThread;
+mod checkpoints;
+mod peers;
+mod serve_cores;
+
+pub use peers::PeerPort;
+pub use serve_cores::ServeCoreMailboxes;
+
 use super::repairs::{self, RepairHistory};
 use super::{MainThreadEvent, ServerError};
 use crate::api::core::reads::store::MvccStoreHandle;
-use crate::limits::{
-    LOG_REQUESTS_PER_ITERATION, PEER_LANE, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE, SHUTDOWN_LOG,
-    SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL,
-};
-use crate::peers::settled::SettledIndex;
+use crate::limits::{SHUTDOWN_LOG, SHUTDOWN_TRANSFER, SHUTDOWN_TRANSFER_POLL_INTERVAL};
+use checkpoints::CheckpointThread;
 use ringd_base::io::disk::{Disk, DiskError};
 use ringd_engine::budget::LiveBudget;
 use ringd_engine::consensus::replica::Identity;
@@ -21,65 +24,30 @@ use ringd_engine::limits::repair::STARTUP_REPAIRS_MAX;
 use ringd_engine::log_core::boot::repair::RepairPlan;
 use ringd_engine::log_core::boot::{self, BootError, BootOptions};
 use ringd_engine::log_core::core::{FatalError, LogCore, RepairRestart};
-use ringd_engine::log_core::mailbox::messages::{Reply, Request};
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
-use ringd_engine::peer_protocol::messages::{TransportCommand, TransportEvent};
 use ringd_flow::BackgroundBudget;
 use ringd_runtime::limits::{BURST_BYTES, BURST_POLL_INTERVAL};
 use ringd_runtime::reactor::activity::ThreadActivity;
 use ringd_runtime::reactor::allocator::{self, WorkBurstEndDetector};
+use ringd_runtime::reactor::cpu_shortage::CpuShortageMeter;
 use ringd_runtime::reactor::disk::{DiskOptions, OsFileSystem};
 use ringd_runtime::reactor::log::{DiskBackend, LogReactor};
-use ringd_runtime::reactor::mailbox::{Receiver, ReservedMailboxSlot, SendError, Sender};
 use ringd_runtime::reactor::{Doorbell, huge_page, roles, stall, time_slice};
 use ringd_state_machine::auth::Permissions;
 use ringd_state_machine::state::members;
 use ringd_storage::wal;
+use serve_cores::{handle_requests, send_replies};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
-
-/// The log core's ends of its message queues to one serve core.
-pub struct ServeCoreMailboxes {
-    /// Requests from the serve core.
-    pub requests: Receiver<Request, 1>,
-    /// Replies, and notifications of store updates, to the serve core.
-    pub replies: Sender<Reply, 3>,
-    /// One reserved reply slot per pending request.
-    pub reservations: Vec<ReservedMailboxSlot>,
-}
-
-impl ServeCoreMailboxes {
-    /// Wraps the queues to one serve core, with no pending requests.
-    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 3>) -> ServeCoreMailboxes {
-        ServeCoreMailboxes {
-            requests,
-            replies,
-            reservations: Vec::new(),
-        }
-    }
-}
-
-/// The log core's ends of its message queues to the peer transport.
-pub struct PeerTransportMailboxes {
-    /// Messages and events from the transport.
-    pub events: Receiver<TransportEvent, 1>,
-    /// Messages and commands to the transport.
-    pub commands: Sender<TransportCommand, 1>,
-    /// Commands that did not fit in the mailbox and must not be dropped. At most a few of each kind.
-    pub backlog: Vec<TransportCommand>,
-    pub settled: SettledIndex,
-}
 
 /// All message queues of the log core.
 pub struct LogCoreMailboxes {
     /// The message queues to each serve core.
     pub cores: Vec<ServeCoreMailboxes>,
     /// The mailboxes to the peer transport.
-    pub peers: PeerTransportMailboxes,
-    /// The compression thread; `None` while checkpoints compress their own values.
-    pub compression: Option<CompressionThread>,
+    pub peers: PeerPort,
 }
 
 /// The parameters of the log core.
@@ -132,6 +100,15 @@ impl Shutdown {
     pub fn stop(&self, doorbell: &Doorbell) {
         self.stop.store(true, Ordering::Release);
         doorbell.ring();
+    }
+
+    /// Takes the log core's next step of a shutdown, if one is requested. Returns whether its thread is to exit.
+    fn advance(&self, core: &mut LogCore, stopping_since: &mut Option<Duration>, now: Duration) -> bool {
+        if self.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
+            self.transfer_done.store(true, Ordering::Release);
+        }
+        self.stop.load(Ordering::Acquire)
+            && (core.finish_shutdown() || now > *stopping_since.get_or_insert(now) + SHUTDOWN_LOG)
     }
 
     fn is_in_progress(&self) -> bool {
@@ -193,26 +170,7 @@ impl LogThread {
         // That wait includes the initial corruption check.
         stall::resume();
         loop {
-            // Start a new compression thread after each snapshot installation, so that no stale result arrives.
-            ports.compression = self.start_compression(&mut core);
-            let (shutdown, mut has_been_ready) = (&self.shutdown, false);
-            let mut available = 0;
-            let mut on_iteration = |core: &mut LogCore| {
-                follow_budget(core, &self.memory, &mut available);
-                if core.is_ready() && !std::mem::replace(&mut has_been_ready, true) {
-                    self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
-                    self.repairs.conclude(&self.boot.wal_directory);
-                }
-            };
-            match serve(
-                &mut core,
-                &mut reactor,
-                &mut ports,
-                shutdown,
-                &mut on_iteration,
-                began,
-                &activity,
-            ) {
+            match self.serve(&mut core, &mut reactor, &mut ports, began, &activity) {
                 Err(FatalError::Installed) => {}
                 Err(FatalError::Restart(restart)) => {
                     let identity = core.identity();
@@ -224,17 +182,22 @@ impl LogThread {
             }
             let was_repairing = core.is_repairing();
             send_replies(&mut core, &mut ports.cores);
-            send_to_peers(&mut core, &mut ports.peers);
+            ports.peers.send(&mut core, began.elapsed());
             let handoff = core.into_handoff();
-            // Close the files and finish all writes before the restarted log core opens them.
-            drop(reactor);
-            self.boot.prepare_restart(was_repairing);
-            if was_repairing {
-                tracing::info!("repaired the page file from a peer");
-                self.repairs.record(repairs::unix_time());
-            }
+            // The stand-in would inherit this thread's CPU.
+            self.boot_cpus.pin_this_thread();
+            let restarted = ports.peers.during_restart(began, || {
+                // Close the files and finish all writes before the restarted log core opens them.
+                drop(reactor);
+                self.boot.prepare_restart(was_repairing);
+                if was_repairing {
+                    tracing::info!("repaired the page file from a peer");
+                    self.repairs.record(repairs::unix_time());
+                }
+                self.start(began)
+            });
             let next;
-            (reactor, core, next) = match self.start(began) {
+            (reactor, core, next) = match restarted {
                 // A repair may empty the state, which clients have seen. So it needs a new process.
                 Err(error) if self.plan_repair(&error)?.is_some() => {
                     tracing::error!("{}", boot::repair::cause(&error));
@@ -245,15 +208,6 @@ impl LogThread {
             core.inherit(handoff);
             std::mem::replace(&mut store, next.clone()).replace(next);
         }
-    }
-
-    fn start_compression(&self, core: &mut LogCore) -> Option<CompressionThread> {
-        if !core.pages().compresses() {
-            return None;
-        }
-        let thread = CompressionThread::start(self.boot_cpus.clone(), self.doorbell.clone());
-        let warn = |error: &_| tracing::warn!("failed to spawn the compression thread; using the log core: {error}");
-        thread.inspect(|_| core.compression().offload()).inspect_err(warn).ok()
     }
 
     /// Starts the log core with a new I/O reactor and disk.
@@ -327,181 +281,123 @@ impl LogThread {
         self.repairs.record(repairs::unix_time());
         boot::repair::prepare_restart(self.reactor()?.disk(), &mut self.boot, metadata, restart)
     }
-}
 
-fn serve(
-    core: &mut LogCore,
-    reactor: &mut LogReactor,
-    ports: &mut LogCoreMailboxes,
-    shutdown: &Shutdown,
-    on_iteration: &mut dyn FnMut(&mut LogCore),
-    began: Instant,
-    activity: &ThreadActivity,
-) -> Result<(), FatalError> {
-    let mut completions = Vec::new();
-    let mut last_checkpoint: Option<Duration> = None;
-    // After a write burst, checkpoint the changes that it left in memory, then return the freed memory to the OS.
-    let (mut bursts, mut needs_trim, mut stored_at) = (WorkBurstEndDetector::new(BURST_BYTES), false, None);
-    let mut postponed_tick: Option<Duration> = None;
-    loop {
-        reactor.begin_iteration();
-        activity.iterations.add(1);
-        let now = began.elapsed();
-        let was_stopping = shutdown.is_in_progress();
-        if postponed_tick.take().is_some_and(|due| due <= now) {
-            core.iterate(reactor.disk(), now)?;
-        }
-        // Raft messages have priority (safety rule 18).
-        let mut busy = handle_peer_events(core, &mut ports.peers, now);
-        busy |= handle_requests(core, &mut ports.cores, now);
-        reactor.disk().poll(&mut completions);
-        for completion in completions.drain(..) {
-            core.completed(completion)?;
-        }
-        busy |= core.iterate(reactor.disk(), now)?;
-        send_replies(core, &mut ports.cores);
-        send_to_peers(core, &mut ports.peers);
-        reactor.end_iteration();
-        on_iteration(core);
-        if shutdown.transfer.load(Ordering::Acquire) && core.prepare_shutdown(now) {
-            shutdown.transfer_done.store(true, Ordering::Release);
-        }
-        // A transfer that has just begun has a message to send.
-        busy |= was_stopping && core.node().transferee().is_some() && core.node().has_batch();
-        if shutdown.stop.load(Ordering::Acquire) {
-            let since = *last_checkpoint.get_or_insert(now);
-            if core.finish_shutdown() || now > since + SHUTDOWN_LOG {
+    /// Runs loop iterations until the shutdown is complete, or this log core must end.
+    fn serve(
+        &mut self,
+        core: &mut LogCore,
+        reactor: &mut LogReactor,
+        ports: &mut LogCoreMailboxes,
+        began: Instant,
+        activity: &ThreadActivity,
+    ) -> Result<(), FatalError> {
+        // A new one for each log core, so that no stale result arrives after a snapshot.
+        let mut checkpoints = CheckpointThread::start(core, self.boot_cpus.clone(), self.doorbell.clone());
+        let mut cpu = CpuShortageMeter::of_this_thread();
+        let (mut completions, mut trimmer) = (Vec::new(), BurstTrimmer::default());
+        let (mut stopping_since, mut postponed_tick) = (None, None);
+        let (mut busy, mut has_been_ready, mut available) = (true, false, 0);
+        loop {
+            reactor.begin_iteration();
+            activity.iterations.add(1);
+            let now = began.elapsed();
+            let was_stopping = self.shutdown.is_in_progress();
+            core.pace_rounds(now, || cpu.is_short(now));
+            if postponed_tick.take().is_some_and(|due| due <= now) {
+                core.iterate(reactor.disk(), now)?;
+            }
+            reactor.disk().poll(&mut completions);
+            // Raft messages have priority (safety rule 18).
+            let mut has_raft_input = false;
+            ports.peers.receive(now, |event| {
+                has_raft_input = true;
+                busy |= !event.concerns_only_raft();
+                core.handle_peer(event, now);
+            });
+            busy |= handle_requests(core, &mut ports.cores, now) | checkpoints.collect(core)? | !completions.is_empty();
+            for completion in completions.drain(..) {
+                core.completed(completion)?;
+            }
+            if busy || !has_raft_input || core.has_work_after_raft_input(now) {
+                busy = core.iterate(reactor.disk(), now)?;
+                checkpoints.submit(core);
+            }
+            ports.peers.send(core, now);
+            send_replies(core, &mut ports.cores);
+            ports.peers.streams.take_waits(|wait| reactor.watch(wait));
+            reactor.end_iteration();
+            self.follow_budget(core, &mut available);
+            if !has_been_ready && core.is_ready() {
+                has_been_ready = true;
+                self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
+                self.repairs.conclude(&self.boot.wal_directory);
+            }
+            if self.shutdown.advance(core, &mut stopping_since, now) {
                 return Ok(());
             }
-        }
-        busy |= exchange_compression(core, &mut ports.compression);
-        if !busy {
-            if bursts.is_over(now, core.log_bytes()) {
-                core.request_checkpoint();
-                needs_trim = true;
+            // A transfer that has just begun has a message to send.
+            busy |= was_stopping && core.node().transferee().is_some() && core.node().has_batch();
+            if busy {
+                reactor.poll_sockets();
+                continue;
             }
-            if needs_trim && core.is_checkpoint_done() {
-                // Memory held by readers of old views is freed slightly later.
-                let since = *stored_at.get_or_insert(now);
-                if now >= since + 4 * BURST_POLL_INTERVAL {
-                    allocator::trim();
-                    (needs_trim, stored_at) = (false, None);
-                }
-            }
-            let deadline = core.latest_deadline();
+            trimmer.poll(core, now);
+            let deadline = core.latest_deadline().min(ports.peers.streams.deadline());
             postponed_tick = Some(core.deadline()).filter(|due| *due < deadline);
             let mut until = deadline.saturating_sub(began.elapsed());
             if was_stopping {
                 until = until.min(SHUTDOWN_TRANSFER_POLL_INTERVAL);
             }
             let has_work = || {
-                shutdown.is_in_progress() && !was_stopping
-                    || !ports.peers.events.is_empty()
-                    || ports.compression.as_mut().is_some_and(CompressionThread::has_result)
+                self.shutdown.is_in_progress() && !was_stopping
+                    || ports.peers.has_work()
+                    || checkpoints.has_result()
                     || ports.cores.iter_mut().any(|port| !port.requests.is_empty())
             };
+            self.doorbell.set_dozing(core.awaits_round());
             reactor.wait(Some(until.max(Duration::from_micros(100))), has_work);
         }
     }
-}
 
-/// Resizes the log core's shares unless they were derived from the memory that is `available` now.
-fn follow_budget(core: &mut LogCore, memory: &LiveBudget, available: &mut u64) {
-    if *available != memory.available() {
-        *available = memory.available();
-        core.share_memory(memory.pool(), &memory.current());
-    }
-}
-
-/// Passes a job to the compression thread, or its result back. Returns whether there was a result.
-fn exchange_compression(core: &mut LogCore, thread: &mut Option<CompressionThread>) -> bool {
-    let Some(thread) = thread else { return false };
-    if let Some(job) = core.compression().take_job() {
-        thread.submit(job);
-    }
-    thread.set_urgent(core.is_checkpoint_urgent());
-    thread
-        .take_result()
-        .map(|result| core.compression().finish_job(result))
-        .is_some()
-}
-
-/// Handles a batch of events from the peer transport. Returns whether more are queued.
-fn handle_peer_events(core: &mut LogCore, port: &mut PeerTransportMailboxes, now: Duration) -> bool {
-    for _ in 0..LOG_REQUESTS_PER_ITERATION {
-        match port.events.pop() {
-            Some(event) => core.handle_peer(event, now),
-            None => return false,
+    /// Resizes the log core's shares unless they were derived from the memory that is `available` now.
+    fn follow_budget(&self, core: &mut LogCore, available: &mut u64) {
+        if *available != self.memory.available() {
+            *available = self.memory.available();
+            core.share_memory(self.memory.pool(), &self.memory.current());
         }
     }
-    !port.events.is_empty()
 }
 
-/// Sends the log core's output to the peer transport. If its queue is full, raft messages are dropped, which raft
-/// tolerates, and so are progress hints. Other commands, such as membership updates, are retried.
-fn send_to_peers(core: &mut LogCore, port: &mut PeerTransportMailboxes) {
-    // Before the transport wakes up, since it may read the other follower's response at once.
-    port.settled.set(core.node().settled_index());
-    let mut dropped = Vec::new();
-    let waiting = std::mem::take(&mut port.backlog);
-    for command in waiting.into_iter().chain(core.take_to_peers()) {
-        match port.commands.push(PEER_LANE, command) {
-            Err(SendError::Full(TransportCommand::Messages(messages))) => dropped.extend(messages),
-            Err(SendError::Full(TransportCommand::ProgressHints { .. })) => {}
-            Err(SendError::Full(command)) => port.backlog.push(command),
-            Ok(()) | Err(SendError::Closed(_)) => {}
+/// After a burst of writes, checkpoints the changes that it left in memory, then returns the freed memory to the OS.
+struct BurstTrimmer {
+    bursts: WorkBurstEndDetector,
+    needs_trim: bool,
+    stored_at: Option<Duration>,
+}
+
+impl Default for BurstTrimmer {
+    fn default() -> BurstTrimmer {
+        BurstTrimmer {
+            bursts: WorkBurstEndDetector::new(BURST_BYTES),
+            needs_trim: false,
+            stored_at: None,
         }
     }
-    for message in dropped {
-        core.unreachable(message.to);
-    }
-    port.commands.ring();
 }
 
-/// Handles a batch of requests, reserving a reply slot for each (safety rule 18). Returns whether more may be queued.
-fn handle_requests(core: &mut LogCore, ports: &mut [ServeCoreMailboxes], now: Duration) -> bool {
-    let mut has_more = false;
-    for (number, port) in ports.iter_mut().enumerate() {
-        for taken in 0.. {
-            if taken == LOG_REQUESTS_PER_ITERATION {
-                has_more = true;
-                break;
+impl BurstTrimmer {
+    fn poll(&mut self, core: &mut LogCore, now: Duration) {
+        if self.bursts.is_over(now, core.log_bytes()) {
+            core.request_checkpoint();
+            self.needs_trim = true;
+        }
+        if self.needs_trim && core.is_checkpoint_done() {
+            // Memory held by readers of old views is freed slightly later.
+            let since = *self.stored_at.get_or_insert(now);
+            if now >= since + 4 * BURST_POLL_INTERVAL {
+                allocator::trim();
+                (self.needs_trim, self.stored_at) = (false, None);
             }
-            let Some(reservation) = port.replies.reserve(REPLY_LANE) else {
-                break;
-            };
-            let Some(request) = port.requests.pop() else {
-                port.replies.release(reservation);
-                break;
-            };
-            if request.has_reply() {
-                port.reservations.push(reservation);
-            } else {
-                port.replies.release(reservation);
-            }
-            core.handle(number, request, now);
         }
-    }
-    has_more
-}
-
-fn send_replies(core: &mut LogCore, ports: &mut [ServeCoreMailboxes]) {
-    for (number, reply) in core.take_replies() {
-        let port = &mut ports[number];
-        if matches!(reply, Reply::Published) {
-            // If the mailbox's notification queue is full, an unread notification covers this view.
-            let _ = port.replies.push(PUBLISHED_LANE, reply);
-            continue;
-        }
-        if matches!(reply, Reply::ProgressHints(_)) {
-            // A lost hint only makes a client wait as long as it does on etcd.
-            let _ = port.replies.push(PROGRESS_HINT_LANE, reply);
-            continue;
-        }
-        let reservation = port.reservations.pop().expect("a reservation exists for every reply");
-        port.replies.push_reserved(reservation, reply);
-    }
-    for port in ports {
-        port.replies.ring();
     }
 }

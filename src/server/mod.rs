@@ -9,7 +9,6 @@ mod audit_log;
 mod audit_refusals;
 mod blocking;
 mod bootstrap;
-mod compression;
 pub mod config_check;
 mod cores;
 mod discovery;

@@ -29,7 +29,7 @@ pub fn collect(
     }
     // The peer transport runs on the first serve core.
     if let Some((name, _)) = serve.first() {
-        add(name, "from-peers", ports.peers.events.gauge());
+        add(name, "from-peers", ports.peers.inputs.gauge());
         add(name, "to-peers", ports.peers.commands.gauge());
     }
     ThreadStats {

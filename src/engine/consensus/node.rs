@@ -15,8 +15,9 @@ mod catch_up;
 mod conf_changes;
 mod elections;
 mod lost_log;
-pub mod quiet;
+mod quiet;
 mod reads;
+mod rounds;
 mod slow_votes;
 mod stalled_disk;
 pub mod status;
@@ -32,6 +33,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use ringd_base::injected_bug::is_injected;
+use rounds::Rounds;
 use slow_votes::VoteGrace;
 use std::collections::VecDeque;
 
@@ -124,6 +126,7 @@ pub struct Node {
     /// The number of the last `Ready` that changed them.
     voted_in: u64,
     vote_grace: VoteGrace,
+    rounds: Rounds,
     /// Whether the cluster feature `failover` is in use.
     uses_failover: bool,
     is_disk_stalled: bool,
@@ -177,6 +180,7 @@ impl Node {
             voted,
             voted_in: 0,
             vote_grace: VoteGrace::default(),
+            rounds: Rounds::default(),
             uses_failover: false,
             is_disk_stalled: false,
             held_acknowledgement: None,
@@ -432,18 +436,24 @@ impl Node {
 
     /// Whether raft has state to persist or messages to send.
     pub fn has_batch(&self) -> bool {
-        self.raw.has_ready()
+        self.raw.has_ready() && !self.holds_round()
+    }
+
+    /// Whether [`Self::take_messages`] would return any.
+    pub fn has_messages(&self) -> bool {
+        !self.outgoing.is_empty()
     }
 
     /// The next batch to persist. Call until `None`; the batches must be persisted in this order, and `persisted`
     /// called for each.
     pub fn next_batch(&mut self) -> Option<ReadyBatch> {
-        if !self.raw.has_ready() {
+        if !self.has_batch() {
             return None;
         }
         let mut ready = self.raw.ready();
         let must_sync = ready.must_sync();
         let entries = ready.take_entries();
+        self.rounds.record(entries.len());
         let hard_state = ready.hs().cloned();
         let (committed, known) = (ready.take_committed_entries(), self.last_committed);
         self.last_committed = committed.last().map_or(known, |last| last.index.max(known));
@@ -469,19 +479,23 @@ impl Node {
         let oldest = self.unpersisted.front().map_or(ready.number(), |batch| batch.number);
         let term_is_persisted = self.voted_in < oldest;
         let mut messages = ready.take_messages();
-        messages.extend(ready.take_persisted_messages());
+        move_all(ready.take_persisted_messages(), &mut messages);
         messages.retain_mut(reads::restore_context);
         messages
             .iter_mut()
             .for_each(|message| self.fix_append_prev_index(message));
         let is_leader = self.is_leader();
-        let (mut immediate, after_persist): (Vec<_>, Vec<_>) = messages.into_iter().partition(|message| {
+        let may_send = |message: &Message| {
             is_injected!(SendsBeforePersist)
                 || may_send_before_persist(message, term_is_persisted, is_leader)
                 || self.is_disk_stalled && stalled_disk::promises_nothing(message)
-        });
+        };
+        let after_persist = match messages.iter().any(may_send) {
+            true => messages.extract_if(.., |message| !may_send(message)).collect(),
+            false => std::mem::take(&mut messages),
+        };
         self.note_held(&after_persist);
-        self.outgoing.append(&mut immediate);
+        move_all(messages, &mut self.outgoing);
         self.unpersisted.push_back(UnpersistedReady {
             number: ready.number(),
             has_entries: !entries.is_empty(),
@@ -514,8 +528,8 @@ impl Node {
 
     /// Reports to raft that the oldest pending batch from `next_batch` is durable, or did not need to be.
     pub fn persisted(&mut self) {
-        let mut batch = self.unpersisted.pop_front().expect("a batch was handed out");
-        self.outgoing.append(&mut batch.messages);
+        let batch = self.unpersisted.pop_front().expect("a batch was handed out");
+        move_all(batch.messages, &mut self.outgoing);
         // raft-rs panics when a removed leader is notified that its entries are persisted. They no longer count toward
         // a quorum; if the member becomes a follower again, the next batch covers them.
         if !self.is_leader() || self.is_member() {
@@ -705,6 +719,15 @@ impl Node {
     /// An entry of the log that is held in memory.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.raw.store().entry(index)
+    }
+}
+
+/// Appends `messages` to `queue`. That is usually empty, and then takes over their allocation.
+fn move_all(mut messages: Vec<Message>, queue: &mut Vec<Message>) {
+    if queue.is_empty() {
+        *queue = messages;
+    } else {
+        queue.append(&mut messages);
     }
 }
 

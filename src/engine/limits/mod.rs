@@ -41,6 +41,16 @@ pub const STANDBY_INDEX_ALARM_PERCENT: usize = 140;
 /// Bytes of entries in one append message.
 pub const RAFT_MESSAGE_BYTES_MAX: u64 = 1 << 20;
 const _: () = assert!(WAL_READ_BACK_BYTES == RAFT_MESSAGE_BYTES_MAX);
+/// The longest spacing of raft rounds while CPU time is short, and the shortest that is worth a timer.
+pub const ROUND_SPACING_MAX: Duration = Duration::from_millis(4);
+pub const ROUND_SPACING_MIN: Duration = Duration::from_micros(500);
+/// The spacing is at most this much for each write per second. Clients that wait for their previous write slow down as
+/// it grows, so it stays short for a few of them.
+pub const ROUND_SPACING_PER_RATE: Duration = Duration::from_micros(1);
+/// How often the spacing is adjusted.
+pub const ROUND_PACER_PERIOD: Duration = Duration::from_millis(100);
+/// This many bytes of entries are worth a round at once.
+pub const ROUND_HELD_BYTES_MAX: usize = 256 << 10;
 /// In-flight append messages per follower.
 pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 512;
 /// In-flight entry bytes per follower. Limits how much a leader sends at once to a lagging follower while it also
@@ -124,6 +134,8 @@ pub const CHECKPOINT_EARLY_BYTES: u64 = 8 << 20;
 pub const CHECKPOINT_EARLY_STORE_PART: u64 = 4;
 /// An early checkpoint waits this many times as long as the last commit took, which bounds the cost of its syncs.
 pub const CHECKPOINT_EARLY_PAUSE_FACTOR: u32 = 32;
+/// On a fully busy member, the thread that does a checkpoint's work pauses this many times as long as it has run.
+pub const CHECKPOINT_SPREAD_FACTOR: u32 = 7;
 /// Writes are throttled while the bytes not yet checkpointed exceed this many times the checkpoint trigger size.
 pub const CHECKPOINT_LAG_FACTOR: u64 = 3;
 /// The interval between checkpoints while there are changes, and so the lag of a copy of the page file. On a slow disk

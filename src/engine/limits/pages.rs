@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// A checkpoint with at least this many bytes of large values has them compressed on the compression thread.
+/// A checkpoint with at least this many bytes of large values has them compressed on the checkpoint thread.
 pub const COMPRESS_OFFLOAD_BYTES: u64 = 256 << 10;
+/// A unit of work on a checkpoint's pages takes about as long as compressing this many bytes.
+pub const BUILD_UNIT_BYTES: usize = 32 << 10;
 /// Bytes of values that one checkpoint migrates from file format 1.
 pub const MIGRATION_CHECKPOINT_BYTES: usize = 16 << 20;
 /// One checkpoint migrates at most this part (1/N) of what is left of the backend quota.

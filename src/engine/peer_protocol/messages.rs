@@ -2,7 +2,7 @@
 
 use crate::consensus::position::EntryIndexAndTerm;
 use bytes::Bytes;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use ringd_state_machine::mvcc::removed::RemovedRecords;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use ringd_state_machine::state::features::FeatureSet;
@@ -201,4 +201,13 @@ pub enum TransportCommand {
         /// IDs of removed members.
         removed: Vec<u64>,
     },
+}
+
+impl TransportEvent {
+    /// Whether it is a message after which a leader has new work only if raft has.
+    pub fn concerns_only_raft(&self) -> bool {
+        use MessageType::{MsgAppendResponse, MsgHeartbeatResponse, MsgPropose};
+        matches!(self, TransportEvent::Message(message)
+            if matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse | MsgPropose))
+    }
 }

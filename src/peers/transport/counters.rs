@@ -1,4 +1,4 @@
-//! Per-peer metrics, written by the peer transport's thread and readable from any thread.
+//! Per-peer metrics, readable from any thread. The driver writes them; the streams also count bytes and failures.
 
 use super::native::TransferProgress;
 use crate::limits::transport::COUNTED_PEERS_MAX;

@@ -12,6 +12,8 @@
 //! * `/raft/native` and below: native snapshots.
 //! * `/raft/probing`: probes that measure a peer's round-trip time and clock drift.
 //!
+//! `driver` runs on the first serve core. It lends each established stream to `streams`, on the log core.
+//!
 //! A connection that goes silent is closed and redialed. If there are too many non-stream connections, the oldest is
 //! closed. Progress hints travel on the message stream, if its request has `X-Ringd-Accepts: progress-hints`.
 
@@ -20,6 +22,8 @@ mod driver;
 pub mod identity;
 pub mod native;
 pub mod outbox;
+pub mod streams;
+mod warnings;
 
 pub use driver::{IncomingPageStream, NativeSnapshotHandler, PageRequestError};
 pub use driver::{LocalFuture, PeerMessageSink, SnapshotBody, SnapshotSource, Transport};

@@ -1,8 +1,4 @@
-//! The send queues for one peer, and the choice of channel for each message.
-//!
-//! Appends use the msgapp stream and everything else the message stream, so votes and heartbeats never wait behind
-//! entries. Without a msgapp stream, appends fall back to the message stream; without that, messages fall back to the
-//! pipeline. Each channel has its own bounded queue, and messages that do not fit are dropped.
+//! The channels to a peer, and their queues. Messages that do not fit are dropped.
 
 use super::wire;
 use crate::limits::transport::{
@@ -34,30 +30,45 @@ impl PeerChannelKind {
     }
 }
 
-/// A queue bounded by message count and bytes.
+/// The messages that wait for one channel, bounded by count and bytes.
 #[derive(Debug)]
-struct BoundedSendQueue {
+pub struct SendQueue {
     messages: VecDeque<(Message, usize)>,
     bytes: usize,
     messages_max: usize,
     bytes_max: usize,
+    /// Whether a dropped message was logged since the queue was last empty.
+    is_dropping: bool,
 }
 
-impl BoundedSendQueue {
-    fn new(messages_max: usize, bytes_max: usize) -> BoundedSendQueue {
-        BoundedSendQueue {
+impl SendQueue {
+    pub fn new(channel: PeerChannelKind) -> SendQueue {
+        let (messages_max, bytes_max) = match channel {
+            PeerChannelKind::Append => (STREAM_QUEUE_MESSAGES, APPEND_QUEUE_BYTES),
+            PeerChannelKind::Message => (STREAM_QUEUE_MESSAGES, MESSAGE_QUEUE_BYTES),
+            PeerChannelKind::Pipeline => (PIPELINE_QUEUE_MESSAGES, PIPELINE_QUEUE_BYTES),
+        };
+        SendQueue {
             messages: VecDeque::new(),
             bytes: 0,
             messages_max,
             bytes_max,
+            is_dropping: false,
         }
     }
 
-    /// Queues a message if it fits. One larger than the byte limit is accepted if the queue is empty.
-    fn push(&mut self, message: Message) -> bool {
+    /// Queues a message, and returns whether it fits. One larger than the byte limit fits if the queue is empty.
+    pub fn push(&mut self, message: Message) -> bool {
         let length = wire::encoded_length(&message);
         let is_over = self.bytes + length > self.bytes_max && !self.messages.is_empty();
         if is_over || self.messages.len() >= self.messages_max {
+            if !std::mem::replace(&mut self.is_dropping, true) {
+                tracing::warn!(
+                    "remote-peer-id" = format!("{:x}", message.to),
+                    "message-type" = wire::name(message.msg_type()),
+                    "dropped internal Raft message since sending buffer is full"
+                );
+            }
             return false;
         }
         self.bytes += length;
@@ -65,82 +76,27 @@ impl BoundedSendQueue {
         true
     }
 
-    fn pop(&mut self) -> Option<(Message, usize)> {
+    /// The next message, and its encoded length.
+    pub fn pop(&mut self) -> Option<(Message, usize)> {
         let (message, length) = self.messages.pop_front()?;
         self.bytes -= length;
+        self.is_dropping &= !self.messages.is_empty();
         Some((message, length))
     }
-}
 
-/// The send queues for one peer, one each for the msgapp stream, the message stream and the pipeline.
-#[derive(Debug)]
-pub struct PeerSendQueues {
-    queues: [BoundedSendQueue; 3],
-    open: [bool; 3],
-}
-
-impl Default for PeerSendQueues {
-    fn default() -> PeerSendQueues {
-        PeerSendQueues {
-            queues: [
-                BoundedSendQueue::new(STREAM_QUEUE_MESSAGES, APPEND_QUEUE_BYTES),
-                BoundedSendQueue::new(STREAM_QUEUE_MESSAGES, MESSAGE_QUEUE_BYTES),
-                BoundedSendQueue::new(PIPELINE_QUEUE_MESSAGES, PIPELINE_QUEUE_BYTES),
-            ],
-            open: [false, false, true],
-        }
-    }
-}
-
-impl PeerSendQueues {
-    /// The channel (a stream or the pipeline) that a message of this type would use now.
-    pub fn channel(&self, kind: MessageType) -> PeerChannelKind {
-        if kind == MessageType::MsgAppend && self.open[PeerChannelKind::Append as usize] {
-            PeerChannelKind::Append
-        } else if self.open[PeerChannelKind::Message as usize] {
-            PeerChannelKind::Message
-        } else {
-            PeerChannelKind::Pipeline
-        }
-    }
-
-    /// Queues a message and returns its channel. Returns `None` and drops the message if the queue is full.
-    pub fn push(&mut self, message: Message) -> Option<PeerChannelKind> {
-        let channel = self.channel(message.msg_type());
-        self.queues[channel as usize].push(message).then_some(channel)
-    }
-
-    /// The next message queued for a stream or the pipeline, and its encoded length.
-    pub fn pop(&mut self, channel: PeerChannelKind) -> Option<(Message, usize)> {
-        self.queues[channel as usize].pop()
-    }
-
-    pub fn is_empty(&self, channel: PeerChannelKind) -> bool {
-        self.queues[channel as usize].messages.is_empty()
-    }
-
-    /// Marks a stream as open.
-    pub fn open(&mut self, channel: PeerChannelKind) {
-        self.open[channel as usize] = true;
-    }
-
-    /// Marks a stream as closed and drops its queue. Returns the number of dropped messages.
-    pub fn close(&mut self, channel: PeerChannelKind) -> usize {
-        self.open[channel as usize] = channel == PeerChannelKind::Pipeline;
-        let queue = &mut self.queues[channel as usize];
-        queue.bytes = 0;
-        std::mem::take(&mut queue.messages).len()
+    pub fn count(&self) -> usize {
+        self.messages.len()
     }
 }
 
 /// Splits an append at entry boundaries into an equivalent sequence of appends of about `APPEND_BYTES` each. raft-rs
 /// batches everything that it has for a follower into one message.
-pub fn split_append(mut message: Message) -> Vec<Message> {
+pub fn split_append(mut message: Message, mut send: impl FnMut(Message)) {
     let is_append = message.msg_type() == MessageType::MsgAppend;
     if !is_append || message.entries.iter().map(wire::entry_length).sum::<usize>() <= APPEND_BYTES {
-        return vec![message];
+        return send(message);
     }
-    let (mut parts, mut bytes) = (Vec::new(), 0);
+    let mut bytes = 0;
     let entries = std::mem::take(&mut message.entries);
     let mut part = message;
     for entry in entries {
@@ -153,14 +109,13 @@ pub fn split_append(mut message: Message) -> Vec<Message> {
                 entries: Vec::new(),
                 ..part.clone_head()
             };
-            parts.push(std::mem::replace(&mut part, next));
+            send(std::mem::replace(&mut part, next));
             bytes = 0;
         }
         bytes += length;
         part.entries.push(entry);
     }
-    parts.push(part);
-    parts
+    send(part);
 }
 
 /// Clones a message without its entries.
@@ -213,50 +168,30 @@ mod tests {
         }
     }
 
-    #[test]
-    fn channel_depends_on_open_streams() {
-        use MessageType::{MsgAppend, MsgHeartbeat};
-        let mut outbox = PeerSendQueues::default();
-        let channels = |outbox: &PeerSendQueues| (outbox.channel(MsgAppend), outbox.channel(MsgHeartbeat));
-        assert_eq!(
-            channels(&outbox),
-            (PeerChannelKind::Pipeline, PeerChannelKind::Pipeline)
-        );
-        outbox.open(PeerChannelKind::Append);
-        assert_eq!(channels(&outbox), (PeerChannelKind::Append, PeerChannelKind::Pipeline));
-        outbox.open(PeerChannelKind::Message);
-        assert_eq!(channels(&outbox), (PeerChannelKind::Append, PeerChannelKind::Message));
-        assert_eq!(outbox.push(message(MsgAppend, 1)), Some(PeerChannelKind::Append));
-        assert_eq!(outbox.push(message(MsgHeartbeat, 0)), Some(PeerChannelKind::Message));
-        assert_eq!(outbox.close(PeerChannelKind::Append), 1);
-        assert_eq!(channels(&outbox), (PeerChannelKind::Message, PeerChannelKind::Message));
-        assert!(outbox.is_empty(PeerChannelKind::Append) && !outbox.is_empty(PeerChannelKind::Message));
-        outbox.close(PeerChannelKind::Message);
-        outbox.close(PeerChannelKind::Pipeline);
-        assert_eq!(
-            channels(&outbox),
-            (PeerChannelKind::Pipeline, PeerChannelKind::Pipeline)
-        );
+    fn split(message: Message) -> Vec<Message> {
+        let mut parts = Vec::new();
+        split_append(message, |part| parts.push(part));
+        parts
     }
 
     #[test]
     fn queues_are_bounded_by_messages_and_bytes() {
-        let mut outbox = PeerSendQueues::default();
+        let mut queue = SendQueue::new(PeerChannelKind::Pipeline);
         for _ in 0..PIPELINE_QUEUE_MESSAGES {
-            outbox.push(message(MessageType::MsgHeartbeat, 0)).unwrap();
+            assert!(queue.push(message(MessageType::MsgHeartbeat, 0)));
         }
-        assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_none());
-        assert!(outbox.pop(PeerChannelKind::Pipeline).is_some());
-        assert!(outbox.push(message(MessageType::MsgHeartbeat, 0)).is_some());
-        outbox.open(PeerChannelKind::Append);
+        assert!(!queue.push(message(MessageType::MsgHeartbeat, 0)));
+        assert!(queue.pop().is_some());
+        assert!(queue.push(message(MessageType::MsgHeartbeat, 0)));
+        let mut queue = SendQueue::new(PeerChannelKind::Append);
         // A message larger than the byte limit is accepted by an empty queue.
         let long = || message(MessageType::MsgAppend, APPEND_QUEUE_BYTES);
-        outbox.push(long()).unwrap();
-        assert!(outbox.push(message(MessageType::MsgAppend, 1)).is_none());
-        let (_, length) = outbox.pop(PeerChannelKind::Append).unwrap();
+        assert!(queue.push(long()));
+        assert!(!queue.push(message(MessageType::MsgAppend, 1)));
+        let (_, length) = queue.pop().unwrap();
         assert!(length > APPEND_QUEUE_BYTES);
-        outbox.push(message(MessageType::MsgAppend, 1)).unwrap();
-        assert!(outbox.push(long()).is_none());
+        assert!(queue.push(message(MessageType::MsgAppend, 1)));
+        assert!(!queue.push(long()));
     }
 
     #[test]
@@ -269,7 +204,7 @@ mod tests {
             .map(|(bytes, index)| entry(index, *bytes))
             .collect();
         let all = long.entries.clone();
-        let parts = split_append(long.clone());
+        let parts = split(long.clone());
         let counts: Vec<_> = parts.iter().map(|part| part.entries.len()).collect();
         assert_eq!(counts, [2, 2, 1, 1]);
         let mut end = (7, 3);
@@ -281,8 +216,8 @@ mod tests {
         let joined: Vec<_> = parts.into_iter().flat_map(|part| part.entries).collect();
         assert!(joined == all);
         let short = message(MessageType::MsgAppend, 10);
-        assert_eq!(split_append(short.clone()), [short]);
+        assert_eq!(split(short.clone()), [short]);
         let proposal = message(MessageType::MsgPropose, 3_000_000);
-        assert_eq!(split_append(proposal).len(), 1);
+        assert_eq!(split(proposal).len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Varies the page store's configuration between restarts of a member, and stands in for the compression thread.
+//! Varies the page store's configuration between restarts of a member.
 //!
 //! Turning compression on after it was off starts a migration of the page file, which the simulated crashes then
 //! interrupt. Odd seeds keep page format 1 and keep no pages resident in memory, so that every read goes to the disk
@@ -6,12 +6,11 @@
 
 use ringd_base::io::medium::SeededRng;
 use ringd_engine::log_core::boot::BootOptions;
-use ringd_engine::log_core::core::LogCore;
 
 /// The size of the resident set (pages kept in memory) without a memory budget: small enough that pages are evicted.
 const RESIDENT_BYTES: usize = 256 << 10;
 
-/// Varies the page store's options between restarts, and runs its compression jobs.
+/// Varies the page store's options between restarts.
 pub struct PageStoreDriver {
     random: SeededRng,
     is_plain: bool,
@@ -34,15 +33,5 @@ impl PageStoreDriver {
         boot.pages.compression.is_enabled = !self.is_plain && self.random.below(3) > 0;
         let is_resident = !self.is_plain && self.random.below(3) > 0;
         boot.pages.resident_bytes = if is_resident { self.resident_bytes } else { 0 };
-    }
-
-    /// Runs the queued compression job before a loop iteration, sometimes a few loop iterations late.
-    pub fn iterate(&mut self, core: &mut LogCore) {
-        core.compression().offload();
-        if self.random.coin()
-            && let Some(job) = core.compression().take_job()
-        {
-            core.compression().finish_job(job.run(drop));
-        }
     }
 }

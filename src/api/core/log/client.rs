@@ -66,6 +66,8 @@ pub(in crate::api) struct LogClient {
     /// Requests that did not fit into the log core's mailbox. There are at most as many as are in flight, plus a few
     /// that expect no reply.
     backlog: VecDeque<Request>,
+    /// Whether a request since the last flush is not a proposal, which could wait for the log core's next round.
+    has_urgent: bool,
     in_flight: OrderedSlab<PendingRaftRequest>,
     generation: u32,
     timeout: Duration,
@@ -91,6 +93,7 @@ impl LogClient {
         LogClient {
             to_log_core,
             backlog: VecDeque::new(),
+            has_urgent: false,
             in_flight: OrderedSlab::default(),
             generation: 0,
             timeout: settings.request_timeout + API_LOG_CORE_GRACE,
@@ -166,6 +169,7 @@ impl LogClient {
 
     /// Sends a request to the log core without waiting for a reply.
     pub fn post(&mut self, request: Request) {
+        self.has_urgent |= !matches!(request, Request::Propose { .. });
         if !self.backlog.is_empty() {
             self.backlog.push_back(request);
             return;
@@ -185,13 +189,18 @@ impl LogClient {
 
     /// Moves as many backlogged requests as fit into the log core's mailbox, and wakes that thread.
     pub(in crate::api::core) fn flush(&mut self) {
+        let is_urgent = std::mem::take(&mut self.has_urgent) || !self.backlog.is_empty();
         while let Some(request) = self.backlog.pop_front() {
             if let Err(SendError::Full(request)) = self.to_log_core.push(API_MAILBOX_LANE, request) {
                 self.backlog.push_front(request);
                 break;
             }
         }
-        self.to_log_core.ring();
+        if is_urgent {
+            self.to_log_core.ring();
+        } else {
+            self.to_log_core.ring_unless_dozing();
+        }
     }
 
     /// Takes the call or task that waits for the reply with this token; `None` if the request has timed out.

@@ -162,6 +162,37 @@ impl DeltaExpansion {
         usable.contains(ClusterFeature::Deltas)
     }
 
+    /// Decodes the next committed entry, a delta entry, into `request`, if its base is live and in memory and its value
+    /// can go straight into the event window. Returns the expanded length. Otherwise use [`Self::expand_next`].
+    pub fn expand_next_in_window(
+        &mut self,
+        (node, state): (&Node, &mut State),
+        (store, loader): (&PageStore, &mut ApplyPageLoader),
+        request: &mut InternalRaftRequest,
+    ) -> Option<usize> {
+        let entry = node.committed().next()?;
+        let delta = DeltaEntry::parse(&entry.data).filter(|_| self.from_peer.is_none())?;
+        let live = state.keys().get(delta.key(), NEWEST);
+        let window = state.window().view();
+        let stored;
+        let base = match live.map(|live| live.revision) {
+            None if delta.base_revision == 0 => &[],
+            Some(base) if base.main == delta.base_revision => match window.get(base) {
+                Some(recent) => recent.fields().value,
+                None => {
+                    stored = loader.base_in_memory(store.root(), base)?;
+                    stored.view().value
+                }
+            },
+            _ => return None,
+        };
+        if !self.decoder.expand_in_window(&delta, (base, live), state, request) {
+            return None;
+        }
+        self.last_applied = entry.index;
+        Some(delta.expanded_length())
+    }
+
     /// Expands the next committed entry, if it is a delta entry.
     pub fn expand_next<D: Disk>(
         &mut self,

@@ -173,6 +173,14 @@ impl ApplyPageLoader {
         root.prefetch(&mut self.cache, &ids[..count]);
     }
 
+    /// Like [`Self::base`], but only if that needs no read and meets no error.
+    pub fn base_in_memory(&mut self, root: &Root, revision: Revision) -> Option<StoredKeyVersion> {
+        let record = root.record(&mut self.cache, id_of(revision)).ok()??;
+        self.failed.take_if(|_| self.reads_bases && self.in_flight.is_empty());
+        self.made_progress = true;
+        Some(record)
+    }
+
     /// The record `revision` of the checkpoint `root`, as the base of a delta entry. `None` if it is not in memory.
     /// With a `disk` it is then read, and the records `ahead` with it: call again once the loader is not reading. No
     /// fetch may be in progress.

@@ -1,5 +1,6 @@
 //! Applies committed entries in batches. Each batch publishes a view of the store before its replies are sent.
 
+use super::storage::CommittedEntry;
 use super::{FatalError, LogCore};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
@@ -28,6 +29,9 @@ impl LogCore {
         let written = self.cx.state.window().appended_bytes();
         let saved = self.cx.counters.delta_saved_bytes;
         for number in 0..APPLY_BATCH_ENTRIES {
+            if self.storage.is_up_to_date(&self.cx) {
+                break;
+            }
             // Expanding a delta entry is work even if it writes nothing.
             let expanded = self.cx.counters.delta_saved_bytes - saved;
             if expanded.max(self.cx.state.window().appended_bytes() - written) > APPLY_SLICE_BYTES {
@@ -75,7 +79,8 @@ impl LogCore {
     }
 
     /// Starts applying an entry. Returns false if the entry needs no further steps.
-    fn begin_entry(&mut self, entry: Entry, now: Duration) -> Result<bool, FatalError> {
+    fn begin_entry(&mut self, next: CommittedEntry, now: Duration) -> Result<bool, FatalError> {
+        let CommittedEntry { entry, expanded } = next;
         let position = EntryIndexAndTerm {
             index: entry.index,
             term: entry.term,
@@ -91,11 +96,14 @@ impl LogCore {
                 Ok(false)
             }
             EntryType::EntryNormal => {
-                let request = self.storage.decode(&entry)?;
+                let (request, length) = match expanded {
+                    Some(decoded) => decoded,
+                    None => (self.storage.decode(&entry)?, entry.data.len()),
+                };
                 self.begin_request(DecodedEntry {
                     position,
                     request,
-                    length: entry.data.len(),
+                    length,
                     waiter,
                 })?;
                 Ok(true)

@@ -48,6 +48,7 @@ use storage::Storage;
 
 pub use super::fatal::{FatalError, RepairRestart};
 pub use super::options::Options;
+pub use super::storage::checkpoint::{CheckpointJob, CheckpointJobResult, CheckpointPace};
 pub use shutdown::PostSnapshotState;
 
 /// The single writer: it drives raft and the WAL, applies committed entries and writes checkpoints.
@@ -126,11 +127,14 @@ impl LogCore {
                 .propose_maintenance(&mut self.cx, &mut self.health, &mut self.storage, is_established, now);
         }
         self.drive_raft(disk, now);
+        let has_entries = !self.storage.is_up_to_date(&self.cx);
         let applying = self.apply_some(disk, now)?;
         self.requests
             .release_writes(&mut self.cx, &self.health, &mut self.storage, now);
         // Send the raft messages for anything that apply proposed or committed in this loop iteration.
-        self.drive_raft(disk, now);
+        if has_entries || self.requests.proposals().has_queued() {
+            self.drive_raft(disk, now);
+        }
         self.health.screen_snapshots(&mut self.cx, now);
         let states = self.states();
         let background = self.requests.writes().background();
@@ -188,6 +192,7 @@ impl LogCore {
         }
         self.requests.submit(cx, features, usable, uses_deltas, now);
         cx.replica.pump(disk, now);
+        self.requests.pace(cx, now);
         let is_stalled = self.storage.should_pass_stalled_wal(cx, now);
         cx.replica.node().set_disk_stalled(is_stalled);
         self.membership.send_messages(cx, &mut self.storage, disk, now);
@@ -203,6 +208,13 @@ impl LogCore {
             self.raft_status().set_states(states);
             self.cx.views.wake_all(&mut self.cx.replies);
         }
+    }
+
+    /// Whether `iterate` has anything to do, if the only input since its last call were events that
+    /// concern only raft. It has not after the slower follower's acknowledgement, or while a round is held.
+    pub fn has_work_after_raft_input(&self, now: Duration) -> bool {
+        let node = self.cx.replica.node_ref();
+        !node.is_leader() || node.has_batch() || node.has_messages() || self.deadline() <= now
     }
 
     /// When `iterate` must run next if no input arrives.
@@ -236,6 +248,7 @@ impl LogCore {
             compaction.filter(|_| states.allows(Operation::Compact)),
             self.requests.reads().deadline(),
             self.requests.writes().deadline(),
+            self.requests.next_round(&self.cx),
             self.membership.leadership().deadline(),
             self.membership.leader_loss().deadline(),
         ]

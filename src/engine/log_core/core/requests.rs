@@ -17,6 +17,7 @@ use crate::log_core::replication::conditions::{ConditionChecker, is_administrati
 use crate::log_core::replication::contact::LeaderContact;
 use crate::log_core::replication::proposals::{ClientProposal, Proposals};
 use crate::log_core::replication::read_index::ReadIndexRounds;
+use crate::log_core::replication::round_pacer::RoundPacer;
 use raft::eraftpb::Message;
 use ringd_flow::{BackgroundBudget, WatchPressure, WriteScheduler};
 use ringd_proto::etcdserverpb::InternalRaftRequest;
@@ -30,6 +31,9 @@ pub(super) struct Requests {
     /// The last report of each serve core.
     watch_pressures: Vec<WatchPressure>,
     proposals: Proposals,
+    pacer: RoundPacer,
+    /// The number of applied entries for which no client of this member has waited.
+    foreign_entries: u64,
     conditions: ConditionChecker,
     contact: LeaderContact,
     reads: ReadIndexRounds,
@@ -44,6 +48,8 @@ impl Requests {
             writes: WriteScheduler::default(),
             watch_pressures: Vec::new(),
             proposals: Proposals::new(options),
+            pacer: RoundPacer::default(),
+            foreign_entries: 0,
             conditions: ConditionChecker::new(applied_index),
             contact: LeaderContact::new(options.election_timeout),
             reads: ReadIndexRounds::new(options, member_id),
@@ -163,9 +169,26 @@ impl Requests {
         node.set_uses_failover(uses_failover);
         let conditions = &mut self.conditions;
         conditions.leader_checks = features.supports(node.leader(), ClusterFeature::Conditions) == Some(true);
-        self.proposals.submit(node, conditions, replies, now);
+        let is_pausing = self.pacer.is_pausing(node, now);
+        node.set_rounds_paused(is_pausing);
+        if !is_pausing || !self.proposals.can_wait(node) {
+            self.proposals.submit(node, conditions, replies, now);
+        }
         self.changes.submit(node, &mut self.proposals, conditions, replies, now);
         self.reads.submit(node, cx.state.applied_term(), &mut cx.counters, now);
+    }
+
+    /// Begins the pause after a round, if raft has just begun one.
+    pub fn pace(&mut self, cx: &mut LogContext, now: Duration) {
+        let node = cx.replica.node();
+        self.pacer.observe(node, now);
+        node.set_rounds_paused(self.pacer.is_pausing(node, now));
+    }
+
+    /// When the writes that wait for the next round may go; `None` if there are none.
+    pub fn next_round(&self, cx: &LogContext) -> Option<Duration> {
+        let node = cx.replica.node_ref();
+        (node.holds_round() || self.proposals.can_wait(node)).then(|| self.pacer.next_round(node))
     }
 
     /// Checks the conditions of the proposals that a peer has forwarded (safety rule 59).
@@ -191,6 +214,7 @@ impl Requests {
         self.conditions.record(entry.position.index, is_administrative(request));
         let id = request.header.as_ref().map_or(0, |header| header.id);
         entry.waiter = entry.waiter.or_else(|| self.proposals.take_forwarded(id));
+        self.foreign_entries += u64::from(entry.waiter.is_none());
         request.alarm.is_some() && self.proposals.is_internal_id(id)
     }
 
@@ -240,6 +264,29 @@ impl LogCore {
                 self.cx.replies.send(core, Reply::Members { token, result });
             }
         }
+    }
+
+    /// Adjusts the spacing of raft rounds. Call it before every loop iteration; it calls `is_cpu_short` only rarely.
+    pub fn pace_rounds(&mut self, now: Duration, is_cpu_short: impl FnOnce() -> bool) {
+        let node = self.cx.replica.node_ref();
+        self.requests.pacer.adjust(node, now, is_cpu_short);
+    }
+
+    /// The current spacing of raft rounds.
+    #[cfg(test)]
+    pub fn round_spacing(&self) -> Duration {
+        self.requests.pacer.spacing
+    }
+
+    /// Sets it, in place of [`Self::pace_rounds`].
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_round_spacing(&mut self, spacing: Duration) {
+        self.requests.pacer.spacing = spacing;
+    }
+
+    /// Whether writes wait for the next round. A new write then needs no loop iteration before the deadline.
+    pub fn awaits_round(&self) -> bool {
+        self.requests.next_round(&self.cx).is_some()
     }
 
     /// Proposes an internal request, which has no waiter. A follower forwards it to the leader.

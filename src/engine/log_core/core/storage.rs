@@ -18,8 +18,9 @@ use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::mailbox::scrub::RewritableCorruption;
 use crate::log_core::replication::proposals::Proposals;
 use crate::log_core::storage::caches::CachePlanner;
-use crate::log_core::storage::checkpoint::{CheckpointEvent, CheckpointFacts, CheckpointScheduler};
-use crate::log_core::storage::compression::CheckpointCompression;
+use crate::log_core::storage::checkpoint::{
+    CheckpointEvent, CheckpointFacts, CheckpointJob, CheckpointJobResult, CheckpointPace, CheckpointScheduler,
+};
 use crate::log_core::storage::rewrite::{Rewrites, appends_before_checkpoint};
 use crate::log_core::storage::space::{self, StorageSpaceTracker};
 use crate::peer_protocol::messages::{CheckpointReport, StoredCheckpoint};
@@ -31,6 +32,8 @@ use ringd_state_machine::state::State;
 use ringd_state_machine::state_table::Operation;
 use ringd_storage::pages::{FileFormatMigration, PageStore};
 use std::time::Duration;
+
+pub(super) use apply::CommittedEntry;
 
 /// The parts that change the state or the page file.
 pub(super) struct Storage {
@@ -323,14 +326,23 @@ impl LogCore {
         Ok(())
     }
 
-    /// Whether the running checkpoint should finish as soon as possible.
-    pub fn is_checkpoint_urgent(&self) -> bool {
-        self.storage.checkpoints.is_urgent()
+    /// Makes the caller responsible for running the jobs that [`Self::take_checkpoint_job`] returns.
+    pub fn offload_checkpoints(&mut self) {
+        self.storage.checkpoints.offload();
     }
 
-    /// The checkpoint's compression jobs, for the caller to run on another thread.
-    pub fn compression(&mut self) -> &mut CheckpointCompression {
-        self.storage.checkpoints.compression()
+    /// The job that the running checkpoint waits for, to be run on another thread.
+    pub fn take_checkpoint_job(&mut self) -> Option<CheckpointJob> {
+        self.storage.checkpoints.take_job()
+    }
+
+    pub fn finish_checkpoint_job(&mut self, result: CheckpointJobResult) -> Result<(), FatalError> {
+        Ok(self.storage.checkpoints.finish_job(result)?)
+    }
+
+    /// How fast those jobs should run.
+    pub fn checkpoint_pace(&self) -> CheckpointPace {
+        self.storage.checkpoints.job_pace(self.background())
     }
 
     /// Makes checkpoints compress the values that startup found in the uncompressed format 1.

@@ -17,6 +17,7 @@ pub mod progress_hints;
 pub mod proposals;
 pub mod read_index;
 pub mod read_pacer;
+pub mod round_pacer;
 pub mod self_repair;
 pub mod snapshot_install;
 pub mod ticker;

@@ -7,7 +7,7 @@ use super::waiters::{BoundProposal, ProposalWaiters};
 use super::withdrawals::Withdrawals;
 use crate::consensus::node::{Node, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::limits::RAFT_MESSAGE_BYTES_MAX;
+use crate::limits::{RAFT_MESSAGE_BYTES_MAX, ROUND_HELD_BYTES_MAX};
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::options::Options;
@@ -91,6 +91,11 @@ impl Proposals {
     /// The number of pending proposals.
     pub fn count(&self) -> usize {
         self.queued.len() + self.in_flight.count()
+    }
+
+    /// Whether any proposal is not submitted to raft yet.
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
     }
 
     /// The bytes of pending proposals.
@@ -197,6 +202,12 @@ impl Proposals {
     fn take_queued(&mut self) -> Vec<Proposal> {
         self.queued_bytes = 0;
         std::mem::take(&mut self.queued)
+    }
+
+    /// Whether the queued proposals may wait for a follower's next message: they are neither alone nor large.
+    pub fn can_wait(&self, node: &Node) -> bool {
+        let is_worth_it = self.in_flight.count() > 0 && self.queued_bytes < ROUND_HELD_BYTES_MAX;
+        !self.queued.is_empty() && is_worth_it && node.leader() != 0 && !node.is_leader()
     }
 
     /// Submits the queued proposals to raft; on the leader, as one message.

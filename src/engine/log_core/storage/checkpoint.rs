@@ -13,7 +13,10 @@
 
 mod backpressure;
 mod defragment;
+mod jobs;
 mod schedule;
+
+pub use jobs::{CheckpointJob, CheckpointJobResult, CheckpointPace};
 
 use super::caches::CacheSizes;
 use super::compression::{CheckpointCompression, migration_step_bytes};
@@ -154,6 +157,11 @@ pub struct CheckpointScheduler {
     apply_blocked_since: Option<Duration>,
     /// Whether an early checkpoint was requested, to send a snapshot or because the member is idle.
     is_wanted: bool,
+    /// Whether the running checkpoint was requested that way, or frees space that writes need.
+    is_awaited: bool,
+    pressure: StorageSpaceShortage,
+    /// The part of the usual interval, in percent, after which the next checkpoint is due.
+    interval_percent: u32,
     /// Requests that wait for the next checkpoint, and for the running one.
     next_waiters: Vec<Waiter>,
     running_waiters: Vec<Waiter>,
@@ -207,6 +215,9 @@ impl CheckpointScheduler {
             cut_growth: 0,
             apply_blocked_since: None,
             is_wanted: false,
+            is_awaited: false,
+            pressure: StorageSpaceShortage::None,
+            interval_percent: 100,
             next_waiters: Vec::new(),
             running_waiters: Vec::new(),
             defragmentations: Defragmentations::default(),
@@ -240,14 +251,14 @@ impl CheckpointScheduler {
         self.deletions.in_checkpoint()
     }
 
-    /// The compression jobs, and the migration of stored values to the compressed format 2.
-    pub fn compression(&mut self) -> &mut CheckpointCompression {
-        &mut self.compression
-    }
-
     /// Makes later checkpoints compress the values that startup found in the uncompressed format 1.
     pub fn begin_migration(&mut self, migration: FileFormatMigration) {
         self.compression.begin_migration(migration, &self.store);
+    }
+
+    #[cfg(test)]
+    pub fn is_migrating(&self) -> bool {
+        self.compression.is_migrating()
     }
 
     /// The log core's shares of the memory budget.
@@ -352,8 +363,11 @@ impl CheckpointScheduler {
         now: Duration,
     ) {
         self.is_wanted |= replica.node_ref().take_snapshot_wanted();
+        self.pressure = facts.pressure;
         if facts.is_apply_idle && self.is_due(now, state, facts) {
-            self.is_wanted = false;
+            self.stagger(replica.node_ref(), now);
+            self.is_awaited = std::mem::take(&mut self.is_wanted)
+                || self.headroom.needs_checkpoint(self.dirty_bytes, self.dirty_growth);
             self.cut(replica, state);
             replica.pump(disk, now);
         }

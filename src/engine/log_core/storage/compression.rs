@@ -11,7 +11,7 @@ use ringd_storage::pages::{CheckpointInput, CompressedValues, CompressionJob, Fi
 enum CompressionJobState {
     #[default]
     None,
-    /// The compression job is waiting to be handed to the compression thread.
+    /// The compression job is waiting to be handed to the checkpoint thread.
     Queued(CompressionJob),
     Running,
     Done(CompressedValues),

@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 
 /// The most memory reserved for a message or entry before its bytes have arrived.
-const RESERVE_MAX: usize = 64 << 10;
+const RESERVE_MAX: usize = 128 << 10;
 
 /// A peer stream's unconsumed input, and the number, entry or message being assembled.
 #[derive(Debug, Default)]

@@ -1,17 +1,46 @@
 //! A registry of open connections, so that they can be closed from outside the tasks that use them.
 
-use ringd_runtime::reactor::serve::SocketStream;
+use ringd_runtime::reactor::serve::{SocketHandle, SocketStream};
 use ringd_runtime::tls::RevokedSerialNumbers;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::rc::Rc;
+
+/// A connection of this thread, or one that it has lent to the log core.
+enum OpenConnection {
+    Own(SocketStream),
+    Lent(SocketHandle),
+}
+
+impl OpenConnection {
+    fn shutdown(&self) {
+        match self {
+            OpenConnection::Own(stream) => stream.shutdown(Shutdown::Both),
+            OpenConnection::Lent(handle) => handle.shutdown(),
+        }
+    }
+
+    fn is_revoked(&self, revocations: &RevokedSerialNumbers) -> bool {
+        match self {
+            OpenConnection::Own(stream) => stream.is_revoked(revocations),
+            OpenConnection::Lent(handle) => handle.is_revoked(revocations),
+        }
+    }
+
+    fn peer_address(&self) -> Option<SocketAddr> {
+        match self {
+            OpenConnection::Own(stream) => stream.peer_address(),
+            OpenConnection::Lent(handle) => handle.peer_address(),
+        }
+    }
+}
 
 /// One peer's connections, or incoming connections that are not yet attributed to a peer.
 #[derive(Default)]
 pub(super) struct ConnectionRegistry {
     /// The open connections, keyed by sequence number so that the oldest comes first.
-    open: RefCell<BTreeMap<u64, SocketStream>>,
+    open: RefCell<BTreeMap<u64, OpenConnection>>,
     next: Cell<u64>,
     closed: Cell<bool>,
 }
@@ -38,12 +67,21 @@ impl Drop for ConnectionGuard {
 impl ConnectionRegistry {
     /// Registers a connection. `None` once the registry is closed.
     pub fn register(self: &Rc<Self>, stream: &SocketStream) -> Option<ConnectionGuard> {
+        self.insert(OpenConnection::Own(stream.clone()))
+    }
+
+    /// Like [`Self::register`], for a stream that the log core gets.
+    pub fn register_lent(self: &Rc<Self>, handle: SocketHandle) -> Option<ConnectionGuard> {
+        self.insert(OpenConnection::Lent(handle))
+    }
+
+    fn insert(self: &Rc<Self>, connection: OpenConnection) -> Option<ConnectionGuard> {
         if self.closed.get() {
             return None;
         }
         let number = self.next.get();
         self.next.set(number + 1);
-        self.open.borrow_mut().insert(number, stream.clone());
+        self.open.borrow_mut().insert(number, connection);
         Some(ConnectionGuard {
             connections: self.clone(),
             number,
@@ -57,7 +95,7 @@ impl ConnectionRegistry {
         while open.len() >= max
             && let Some((_, oldest)) = open.pop_first()
         {
-            oldest.shutdown(Shutdown::Both);
+            oldest.shutdown();
         }
         is_full
     }
@@ -79,14 +117,13 @@ impl ConnectionRegistry {
                 "remote-addr" = address,
                 "closed connection: peer certificate was revoked"
             );
-            stream.shutdown(Shutdown::Both);
+            stream.shutdown();
         }
     }
 
     /// Closes all connections and rejects new ones.
     pub fn close(&self) {
         self.closed.set(true);
-        let open = self.open.borrow();
-        open.values().for_each(|stream| stream.shutdown(Shutdown::Both));
+        self.open.borrow().values().for_each(OpenConnection::shutdown);
     }
 }

@@ -101,6 +101,11 @@ impl OutgoingConnection {
         })
     }
 
+    /// Unregisters the connection, and returns it with the state of its response.
+    pub fn into_parts(self) -> (SocketStream, ResponseParser) {
+        (self.stream, self.responses)
+    }
+
     pub fn set_write_timeout(&mut self, write_timeout: Duration) {
         self.write_timeout = write_timeout;
     }

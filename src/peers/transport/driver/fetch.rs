@@ -46,7 +46,7 @@ impl IncomingPageStream {
         let ResponseEvent::Body(part) = self.exchange.event(SNAPSHOT_IO_TIMEOUT).await? else {
             return Ok(None);
         };
-        (self.inner.counters.of(self.source).received_bytes).add(part.len() as u64);
+        (self.inner.counters.of(self.source).received_bytes).add_shared(part.len() as u64);
         Ok(Some(part))
     }
 }

@@ -1,10 +1,10 @@
 //! The I/O side of the transport: connections to and from peers, all on one thread.
 //!
-//! All tasks run on the thread that created the [`Transport`]. Each peer has two streams that it dialed and this member
-//! writes, two that this member dialed and reads, pipeline requests while streams are missing, and a prober. Valid
-//! incoming messages go to the [`PeerMessageSink`]. Messages that cannot be sent are dropped, and the peer is reported
-//! to raft as unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except during
-//! snapshots.
+//! All tasks run on the thread that created the [`Transport`]. Each peer has two streams that it dialed and two that
+//! this member dialed, pipeline requests while streams are missing, and a prober. Established streams, and the
+//! pipeline's valid messages, go to the [`PeerMessageSink`]. Messages that cannot be sent are dropped, and the peer is
+//! reported to raft as unreachable. Waits for a peer time out after `limits::transport::CONNECTION_IO_TIMEOUT`, except
+//! during snapshots.
 
 mod client;
 mod clock;
@@ -35,15 +35,16 @@ use super::counters::TransportMetrics;
 use super::identity::LocalMemberIdentity;
 use super::native::{FetchRequest, Offer, OfferResponse, PageStreamHead, SourceMember};
 use super::outbox::{PeerChannelKind, split_append};
+use super::streams::LentStream;
+use super::warnings::{PeerWarnings, truncated_reason};
 use super::wire;
-use crate::limits::transport::{LEARNED_MAX, PEER_WARNINGS_PER_SECOND, URLS_MAX, WARNED_PEERS_MAX};
+use crate::limits::transport::{LEARNED_MAX, URLS_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use ringd_config::values::NetAddress;
 use ringd_engine::limits::MESSAGE_BYTES_MAX;
 use ringd_rpc::http::http1::{Connection, Request};
 use ringd_runtime::reactor::serve::{self as core, SocketStream};
-use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use ringd_state_machine::state::features::{FeatureSet, StoredFeature};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +65,8 @@ pub trait PeerMessageSink {
     /// Delivers a message that passed [`validate::stateless`](super::validate::stateless). Returns false if it was
     /// dropped.
     fn step(&self, message: Message) -> bool;
-    /// Follows the `step`s of the messages that arrived together.
-    fn flush(&self) {}
-    /// Delivers a peer's progress hints, or its subscription to them. They may be dropped.
-    fn progress_hints(&self, _from: u64, _message: ProgressHintMessage) {}
+    /// Passes an established stream to [`PeerStreams`](super::streams::PeerStreams), after all earlier reports.
+    fn drive(&self, stream: LentStream);
     /// Messages to a peer were lost (raft's `report_unreachable`).
     fn unreachable(&self, id: u64);
     /// A peer became active (reachable) or inactive.
@@ -134,10 +133,7 @@ struct TransportState {
     fetches: Rc<ConnectionRegistry>,
     /// Memory held by request bodies that are still being received.
     body_bytes: Cell<usize>,
-    /// The last warning logged about each peer, to suppress repeats.
-    last_warnings: RefCell<BTreeMap<String, String>>,
-    /// The start of the current log rate-limiting interval, and the number of warnings logged in it.
-    warning_window: Cell<Option<(Instant, u32)>>,
+    warnings: PeerWarnings,
     /// Peers that have reported this member's removal.
     removed_by: RefCell<BTreeSet<u64>>,
 }
@@ -205,44 +201,9 @@ impl TransportState {
         }
     }
 
-    /// Whether the rate limit allows another peer warning to be logged.
-    fn may_warn(&self) -> bool {
-        let now = Instant::now();
-        let (since, lines) = self.warning_window.get().unwrap_or((now, 0));
-        let (since, lines) = if now >= since + Duration::from_secs(1) {
-            (now, 0)
-        } else {
-            (since, lines)
-        };
-        let may = lines < PEER_WARNINGS_PER_SECOND;
-        self.warning_window.set(Some((since, lines + u32::from(may))));
-        may
-    }
-
-    /// Whether to log a warning about a peer: not if it repeats the previous one or exceeds the rate limit.
-    fn admit_warning(&self, about: &str, warning: String) -> bool {
-        let mut last_warnings = self.last_warnings.borrow_mut();
-        if last_warnings.get(about) == Some(&warning) || !self.may_warn() {
-            return false;
-        }
-        if last_warnings.len() >= WARNED_PEERS_MAX {
-            last_warnings.clear();
-        }
-        last_warnings.insert(about.to_string(), warning);
-        true
-    }
-
-    /// Logs a warning about a peer, subject to `admit_warning`.
     fn warn(&self, about: &str, what: &str, reason: &dyn Display) {
-        let reason = reason.to_string();
-        if self.admit_warning(about, format!("{what}: {reason}")) {
-            tracing::warn!("remote-peer-id" = about, error = truncated_reason(&reason), "{what}");
-        }
+        self.warnings.warn(about, what, reason);
     }
-}
-
-fn truncated_reason(reason: &str) -> String {
-    reason.chars().take(256).collect()
 }
 
 /// A member's connections to and from its peers. Clones share the same state.
@@ -271,8 +232,7 @@ impl Transport {
                 fetches: Rc::default(),
                 body_bytes: Cell::new(0),
                 required_features: Cell::default(),
-                last_warnings: RefCell::default(),
-                warning_window: Cell::new(None),
+                warnings: PeerWarnings::default(),
                 removed_by: RefCell::default(),
             }),
         };
@@ -290,7 +250,7 @@ impl Transport {
         transport
     }
 
-    /// Sends messages in order, dropping those addressed to unknown members. A `MsgSnap` needs its database
+    /// Sends messages through the pipeline, dropping those for unknown members. A `MsgSnap` needs its database
     /// ([`send_snapshot`](Self::send_snapshot)), so one passed here is reported as failed.
     pub fn send(&self, messages: Vec<Message>) {
         for message in messages {
@@ -301,18 +261,10 @@ impl Transport {
                 self.inner.sink.snapshot_sent(peer.id, false);
                 continue;
             }
-            for part in split_append(message) {
-                if peer.queue(part) == Some(PeerChannelKind::Pipeline) {
-                    pipeline::wake(&peer);
-                }
-            }
-        }
-    }
-
-    /// Sends progress hints or a subscription to member `to`, if its message stream accepts them.
-    pub fn send_progress_hints(&self, to: u64, message: &ProgressHintMessage) {
-        if let Some(peer) = self.inner.member(to) {
-            peer.queue_progress_hints(message);
+            split_append(message, |part| {
+                peer.queue(part);
+                pipeline::wake(&peer);
+            });
         }
     }
 

@@ -1,17 +1,15 @@
-//! Per-peer state: send queues, activity status and connections.
+//! Per-peer state: the pipeline's queue, activity status and connections.
 
 use super::TransportState;
 use super::connections::ConnectionRegistry;
 use super::dial::DialError;
 use super::picker::UrlPicker;
-use crate::limits::transport::{JOINING_PEER_GRACE, PROGRESS_HINT_QUEUE_BYTES, UNREACHABLE_PAUSE};
+use crate::limits::transport::{JOINING_PEER_GRACE, UNREACHABLE_PAUSE};
 use crate::peers::transport::counters::PeerCounters;
-use crate::peers::transport::outbox::{PeerChannelKind, PeerSendQueues};
-use raft::eraftpb::{Message, MessageType};
-use ringd_engine::peer_protocol::codec::encode_progress_hints;
-use ringd_engine::peer_protocol::wire;
-use ringd_runtime::reactor::serve::Notify;
-use ringd_state_machine::mvcc::watch::ProgressHintMessage;
+use crate::peers::transport::outbox::{PeerChannelKind, SendQueue};
+use crate::peers::transport::streams::{Direction, LentStream, StreamEnd};
+use raft::eraftpb::Message;
+use ringd_runtime::reactor::serve;
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -25,11 +23,9 @@ pub(super) struct Peer {
     pub id: u64,
     pub inner: Rc<TransportState>,
     pub urls: RefCell<UrlPicker>,
-    pub outbox: RefCell<PeerSendQueues>,
-    /// Encoded progress hints for the message stream; `None` unless that stream accepts them.
-    pub progress_hints: RefCell<Option<Vec<u8>>>,
-    /// For the msgapp stream and the message stream, notified when a message is queued.
-    wake: [RefCell<Rc<Notify>>; 2],
+    pub pipeline: RefCell<SendQueue>,
+    /// Whether the outgoing msgapp stream and message stream are open.
+    pub has_stream: [Cell<bool>; 2],
     /// For each stream type, the sequence number of the current stream. A newer stream replaces an older one.
     pub stream_number: [Cell<u64>; 2],
     pub connections: Rc<ConnectionRegistry>,
@@ -46,8 +42,6 @@ pub(super) struct Peer {
     last_failure: RefCell<String>,
     /// When the peer first reported that it does not know this member, since it last became active.
     unknown_since: Cell<Option<Instant>>,
-    /// Whether messages to the peer are being dropped and that has been logged.
-    dropping: Cell<bool>,
     unreachable_reported: Cell<Option<Instant>>,
 }
 
@@ -57,9 +51,8 @@ impl Peer {
             id,
             inner: inner.clone(),
             urls: RefCell::new(UrlPicker::new(urls)),
-            outbox: RefCell::default(),
-            progress_hints: RefCell::default(),
-            wake: Default::default(),
+            pipeline: RefCell::new(SendQueue::new(PeerChannelKind::Pipeline)),
+            has_stream: Default::default(),
             stream_number: Default::default(),
             connections: Rc::default(),
             workers: Cell::new(0),
@@ -69,7 +62,6 @@ impl Peer {
             is_refusing: Cell::new(false),
             last_failure: RefCell::default(),
             unknown_since: Cell::new(None),
-            dropping: Cell::new(false),
             unreachable_reported: Cell::new(None),
         })
     }
@@ -82,53 +74,23 @@ impl Peer {
         self.connections.is_closed()
     }
 
-    /// Queues a message and returns the channel chosen. Wakes a stream writer; the caller must wake pipeline workers.
-    pub fn queue(&self, message: Message) -> Option<PeerChannelKind> {
-        let kind = message.msg_type();
-        let pushed = self.outbox.borrow_mut().push(message);
-        match pushed {
-            Some(PeerChannelKind::Pipeline) => {}
-            Some(channel) => self.wake[channel as usize].borrow().notify(),
-            None => {
-                self.counters().sent_failures.add(1);
-                self.unreachable();
-                if !self.dropping.replace(true) {
-                    tracing::warn!(
-                        "remote-peer-id" = format!("{:x}", self.id),
-                        "message-type" = wire::name(kind),
-                        "dropped internal Raft message since sending buffer is full"
-                    );
-                }
-            }
-        }
-        pushed
-    }
-
-    /// Queues progress hints for the message stream, or drops them.
-    pub fn queue_progress_hints(&self, message: &ProgressHintMessage) {
-        if let Some(queued) = &mut *self.progress_hints.borrow_mut()
-            && queued.len() < PROGRESS_HINT_QUEUE_BYTES
-        {
-            encode_progress_hints(message, queued);
-            self.wake[PeerChannelKind::Message as usize].borrow().notify();
+    /// Queues a message for the pipeline, whose workers the caller must wake.
+    pub fn queue(&self, message: Message) {
+        if !self.pipeline.borrow_mut().push(message) {
+            self.counters().sent_failures.add_shared(1);
+            self.unreachable();
         }
     }
 
-    /// The next message queued for a stream or the pipeline, and its encoded length.
-    pub fn pop(&self, channel: PeerChannelKind) -> Option<(Message, usize)> {
-        let popped = self.outbox.borrow_mut().pop(channel);
-        if popped.is_none() {
-            self.dropping.set(false);
-        }
-        popped
+    /// The pipeline's next message, and its encoded length.
+    pub fn pop(&self) -> Option<(Message, usize)> {
+        self.pipeline.borrow_mut().pop()
     }
 
-    /// Returns the notifier for a newly opened stream, and wakes the previous stream's writer so that it exits.
-    pub fn take_wake(&self, channel: PeerChannelKind) -> Rc<Notify> {
-        let wake = Rc::new(Notify::new());
-        let before = self.wake[channel as usize].replace(wake.clone());
-        before.notify();
-        wake
+    /// Has the log core drive a stream until it ends.
+    pub async fn lend(&self, direction: Direction) -> StreamEnd {
+        let ended = serve::await_completion(|lender| self.inner.sink.drive(LentStream { direction, lender }));
+        ended.await.unwrap_or(Ok(()))
     }
 
     /// Reports to raft that messages to the peer were lost. Rate-limited, because repeated reports add nothing.
@@ -184,8 +146,7 @@ impl Peer {
     /// Reports that the peer's process is gone, if it has also closed the streams that it dialed. A port that refuses
     /// is no evidence alone: it may be that of a proxy which restarts.
     pub fn report_if_gone(&self) {
-        let has_stream = self.outbox.borrow().channel(MessageType::MsgAppend) != PeerChannelKind::Pipeline;
-        if self.is_refusing.get() && !has_stream {
+        if self.is_refusing.get() && !self.has_stream.iter().any(Cell::get) {
             self.inner.sink.gone(self.id);
         }
     }
@@ -231,13 +192,6 @@ impl Peer {
             self.inner.sink.connected(self.id, false);
         }
         self.counters().active.set(0);
-        for channel in [
-            PeerChannelKind::Append,
-            PeerChannelKind::Message,
-            PeerChannelKind::Pipeline,
-        ] {
-            self.outbox.borrow_mut().close(channel);
-        }
-        self.wake.iter().for_each(|wake| wake.borrow().notify());
+        self.pipeline.replace(SendQueue::new(PeerChannelKind::Pipeline));
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn wake(peer: &Rc<Peer>) {
 /// Sends queued messages and exits when the queue is empty.
 async fn work(peer: Rc<Peer>) {
     let mut idle = None;
-    while let Some((message, length)) = peer.pop(PeerChannelKind::Pipeline) {
+    while let Some((message, length)) = peer.pop() {
         let url = peer.urls.borrow().pick();
         let posted = match &url {
             Ok(url) => post(&peer, url, &mut idle, &message).await,
@@ -31,7 +31,7 @@ async fn work(peer: Rc<Peer>) {
         match posted {
             Ok(()) => {
                 peer.activate();
-                peer.counters().sent_bytes.add(length as u64);
+                peer.counters().sent_bytes.add_shared(length as u64);
             }
             Err(DialError::Stopped) => break,
             Err(error) => {
@@ -39,7 +39,7 @@ async fn work(peer: Rc<Peer>) {
                 if let Ok(url) = url {
                     peer.urls.borrow_mut().failed(&url);
                 }
-                peer.counters().sent_failures.add(1);
+                peer.counters().sent_failures.add_shared(1);
                 peer.dial_failed(PeerChannelKind::Pipeline.name(), "write", &error);
                 peer.unreachable();
                 if matches!(error, DialError::Removed) {

@@ -1,14 +1,11 @@
-//! Stream readers: dial a peer, request one of its message streams, and decode it.
+//! Incoming streams: dials a peer and requests one of its streams, which the log core reads.
 
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, DIAL_PAUSE};
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, PROGRESS_HINTS, Version, field};
 use crate::peers::transport::outbox::PeerChannelKind;
-use bytes::Bytes;
-use raft::eraftpb::Message;
-use ringd_engine::peer_protocol::codec::{CodecError, MessageDecoder, MsgAppStreamDecoder, PeerStreamMessage};
-use ringd_engine::peer_protocol::{validate, wire};
+use crate::peers::transport::streams::{Direction, StreamEnd, StreamReader};
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet};
 use std::rc::Rc;
@@ -20,7 +17,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind) {
     while !peer.is_stopped() {
         let started = Instant::now();
         match open(&peer, channel).await {
-            Ok(mut exchange) => {
+            Ok(exchange) => {
                 peer.activate();
                 was_foreign = false;
                 tracing::info!(
@@ -29,7 +26,7 @@ pub(super) async fn run(peer: Rc<Peer>, channel: PeerChannelKind) {
                     "remote-peer-id" = format!("{:x}", peer.id),
                     "established TCP streaming connection with remote peer"
                 );
-                match decode(&peer, channel, &mut exchange).await {
+                match lend(&peer, channel, exchange).await {
                     // The peer closed the stream, perhaps because it was dialed twice.
                     Ok(()) => {}
                     Err(error) => peer.deactivate(channel.name(), "read", &error),
@@ -102,106 +99,13 @@ async fn open_at(peer: &Peer, channel: PeerChannelKind, url: &str) -> Result<Out
     Ok(exchange)
 }
 
-/// A decoder for either a message stream or a msgapp stream.
-enum PeerStreamDecoder {
-    Append(MsgAppStreamDecoder),
-    Message(MessageDecoder),
-}
-
-impl PeerStreamDecoder {
-    fn receive(&mut self, bytes: Bytes) {
-        match self {
-            PeerStreamDecoder::Append(decoder) => decoder.receive(bytes),
-            PeerStreamDecoder::Message(decoder) => decoder.receive(bytes),
-        }
-    }
-
-    fn next_item(&mut self) -> Result<Option<PeerStreamMessage>, CodecError> {
-        match self {
-            PeerStreamDecoder::Append(decoder) => decoder.next_item(),
-            PeerStreamDecoder::Message(decoder) => decoder.next_item(),
-        }
-    }
-
-    fn is_at_boundary(&self) -> bool {
-        match self {
-            PeerStreamDecoder::Append(decoder) => decoder.is_at_boundary(),
-            PeerStreamDecoder::Message(decoder) => decoder.is_at_boundary(),
-        }
-    }
-}
-
-/// Why reading a stream failed.
-#[derive(Debug, thiserror::Error)]
-enum PeerStreamReadError {
-    #[error("{0}")]
-    Dial(#[from] DialError),
-    #[error("{0}")]
-    Codec(#[from] CodecError),
-    #[error("stream ended in the middle of a message")]
-    Truncated,
-}
-
-async fn decode(
-    peer: &Peer,
-    channel: PeerChannelKind,
-    exchange: &mut OutgoingConnection,
-) -> Result<(), PeerStreamReadError> {
-    let mut decoder = if channel == PeerChannelKind::Append {
-        PeerStreamDecoder::Append(MsgAppStreamDecoder::new(peer.inner.local.member_id, peer.id))
-    } else {
-        PeerStreamDecoder::Message(MessageDecoder::default())
+/// Lends a stream whose response has started, until it ends.
+async fn lend(peer: &Peer, channel: PeerChannelKind, exchange: OutgoingConnection) -> StreamEnd {
+    let (stream, response) = exchange.into_parts();
+    let socket = stream.detach().await.into_polled();
+    let Some(_registration) = peer.connections.register_lent(socket.handle()) else {
+        return Ok(());
     };
-    while let Some(bytes) = exchange.body().await? {
-        peer.counters().received_bytes.add(bytes.len() as u64);
-        decoder.receive(bytes);
-        let delivered = deliver_all(peer, &mut decoder);
-        peer.inner.sink.flush();
-        delivered?;
-        if peer.is_stopped() {
-            return Ok(());
-        }
-    }
-    if decoder.is_at_boundary() {
-        Ok(())
-    } else {
-        Err(PeerStreamReadError::Truncated)
-    }
-}
-
-fn deliver_all(peer: &Peer, decoder: &mut PeerStreamDecoder) -> Result<(), CodecError> {
-    while let Some(item) = decoder.next_item()? {
-        match item {
-            PeerStreamMessage::Heartbeat => {}
-            PeerStreamMessage::Message(message) => deliver(peer, *message),
-            PeerStreamMessage::ProgressHints(message) => peer.inner.sink.progress_hints(peer.id, message),
-            PeerStreamMessage::Unknown(number) => {
-                let reason = wire::WireError::MessageType(number);
-                drop_message(peer, &reason);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Validates a raft message from the peer and passes it on to raft through the `Sink`.
-fn deliver(peer: &Peer, message: Message) {
-    let local = peer.inner.local.member_id;
-    match validate::stateless(&message, local, Some(peer.id)) {
-        Ok(()) if peer.inner.is_removed(message.from) => {
-            drop_message(peer, &validate::InvalidMessage::Removed(message.from))
-        }
-        Ok(()) => {
-            if !peer.inner.sink.step(message) {
-                drop_message(peer, &"receiving buffer is full");
-            }
-        }
-        Err(refusal) => drop_message(peer, &refusal),
-    }
-}
-
-fn drop_message(peer: &Peer, reason: &dyn std::fmt::Display) {
-    peer.counters().received_failures.add(1);
-    peer.inner
-        .warn(&format!("{:x}", peer.id), "dropped Raft message", reason);
+    let reader = StreamReader::new(socket, response, channel, peer.inner.local.member_id, peer.id);
+    peer.lend(Direction::Incoming(Box::new(reader))).await
 }

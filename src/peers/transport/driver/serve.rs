@@ -12,6 +12,7 @@ use crate::peers::transport::identity::{
 };
 use crate::peers::transport::native::PROBE_PATH;
 use crate::peers::transport::outbox::PeerChannelKind;
+use crate::peers::transport::streams::StreamExtensions;
 use raft::eraftpb::{Message, MessageType};
 use ringd_engine::limits::MESSAGE_BYTES_MAX;
 use ringd_engine::peer_protocol::codec::{MessageDecoder, PeerStreamMessage};
@@ -220,7 +221,7 @@ async fn pipeline(
             return finish(served, with_cluster_id(inner, response)).await;
         }
     };
-    inner.counters.of(message.from).received_bytes.add(length as u64);
+    inner.counters.of(message.from).received_bytes.add_shared(length as u64);
     let response = process(inner, request, message);
     let failed = response.status == 500;
     let served = finish(served, with_cluster_id(inner, response)).await?;
@@ -236,9 +237,7 @@ fn process(inner: &TransportState, request: &Request, message: Message) -> Short
     if let Err(refusal) = validate_message(inner, request, &message) {
         return refusal;
     }
-    let is_delivered = inner.sink.step(message);
-    inner.sink.flush();
-    if !is_delivered {
+    if !inner.sink.step(message) {
         return refuse(
             ShortHttpResponse::error(500, "error processing raft message"),
             &"receiving buffer is full",
@@ -255,7 +254,7 @@ fn validate_message(inner: &TransportState, request: &Request, message: &Message
         validate::stateless(message, inner.local.member_id, from)
     };
     let Err(refusal) = checked else { return Ok(()) };
-    inner.counters.of(message.from).received_failures.add(1);
+    inner.counters.of(message.from).received_failures.add_shared(1);
     inner.warn(&sender(request), "failed to process Raft message", &refusal);
     // Like etcd, return 500 for every rejected raft message, although etcd's code intends 403 for some.
     Err(ShortHttpResponse::error(500, "error processing raft message"))
@@ -292,7 +291,7 @@ async fn stream(
     if channel == PeerChannelKind::Message {
         inner.sink.supports(peer.id, features);
     }
-    let accepts = write::StreamExtensions {
+    let accepts = StreamExtensions {
         progress_hints: accepted(request).any(|name| name == PROGRESS_HINTS),
         deltas: features.contains(ClusterFeature::Deltas),
     };
@@ -362,7 +361,7 @@ fn admit_stream(
 /// Logs a stream request that is addressed to another member. Scripts match on etcd's message and fields.
 fn log_id_mismatch(inner: &TransportState, from: u64, to: &str) {
     let (from, local) = (format!("{from:x}"), format!("{:x}", inner.local.member_id));
-    if inner.admit_warning(&from, format!("stream request for {to}")) {
+    if inner.warnings.admit(&from, format!("stream request for {to}")) {
         tracing::warn!(
             "local-member-id" = local,
             "remote-peer-id-stream-handler" = local,
@@ -426,7 +425,7 @@ async fn snapshot(
     let mut served = slot.take()?;
     let response = match received {
         Ok(length) => {
-            bytes.add(length);
+            bytes.add_shared(length);
             counters.succeeded.add(1);
             counters.times.observe(started.elapsed(), 1);
             ShortHttpResponse::empty(204)

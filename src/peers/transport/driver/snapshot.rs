@@ -62,7 +62,7 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, source: Box<dyn Snapsh
                 peer.urls.borrow_mut().failed(&url);
             }
             counters.failed.add(1);
-            peer.counters().sent_failures.add(1);
+            peer.counters().sent_failures.add_shared(1);
             let text = error.to_string();
             tracing::warn!(
                 "remote-peer-id" = remote,
@@ -98,7 +98,7 @@ async fn transfer(
         return offer::run(peer, url, message, followers).await;
     }
     let bytes = post(peer, url, &message, &mut *source).await?;
-    peer.counters().sent_bytes.add(bytes);
+    peer.counters().sent_bytes.add_shared(bytes);
     Ok(OfferOutcome::Received(bytes))
 }
 

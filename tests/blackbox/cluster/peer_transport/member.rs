@@ -4,12 +4,15 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState, Mes
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 use ringd::mvcc::watch::ProgressHintMessage;
+use ringd::peer_protocol::messages::TransportEvent;
 use ringd::peer_protocol::validate::{RaftState, against_raft_state};
 use ringd::peer_protocol::wire;
 use ringd::peers::transport::counters::TransportMetrics;
 use ringd::peers::transport::identity::LocalMemberIdentity;
+use ringd::peers::transport::streams::{LentStream, PeerStreams};
 use ringd::peers::transport::{LocalFuture, PeerMessageSink, SnapshotBody, SnapshotSource, Transport};
 use ringd::reactor::serve::{self, ReactorThreadOptions, ServeCore, SocketStream};
+use ringd::reactor::socket_waits::SocketWaits;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
@@ -143,6 +146,23 @@ impl Drop for Member {
 struct TransportInbox {
     messages: RefCell<VecDeque<Message>>,
     reports: RefCell<Vec<TransportReport>>,
+    streams: RefCell<Vec<LentStream>>,
+}
+
+impl TransportInbox {
+    /// Does the log core's part of the transport.
+    fn read_streams(&self, streams: &mut PeerStreams, waits: &mut SocketWaits, now: Duration) {
+        for stream in self.streams.take() {
+            streams.adopt(stream, now);
+        }
+        streams.take_waits(|wait| waits.add(wait));
+        waits.poll(Duration::ZERO);
+        streams.receive(now, |event| match event {
+            TransportEvent::Message(message) => self.messages.borrow_mut().push_back(*message),
+            TransportEvent::Unreachable(id) => self.reports.borrow_mut().push(TransportReport::Unreachable(id)),
+            _ => {}
+        });
+    }
 }
 
 enum TransportReport {
@@ -159,6 +179,10 @@ impl PeerMessageSink for TransportInboxSink {
     fn step(&self, message: Message) -> bool {
         self.0.messages.borrow_mut().push_back(message);
         true
+    }
+
+    fn drive(&self, stream: LentStream) {
+        self.0.streams.borrow_mut().push(stream);
     }
 
     fn unreachable(&self, id: u64) {
@@ -366,6 +390,11 @@ async fn run(
     counters: Arc<TransportMetrics>,
 ) {
     let inbox = Rc::new(TransportInbox::default());
+    let (mut streams, mut waits, began) = (
+        PeerStreams::new(counters.clone()),
+        SocketWaits::default(),
+        Instant::now(),
+    );
     let transport = Transport::new(local(&setup), Rc::new(TransportInboxSink(inbox.clone())), counters);
     transport.set_members(with_lists(&setup.members), setup.removed.clone());
     let mut replica = TestRaftNode::new(&setup);
@@ -385,12 +414,13 @@ async fn run(
                     replica.removed = removed.clone();
                     transport.set_members(with_lists(&members), removed);
                 }
-                TestMemberCommand::ProgressHints(to, message) => transport.send_progress_hints(to, &message),
+                TestMemberCommand::ProgressHints(to, message) => streams.send_progress_hints(to, &message),
                 TestMemberCommand::Snapshot { to, bytes } => {
                     transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)), Vec::new());
                 }
             }
         }
+        inbox.read_streams(&mut streams, &mut waits, began.elapsed());
         let mut refused = Vec::new();
         while let Some(message) = inbox.messages.borrow_mut().pop_front() {
             match against_raft_state(&message, &replica) {
@@ -406,7 +436,8 @@ async fn run(
         }
         take_reports(&inbox, &mut replica, &state);
         let (messages, applied) = replica.process_ready();
-        transport.send(messages);
+        transport.send(streams.send(messages));
+        streams.flush(began.elapsed());
         {
             let mut state = state.lock().unwrap();
             state.refused.extend(refused.into_iter().take(1));

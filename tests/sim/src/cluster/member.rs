@@ -2,6 +2,7 @@
 
 use super::clock::Clock;
 use super::contact::ContactObserver;
+use super::host::SimulatedHost;
 use super::roles::{LEARNERS_MAX, MAX_LAG, RolePlan, STABLE_TIME};
 use crate::load::WorkloadProfile;
 use crate::member::{CLUSTER_ID, draw, page_file};
@@ -52,6 +53,9 @@ pub struct Member {
     pub lifetimes: u64,
     pub clock: Clock,
     pub contact: ContactObserver,
+    host: SimulatedHost,
+    /// Whether the last loop iteration left work.
+    is_busy: bool,
     /// The clock's reading at startup.
     started_us: u64,
     /// The true time of the member's next loop iteration.
@@ -217,10 +221,13 @@ impl Member {
     pub fn new(id: u64, founders: &[u64], plan: &ClusterConfig, random: &mut SeededRng) -> Member {
         let boot = plan.draw_options(id, founders, random);
         let readers = boot.readers.clone();
+        let seed = random.bits();
         Member {
             id,
             cluster_id: CLUSTER_ID,
-            disk: FaultyDisk::new(random.bits()),
+            disk: FaultyDisk::new(seed),
+            host: SimulatedHost::new(seed),
+            is_busy: true,
             core: None,
             boot,
             lifetimes: 0,
@@ -320,6 +327,7 @@ impl Member {
         self.contact = ContactObserver::default();
         self.reads.forget();
         self.watchers.restarted(&core, Duration::ZERO);
+        self.host.start(&mut core);
         self.core = Some(core);
         Ok(())
     }
@@ -351,6 +359,7 @@ impl Member {
         self.wake_us = self.disk.now();
         self.reads.forget();
         self.watchers.follow_store();
+        self.host.start(&mut core);
         self.core = Some(core);
         Ok(())
     }
@@ -492,13 +501,14 @@ impl Member {
         self.wake_us = self.wake_us.min(true_us).max(self.paused_us);
     }
 
-    /// Runs one iteration of the member's log core, with its steps in the same order as in the server.
-    pub fn iterate(&mut self, true_us: u64) -> LoopIterationOutput {
-        let now = self.now(true_us);
-        self.disk.set_now(true_us);
+    /// Passes the input to the log core and runs it, with the steps in the same order as in the server. Returns whether
+    /// it has more work.
+    fn run_log_core(&mut self, now: Duration) -> Result<bool, FatalError> {
         let core = self.core.as_mut().expect("the member is up");
         // Wait out the epoch guards of concurrent simulations, which would delay freeing this one's old pages.
         core.state().index().wait_for_guards();
+        let concerns_only_raft = !self.inbox.is_empty() && self.inbox.iter().all(TransportEvent::concerns_only_raft);
+        let mut has_work = self.is_busy || !concerns_only_raft || !self.requests.is_empty();
         for event in self.inbox.drain(..) {
             if let TransportEvent::Message(message) = &event {
                 self.contact.on_message(message, now);
@@ -508,18 +518,29 @@ impl Member {
         for request in self.requests.drain(..) {
             core.handle(0, request, now);
         }
+        has_work |= self.host.before_iteration(core)?;
         let mut completions = Vec::new();
         self.disk.poll(&mut completions);
         if self.canary == InjectedBug::CheckpointHangs {
             completions.retain(|completion| !core.pages().owns(completion.token));
         }
-        let completed = completions
-            .into_iter()
-            .try_for_each(|completion| core.completed(completion));
-        let (busy, end) = match completed.and_then(|()| core.iterate(&mut self.disk, now)) {
+        for completion in completions {
+            has_work = true;
+            core.completed(completion)?;
+        }
+        self.is_busy = (has_work || core.has_work_after_raft_input(now)) && core.iterate(&mut self.disk, now)?;
+        Ok(self.host.after_iteration(core) || self.is_busy)
+    }
+
+    /// Runs one loop iteration of the member's log core.
+    pub fn iterate(&mut self, true_us: u64) -> LoopIterationOutput {
+        let now = self.now(true_us);
+        self.disk.set_now(true_us);
+        let (busy, end) = match self.run_log_core(now) {
             Ok(busy) => (busy, None),
             Err(end) => (false, Some(end)),
         };
+        let core = self.core.as_mut().expect("the member is up");
         self.contact.on_iteration(core.node().term(), core.is_leader(), now);
         let mut replies: Vec<Reply> = core.take_replies().map(|(_, reply)| reply).collect();
         let (mut messages, mut snapshots, mut repairs) = (Vec::new(), Vec::new(), Vec::new());

@@ -18,6 +18,7 @@ mod alarms;
 mod audit;
 pub mod clock;
 mod contact;
+mod host;
 pub mod leases;
 mod ledger;
 mod member;

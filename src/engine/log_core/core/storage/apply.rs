@@ -11,11 +11,19 @@ use crate::log_core::membership::conf_change::AppliedConfChange;
 use crate::log_core::replication::conditions::is_refusal;
 use raft::eraftpb::Entry;
 use ringd_base::io::disk::Disk;
+use ringd_proto::delta::is_delta_entry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state::quota;
 use std::time::Duration;
+
+/// The next entry to apply.
+pub(in crate::log_core::core) struct CommittedEntry {
+    pub entry: Entry,
+    /// For a delta entry that is decoded already: its request, and its expanded length.
+    pub expanded: Option<(Box<InternalRaftRequest>, usize)>,
+}
 
 impl Storage {
     /// Whether no entry is partly applied.
@@ -59,7 +67,7 @@ impl Storage {
         health: &mut Health,
         disk: &mut D,
         now: Duration,
-    ) -> Result<Option<Entry>, FatalError> {
+    ) -> Result<Option<CommittedEntry>, FatalError> {
         assert!(self.applier.is_idle(), "the previous entry is partly applied");
         if self.checkpoints.is_saturated() && cx.replica.node_ref().has_committed() {
             self.checkpoints.mark_apply_blocked(now);
@@ -69,8 +77,11 @@ impl Storage {
         if waits || !self.applier.may_begin_next(&mut cx.replica) {
             return Ok(None);
         }
+        if let Some(decoded) = self.take_in_window(cx) {
+            return Ok(Some(decoded));
+        }
         let (deltas, sources) = self.deltas_and_sources(cx);
-        Ok(match deltas.expand_next(sources, disk)? {
+        let entry = match deltas.expand_next(sources, disk)? {
             NextEntry::Plain => cx.replica.node().next_committed(),
             NextEntry::Expanded(data) => cx.replica.node().next_committed().map(|entry| {
                 cx.counters.count_delta(entry.data.len(), data.len());
@@ -81,7 +92,26 @@ impl Storage {
                 health.dispute_entry(cx, index, query);
                 None
             }
-        })
+        };
+        Ok(entry.map(|entry| CommittedEntry { entry, expanded: None }))
+    }
+
+    /// Takes the next committed entry if its value can be expanded straight into the event window.
+    fn take_in_window(&mut self, cx: &mut LogContext) -> Option<CommittedEntry> {
+        let node = cx.replica.node_ref();
+        node.committed().next().filter(|next| is_delta_entry(next))?;
+        let (mut request, pages) = (
+            self.applier.empty_request(),
+            (self.checkpoints.store(), &mut self.loader),
+        );
+        let Some(length) = (self.deltas).expand_next_in_window((node, &mut cx.state), pages, &mut request) else {
+            self.applier.reuse(request);
+            return None;
+        };
+        let entry = cx.replica.node().next_committed()?;
+        cx.counters.count_delta(entry.data.len(), length);
+        let expanded = Some((request, length));
+        Some(CommittedEntry { entry, expanded })
     }
 
     pub fn decode(&mut self, entry: &Entry) -> Result<Box<InternalRaftRequest>, FatalError> {

@@ -1,5 +1,6 @@
 //! Tests of the log core on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
 
+mod checkpoint_jobs;
 mod cluster;
 mod compaction;
 mod defragment;

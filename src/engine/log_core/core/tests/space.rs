@@ -298,7 +298,7 @@ fn migration_of_incompressible_values_stays_within_the_quota() {
         let outcome = harness.try_put_value(UNCOMPRESSED_KEYS + key, vec![]);
         assert!(outcome.is_ok_and(|outcome| outcome.result.is_ok()), "put {key}");
     }
-    assert!(!harness.core.compression().is_migrating());
+    assert!(!harness.core.storage.checkpoints().is_migrating());
     assert_eq!(harness.core.pages().format(), 2);
 }
 

@@ -58,12 +58,6 @@ impl CheckpointScheduler {
         ((self.unstored_bytes() - threshold) * 100).div_ceil(range).min(100) as u32
     }
 
-    /// Whether the running checkpoint should finish as soon as possible: the next one is almost due, or requests wait.
-    pub fn is_urgent(&self) -> bool {
-        let has_waiters = !self.running_waiters.is_empty() || !self.next_waiters.is_empty();
-        self.dirty_bytes >= self.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters
-    }
-
     /// Whether uncheckpointed changes exceed their share of the memory budget.
     pub fn is_over_limit(&self) -> bool {
         self.unstored_bytes() > self.unstored_max

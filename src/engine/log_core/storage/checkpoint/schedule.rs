@@ -1,6 +1,10 @@
 //! Decides when a checkpoint is due, and paces those that only delete, migrate or free space.
+//!
+//! All members count the same bytes, so they would slow down at the same moment, and a quorum with them. Each voter
+//! therefore shortens one interval by a part of its own, after startup and after any checkpoint that was off schedule.
 
 use super::{CheckpointFacts, CheckpointScheduler, Phase, StorageSpaceShortage};
+use crate::consensus::node::Node;
 use crate::limits::{
     CHECKPOINT_EARLY_INTERVAL, CHECKPOINT_EARLY_PAUSE_FACTOR, CHECKPOINT_EARLY_STORE_PART, CHECKPOINT_GARBAGE_PERCENT,
     CHECKPOINT_INTERVAL, CHECKPOINT_NO_PROGRESS_MAX, CHECKPOINT_QUOTA_PAUSE, CHECKPOINT_SPACE_RETRY,
@@ -45,18 +49,39 @@ impl CheckpointScheduler {
             }
             _ => {}
         }
-        let due_bytes = if self.is_wanted {
-            0
-        } else if now >= self.early_at {
+        (!self.covers(state) || self.has_removed(state))
+            && (self.is_wanted
+                || self.has_due_bytes(now)
+                || self.deletions.needs_checkpoint() && (now >= self.paced_until || self.deletions.is_behind())
+                || !facts.is_replaying && self.is_early_interval_over(now)
+                || now >= self.last_at + CHECKPOINT_INTERVAL)
+    }
+
+    fn has_due_bytes(&self, now: Duration) -> bool {
+        let usual = if now >= self.early_at {
             self.early_bytes()
         } else {
             self.checkpoint_at
         };
-        (!self.covers(state) || self.has_removed(state))
-            && (self.dirty_bytes >= due_bytes
-                || self.deletions.needs_checkpoint() && (now >= self.paced_until || self.deletions.is_behind())
-                || !facts.is_replaying && now >= self.early_at.max(self.last_at + CHECKPOINT_EARLY_INTERVAL)
-                || now >= self.last_at + CHECKPOINT_INTERVAL)
+        self.dirty_bytes * 100 >= usual.saturating_mul(self.interval_percent.into())
+    }
+
+    fn is_early_interval_over(&self, now: Duration) -> bool {
+        now >= (self.early_at).max(self.last_at + CHECKPOINT_EARLY_INTERVAL * self.interval_percent / 100)
+    }
+
+    /// Sets the interval after the checkpoint that begins now. A compaction, or the first write after a pause, makes
+    /// one due on all members at once.
+    pub(super) fn stagger(&mut self, node: &Node, now: Duration) {
+        let is_after_pause = self.last_at.is_zero() || now >= self.last_at + 2 * CHECKPOINT_EARLY_INTERVAL;
+        let is_on_schedule = (self.has_due_bytes(now) || self.is_early_interval_over(now)) && !is_after_pause;
+        let voters = &node.conf_state().voters;
+        let rank = voters.iter().filter(|id| **id <= node.id()).count();
+        self.interval_percent = if is_on_schedule || rank == 0 {
+            100
+        } else {
+            (100 * rank / voters.len()) as u32
+        };
     }
 
     /// The uncheckpointed bytes that trigger an early checkpoint, which keeps their memory in proportion to the store.

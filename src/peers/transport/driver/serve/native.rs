@@ -108,7 +108,10 @@ async fn pages(
     served.set_idle_timeout(SNAPSHOT_IO_TIMEOUT);
     let sent = async {
         served.begin(&[(SNAPSHOT_FIELD, &head.encode())]).await?;
-        send_all(served, &mut *source, |bytes| peer.counters().sent_bytes.add(bytes)).await
+        send_all(served, &mut *source, |bytes| {
+            peer.counters().sent_bytes.add_shared(bytes)
+        })
+        .await
     };
     if let Err(error) = sent.await {
         inner.warn(&sender(request), "failed to serve a native snapshot", &error);

@@ -224,10 +224,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// Runs one loop iteration, with the compression thread and with readers, and advances the time to the next.
+    /// Runs one loop iteration, with readers, and advances the time to the next.
     fn iterate_standalone(&mut self) -> Result<(), String> {
-        let core = self.members.get_mut(&ID).and_then(|member| member.core.as_mut());
-        self.standalone.storage.iterate(core.expect("the member is up"));
         self.iterate(ID)?;
         let is_read_due = self.is_check_due(40);
         let member = self.members.get_mut(&ID).expect("the member exists");

@@ -3,8 +3,10 @@
 use super::*;
 use crate::log_core::core::FatalError;
 use bytes::Bytes;
+use ringd_base::io::medium::SeededRng;
 use ringd_config::value_deltas::ValueDeltas;
 use ringd_proto::delta::{has_delta_entry, is_delta_entry};
+use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::delta::fixtures::{encode, letters, update};
 use ringd_state_machine::state::features::ClusterFeature;
 
@@ -222,4 +224,45 @@ fn delta_that_was_made_before_the_feature_went_off_is_not_proposed() {
     cluster.await_revision(2, 3);
     assert_eq!(newest_value(&cluster.up[&2]), value);
     assert_eq!(cluster.up[&2].core.cx.counters.delta_entries, 0);
+}
+
+/// The next of a random series of guarded puts. Some have a lease, and some fail, or write nothing.
+fn random_update(random: &mut SeededRng, key: &str, revision: i64, value: &[u8]) -> InternalRaftRequest {
+    let mut request = update(key, revision - i64::from(revision > 0 && random.below(8) == 0), value);
+    let success = &mut request.txn.as_mut().unwrap().success[0];
+    if let Some(request_op::Request::RequestPut(put)) = &mut success.request {
+        // Only lease 7 exists.
+        put.lease = [0, 0, 7, 8][random.below(4) as usize];
+        put.prev_kv = random.coin();
+    }
+    request
+}
+
+#[test]
+fn values_that_expand_into_the_window_give_the_same_events_as_plain_entries() {
+    let [plain, expanded] = [false, true].map(|uses_deltas| {
+        let mut boot = alone();
+        boot.options.memory.window = 64 << 20;
+        let (mut harness, mut random) = (LogCoreHarness::new(boot), SeededRng::new(1));
+        harness.apply(grant_entry(7, 600));
+        let mut values = BTreeMap::new();
+        for token in 100..700 {
+            let key = format!("key{}", random.below(20));
+            let revision = harness.revision_of(&key).unwrap_or(0);
+            let base = values.get(&revision).map(Vec::as_slice);
+            let value = [letters(token, 50), letters(0, 500).repeat(4 + random.below(8) as usize)].concat();
+            let mut request = proposal(token, &random_update(&mut random, &key, revision, &value), 1);
+            if let Request::Propose { payload, delta, .. } = &mut request {
+                *delta = encode(payload, base).filter(|_| uses_deltas);
+            }
+            harness.core.handle(0, request, harness.now);
+            harness.settle();
+            values.entry(harness.core.state().readable().revision).or_insert(value);
+        }
+        assert_eq!(harness.core.cx.counters.delta_entries, 600 * u64::from(uses_deltas));
+        let window = harness.core.state().window().view();
+        Vec::from_iter(window.scan(Revision::ZERO).map(|record| record.event().to_vec()))
+    });
+    assert!((300..500).contains(&plain.len()), "{}", plain.len());
+    assert!(plain == expanded);
 }

@@ -1,5 +1,6 @@
 //! Several in-process members that exchange messages: elections, replication, forwarding, ReadIndex and membership.
 
+mod checkpoints;
 mod deltas;
 mod elections;
 mod fitness;

@@ -1,5 +1,7 @@
 //! How many round trips reads and conditional proposals take, on a network with a fixed delay and no other costs.
 
+mod pacing;
+
 use super::*;
 use crate::limits::READ_ROUNDS_PER_ROUND_TRIP;
 use crate::peer_protocol::wire;
@@ -21,7 +23,8 @@ struct DistantCluster {
     neighbour: u64,
     steps: u32,
     travelling: Vec<(u32, RaftMessage)>,
-    read_requests: u32,
+    /// Each message, with the step in which it was sent.
+    sent: Vec<(u32, RaftMessage)>,
 }
 
 impl DistantCluster {
@@ -46,7 +49,7 @@ impl DistantCluster {
             neighbour: 0,
             steps: 0,
             travelling: Vec::new(),
-            read_requests: 0,
+            sent: Vec::new(),
         }
     }
 
@@ -62,7 +65,7 @@ impl DistantCluster {
                     for message in messages {
                         let is_near = [message.from, message.to].contains(&self.neighbour);
                         let delay = if is_near { 0 } else { self.round_trip / 2 };
-                        self.read_requests += u32::from(message.get_msg_type() == MessageType::MsgReadIndex);
+                        self.sent.push((self.steps, message.clone()));
                         self.travelling.push((self.steps + delay, message));
                     }
                 }
@@ -76,6 +79,10 @@ impl DistantCluster {
             let harness = self.cluster.up.get_mut(&message.to).unwrap();
             harness.core.handle_peer(TransportEvent::Message(message), harness.now);
         }
+    }
+
+    fn sent_of(&self, kind: MessageType) -> impl Iterator<Item = &(u32, RaftMessage)> {
+        (self.sent.iter()).filter(move |(_, message)| message.get_msg_type() == kind)
     }
 
     fn step(&mut self) {
@@ -108,7 +115,7 @@ impl DistantCluster {
         for _ in 0..3 {
             self.read(id);
         }
-        self.read_requests = 0;
+        self.sent.clear();
         let mut pending = VecDeque::new();
         let mut times = BTreeSet::new();
         for step in 0..6 * self.round_trip {
@@ -218,7 +225,7 @@ fn short_rounds_do_not_overlap() {
     let mut near = DistantCluster::new(&[1, 2, 3], &[]);
     near.round_trip = 30;
     near.read_continuously(FOLLOWER);
-    assert_eq!(near.read_requests, 5);
+    assert_eq!(near.sent_of(MessageType::MsgReadIndex).count(), 5);
 }
 
 #[test]

@@ -1,0 +1,76 @@
+//! The parts of a checkpoint that another thread can do: compressing its values, and building their pages.
+
+use super::{CheckpointScheduler, StorageSpaceShortage};
+use crate::limits::CHECKPOINT_SPREAD_FACTOR;
+use crate::limits::pages::BUILD_UNIT_BYTES;
+use ringd_flow::BackgroundBudget;
+use ringd_storage::pages::{BuiltPages, CompressedValues, CompressionJob, FatalStoreError, PageBuildJob};
+
+/// Work that the running checkpoint waits for.
+pub enum CheckpointJob {
+    Compress(CompressionJob),
+    Build(PageBuildJob),
+}
+
+/// The result of a [`CheckpointJob`].
+pub enum CheckpointJobResult {
+    Compressed(CompressedValues),
+    Built(BuiltPages),
+}
+
+impl CheckpointJob {
+    /// Does the work. Calls `progress` often, with the bytes of values that take as long to compress as it has worked.
+    pub fn run(self, mut progress: impl FnMut(usize)) -> CheckpointJobResult {
+        match self {
+            CheckpointJob::Compress(job) => CheckpointJobResult::Compressed(job.run(progress)),
+            CheckpointJob::Build(job) => CheckpointJobResult::Built(job.run(|| progress(BUILD_UNIT_BYTES))),
+        }
+    }
+}
+
+/// How the thread that runs the jobs shares its CPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckpointPace {
+    /// It finishes as soon as possible.
+    Urgent,
+    /// It yields to other threads, and pauses for this percentage of the time that it has worked.
+    Spread { pause_percent: u32 },
+}
+
+impl CheckpointScheduler {
+    /// Makes the caller responsible for running the jobs that [`Self::take_job`] returns.
+    pub fn offload(&mut self) {
+        self.compression.offload();
+        self.store.offload_builds();
+    }
+
+    /// The checkpoint waits until the job's result is passed to [`Self::finish_job`].
+    pub fn take_job(&mut self) -> Option<CheckpointJob> {
+        let compression = self.compression.take_job().map(CheckpointJob::Compress);
+        compression.or_else(|| self.store.take_build_job().map(CheckpointJob::Build))
+    }
+
+    pub fn finish_job(&mut self, result: CheckpointJobResult) -> Result<(), FatalStoreError> {
+        match result {
+            CheckpointJobResult::Compressed(values) => self.compression.finish_job(values),
+            CheckpointJobResult::Built(pages) => self.store.finish_build(pages)?,
+        }
+        Ok(())
+    }
+
+    /// A busy member spreads a checkpoint over the first half of its interval, unless anything waits for it.
+    pub fn job_pace(&self, background: &BackgroundBudget) -> CheckpointPace {
+        let has_waiters = !self.running_waiters.is_empty() || !self.next_waiters.is_empty();
+        if self.dirty_bytes >= self.checkpoint_at / 4 * 3 || self.lag_percent() > 0 || has_waiters {
+            return CheckpointPace::Urgent;
+        }
+        let is_awaited = self.is_awaited
+            || self.is_wanted
+            || self.pressure != StorageSpaceShortage::None
+            || self.deletions.is_behind()
+            || self.is_defragmenting();
+        let may_pause = !is_awaited && self.dirty_bytes < self.checkpoint_at / 2;
+        let pause_percent = u32::from(may_pause) * CHECKPOINT_SPREAD_FACTOR * background.load_percent();
+        CheckpointPace::Spread { pause_percent }
+    }
+}

@@ -1,0 +1,126 @@
+//! The log core's side of the peer transport: the streams that it drives itself, and the mailboxes for all else.
+
+use crate::limits::transport::STREAM_STAND_IN_POLL_INTERVAL;
+use crate::limits::{LOG_REQUESTS_PER_ITERATION, PEER_LANE, PEER_MAILBOX};
+use crate::peers::bridge::PeerInput;
+use crate::peers::transport::counters::TransportMetrics;
+use crate::peers::transport::streams::PeerStreams;
+use ringd_engine::log_core::core::LogCore;
+use ringd_engine::peer_protocol::messages::{TransportCommand, TransportEvent};
+use ringd_runtime::reactor::mailbox::{Receiver, SendError, Sender};
+use ringd_runtime::reactor::socket_waits::SocketWaits;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// The log core's connection to its peers.
+pub struct PeerPort {
+    /// Events and new streams from the transport.
+    pub inputs: Receiver<PeerInput, 1>,
+    /// Commands to the transport, and the messages for which there is no stream.
+    pub commands: Sender<TransportCommand, 1>,
+    /// Commands that did not fit in the mailbox and must not be dropped. At most a few of each kind.
+    backlog: Vec<TransportCommand>,
+    pub streams: PeerStreams,
+    /// What has arrived while there was no log core.
+    early: Vec<TransportEvent>,
+}
+
+impl PeerPort {
+    pub fn new(
+        inputs: Receiver<PeerInput, 1>,
+        commands: Sender<TransportCommand, 1>,
+        counters: Arc<TransportMetrics>,
+    ) -> PeerPort {
+        PeerPort {
+            inputs,
+            commands,
+            backlog: Vec::new(),
+            streams: PeerStreams::new(counters),
+            early: Vec::new(),
+        }
+    }
+
+    /// Delivers a batch of events from the transport, and then those of the streams.
+    pub fn receive(&mut self, now: Duration, mut deliver: impl FnMut(TransportEvent)) {
+        std::mem::take(&mut self.early).into_iter().for_each(&mut deliver);
+        for input in std::iter::from_fn(|| self.inputs.pop()).take(LOG_REQUESTS_PER_ITERATION) {
+            match input {
+                PeerInput::Event(event) => deliver(event),
+                PeerInput::Stream(stream) => self.streams.adopt(stream, now),
+            }
+        }
+        self.streams.receive(now, deliver);
+    }
+
+    /// Sends the log core's output. If the transport's queue is full, raft messages are dropped, which raft tolerates.
+    /// Other commands, such as membership updates, are retried.
+    pub fn send(&mut self, core: &mut LogCore, now: Duration) {
+        let mut dropped = Vec::new();
+        let waiting = std::mem::take(&mut self.backlog);
+        for command in waiting.into_iter().chain(core.take_to_peers()) {
+            let command = match command {
+                TransportCommand::Messages(messages) => match self.streams.send(messages) {
+                    unsent if unsent.is_empty() => continue,
+                    unsent => TransportCommand::Messages(unsent),
+                },
+                TransportCommand::ProgressHints { to, message } => {
+                    self.streams.send_progress_hints(to, &message);
+                    continue;
+                }
+                other => other,
+            };
+            match self.commands.push(PEER_LANE, command) {
+                Err(SendError::Full(TransportCommand::Messages(messages))) => dropped.extend(messages),
+                Err(SendError::Full(command)) => self.backlog.push(command),
+                Ok(()) | Err(SendError::Closed(_)) => {}
+            }
+        }
+        for message in dropped {
+            core.unreachable(message.to);
+        }
+        self.streams.flush(now);
+        self.commands.ring();
+    }
+
+    pub fn has_work(&mut self) -> bool {
+        !self.inputs.is_empty() || self.streams.has_work()
+    }
+
+    /// Runs `restart`, which may take longer than the streams' timeout, while another thread keeps them alive.
+    pub fn during_restart<T>(&mut self, began: Instant, restart: impl FnOnce() -> T) -> T {
+        let is_done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("streams".to_string());
+            if let Err(error) = thread.spawn_scoped(scope, || self.stand_in(began, &is_done)) {
+                tracing::warn!(%error, "failed to spawn a thread for the peer streams; they may time out");
+            }
+            let result = restart();
+            is_done.store(true, Ordering::Release);
+            result
+        })
+    }
+
+    /// Keeps the events for the next log core. Beyond a mailbox's worth, it drops those that are sent again.
+    fn stand_in(&mut self, began: Instant, is_done: &AtomicBool) {
+        let (mut waits, mut early) = (SocketWaits::default(), Vec::new());
+        while !is_done.load(Ordering::Acquire) {
+            self.receive(began.elapsed(), |event| {
+                let may_drop = matches!(
+                    event,
+                    TransportEvent::Message(_)
+                        | TransportEvent::ProgressHints { .. }
+                        | TransportEvent::Unreachable(_)
+                        | TransportEvent::Gone(_)
+                );
+                if early.len() < PEER_MAILBOX || !may_drop {
+                    early.push(event);
+                }
+            });
+            self.streams.flush(began.elapsed());
+            self.streams.take_waits(|wait| waits.add(wait));
+            waits.poll(STREAM_STAND_IN_POLL_INTERVAL * u32::from(!self.has_work()));
+        }
+        self.early = early;
+    }
+}

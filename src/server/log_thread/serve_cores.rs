@@ -1,0 +1,73 @@
+//! The log core's side of its mailboxes to the serve cores.
+
+use crate::limits::{LOG_REQUESTS_PER_ITERATION, PROGRESS_HINT_LANE, PUBLISHED_LANE, REPLY_LANE};
+use ringd_engine::log_core::core::LogCore;
+use ringd_engine::log_core::mailbox::messages::{Reply, Request};
+use ringd_runtime::reactor::mailbox::{Receiver, ReservedMailboxSlot, Sender};
+use std::time::Duration;
+
+/// The log core's ends of its message queues to one serve core.
+pub struct ServeCoreMailboxes {
+    /// Requests from the serve core.
+    pub requests: Receiver<Request, 1>,
+    /// Replies, and notifications of store updates, to the serve core.
+    pub replies: Sender<Reply, 3>,
+    /// One reserved reply slot per pending request.
+    pub reservations: Vec<ReservedMailboxSlot>,
+}
+
+impl ServeCoreMailboxes {
+    /// Wraps the queues to one serve core, with no pending requests.
+    pub fn new(requests: Receiver<Request, 1>, replies: Sender<Reply, 3>) -> ServeCoreMailboxes {
+        ServeCoreMailboxes {
+            requests,
+            replies,
+            reservations: Vec::new(),
+        }
+    }
+}
+
+/// Handles a batch of requests, reserving a reply slot for each (safety rule 18). Returns whether there were any.
+pub fn handle_requests(core: &mut LogCore, ports: &mut [ServeCoreMailboxes], now: Duration) -> bool {
+    let mut has_input = false;
+    for (number, port) in ports.iter_mut().enumerate() {
+        for _ in 0..LOG_REQUESTS_PER_ITERATION {
+            let Some(reservation) = port.replies.reserve(REPLY_LANE) else {
+                break;
+            };
+            let Some(request) = port.requests.pop() else {
+                port.replies.release(reservation);
+                break;
+            };
+            if request.has_reply() {
+                port.reservations.push(reservation);
+            } else {
+                port.replies.release(reservation);
+            }
+            core.handle(number, request, now);
+            has_input = true;
+        }
+    }
+    has_input
+}
+
+pub fn send_replies(core: &mut LogCore, ports: &mut [ServeCoreMailboxes]) {
+    for (number, reply) in core.take_replies() {
+        let port = &mut ports[number];
+        if matches!(reply, Reply::Published) {
+            // If the mailbox's notification queue is full, an unread notification covers this view.
+            let _ = port.replies.push(PUBLISHED_LANE, reply);
+            continue;
+        }
+        if matches!(reply, Reply::ProgressHints(_)) {
+            // A lost hint only makes a client wait as long as it does on etcd.
+            let _ = port.replies.push(PROGRESS_HINT_LANE, reply);
+            continue;
+        }
+        let reservation = port.reservations.pop().expect("a reservation exists for every reply");
+        port.replies.push_reserved(reservation, reply);
+    }
+    for port in ports {
+        port.replies.ring();
+    }
+}
