@@ -44,6 +44,7 @@ BENCHMARKS = {
     "accounting": Benchmark("accounting", "the CPU cost of load accounting and of the audit log"),
     "stages": Benchmark("stages", "CPU time per call, by stage", ("taskset", "perf")),
     "builds": Benchmark("builds", "two ringd binaries on small values"),
+    "replication": Benchmark("replication", "two ringd binaries and etcd on writes", ("taskset", "openssl")),
     "commits": Benchmark("commits", "two commits on the microbenchmarks", ("git", "cargo")),
     "clients": Benchmark("bench/clients.sh", "ringd-client against the etcd-client crate", ("cargo",)),
     "cross-check": Benchmark("crosscheck", "ringd-bench against other load generators", ("taskset", "go")),

@@ -64,6 +64,7 @@ class Flood:
     title: str
     peak_streams: int = 0
     streams: int = 0
+    flags: tuple[str, ...] = ()
 
 
 NO_FLOOD = Flood("none", "no flood")
@@ -135,7 +136,7 @@ class Store:
         """The flood's calls per second in a closed loop, alone."""
         seconds = self.scaled(PEAK_SECONDS)
         flags = ("--connections", FLOOD_CONNECTIONS, "--streams", flood.peak_streams, "--deadline", PATIENT_SECONDS)
-        with self.flow(WIDGETS, flood.calls, *flags, "--seconds", seconds) as process:
+        with self.flow(WIDGETS, flood.calls, *flood.flags, *flags, "--seconds", seconds) as process:
             return float(self.report(process, seconds)["rate"])
 
     def measure(self, flood: Flood, settle_seconds: float) -> Json:
@@ -157,7 +158,7 @@ class Store:
             # It has read its pods' revisions when it prints its first line.
             if quiet.stdout and quiet.stdout.readline() and flood is not NO_FLOOD:
                 flags = ("--connections", FLOOD_CONNECTIONS, "--streams", flood.streams, "--rate", found["offered"])
-                with self.flow(WIDGETS, flood.calls, *flags, *period) as process:
+                with self.flow(WIDGETS, flood.calls, *flood.flags, *flags, *period) as process:
                     found["flood"] = self.report(process, warm_up + seconds)
             found |= self.report(quiet, warm_up + seconds)
         return found | {"peak_bytes": self.killed_at_bytes or self.memory("peak_bytes"), "died": self.died()}

@@ -33,6 +33,9 @@ pub struct Options {
     /// Objects, a multiple of 10
     #[arg(long, default_value = "2000", value_parser = within(1..=1_000_000_u64))]
     pub keys: u64,
+    /// Random bytes in every version, as with encryption at rest
+    #[arg(long)]
+    pub incompressible: bool,
     #[arg(long, default_value = "quiet")]
     pub calls: Calls,
     #[arg(long, default_value = "1", value_parser = within(1..=1000_usize))]

@@ -21,7 +21,7 @@ impl<'a> Resource<'a> {
         let is_quiet = options.calls == Calls::Quiet;
         Ok(Resource {
             options,
-            generator: KubeObjectGenerator::new(1, options.keys, VALUE_BYTES, false),
+            generator: KubeObjectGenerator::new(1, options.keys, VALUE_BYTES, options.incompressible),
             mod_revisions: if is_quiet { mod_revisions(options)? } else { Vec::new() },
             value: Vec::new(),
         })
