@@ -127,14 +127,11 @@ impl LogCore {
                 .propose_maintenance(&mut self.cx, &mut self.health, &mut self.storage, is_established, now);
         }
         self.drive_raft(disk, now);
-        let has_entries = !self.storage.is_up_to_date(&self.cx);
         let applying = self.apply_some(disk, now)?;
         self.requests
             .release_writes(&mut self.cx, &self.health, &mut self.storage, now);
-        // Send the raft messages for anything that apply proposed or committed in this loop iteration.
-        if has_entries || self.requests.proposals().has_queued() {
-            self.drive_raft(disk, now);
-        }
+        // Send the messages for what apply has proposed or committed, and take the reads that raft has confirmed.
+        self.drive_raft(disk, now);
         self.health.screen_snapshots(&mut self.cx, now);
         let states = self.states();
         let background = self.requests.writes().background();

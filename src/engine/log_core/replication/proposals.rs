@@ -93,11 +93,6 @@ impl Proposals {
         self.queued.len() + self.in_flight.count()
     }
 
-    /// Whether any proposal is not submitted to raft yet.
-    pub fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
-    }
-
     /// The bytes of pending proposals.
     pub fn bytes(&self) -> usize {
         self.queued_bytes + self.in_flight.bytes()

@@ -321,3 +321,20 @@ fn rule_59_leader_that_would_not_check_gets_no_conditional_proposal() {
         assert_eq!((is_refused(&reply), steps), (true, 1));
     }
 }
+
+#[test]
+fn read_is_confirmed_in_the_loop_iteration_that_gets_the_response() {
+    for id in [LEADER, FOLLOWER] {
+        let mut distant = DistantCluster::new(&[1, 2, 3], &[]);
+        distant.cluster.request(id, |token| Request::ReadIndex { token });
+        (0..ROUND_TRIP / 2).for_each(|_| distant.step());
+        let member = distant.cluster.up.get_mut(&id).unwrap();
+        for (_, message) in distant.travelling.extract_if(.., |(_, message)| message.to == id) {
+            (member.core).handle_peer(TransportEvent::Message(Box::new(message)), member.now);
+        }
+        assert!(member.core.has_work_after_raft_input(member.now));
+        member.core.iterate(&mut member.disk, member.now).unwrap();
+        let mut replies = member.core.take_replies();
+        assert!(replies.any(|(_, reply)| matches!(reply, Reply::ReadIndexConfirmed { .. })));
+    }
+}
