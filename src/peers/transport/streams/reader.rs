@@ -87,18 +87,19 @@ impl StreamReader {
         now: Duration,
         deliver: &mut impl FnMut(TransportEvent),
     ) -> Result<Option<()>, StreamError> {
+        // As in etcd, a member that was frozen this long drops the stale messages in its socket.
+        if now >= self.deadline() {
+            return Err(StreamError::TimedOut("read"));
+        }
         if std::mem::take(&mut self.is_new) && self.decode(cx, deliver)? {
             return Ok(Some(()));
         }
         for _ in 0..STREAM_READS_PER_ITERATION {
-            // If this thread was stalled, input may have arrived that no wait has reported yet.
-            let is_overdue = now >= self.deadline();
-            if !self.socket.is_readable() && !is_overdue {
+            if !self.socket.is_readable() {
                 break;
             }
             match self.socket.receive(&mut cx.buffer)? {
                 Some(length) => self.response.receive(&cx.buffer[..length]),
-                None if is_overdue => return Err(StreamError::TimedOut("read")),
                 None => break,
             }
             self.heard_at = now;
