@@ -1,6 +1,7 @@
 //! The parts of a checkpoint that another thread does, and their pace.
 
 use super::*;
+use crate::limits::CHECKPOINT_INTERVAL;
 use crate::log_core::core::{CheckpointJob, CheckpointPace};
 use ringd_state_machine::state::delta::fixtures::letters;
 
@@ -81,6 +82,8 @@ fn restart_during_a_job_loses_nothing() {
 fn busy_member_spreads_a_checkpoint_until_it_is_awaited_or_the_next_is_near() {
     let mut harness = LogCoreHarness::new(boot());
     harness.core.offload_checkpoints();
+    harness.put_large(1);
+    harness.pass(CHECKPOINT_INTERVAL);
     harness.put_large(150);
     assert!(harness.core.take_checkpoint_job().is_some());
     let pace = harness.core.checkpoint_pace();
