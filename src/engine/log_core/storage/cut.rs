@@ -63,7 +63,8 @@ impl PendingCompactionDeletes {
 
     /// Whether a compaction has added records before those of an earlier one were deleted. Deleting is then not paced.
     pub fn is_behind(&self) -> bool {
-        self.queued_since < self.queued_until
+        // Before the first compaction, the compact revision is -1.
+        self.queued_since.max(0) < self.queued_until
     }
 
     /// Whether the queued deletions are worth a checkpoint of their own.
