@@ -34,7 +34,15 @@ impl InputBuffer {
         }
         self.piece.extend_from_slice(&self.received[..take]);
         self.received.advance(take);
+        self.release_if_consumed();
         (self.piece.len() == length).then(|| Bytes::from(std::mem::take(&mut self.piece)))
+    }
+
+    /// An empty slice would keep the receive buffer shared, so that the next read needs a new, uncached one.
+    fn release_if_consumed(&mut self) {
+        if self.received.is_empty() {
+            self.received = Bytes::new();
+        }
     }
 
     /// The memory allocated for the number, entry or message being assembled.
@@ -49,6 +57,7 @@ impl InputBuffer {
     }
 
     pub fn byte(&mut self) -> Option<u8> {
+        self.release_if_consumed();
         (!self.received.is_empty()).then(|| self.received.get_u8())
     }
 
@@ -58,5 +67,18 @@ impl InputBuffer {
             return Some(self.received.get_u64());
         }
         Some(self.piece(8)?.get_u64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consumed_input_leaves_its_buffer_to_the_next_read() {
+        let (mut input, buffer) = (InputBuffer::default(), Bytes::from(vec![7; 12]));
+        input.receive(buffer.clone());
+        assert!(input.number().is_some() && !buffer.is_unique());
+        assert!(input.piece(4).is_some() && buffer.is_unique());
     }
 }

@@ -98,8 +98,10 @@ impl StreamReader {
             if !self.socket.is_readable() {
                 break;
             }
-            match self.socket.receive(&mut cx.buffer)? {
-                Some(length) => self.response.receive(&cx.buffer[..length]),
+            let response = &mut self.response;
+            match self.socket.receive(&mut cx.buffer, |bytes| response.receive(bytes))? {
+                Some(0) => response.receive(&[]),
+                Some(_) => {}
                 None => break,
             }
             self.heard_at = now;

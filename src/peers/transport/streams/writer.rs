@@ -113,7 +113,7 @@ impl StreamWriter {
         now: Duration,
     ) -> Result<Option<()>, StreamError> {
         // Peers send nothing after the request, apart from messages of TLS itself.
-        if self.socket.is_readable() && !matches!(self.socket.receive(&mut cx.buffer), Ok(None)) {
+        if self.socket.is_readable() && !matches!(self.socket.receive(&mut cx.buffer, |_| ()), Ok(None)) {
             return Ok(Some(()));
         }
         if is_timer_due && !self.has_unsent() && now + STREAM_TIMER_SLACK >= self.deadline(now) {

@@ -54,12 +54,12 @@ impl PolledSocket {
         self.output.is_ready()
     }
 
-    /// Receives into `buffer`, which must be larger than a TLS record. Returns the length, 0 at the end of the stream,
-    /// or `None` if nothing has arrived.
-    pub fn receive(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    /// Receives into `buffer`, which must be larger than a TLS record, and passes the plaintext to `consume`. Returns
+    /// its length, 0 at the end of the stream, or `None` if nothing has arrived.
+    pub fn receive(&mut self, buffer: &mut [u8], mut consume: impl FnMut(&[u8])) -> io::Result<Option<usize>> {
         let received = unless_blocked(match &mut self.session {
-            Some(session) => session.read(&self.socket, buffer),
-            None => receive_from(&self.socket, buffer),
+            Some(session) => session.read_records(&self.socket, buffer, consume),
+            None => receive_from(&self.socket, buffer).inspect(|length| consume(&buffer[..*length])),
         })?;
         let has_early = self.session.as_ref().is_some_and(TlsSession::has_early);
         if received.is_none_or(|length| length < RECEIVE_BYTES_MIN) && !has_early {
@@ -170,7 +170,7 @@ mod tests {
         for sleeps in [true, false] {
             on_backends(|mut reactor, mut socket, mut peer| {
                 let mut buffer = vec![0; 64 << 10];
-                assert_eq!(socket.receive(&mut buffer).unwrap(), None);
+                assert_eq!(socket.receive(&mut buffer, |_| ()).unwrap(), None);
                 let mut unread = 0;
                 while socket.is_writable() {
                     unread += socket.send(&buffer).unwrap();
@@ -181,7 +181,7 @@ mod tests {
 
                 peer.write_all(b"input").unwrap();
                 run_until(&mut reactor, sleeps, || socket.is_readable());
-                assert_eq!(socket.receive(&mut buffer).unwrap(), Some(5));
+                assert_eq!(socket.receive(&mut buffer, |_| ()).unwrap(), Some(5));
                 assert!(!socket.is_writable());
                 peer.read_exact(&mut vec![0; unread]).unwrap();
                 run_until(&mut reactor, sleeps, || socket.is_writable());
@@ -189,7 +189,7 @@ mod tests {
                 socket.take_waits().for_each(|wait| reactor.watch(wait));
                 socket.handle().shutdown();
                 run_until(&mut reactor, sleeps, || socket.is_readable());
-                assert_eq!(socket.receive(&mut buffer).unwrap(), Some(0));
+                assert_eq!(socket.receive(&mut buffer, |_| ()).unwrap(), Some(0));
             });
         }
     }
@@ -198,7 +198,7 @@ mod tests {
     fn pending_wait_outlives_neither_its_loop_nor_its_connection() {
         on_backends(|mut reactor, mut socket, mut peer| {
             let wait_for_input = |socket: &mut PolledSocket| {
-                assert_eq!(socket.receive(&mut vec![0; 64 << 10]).unwrap(), None);
+                assert_eq!(socket.receive(&mut vec![0; 64 << 10], |_| ()).unwrap(), None);
                 socket.take_waits().next().unwrap()
             };
             reactor.watch(wait_for_input(&mut socket));

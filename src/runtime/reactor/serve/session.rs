@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 use std::cell::{OnceCell, RefCell};
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::os::fd::OwnedFd;
 
 thread_local! {
@@ -77,33 +77,70 @@ impl TlsSession {
     /// Receives and decrypts into `buffer`, which must be larger than a TLS record. Returns the plaintext length, 0 at
     /// end of stream, or `WouldBlock`.
     pub fn read(&mut self, socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
-        let capacity = buffer.len() - RECORD_BYTES_MAX;
-        if let Some(mut early) = self.early.take() {
-            let part = early.split_to(early.len().min(capacity));
-            self.early = (!early.is_empty()).then_some(early);
-            return self.decrypt(&part, buffer);
-        }
+        let (capacity, mut length) = (buffer.len() - RECORD_BYTES_MAX, 0);
         CIPHERTEXT.with_borrow_mut(|ciphertext| {
             ciphertext.resize(capacity.max(ciphertext.len()), 0);
-            match receive_from(socket, &mut ciphertext[..capacity])? {
-                0 => Ok(0),
-                received => {
-                    let decrypted = self.decrypt(&ciphertext[..received], buffer);
-                    // An alert or key update that cannot be sent now goes out with the next write.
-                    let _ = self.flush(socket);
-                    decrypted
-                }
-            }
+            self.receive(socket, &mut ciphertext[..capacity], |session| {
+                let read = session.read_plaintext(&mut buffer[length..]);
+                length += read;
+                read
+            })
         })
     }
 
-    fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut [u8]) -> io::Result<usize> {
-        let mut length = self.read_plaintext(buffer);
+    /// Like [`Self::read`], but receives into `ciphertext` and passes each record's plaintext on without a copy.
+    pub fn read_records(
+        &mut self,
+        socket: &OwnedFd,
+        ciphertext: &mut [u8],
+        mut consume: impl FnMut(&[u8]),
+    ) -> io::Result<usize> {
+        self.receive(socket, ciphertext, |session| {
+            let (mut reader, mut length) = (session.connection.reader(), 0);
+            while let Ok(record) = reader.fill_buf() {
+                let read = record.len();
+                if read == 0 {
+                    session.is_eof = true;
+                    break;
+                }
+                consume(record);
+                reader.consume(read);
+                length += read;
+            }
+            length
+        })
+    }
+
+    /// `drain` takes the buffered plaintext, and returns its length.
+    fn receive(
+        &mut self,
+        socket: &OwnedFd,
+        ciphertext: &mut [u8],
+        drain: impl FnMut(&mut TlsSession) -> usize,
+    ) -> io::Result<usize> {
+        if let Some(mut early) = self.early.take() {
+            let part = early.split_to(early.len().min(ciphertext.len()));
+            self.early = (!early.is_empty()).then_some(early);
+            return self.decrypt(&part, drain);
+        }
+        match receive_from(socket, ciphertext)? {
+            0 => Ok(0),
+            received => {
+                let decrypted = self.decrypt(&ciphertext[..received], drain);
+                // An alert or key update that cannot be sent now goes out with the next write.
+                let _ = self.flush(socket);
+                decrypted
+            }
+        }
+    }
+
+    fn decrypt(&mut self, mut ciphertext: &[u8], mut drain: impl FnMut(&mut TlsSession) -> usize) -> io::Result<usize> {
+        let mut length = drain(self);
         while !ciphertext.is_empty() {
             self.connection.read_tls(&mut ciphertext)?;
             let processed = self.connection.process_new_packets();
             processed.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
-            length += self.read_plaintext(&mut buffer[length..]);
+            length += drain(self);
         }
         match length {
             0 if !self.is_eof => Err(ErrorKind::WouldBlock.into()),
