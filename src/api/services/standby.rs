@@ -71,7 +71,7 @@ pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Resul
         Some(_) => report.fence_copiers,
         None => report.supporters,
     };
-    let entry = standby::change_entry(Some(request), supporters);
+    let entry = standby::resetting_change_entry(request, supporters, report.allowance_resetters);
     match cx.propose_confirmed(entry, 0).await? {
         (header, ApplyResponse::Standby { epoch }) => Ok(StandbyChangeResponse {
             header: Some(header),

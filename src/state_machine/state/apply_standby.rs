@@ -46,7 +46,13 @@ impl State {
             if let Some(id) = (self.members.first_outside(&standby.supporters)).filter(|_| !self.standby.is_active()) {
                 return Err(StandbyError::Unconfirmed(id).into());
             }
+            let was_standby = self.standby.has_source();
             self.change_role(change)?;
+            let resetters = &standby.allowance_resetters;
+            let may_reset = !resetters.is_empty() && self.members.first_outside(resetters).is_none();
+            if was_standby && !self.standby.has_source() && may_reset {
+                self.quotas.reset_allowances(index);
+            }
             self.standby.conclude_change(index);
             // Their holders could not renew the leases here, so each gets its full TTL.
             if self.lessor.is_primary() && matches!(change.action(), Action::Unfence | Action::Open | Action::Promote) {

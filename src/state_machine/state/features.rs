@@ -20,6 +20,8 @@ pub enum ClusterFeature {
     CopiedFences,
     /// The leader checks conditional proposals. Only its own support matters, since apply knows nothing of them.
     Conditions,
+    /// A standby cluster gives each key its whole allowance over a quota when it opens.
+    AllowanceReset,
 }
 
 /// A cluster feature that stored state depends on, so that a member without it is kept out while it is in use.
@@ -44,13 +46,14 @@ impl From<StoredFeature> for ClusterFeature {
 
 impl ClusterFeature {
     /// The features of this release.
-    pub const ALL: [ClusterFeature; 6] = [
+    pub const ALL: [ClusterFeature; 7] = [
         Self::Failover,
         Self::Quotas,
         Self::Deltas,
         Self::Standby,
         Self::CopiedFences,
         Self::Conditions,
+        Self::AllowanceReset,
     ];
 
     /// The feature's name in the peer protocol, the log, the page file and metrics.
@@ -62,6 +65,7 @@ impl ClusterFeature {
             ClusterFeature::Standby => "standby-cluster",
             ClusterFeature::CopiedFences => "copied-fences",
             ClusterFeature::Conditions => "conditions",
+            ClusterFeature::AllowanceReset => "allowance-reset",
         }
     }
 }
@@ -128,11 +132,14 @@ mod tests {
     fn json_lists_names_and_ignores_those_of_later_releases() {
         assert_eq!(
             serde_json::to_string(&FeatureSet::ALL).unwrap(),
-            r#"["failover","quotas","deltas","standby-cluster","copied-fences","conditions"]"#
+            r#"["failover","quotas","deltas","standby-cluster","copied-fences","conditions","allowance-reset"]"#
         );
         let read = |json| serde_json::from_str::<FeatureSet>(json).unwrap();
         assert_eq!(
-            read(r#"["quotas","later","deltas","copied-fences","conditions","standby-cluster","failover"]"#),
+            read(concat!(
+                r#"["quotas","later","deltas","copied-fences","conditions","#,
+                r#""allowance-reset","standby-cluster","failover"]"#
+            )),
             FeatureSet::ALL
         );
         assert_eq!(read(r#"["later"]"#), FeatureSet::NONE);

@@ -43,7 +43,10 @@ fn feature_is_stored_and_reported() {
             .expect("ringctl runs");
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"))
     };
-    let features = r#""ClusterFeatures":["failover","quotas","deltas","standby-cluster","copied-fences","conditions"]"#;
+    let features = concat!(
+        r#""ClusterFeatures":["failover","quotas","deltas","standby-cluster","#,
+        r#""copied-fences","conditions","allowance-reset"]"#
+    );
     assert!(status("json")[0].contains(features));
     assert!(status("table")[0].contains("failover") && status("fields")[0].contains("[failover"));
     let [line, note] = status("simple");

@@ -124,6 +124,7 @@ impl LogCore {
             state: self.cx.state.standby().state().clone(),
             supporters: support.supporters(StoredFeature::Standby),
             fence_copiers: support.supporters(ClusterFeature::CopiedFences),
+            allowance_resetters: support.supporters(ClusterFeature::AllowanceReset),
             space: self.storage.space_report(&self.cx),
             unsupported: support.members_without(StoredFeature::Standby),
             accounts: with_accounts.then(|| self.cx.state.accounts().export()),

@@ -433,6 +433,8 @@ pub struct StandbyReport {
     pub supporters: Vec<u64>,
     /// Those of them that can copy a source's fences.
     pub fence_copiers: Vec<u64>,
+    /// Those of them that reset the allowances over quotas when the cluster opens.
+    pub allowance_resetters: Vec<u64>,
     pub space: SpaceReport,
     /// The members that run etcd or an older ringd.
     pub unsupported: Vec<u64>,

@@ -305,6 +305,7 @@ mod tests {
             "standby-cluster",
             "copied-fences",
             "conditions",
+            "allowance-reset",
         ];
         let stored = serde_json::json!({"names": names, "members": [1, 2]});
         assert_eq!(context["clusterFeatures"], stored);

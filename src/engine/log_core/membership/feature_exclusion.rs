@@ -75,14 +75,18 @@ impl<'a> SupportFacts<'a> {
     }
 
     /// The last index up to which a member would apply entries wrongly, because of features that are no longer in use,
-    /// or of copied fences.
+    /// of copied fences, or of a reset of the allowances.
     fn last_unreadable_index(&self, id: u64) -> u64 {
         let lacking = (StoredFeature::ALL.into_iter()).filter(|feature| !self.is_supported_by(id, *feature));
-        let lacks_copies = self.features.supports(id, ClusterFeature::Standby) == Some(true)
-            && self.features.supports(id, ClusterFeature::CopiedFences) == Some(false);
-        let copied_until = lacks_copies.then(|| self.state.standby().fences_copied_until());
+        let lacks_extension = |feature| {
+            self.features.supports(id, ClusterFeature::Standby) == Some(true)
+                && self.features.supports(id, feature) == Some(false)
+        };
+        let copied_until =
+            lacks_extension(ClusterFeature::CopiedFences).then(|| self.state.standby().fences_copied_until());
+        let reset_until = lacks_extension(ClusterFeature::AllowanceReset).then(|| self.state.quotas().ended_at());
         let ends = lacking.map(|feature| self.state.ended_at(feature));
-        ends.chain(copied_until).max().unwrap_or(0)
+        ends.chain(copied_until).chain(reset_until).max().unwrap_or(0)
     }
 
     /// Removes from raft's outgoing messages whatever their receivers would apply wrongly. Returns the entry that a

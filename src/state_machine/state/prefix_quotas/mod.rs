@@ -149,7 +149,7 @@ pub struct PrefixQuotas {
     usage_bytes: usize,
     /// How much of its allowance a key has used, by the revision of its live version.
     growth: BTreeMap<Revision, u32>,
-    /// The index of the last entry that left the cluster without quotas; 0 if there was none.
+    /// The index of the last entry that left the cluster without quotas, or reset the allowances; 0 if there was none.
     ended_at: u64,
     has_changed: bool,
     changed_growth: BTreeSet<Revision>,
@@ -161,7 +161,8 @@ impl PrefixQuotas {
         self.quotas.is_empty()
     }
 
-    /// The last index whose entry only a member that supports quotas applies correctly, once there are none.
+    /// The last index whose entry only a member that supports quotas applies correctly, once there are none. No later
+    /// entry has reset the allowances either.
     pub fn ended_at(&self) -> u64 {
         self.ended_at
     }
@@ -236,6 +237,14 @@ impl PrefixQuotas {
             self.forget_growth();
         }
         Ok(())
+    }
+
+    /// Gives every key its whole allowance, in the entry at `index`.
+    pub(super) fn reset_allowances(&mut self, index: u64) {
+        if !self.growth.is_empty() {
+            (self.ended_at, self.has_changed) = (index, true);
+            self.forget_growth();
+        }
     }
 
     fn forget_growth(&mut self) {

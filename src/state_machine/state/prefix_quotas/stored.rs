@@ -3,7 +3,8 @@
 //! * `ringdQuotas`: `StoredQuotas` of raft_internal.proto; absent if there are none.
 //! * `ringdQuotas/` and a revision in etcd's 17 bytes: u32, big-endian: how much of its allowance the key with that
 //!   live revision has used.
-//! * `ringdQuotasEnded`: u64, big-endian: the raft index at which the last quota was deleted, or 0.
+//! * `ringdQuotasEnded`: u64, big-endian: the raft index at which the last quota was deleted or the allowances were
+//!   reset, or 0.
 
 use super::{Pattern, PrefixQuotas, TrackedQuota};
 use crate::limits::quotas::{QUOTA_COUNT_KEYS, QUOTA_KEY_GROWTH_BYTES_MAX, QUOTAS_MAX};

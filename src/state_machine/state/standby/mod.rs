@@ -16,6 +16,8 @@
 //! * **Copied fences** have an entry of their own, which keeps the epoch and needs the feature `copied-fences` on every
 //!   member. 0.2.0 enforces the stored result, so such a member that is added later gets a snapshot in place of the
 //!   entry.
+//! * **Allowances over quotas** are reset when the cluster opens, if all members support `allowance-reset`. Until then
+//!   they are meaningless: a quota is copied apart from the writes, so keys seem to be created in a full prefix.
 //! * **Space** is decided when a batch is proposed, because under NOSPACE apply refuses every batch. A full member
 //!   still proposes one that compacts or puts nothing, and the replicator adds the source's last compaction to a
 //!   refused one. A member raises the alarm only if its index is 40 % beyond its share.
@@ -45,6 +47,20 @@ pub fn change_entry(change: Option<StandbyChangeRequest>, supporters: Vec<u64>) 
     entry(InternalStandbyRequest {
         change,
         supporters,
+        ..Default::default()
+    })
+}
+
+/// The log entry of a client's change, with the members that support the feature `allowance-reset`.
+pub fn resetting_change_entry(
+    change: StandbyChangeRequest,
+    supporters: Vec<u64>,
+    allowance_resetters: Vec<u64>,
+) -> InternalRaftRequest {
+    entry(InternalStandbyRequest {
+        change: Some(change),
+        supporters,
+        allowance_resetters,
         append: None,
     })
 }

@@ -10,6 +10,7 @@ use crate::mvcc::revision::Revision;
 use crate::state::StateError;
 use crate::state::lease::{Lessor, LessorConfig};
 use crate::state::members;
+use crate::state::prefix_quotas;
 use crate::state::standby::{self, StandbyError, covers, normalize_prefixes};
 use crate::state_table::ClusterRole;
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use ringd_proto::etcdserverpb::{
 };
 use ringd_proto::ringdpb::standby_change_request::Action;
 use ringd_proto::ringdpb::{
-    AccountSet, Fence, FenceList, ReplicatedChanges, ReplicatedLease, ReplicatedRecord, StandbyAppendRequest,
+    AccountSet, Fence, FenceList, Quota, ReplicatedChanges, ReplicatedLease, ReplicatedRecord, StandbyAppendRequest,
     StandbyChangeRequest, StandbySource,
 };
 use std::time::Duration;
@@ -580,4 +581,34 @@ fn rule_50_standby_has_the_history_and_the_hashes_of_a_random_source() {
         }
     }
     assert!(adopted > 50, "only {adopted} keys began in the middle of their history");
+}
+
+#[test]
+fn opening_resets_the_allowances_over_quotas_only_if_all_members_do() {
+    for (resetters, is_reset) in [(vec![], false), (vec![1], false), (vec![1, 2], true)] {
+        let mut member = Member::standby_of(&[]);
+        let quota = Quota {
+            prefix: "a".into(),
+            max_bytes: 1,
+            max_keys: 0,
+        };
+        member.try_entry(prefix_quotas::entry(Some(quota), Vec::new())).unwrap();
+        member.append(&changes(vec![record("ab", 2, 2, 1)])).unwrap();
+        for id in 1..=2 {
+            member.state.members_mut().add(members::Member {
+                id,
+                ..Default::default()
+            });
+        }
+        let promotion = StandbyChangeRequest {
+            epoch: member.state.standby().state().epoch,
+            bump: 1,
+            ..request(Action::Promote, &[])
+        };
+        let entry = standby::resetting_change_entry(promotion, vec![1, 2], resetters);
+        member.try_entry(entry).unwrap();
+        member.checkpoint_and_restart();
+        assert_eq!(member.state.quotas().ended_at() > 0, is_reset);
+        assert_eq!(member.put(put("ab", "grown")).is_ok(), is_reset);
+    }
 }

@@ -138,3 +138,28 @@ fn quotas_are_the_sources_and_lower_limits_are_named() {
     });
     assert_eq!(accepted, [3, 2, 0]);
 }
+
+#[test]
+fn objects_over_a_quota_can_be_marked_for_deletion_as_on_the_source() {
+    for is_switchover in [false, true] {
+        let (mut source, standby) = pair(Program::Ringd);
+        let keys = Vec::from_iter((0..20).map(|number| format!("/pods/{number}")));
+        for key in &keys {
+            put(&source, key, "v".repeat(1000));
+        }
+        control(&source, "quota set /pods/ --bytes 9500");
+        // So the quota is certain to precede the copy.
+        control(&standby, "quota set /pods/ --bytes 9500");
+        let _replicator = Replicator::synced(&source, &standby, "");
+        if is_switchover {
+            assert_succeeds(switchover(&source, &standby, "--yes"));
+        } else {
+            source.kill();
+            control(&standby, "promote --yes");
+        }
+        let marked = format!("{:1080}", r#"{"deletionTimestamp":"2026-01-01T00:00:00Z"}"#);
+        let accepts = |key: &str, value: &str| try_call(&standby, PutRequest::new(key, value)).is_ok();
+        assert_eq!(keys.iter().filter(|key| accepts(key, &marked)).count(), keys.len());
+        assert!(!accepts("/pods/new", "") && !accepts(&keys[0], &"v".repeat(4000)));
+    }
+}
