@@ -1,5 +1,6 @@
 //! `--check-config`: the checks of a startup that need no socket and write no file, so they can run beside a member.
 
+use super::peer_certificates;
 use super::resources::check_listen_addresses;
 use super::security::TlsContexts;
 use super::{ServerError, requested_driver, system};
@@ -56,6 +57,7 @@ fn check_certificates(config: &Config) -> Result<(), ServerError> {
     check_validity(&config.client_tls)?;
     if !config.peer_tls.is_optional {
         check_validity(&config.peer_tls)?;
+        peer_certificates::check(&config.peer_tls, &config.advertise_peer_urls)?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ mod log_file;
 mod log_outputs;
 mod log_thread;
 pub mod logging;
+mod peer_certificates;
 mod repairs;
 mod resources;
 mod root_password;

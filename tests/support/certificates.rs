@@ -134,6 +134,16 @@ impl CertificateAuthority {
             .pem()
     }
 
+    /// Another certificate with the key of `identity`, in PEM. Without usages it has no such extension.
+    pub fn renew_for(&self, identity: &CertificateAndKey, sans: &[&str], usages: &[ExtendedKeyUsagePurpose]) -> String {
+        let sans = Vec::from_iter(sans.iter().map(|place| place.to_string()));
+        let mut params = CertificateParams::new(sans).expect("addresses and names");
+        params.distinguished_name = named("renewed");
+        params.extended_key_usages = usages.to_vec();
+        let certificate = params.signed_by(&identity.key, &self.issuer());
+        certificate.expect("a certificate").pem()
+    }
+
     /// A CRL that revokes these certificates, signed although the CA's key usage lacks cRLSign.
     pub fn revoke<'a>(&self, revoked: impl IntoIterator<Item = &'a CertificateAndKey>) -> CertificateRevocationList {
         let begin = date_time_ymd(2020, 1, 1);

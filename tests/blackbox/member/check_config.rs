@@ -1,8 +1,9 @@
 //! `ringd --check-config` finds what a startup would, without binding or writing anything.
 
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, date_time_ymd};
 use std::fs;
-use support::certificates::{CertificateAuthority, TlsFiles, as_args};
+use support::certificates::{CertificateAuthority, LOOPBACK_SANS, TlsFiles, as_args};
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
 
@@ -78,6 +79,35 @@ fn mismatched_expired_and_missing_certificates_are_named() {
             files.write(name, valid);
         }
     }
+}
+
+#[test]
+fn peer_certificate_that_peers_would_reject_is_named() {
+    let authority = CertificateAuthority::new("ca");
+    let identity = authority.certify("server");
+    let files = TlsFiles::of(&authority, &identity);
+    let server = Server::prepare(Program::Ringd, &as_args(&files.for_peers()));
+    let issue = |sans: &[&str], usages: &[_]| authority.renew_for(&identity, sans, usages);
+    let from = |name| CertificateAuthority::new(name).renew_for(&identity, &LOOPBACK_SANS, &[]);
+    for (certificate, cause) in [
+        (issue(&LOOPBACK_SANS, &[ServerAuth]), "dials them: "),
+        (issue(&LOOPBACK_SANS, &[ClientAuth]), "extended key usage"),
+        (issue(&["127.0.0.9"], &[]), "not for any of"),
+        (from("other"), "unknown authority"),
+        (from("ca"), "the signature is invalid"),
+    ] {
+        files.write("server.crt", certificate);
+        check(&server, &[]).expect(1, &["--peer-cert-file", "would reject it", cause]);
+    }
+    files.write("server.crt", issue(&LOOPBACK_SANS, &[ServerAuth]));
+    let flags = [("cert", "client.crt"), ("key", "server.key")]
+        .map(|(flag, name)| format!("--peer-client-{flag}-file={}", files.path(name).display()));
+    files.write("client.crt", from("other"));
+    check(&server, &as_args(&flags)).expect(1, &["--peer-client-cert-file", "unknown authority"]);
+    files.write("client.crt", issue(&LOOPBACK_SANS, &[ClientAuth]));
+    check(&server, &as_args(&flags)).expect(0, &["is valid"]);
+    let only_others = [&as_args(&flags)[..], &["--peer-cert-allowed-cn=others"]].concat();
+    check(&server, &only_others).expect(0, &["is valid", "not among the allowed ones"]);
 }
 
 #[test]
