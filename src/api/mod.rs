@@ -19,6 +19,7 @@ pub mod encode;
 pub mod error;
 pub mod hash;
 pub mod http;
+pub mod member_files;
 pub mod method;
 pub mod peers;
 pub mod read;

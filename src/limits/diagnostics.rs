@@ -18,6 +18,13 @@ pub const SAMPLING_PERIOD: Duration = Duration::from_millis(200);
 pub const UNSAMPLED_BYTES: usize = 32 << 10;
 pub const UNSAMPLED_LATENCY: Duration = Duration::from_millis(100);
 
+/// Looks at the member's volumes and files that may wait for the disk at once, and how long a scrape waits for its own.
+pub const FILE_INSPECTIONS_MAX: usize = 16;
+pub const VOLUME_USAGE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Requests for `/debug/restart` that a serve core serves at once, and the time for each of its checks.
+pub const RESTART_CHECKS_MAX: usize = 4;
+pub const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Audit records that wait to be written: their number per serve core, and their size over all threads.
 pub const AUDIT_MAILBOX: usize = 1 << 16;
 pub const AUDIT_QUEUE_BYTES: usize = 16 << 20;

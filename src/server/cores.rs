@@ -15,6 +15,7 @@ use crate::api::core::observers::audit::Auditor;
 use crate::api::core::observers::load::LoadMeasurementRequest;
 use crate::api::core::observers::spans::Tracer;
 use crate::api::core::reads::store::MvccStoreHandle;
+use crate::api::member_files::MemberFiles;
 use crate::api::peers::corruption::{self, CorruptionChecks};
 use crate::api::peers::initial_check;
 use crate::api::read::memory::ReadMemoryBudget;
@@ -524,6 +525,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         listener_tls: listener_kinds(config).into_iter().map(|kind| kind.uses_tls).collect(),
         http_access: config.http_access.clone(),
         redacted_flags: config.redacted_flags.as_slice().into(),
+        files: Arc::new(MemberFiles::new(config)),
     }
 }
 

@@ -129,6 +129,8 @@ pub struct ApiServerSettings {
     pub http_access: BrowserAccessPolicy,
     /// The flags that are set, without secrets.
     pub redacted_flags: Arc<[(&'static str, String)]>,
+    /// The member's directories and TLS files.
+    pub files: Arc<crate::api::member_files::MemberFiles>,
     /// The metrics of all serve cores.
     pub metrics: Arc<Registry>,
     /// The counters of `--metrics-prefixes`.

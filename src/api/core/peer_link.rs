@@ -1,6 +1,7 @@
 //! A serve core's access to the other members.
 
 use super::call::slots::{InFlightPermit, InFlightSemaphore};
+use crate::limits::diagnostics::RESTART_CHECKS_MAX;
 use crate::limits::repair::KEY_VERSION_REQUESTS_MAX;
 use crate::limits::{API_FORWARDS, PEER_HASHES_MAX};
 use crate::peers::transport::identity::LocalMemberIdentity;
@@ -18,6 +19,7 @@ pub(in crate::api) struct PeerLink {
     /// HashKV requests from other members that are in progress.
     hashes: InFlightSemaphore,
     key_versions: InFlightSemaphore,
+    restart_checks: InFlightSemaphore,
 }
 
 impl PeerLink {
@@ -28,6 +30,7 @@ impl PeerLink {
             forwards: InFlightSemaphore::default(),
             hashes: InFlightSemaphore::default(),
             key_versions: InFlightSemaphore::default(),
+            restart_checks: InFlightSemaphore::default(),
         }
     }
 
@@ -55,6 +58,11 @@ impl PeerLink {
     /// A permit to read a key's versions for a peer; `None` if too many are in flight.
     pub fn key_version_slot(&self) -> Option<InFlightPermit> {
         self.key_versions.take(KEY_VERSION_REQUESTS_MAX)
+    }
+
+    /// A permit to dial all peers for `/debug/restart`; `None` if too many are in flight.
+    pub fn restart_check_slot(&self) -> Option<InFlightPermit> {
+        self.restart_checks.take(RESTART_CHECKS_MAX)
     }
 
     /// A permit to compute a HashKV for a peer; `None` if too many are in flight.

@@ -3,6 +3,7 @@
 //! Paths are matched as by Go's `ServeMux`: an unclean path is redirected to the clean one, and an unknown path gets a
 //! "404 page not found". Endpoints that need the member's status respond after the log core has replied.
 
+mod debug_restart;
 mod debug_vars;
 mod gateway;
 mod health;
@@ -11,10 +12,12 @@ pub mod response;
 
 use super::core::{ApiCore, query, read_index};
 use super::error;
+use super::member_files::{MemberFiles, VolumeUsage};
 use super::peers::endpoints;
 use super::peers::join;
 use super::peers::leader_requests;
 use super::peers::profiles::VersionQuery;
+use crate::limits::diagnostics::VOLUME_USAGE_TIMEOUT;
 use health::{Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 use ringd_engine::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
@@ -103,6 +106,8 @@ enum Route {
     Endpoint(StatusEndpoint),
     /// A JSON gateway call, with the path after `/v3/`.
     Call(String),
+    /// `/debug/restart`.
+    RestartCheck,
     Response(Response),
 }
 
@@ -114,6 +119,7 @@ struct HttpRequestAwaitingStatus {
     role: ListenerRole,
     /// Only for `/metrics`.
     quotas: QuotaReport,
+    volumes: Vec<VolumeUsage>,
 }
 
 /// Whether the request is a gateway call with a stream of request messages.
@@ -125,7 +131,7 @@ pub(super) fn streams_body(request: &http1::Request) -> bool {
 pub fn waiting_response(request: &http1::Request, reason: &str) -> (u16, String) {
     let response = match route(ListenerRole::Metrics, false, request) {
         Route::Endpoint(endpoint) => endpoint.while_waiting(reason),
-        Route::Call(_) | Route::Response(_) => Response::error(503, reason),
+        Route::Call(_) | Route::RestartCheck | Route::Response(_) => Response::error(503, reason),
     };
     (response.status, response.body)
 }
@@ -159,6 +165,7 @@ pub(super) fn handle(
     let endpoint = match route(role, core.settings.has_gateway, request) {
         Route::Response(response) => return respond(net, exchange, &allowed_origin, &response),
         Route::Call(path) => return gateway::handle(core, net, (exchange, allowed_origin), request, &path, body),
+        Route::RestartCheck => return debug_restart::handle(core, net, exchange, allowed_origin),
         Route::Endpoint(endpoint) => endpoint,
     };
     if endpoint.is_linearizable()
@@ -174,6 +181,7 @@ pub(super) fn handle(
         endpoint,
         role,
         quotas: QuotaReport::default(),
+        volumes: Vec::new(),
     };
     match core.connections().filter(|_| needs_status) {
         Some(connections) => serve::spawn(query_and_respond(connections, pending)),
@@ -211,6 +219,11 @@ fn misdirected(host: &[u8]) -> Response {
 
 /// Queries the log core for the member's status, then responds to the HTTP request.
 async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpRequestAwaitingStatus) {
+    if matches!(pending.endpoint, StatusEndpoint::Metrics) {
+        let files = connections.with(|core, _| core.settings.files.clone());
+        let volumes = files.inspect(VOLUME_USAGE_TIMEOUT, MemberFiles::volumes).await;
+        pending.volumes = volumes.unwrap_or_default();
+    }
     // The probes report that the member is starting, and /health that it has no leader, without attempting ReadIndex.
     let has_leader = connections.with(|core, _| core.settings.raft_status.leader() != 0);
     let is_ready = connections.with(|core, _| core.settings.raft_status.states().allows(Operation::Read));
@@ -254,7 +267,7 @@ impl HttpRequestAwaitingStatus {
         let cluster_id = core.settings.identity.cluster_id;
         let response = match (self.endpoint, status) {
             (StatusEndpoint::Metrics, status) => {
-                let body = metrics::render(core, status.ok(), &self.quotas);
+                let body = metrics::render(core, status.ok(), &self.quotas, &self.volumes);
                 // As in etcd, a scrape does not include itself in the count.
                 core.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)
@@ -360,6 +373,7 @@ fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Rou
         "/version" if role == ListenerRole::Client => StatusEndpoint::Version,
         "/version" if role == ListenerRole::Peer => StatusEndpoint::PeerVersion(VersionQuery::parse(request.query())),
         "/debug/vars" if role == ListenerRole::Client => StatusEndpoint::Variables,
+        "/debug/restart" if role == ListenerRole::Client && request.method == "GET" => return Route::RestartCheck,
         "/members" if role == ListenerRole::Peer => StatusEndpoint::Members,
         "/downgrade/enabled" if role == ListenerRole::Peer => StatusEndpoint::Downgrade,
         _ if role == ListenerRole::Peer => return Route::Response(Response::error(404, "404 page not found")),

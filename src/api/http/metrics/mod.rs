@@ -19,6 +19,7 @@ mod watches;
 
 use super::health::{self, ProbeKind};
 use crate::api::core::ApiCore;
+use crate::api::member_files::VolumeUsage;
 use crate::api::method::Method;
 use requests::{put_clients, put_grpc, put_handling, put_requests};
 use ringd_base::metrics::MetricType::{Counter, Gauge, Histogram};
@@ -44,7 +45,7 @@ fn flag(value: bool) -> f64 {
 }
 
 /// Renders all metrics. If the log core did not reply, the metrics that need its `status` are omitted.
-pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaReport) -> String {
+pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaReport, volumes: &[VolumeUsage]) -> String {
     let mut text = MetricsText::default();
     let registry = &*core.settings.metrics;
     if let Some(status) = status {
@@ -75,6 +76,7 @@ pub(super) fn render(core: &ApiCore, status: Option<&Status>, quotas: &QuotaRepo
     put_handling(&mut text, registry);
     process::put(&mut text, registry);
     ringd::put(&mut text, core, status);
+    ringd::put_volumes(&mut text, volumes);
     diagnostics::put(&mut text, &core.settings);
     text.finish()
 }

@@ -2,18 +2,30 @@
 
 use super::memory::{self, LOG};
 use crate::api::core::ApiCore;
+use crate::api::member_files::VolumeUsage;
 use ringd_base::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use ringd_base::metrics::{CoreMetrics, MetricsText};
 use ringd_engine::limits::LEADER_CHANGES_WINDOW;
 use ringd_engine::log_core::mailbox::messages::Status;
 use ringd_engine::log_core::memory::MemoryUse;
 use ringd_runtime::reactor::activity::{MailboxGauge, ThreadStats};
+use ringd_state_machine::state_table::MemberState;
 
 /// Writes all ringd-specific metrics; those of the log core only if there is a `status`.
 pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status>) {
     let settings = &core.settings;
     text.family("ringd_build_info", Gauge, "1 for the version of ringd that is running.");
     text.series(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+    text.family(
+        "ringd_member_state",
+        Gauge,
+        "1 for each state that holds, by its letter.",
+    );
+    let states = settings.raft_status.states();
+    for state in MemberState::ALL {
+        let letter = state.letter().to_string();
+        text.series(&[("state", &letter)], f64::from(states.contains(*state)));
+    }
     // The thread statistics are set before the first client is served.
     let Some(activities) = settings.activities.get() else {
         return;
@@ -39,6 +51,21 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
     let memory = status.map(|status| &status.memory);
     put_page_caches(text, &cores, memory);
     memory::put(text, settings, &cores, memory);
+}
+
+pub(super) fn put_volumes(text: &mut MetricsText, volumes: &[VolumeUsage]) {
+    text.family("ringd_disk_size_bytes", Gauge, "Size of a directory's file system.");
+    for volume in volumes {
+        text.series(&[("directory", volume.directory)], volume.size_bytes as f64);
+    }
+    text.family(
+        "ringd_disk_available_bytes",
+        Gauge,
+        "Free space of a directory's file system.",
+    );
+    for volume in volumes {
+        text.series(&[("directory", volume.directory)], volume.available_bytes as f64);
+    }
 }
 
 fn put_deltas(text: &mut MetricsText, status: &Status) {

@@ -1,0 +1,89 @@
+//! `/debug/restart`: whether this member could start again and reach its peers, for `ringctl doctor`.
+//!
+//! A running member hides both. It keeps the TLS files that it has loaded, and its streams outlive the certificates,
+//! addresses and firewall rules that admitted them. So it reads the files again, and dials each peer anew.
+
+use super::response::{AllowedOrigin, Response, respond};
+use crate::api::core::{ApiCore, query};
+use crate::api::member_files::MemberFiles;
+use crate::limits::diagnostics::RESTART_CHECK_TIMEOUT;
+use crate::peers::transport::identity::LocalMemberIdentity;
+use crate::peers::transport::{PeerClient, PeerRequest};
+use ringd_engine::log_core::mailbox::rpc;
+use ringd_runtime::net::{Connections, HttpExchangeId, Net};
+use ringd_runtime::reactor::serve;
+use serde_json::{Map, Value, json};
+use std::future::poll_fn;
+use std::task::Poll;
+
+pub(super) fn handle(core: &ApiCore, net: &mut Net, exchange: HttpExchangeId, allowed_origin: AllowedOrigin) {
+    let (Some(connections), Some(slot)) = (core.connections(), core.peers.restart_check_slot()) else {
+        let response = Response::error(503, "too many checks are in flight, or the member is stopping");
+        return respond(net, exchange, &allowed_origin, &response);
+    };
+    serve::spawn(async move {
+        let response = check(&connections).await;
+        connections.with(|_, net| respond(net, exchange, &allowed_origin, &response));
+        drop(slot);
+    });
+}
+
+/// `files` lists problems, and is null if the disk did not respond. `peers` has null for each peer that was reached.
+async fn check(connections: &Connections<ApiCore>) -> Response {
+    let status = match query(connections, rpc::Status {}).await {
+        Ok(status) => status,
+        Err(error) => return Response::error(503, &error.message),
+    };
+    let (local, files) = connections.with(|core, _| (core.settings.local.clone(), core.settings.files.clone()));
+    let others = Vec::from_iter(status.members.iter().filter(|member| member.id != local.member_id));
+    let urls = others.iter().flat_map(|member| &member.peer_urls);
+    let mut results = join_all(urls.map(|url| dial(&local, url))).await.into_iter();
+    let mut peers = Map::new();
+    for member in others {
+        // One URL that works is enough.
+        let errors = Vec::from_iter(results.by_ref().take(member.peer_urls.len()).map(Result::err));
+        let errors: Option<Vec<String>> = errors.into_iter().collect();
+        peers.insert(
+            format!("{:x}", member.id),
+            json!(errors.map(|errors| errors.join("; "))),
+        );
+    }
+    let problems = files.inspect(RESTART_CHECK_TIMEOUT, MemberFiles::problems).await;
+    let body = json!({"id": format!("{:x}", local.member_id), "files": problems, "peers": Value::Object(peers)});
+    Response::new(200, "application/json", format!("{body}\n"))
+}
+
+async fn dial(local: &LocalMemberIdentity, url: &str) -> Result<(), String> {
+    let request = PeerRequest {
+        url,
+        line: "GET /version",
+        content_type: "text/plain",
+        body: &[],
+        token: None,
+    };
+    // A new client has no idle connection to reuse.
+    let client = PeerClient::new(local.clone());
+    match client.send(&request, RESTART_CHECK_TIMEOUT).await?.status {
+        200 => Ok(()),
+        status => Err(format!("{url}: unexpected HTTP status {status}")),
+    }
+}
+
+/// Runs a few futures concurrently, and returns their results in order.
+async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+    let mut running = Vec::from_iter(futures.map(|future| (Box::pin(future), None)));
+    poll_fn(|context| {
+        for (future, result) in running.iter_mut().filter(|(_, result)| result.is_none()) {
+            if let Poll::Ready(value) = future.as_mut().poll(context) {
+                *result = Some(value);
+            }
+        }
+        if running.iter().all(|(_, result)| result.is_some()) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+    running.into_iter().filter_map(|(_, result)| result).collect()
+}

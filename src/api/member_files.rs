@@ -1,0 +1,89 @@
+//! What the member's volumes and files look like now, as opposed to what it loaded at startup.
+//!
+//! A disk may hang, so every look happens on a helper thread, and its caller waits for a limited time.
+
+use crate::limits::diagnostics::FILE_INSPECTIONS_MAX;
+use ringd_base::io::file_system::FileSystem;
+use ringd_config::Config;
+use ringd_config::cluster::has_log;
+use ringd_config::security::TlsSettings;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_runtime::reactor::serve;
+use ringd_runtime::tls::TlsContext;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The paths of a member's directories and TLS files.
+#[derive(Debug)]
+pub struct MemberFiles {
+    data_directory: PathBuf,
+    wal_directory: PathBuf,
+    /// The settings whose files a startup must be able to load.
+    tls: Vec<TlsSettings>,
+    /// Each inspection that has not ended holds a reference.
+    inspections: Arc<()>,
+}
+
+/// The space of the file system that holds a directory.
+pub struct VolumeUsage {
+    /// `data` or `wal`.
+    pub directory: &'static str,
+    pub size_bytes: u64,
+    pub available_bytes: u64,
+}
+
+impl MemberFiles {
+    pub fn new(config: &Config) -> MemberFiles {
+        // Loading a self-signed certificate would generate it.
+        let is_required = |tls: &&TlsSettings| !tls.is_optional && tls.generated.is_none();
+        let tls = [&config.client_tls, &config.peer_tls].into_iter();
+        MemberFiles {
+            data_directory: config.data_directory.clone(),
+            wal_directory: config.wal_directory.clone(),
+            tls: tls.filter(is_required).cloned().collect(),
+            inspections: Arc::default(),
+        }
+    }
+
+    /// `None` if the time is over, or too many earlier inspections still wait for the disk.
+    pub async fn inspect<T: Send + 'static>(self: Arc<Self>, timeout: Duration, look: fn(&Self) -> T) -> Option<T> {
+        if Arc::strong_count(&self.inspections) > FILE_INSPECTIONS_MAX {
+            return None;
+        }
+        let counted = self.inspections.clone();
+        let job = serve::run_long(move || {
+            let _counted = counted;
+            look(&self)
+        });
+        serve::timeout(timeout, job).await
+    }
+
+    pub fn volumes(&self) -> Vec<VolumeUsage> {
+        let directories = [("data", &self.data_directory), ("wal", &self.wal_directory)].into_iter();
+        directories
+            .filter_map(|(name, path)| volume_usage(name, path))
+            .collect()
+    }
+
+    /// Why a restart would fail, or would find no data.
+    pub fn problems(&self) -> Vec<String> {
+        let errors = self.tls.iter().filter_map(|tls| TlsContext::open(tls).err());
+        let mut problems = Vec::from_iter(errors.map(|error| error.to_string()));
+        if !has_log(&self.wal_directory) {
+            problems.push(format!("{} no longer has the WAL", self.wal_directory.display()));
+        }
+        problems
+    }
+}
+
+fn volume_usage(directory: &'static str, path: &Path) -> Option<VolumeUsage> {
+    let available_bytes = OsFileSystem.available_bytes(path).ok()?;
+    let size_bytes = OsFileSystem.volume_bytes(path);
+    // A ramfs, for one, has no size.
+    (1..u64::MAX).contains(&size_bytes).then_some(VolumeUsage {
+        directory,
+        size_bytes,
+        available_bytes,
+    })
+}
