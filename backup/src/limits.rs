@@ -28,6 +28,10 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A watch or snapshot stream is reopened if data is expected on it but none arrives for this long.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// A backup that was written this recently may still have a running process.
+pub const OWNER_ACTIVE_AGE: Duration = Duration::from_secs(60);
+/// How many flush intervals a starting process waits for a write of such a process.
+pub const OWNER_WAIT_FLUSHES: u32 = 3;
 /// A failure that persists is logged again at this interval, because its cause may have changed.
 pub const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A step logs its progress after this time, and then at intervals that double up to the second.

@@ -13,6 +13,8 @@ mod dispatch;
 mod kubernetes;
 mod offline;
 mod online;
+mod output_file;
+mod password;
 mod program;
 mod progress;
 mod table;
@@ -25,7 +27,15 @@ use std::process::ExitCode;
 pub fn main() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = Program::invoked_as(&arguments.next().unwrap_or_default());
-    let arguments: Vec<OsString> = arguments.collect();
+    let mut arguments: Vec<OsString> = arguments.collect();
+    // Not for etcdctl, by whose refusal of this flag scripts tell version 3 from 2.
+    if program == Program::Ringctl
+        && arguments
+            .first()
+            .is_some_and(|first| first == "--version" || first == "-V")
+    {
+        arguments[0] = "version".into();
+    }
     let tree = dispatch::command_tree(program);
     match dispatch::is_offline(program, &tree, &arguments) {
         true => offline::main(program, &tree, arguments),

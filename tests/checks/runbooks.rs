@@ -106,3 +106,15 @@ fn quoted_messages_exist_in_the_source() {
     }
     assert_none(problems);
 }
+
+#[test]
+fn no_runbook_moves_or_removes_a_members_files_by_hand() {
+    let mut problems = Vec::new();
+    for page in runbooks() {
+        let text = read(&page);
+        let is_manual =
+            |line: &&str| line.split_whitespace().any(|word| word == "rm" || word == "mv") && line.contains("member");
+        problems.extend(text.lines().filter(is_manual).map(|line| format!("{page}: {line}")));
+    }
+    assert_none(problems);
+}

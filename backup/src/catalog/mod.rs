@@ -86,6 +86,12 @@ pub(crate) async fn load_any(target: &BackupTarget) -> Result<Vec<BackupTimeline
     Ok(timelines)
 }
 
+/// The end of the newest timeline that has recorded one.
+pub(crate) fn newest_position(timelines: &[BackupTimeline]) -> Option<&BackupPosition> {
+    let head = timelines.iter().rev().find_map(|timeline| timeline.head.as_ref());
+    head.map(|head| &head.position)
+}
+
 impl BackupTimeline {
     async fn load(target: &BackupTarget, id: String) -> Result<BackupTimeline> {
         let mut timeline = BackupTimeline {

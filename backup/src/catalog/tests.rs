@@ -33,7 +33,11 @@ fn timeline(fulls: &[i64], missing: &[u64]) -> BackupTimeline {
     };
     BackupTimeline {
         id: "t".to_string(),
-        head: Some(BackupHeadMetadata { position, full: None }),
+        head: Some(BackupHeadMetadata {
+            position,
+            full: None,
+            is_fenced: false,
+        }),
         fulls: fulls
             .iter()
             .map(full)

@@ -55,6 +55,9 @@ pub struct BackupHeadMetadata {
     pub position: BackupPosition,
     /// The name of the newest full backup.
     pub full: Option<String>,
+    /// Whether the cluster had a fence at the last poll. Backups up to 0.3.0 do not say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fenced: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -22,12 +22,21 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 
 const WRITE_BYTES: usize = 1 << 20;
+/// Tells a restored file from a snapshot, of which there may be no other copy. It stands in the unused part of the
+/// first meta page, which no reader looks at and every server writes anew.
+const MARK: &[u8] = b"ringctl backup restore";
+const MARK_OFFSET: usize = 256;
 
 /// The buckets except `key`, by name.
 type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// A key version that survives compaction: its revision, whether it is a tombstone, and its length.
 type KeptVersion = (Revision, bool, usize);
+
+/// Whether a file that begins with `start` was written by a restore.
+pub fn is_restored_file(start: &[u8]) -> bool {
+    start.get(MARK_OFFSET..).is_some_and(|rest| rest.starts_with(MARK))
+}
 
 /// Atomically writes the restored database file. Returns warnings for the user.
 pub async fn write(
@@ -203,8 +212,24 @@ struct DatabaseWriter<'a> {
     /// How many of the key versions that survive compaction have been written.
     kept: usize,
     writer: Writer,
+    output: HashedFile<'a>,
+}
+
+struct HashedFile<'a> {
     hash: Context,
     file: &'a mut File,
+    is_marked: bool,
+}
+
+impl HashedFile<'_> {
+    /// Appends whole pages.
+    fn append(&mut self, mut pages: Vec<u8>) -> io::Result<()> {
+        if !std::mem::replace(&mut self.is_marked, true) {
+            pages[MARK_OFFSET..][..MARK.len()].copy_from_slice(MARK);
+        }
+        self.hash.update(&pages);
+        self.file.write_all(&pages)
+    }
 }
 
 impl<'a> DatabaseWriter<'a> {
@@ -213,8 +238,11 @@ impl<'a> DatabaseWriter<'a> {
             contents,
             kept: 0,
             writer: Writer::new(contents.layout.clone()),
-            hash: Context::new(&SHA256),
-            file,
+            output: HashedFile {
+                hash: Context::new(&SHA256),
+                file,
+                is_marked: false,
+            },
         };
         writer.write_buckets(|name| name <= names::KEY)?;
         Ok(writer)
@@ -242,18 +270,14 @@ impl<'a> DatabaseWriter<'a> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.writer.put(key, value).map_err(io::Error::other)?;
         if self.writer.ready() >= WRITE_BYTES {
-            let pages = self.writer.take();
-            self.hash.update(&pages);
-            self.file.write_all(&pages)?;
+            self.output.append(self.writer.take())?;
         }
         Ok(())
     }
 
     fn finish(mut self) -> io::Result<()> {
         self.write_buckets(|name| name > names::KEY)?;
-        let pages = self.writer.finish().map_err(io::Error::other)?;
-        self.hash.update(&pages);
-        self.file.write_all(&pages)?;
-        self.file.write_all(self.hash.finish().as_ref())
+        self.output.append(self.writer.finish().map_err(io::Error::other)?)?;
+        self.output.file.write_all(self.output.hash.finish().as_ref())
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod replay;
 pub(crate) mod segment;
 mod select;
 
+pub use database::is_restored_file;
 pub use goal::RestorePoint;
 
 use crate::format::digest::KeysDigest;
@@ -22,6 +23,10 @@ use bytes::Bytes;
 use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
 use std::path::Path;
+
+const FENCE_DROPPED: &str = "the cluster was fenced by a switchover, and the fence is dropped: a cluster that is \
+                             restored from this file takes writes, and lacks those of the destination. Start it only \
+                             if the destination is lost";
 
 /// A restore's policy if users or roles changed after the full backup that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +67,7 @@ impl SourceBackup {
             let warning = self.check_users(plan, stale_users).await?;
             let mut warnings = database::write(self, plan, output, progress).await?;
             warnings.extend(warning);
+            warnings.extend(plan.is_fenced.then(|| FENCE_DROPPED.to_string()));
             Ok(warnings)
         };
         let (mut restored, warnings) = self.with_plan(point, write).await?;

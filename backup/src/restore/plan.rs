@@ -21,6 +21,8 @@ pub struct RestorePlan {
     pub required: usize,
     /// The restore ignores lease grants and revocations recorded after this goal's time.
     pub goal: Goal,
+    /// Whether the cluster was fenced at the end of the timeline.
+    pub is_fenced: bool,
 }
 
 impl RestorePlan {
@@ -69,6 +71,7 @@ impl RestorePlan {
             segments: chain.segments,
             required,
             goal,
+            is_fenced: timeline.head.as_ref().is_some_and(|head| head.is_fenced),
         })
     }
 

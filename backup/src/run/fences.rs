@@ -115,9 +115,13 @@ impl FenceMonitor {
         moment
     }
 
+    pub fn is_fenced(&self) -> bool {
+        !self.observed().fences.is_empty()
+    }
+
     /// The name, value and help text of the gauge.
     pub fn metric(&self) -> (&'static str, String, &'static str) {
-        let value = u8::from(!self.observed().fences.is_empty()).to_string();
+        let value = u8::from(self.is_fenced()).to_string();
         (
             "source_fenced",
             value,

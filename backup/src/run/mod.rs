@@ -21,6 +21,7 @@ pub(crate) mod grpc;
 pub(crate) mod journal;
 mod leases;
 pub(crate) mod metrics;
+mod owner;
 pub(crate) mod progress;
 pub(crate) mod proof;
 pub(crate) mod reader;
@@ -55,6 +56,8 @@ pub struct Options {
     pub retention: Option<Duration>,
     /// How long the last state of a timeline is kept after the next timeline has started. `None` keeps it.
     pub timeline_retention: Option<Duration>,
+    /// The IDs of earlier clusters, whose backup this process may take over and expire.
+    pub replaced_clusters: Vec<u64>,
     pub recipients: Recipients,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,

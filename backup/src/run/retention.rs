@@ -3,10 +3,12 @@
 //! An object expires only if it is old both by the wall clock and by the backup's runtime, which no clock step changes.
 //! The last state of an ended timeline may be the only copy of a lost cluster, so it has a period of its own. That
 //! counts from the start of the next timeline, however long the cluster was down before.
+//!
+//! Another cluster's timelines stay whole, unless the operator has named that cluster as replaced.
 
 use super::session::BackupContext;
 use crate::Result;
-use crate::catalog::{BackupTimeline, ListedBackupFile};
+use crate::catalog::{BackupTimeline, ListedBackupFile, newest_position};
 use crate::format::Runtime;
 use crate::format::name::{self, FullBackupName};
 use crate::limits::PREFETCH_SEGMENTS;
@@ -25,7 +27,19 @@ pub async fn apply(
         return Ok(());
     };
     let restorable = timelines.iter().position(|timeline| Some(&*timeline.id) == restorable);
+    let own = newest_position(&timelines).map(|position| position.cluster_id);
+    let is_foreign = |id: &u64| Some(*id) != own && !context.options.replaced_clusters.contains(id);
     for index in 0..timelines.len() {
+        if let Some(id) = timelines[index].cluster_id().filter(is_foreign) {
+            if context.kept_clusters.borrow_mut().insert(id) {
+                let cluster = format!("{id:x}");
+                warn!(
+                    cluster,
+                    "keeping another cluster's timelines; --replaces-cluster lets them expire"
+                );
+            }
+            continue;
+        }
         let is_expired =
             Some(index) < restorable && has_expired(context, &timelines[index], &timelines[index + 1..], retention);
         let timeline = &mut timelines[index];

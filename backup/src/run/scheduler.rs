@@ -91,7 +91,7 @@ async fn inspect(session: &BackupUploadSession<'_>) -> Result<()> {
 }
 
 /// Sets the age metric from what the target holds: at startup, and when objects were lost.
-async fn correct_age(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
+pub async fn correct_age(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
     let newest = (timelines.iter().rev()).find_map(|timeline| Some((&timeline.id, timeline.chains().next_back()?)));
     let mut moment = None;
     if let Some((id, chain)) = newest {

@@ -14,7 +14,7 @@ use crate::safeguard::Safeguard;
 use crate::{BackupTarget, Error, Result};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -34,6 +34,8 @@ pub struct BackupContext {
     pub has_claimed: Cell<bool>,
     /// The index of the endpoint that the backup is watching.
     pub endpoint: Cell<usize>,
+    /// The other clusters whose timelines retention has reported as kept.
+    pub kept_clusters: RefCell<BTreeSet<u64>>,
 }
 
 pub struct BackupUploadSession<'a> {
@@ -116,6 +118,7 @@ impl BackupContext {
             writer_id: format!("{:032x}", rand::random::<u128>()),
             has_claimed: Cell::new(false),
             endpoint: Cell::new(0),
+            kept_clusters: RefCell::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Becomes the backup target's only writer, and finds the timeline to resume.
 
-use super::scheduler;
 use super::session::{BackupContext, BackupUploadSession, SealedPosition};
+use super::{owner, scheduler};
 use crate::catalog::{self, BackupTimeline};
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupPosition, FullBackupMetadata};
@@ -15,6 +15,7 @@ use tracing::{info, warn};
 pub async fn first_session(context: &BackupContext) -> Result<BackupUploadSession<'_>> {
     let next_cleanup = Cell::new(Instant::now());
     let attempt = async || {
+        owner::check(context).await?;
         claim(context, &next_cleanup).await?;
         let mut timelines = catalog::load_any(&context.target).await?;
         context.resume_runtime(&timelines);

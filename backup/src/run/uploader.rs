@@ -45,6 +45,7 @@ async fn store_queue(session: &BackupUploadSession<'_>) -> Result<()> {
     let head = BackupHeadMetadata {
         position: sealed.position.clone(),
         full: full.map(|full| full.path(&session.timeline)),
+        is_fenced: context.metrics.fences.is_fenced(),
     };
     context
         .target

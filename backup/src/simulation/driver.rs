@@ -179,6 +179,7 @@ impl Simulation {
             full_interval: FULL_INTERVAL,
             retention: Some(RETENTION),
             timeline_retention: Some(TIMELINE_RETENTION),
+            replaced_clusters: (1..=ACTIONS as u64 + 1).collect(),
             recipients: Default::default(),
             spool_directory: Default::default(),
             metrics_address: None,

@@ -67,7 +67,7 @@ impl Omission {
             Omission::Regenerated => "its controller is running, and replaces it",
             Omission::Undecodable => "the apiserver may be unable to decode it",
             Omission::UnknownLayout => {
-                "it may be another apiserver's object of this namespace; `revert --key` restores it"
+                "it may be another apiserver's object of this namespace; `revert --exact-key` restores it"
             }
         }
     }

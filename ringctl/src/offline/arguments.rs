@@ -13,15 +13,20 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 /// The commands that etcdutl does not have. They drop no flag silently.
-const OWN_COMMANDS: [&str; 7] = [
+const OWN_COMMANDS: [&str; 9] = [
     "dump-db",
     "dump-logs",
     "export",
     "import",
+    "move-wal",
     "recover",
     "salvage",
+    "set-aside",
     "verify",
 ];
+
+/// These would take the abbreviations of `move-leader`, `role` and `snapshot`.
+const UNABBREVIATED: [&str; 3] = ["move-wal", "recover", "set-aside"];
 
 /// A flag that one of ringctl's own commands would drop, or a format that a command lacks.
 #[derive(Debug, thiserror::Error)]
@@ -94,6 +99,16 @@ pub fn normalize(root: &Command, mut arguments: Vec<OsString>) -> Result<Vec<OsS
     Ok(line)
 }
 
+/// The values of `--write-out` that a command has.
+pub fn formats(command: &str) -> &'static [&'static str] {
+    match command {
+        "status" | "hashkv" => &["simple", "json", "fields", "table"],
+        "dump-db" => &["simple", "json", "yaml"],
+        "export" | "import" | "salvage" => &["simple", "json"],
+        _ => &["simple"],
+    }
+}
+
 /// Refuses a `--write-out` that the command lacks, except where etcdutl ignores the flag.
 fn check_format(command: &str, flags: &mut Vec<Flag>) -> Result<(), RefusedFlag> {
     let Some(position) = flags
@@ -105,9 +120,7 @@ fn check_format(command: &str, flags: &mut Vec<Flag>) -> Result<(), RefusedFlag>
     let format = flags[position].1.clone().unwrap_or_default();
     let is_supported = match command {
         "status" | "hashkv" => format != "yaml",
-        "dump-db" => format == "simple" || format == "json" || format == "yaml",
-        "salvage" => format == "simple" || format == "json",
-        _ if OWN_COMMANDS.contains(&command) => format == "simple",
+        _ if OWN_COMMANDS.contains(&command) => formats(command).iter().any(|known| format == *known),
         _ => {
             flags.remove(position);
             true
@@ -152,8 +165,7 @@ pub fn subcommand<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Command>
     let starting = command
         .get_subcommands()
         .filter(|next| next.get_name().starts_with(word))
-        // `r` is `role`.
-        .filter(|next| next.get_name() != "recover" || word == "recover");
+        .filter(|next| !UNABBREVIATED.contains(&next.get_name()) || next.get_name() == word);
     let starting: Vec<&Command> = starting.collect();
     if let [only] = starting[..] {
         return Some(only);

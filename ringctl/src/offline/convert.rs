@@ -2,21 +2,23 @@
 
 use super::directory::{self, DirectoryError, LockMode, LockedDataDirectory};
 use super::disk::ReadOnlyDisk;
+use super::forecast;
 use super::member_settings::MemberSettings;
-use super::{forecast, output};
+use super::output::{self, Format};
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::{input, values};
 use ringd_engine::budget::{MemoryBudget, compression_within};
 use ringd_engine::conversion::{
-    self, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery, ImportExportSummary,
-    SnapAndWalDirs,
+    self, ConfiguredMember, DryRunOutcome, EtcdImportOptions, EtcdImportOutcome, ImportExportRecovery,
+    ImportExportSummary, SnapAndWalDirs,
 };
 use ringd_engine::limits::conversion::ETCD_QUOTA_BYTES_DEFAULT;
 use ringd_engine::log_core::boot::directory::snap_directory;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_state_machine::state::version::{MIN_STORAGE_VERSION, MinorVersion};
 use ringd_storage::pages::CompressionOptions;
+use serde_json::{Value, json};
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -33,6 +35,9 @@ pub struct ImportArguments {
     /// The member's config file, instead of its variables
     #[arg(long, value_name = "FILE")]
     config_file: Option<PathBuf>,
+    /// The member's name, to check that --wal-dir is its own
+    #[arg(long, conflicts_with = "dry_run")]
+    name: Option<String>,
     /// Report whether the import will succeed and what it needs, and change nothing; etcd may be running
     #[arg(long)]
     dry_run: bool,
@@ -69,12 +74,36 @@ fn etcd_version(text: &str) -> Result<MinorVersion, String> {
     (version.filter(|version| supported.contains(version))).ok_or_else(|| "expected 3.5, 3.6 or 3.7".to_string())
 }
 
-pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+/// The outcome for `-w json`. The text format has it on standard error, as etcdutl's commands do.
+type Outcome = Result<Value, Box<dyn Error>>;
+
+fn print_outcome(outcome: &Value, format: Format) -> Result<(), Box<dyn Error>> {
+    match format {
+        Format::Json => output::print(&format!("{outcome}\n")),
+        _ => Ok(()),
+    }
+}
+
+pub fn import(arguments: &ImportArguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    print_outcome(&import_directory(arguments, format, timeout)?, format)
+}
+
+pub fn export(arguments: &ExportArguments, format: Format, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    print_outcome(&export_directory(arguments, timeout)?, format)
+}
+
+fn import_directory(arguments: &ImportArguments, format: Format, timeout: Duration) -> Outcome {
     let member = MemberSettings::read(arguments.config_file.as_deref())?;
     let compresses = arguments.value_compression.unwrap_or(member.value_compression);
     let compression = compression_within(member.memory_budget, compresses);
+    // etcd's database does not say whose it is, so only a name ties a separate WAL to it.
+    let has_separate_wal = arguments.directory.wal_dir.is_some();
+    let name = (arguments.name.clone()).or(member.name.clone().filter(|_| has_separate_wal));
+    if has_separate_wal && name.is_none() {
+        stderr_line!("Warning: only an import with --name notices another member's WAL in --wal-dir");
+    }
     if arguments.dry_run {
-        return dry_run(arguments, member, compression);
+        return dry_run(arguments, member, compression, format);
     }
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
@@ -84,14 +113,16 @@ pub fn import(arguments: &ImportArguments, timeout: Duration) -> Result<(), Box<
     let options = EtcdImportOptions {
         compression,
         lock_timeout: if timeout.is_zero() { Duration::MAX } else { timeout },
-        member: None,
+        member: name.as_deref().map(|name| ConfiguredMember { name, peer_urls: &[] }),
     };
     let outcome = conversion::import(&directories, options, &mut progress_bar("importing"))?;
-    match outcome {
+    Ok(match outcome {
         EtcdImportOutcome::Imported(summary) => report(&format!("imported {data}"), "etcd", &summary),
-        EtcdImportOutcome::Empty => stderr_line!("{data}: removed etcd's database, which was empty and had no WAL"),
-    }
-    Ok(())
+        EtcdImportOutcome::Empty => {
+            stderr_line!("{data}: removed etcd's database, which was empty and had no WAL");
+            json!({"outcome": "empty"})
+        }
+    })
 }
 
 /// Takes no lock, which would keep a server from starting.
@@ -99,7 +130,8 @@ fn dry_run(
     arguments: &ImportArguments,
     member: MemberSettings,
     compression: CompressionOptions,
-) -> Result<(), Box<dyn Error>> {
+    format: Format,
+) -> Outcome {
     // Only here: a real import of a copied data directory must not convert the original's WAL.
     let flags = &directory::DataDirFlags {
         data_dir: arguments.directory.data_dir.clone(),
@@ -111,13 +143,23 @@ fn dry_run(
     }
     let directories = SnapAndWalDirs::new(OsFileSystem, &flags.data_dir, &flags.wal());
     let outcome = conversion::dry_run(&directories, compression, &mut progress_bar("checking"))?;
-    let text = match outcome {
+    let (text, outcome) = match outcome {
         DryRunOutcome::Nothing => return report_nothing_to_import(flags, &directories),
-        DryRunOutcome::Empty => "etcd's database is empty and has no WAL; the import will remove it.\n".to_string(),
-        DryRunOutcome::Completes => "A conversion was interrupted; the import will first complete it.\n".to_string(),
+        DryRunOutcome::Empty => (
+            "etcd's database is empty and has no WAL; the import will remove it.\n".to_string(),
+            json!({"outcome": "empty"}),
+        ),
+        DryRunOutcome::Completes => (
+            "A conversion was interrupted; the import will first complete it.\n".to_string(),
+            json!({"outcome": "interrupted"}),
+        ),
         DryRunOutcome::Imports(found) => {
             let quota = effective_quota(arguments.quota_backend_bytes.unwrap_or(member.quota_backend_bytes));
-            forecast::describe(&found, &MemoryBudget::on_this_machine(member.memory_budget, 0), quota)
+            let budget = MemoryBudget::on_this_machine(member.memory_budget, 0);
+            (
+                forecast::describe(&found, &budget, quota),
+                forecast::json(&found, &budget, quota),
+            )
         }
     };
     for directory in [snap_directory(&flags.data_dir), flags.wal()] {
@@ -130,14 +172,14 @@ fn dry_run(
             )
         })?;
     }
-    output::print(&text)
+    if format != Format::Json {
+        output::print(&text)?;
+    }
+    Ok(outcome)
 }
 
 /// Fails unless the directory, which has no files of etcd, is ringd's.
-fn report_nothing_to_import(
-    flags: &directory::DataDirFlags,
-    directories: &SnapAndWalDirs,
-) -> Result<(), Box<dyn Error>> {
+fn report_nothing_to_import(flags: &directory::DataDirFlags, directories: &SnapAndWalDirs) -> Outcome {
     let data = flags.data_dir.display();
     if directories.page_file()?.is_none() {
         if flags.data_dir.ends_with("member") {
@@ -151,16 +193,16 @@ fn report_nothing_to_import(
         return Err(problem.into());
     }
     stderr_line!("{data} is ringd's data directory; nothing to import");
-    Ok(())
+    Ok(json!({"outcome": "unchanged"}))
 }
 
-pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+fn export_directory(arguments: &ExportArguments, timeout: Duration) -> Outcome {
     let (directory, directories) = open(&arguments.directory, timeout)?;
     let data = directory.data.display();
     if directories.belongs_to_etcd()? {
         conversion::check_exported(&directories, arguments.etcd_version.unwrap_or(MinorVersion::ours()))?;
         stderr_line!("{data} is etcd's data directory; nothing to export");
-        return Ok(());
+        return Ok(json!({"outcome": "unchanged"}));
     }
     if directories.page_file()?.is_none() {
         return Err(DirectoryError::NoPageFile { path: directory.data }.into());
@@ -168,7 +210,7 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
     let Some(target) = arguments.etcd_version else {
         directories.downgrade_layout()?;
         stderr_line!("exported {data} for ringd 0.3.0: the data is in member/snap/db.ringd, and no longer in db");
-        return Ok(());
+        return Ok(json!({"outcome": "renamed"}));
     };
     let mut disk = ReadOnlyDisk::open()?;
     let mut summary = conversion::export(&mut disk, &directories, target, &mut progress_bar("exporting"))?;
@@ -176,12 +218,8 @@ pub fn export(arguments: &ExportArguments, timeout: Duration) -> Result<(), Box<
     let configured = || MemberSettings::read(None).map_or(0, |member| member.quota_backend_bytes);
     let warning = quota_warning(&summary, arguments.quota_backend_bytes.unwrap_or_else(configured));
     summary.warnings.extend(warning);
-    report(
-        &format!("exported {data} for etcd {}", target.short()),
-        "ringd",
-        &summary,
-    );
-    Ok(())
+    let action = format!("exported {data} for etcd {}", target.short());
+    Ok(report(&action, "ringd", &summary))
 }
 
 /// A negative `--quota-backend-bytes` disables the quota.
@@ -230,7 +268,7 @@ fn progress_bar(label: &'static str) -> impl FnMut(u64, u64) -> ControlFlow<()> 
     }
 }
 
-fn report(action: &str, old_server: &str, summary: &ImportExportSummary) {
+fn report(action: &str, old_server: &str, summary: &ImportExportSummary) -> Value {
     for warning in &summary.warnings {
         stderr_line!("Warning: {warning}");
     }
@@ -248,4 +286,14 @@ fn report(action: &str, old_server: &str, summary: &ImportExportSummary) {
         snap.display(),
         wal.display()
     );
+    json!({
+        "outcome": "converted",
+        "member_id": format!("{:x}", identity.node_id),
+        "cluster_id": format!("{:x}", identity.cluster_id),
+        "revision": summary.revision,
+        "wal_entries": summary.entries,
+        "database_bytes": summary.database_bytes,
+        "saved": [snap.to_string_lossy(), wal.to_string_lossy()],
+        "warnings": summary.warnings,
+    })
 }

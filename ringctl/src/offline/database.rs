@@ -10,11 +10,13 @@ use super::source::Source;
 use crate::progress::Progress;
 use ringd_base::io::disk::{Disk, DiskError, OpenMode};
 use ringd_engine::log_core::boot::database::OLD_PAGE_FILE;
+use ringd_proto::ringdpb::StandbyState;
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::mvcc::usage::KeyVersionSizes;
 use ringd_state_machine::state::backend::{Row, names};
+use ringd_state_machine::state::standby::decode_standby;
 use ringd_state_machine::state_table::{ClusterRole, Operation};
 use ringd_storage::bbolt::{Bucket, DiskFile, File, ReadError, ValueOrBucket};
 use ringd_storage::limits::pages::OPERATIONS;
@@ -218,6 +220,21 @@ impl Database {
             Ok(())
         })?;
         Ok(compacted)
+    }
+
+    /// The cluster's source, if it was a standby cluster, and its fences. `None` also if they are unreadable.
+    pub fn standby(&mut self) -> Option<StandbyState> {
+        if let DatabaseFile::Ringd(data) = &self.kind {
+            return decode_standby(&data.standby_row(&mut self.disk).ok()??).ok();
+        }
+        let mut state = None;
+        let visited = self.for_each(names::CLUSTER, &mut |key, value| {
+            if key == names::STANDBY {
+                state = Some(decode_standby(value)?);
+            }
+            Ok(())
+        });
+        visited.ok().and(state)
     }
 
     /// Visits a bucket's pairs in key order. A missing bucket is treated as empty.

@@ -3,12 +3,55 @@
 use ringd_config::limits::MEMORY_BUDGET_MIN;
 use ringd_engine::budget::MemoryBudget;
 use ringd_engine::conversion::{ImportForecast, SpaceForExport};
+use serde_json::{Value, json};
 
 /// `docs/operating/sizing.md` recommends a memory budget of this many times the index.
 const BUDGET_PER_INDEX_BYTE: u64 = 3;
 
 fn mebibytes(bytes: u64) -> String {
     format!("{} MiB", bytes.div_ceil(1 << 20))
+}
+
+fn advised_budget(forecast: &ImportForecast) -> u64 {
+    (BUDGET_PER_INDEX_BYTE * forecast.store.index_bytes).max(MEMORY_BUDGET_MIN)
+}
+
+fn warnings(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> Vec<String> {
+    let mut warnings = forecast.warnings.clone();
+    if quota.is_some_and(|quota| forecast.store.page_file_bytes >= quota - quota / 10) {
+        warnings.push("the data is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE".to_string());
+    }
+    warnings.extend(budget.log_core.index_overflow(forecast.store.index_bytes as usize));
+    if let SpaceForExport::Lacks(_) = forecast.export {
+        warnings.push("there is too little disk space to switch back".to_string());
+    }
+    warnings
+}
+
+pub fn json(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> Value {
+    let volumes = forecast.volumes.iter().map(|volume| {
+        let directory = volume.directory.to_string_lossy();
+        json!({"directory": directory, "needed_bytes": volume.needed, "available_bytes": volume.available})
+    });
+    json!({
+        "outcome": "convertible",
+        "member_id": format!("{:x}", forecast.identity.node_id),
+        "cluster_id": format!("{:x}", forecast.identity.cluster_id),
+        "etcd_version": forecast.version.short(),
+        "running": forecast.is_running,
+        "keys": forecast.store.keys,
+        "revision": forecast.store.revision,
+        "wal_entries": forecast.entries,
+        "volumes": Vec::from_iter(volumes),
+        "database_bytes": forecast.store.page_file_bytes,
+        "quota_bytes": quota,
+        "index_bytes": forecast.store.index_bytes,
+        "advised_budget_bytes": advised_budget(forecast),
+        "budget_bytes": budget.total,
+        "pause_seconds": forecast.pause.as_secs() + 1,
+        "can_switch_back": !matches!(forecast.export, SpaceForExport::Lacks(_)),
+        "warnings": warnings(forecast, budget, quota),
+    })
 }
 
 pub fn describe(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<u64>) -> String {
@@ -37,7 +80,7 @@ pub fn describe(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<
     }
     let used = store.page_file_bytes;
     let limit = quota.map_or("no limit".to_string(), mebibytes);
-    let advised = (BUDGET_PER_INDEX_BYTE * store.index_bytes).max(MEMORY_BUDGET_MIN);
+    let advised = advised_budget(forecast);
     let [index, advised, total] = [store.index_bytes, advised, budget.total].map(mebibytes);
     let pause = forecast.pause.as_secs() + 1;
     let way_back = match forecast.export {
@@ -53,14 +96,7 @@ pub fn describe(forecast: &ImportForecast, budget: &MemoryBudget, quota: Option<
         "Copies:    member/snap/db will have ringd's format, and lag by about 5 s; etcd's tools and".to_string(),
         "           Talos's recovery read a copy only after `ringctl snapshot convert`".to_string(),
     ]);
-    let mut warnings = forecast.warnings.clone();
-    if quota.is_some_and(|quota| used >= quota - quota / 10) {
-        warnings.push("the data is near or above the quota; raise --quota-backend-bytes to avoid NOSPACE".to_string());
-    }
-    warnings.extend(budget.log_core.index_overflow(store.index_bytes as usize));
-    if let SpaceForExport::Lacks(_) = forecast.export {
-        warnings.push("there is too little disk space to switch back".to_string());
-    }
+    let warnings = warnings(forecast, budget, quota);
     lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
     let reservation = if warnings.is_empty() {
         ""

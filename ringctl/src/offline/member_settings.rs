@@ -7,9 +7,10 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 /// The others do not affect a conversion, and may be valid only together with the member's flags.
-const VARIABLES: [&str; 5] = [
+const VARIABLES: [&str; 6] = [
     "ETCD_CONFIG_FILE",
     "ETCD_MEMORY_BUDGET",
+    "ETCD_NAME",
     "ETCD_QUOTA_BACKEND_BYTES",
     "ETCD_VALUE_COMPRESSION",
     "ETCD_WAL_DIR",
@@ -17,6 +18,8 @@ const VARIABLES: [&str; 5] = [
 
 /// The values of the server's flags of these names.
 pub struct MemberSettings {
+    /// `None` for the default, which says nothing about the member.
+    pub name: Option<String>,
     pub memory_budget: u64,
     pub quota_backend_bytes: i64,
     pub value_compression: bool,
@@ -36,6 +39,7 @@ impl MemberSettings {
             unreachable!("no argument selects another action");
         };
         Ok(MemberSettings {
+            name: Some(raw.get("name").to_string()).filter(|name| name != "default"),
             memory_budget: ringd_config::memory_budget(raw.get("memory-budget"))?,
             quota_backend_bytes: raw.get("quota-backend-bytes").parse()?,
             value_compression: values::boolean(raw.get("value-compression"))?,

@@ -13,10 +13,12 @@ mod directory;
 mod disk;
 mod dump_db;
 mod dump_logs;
+mod fences;
 mod forecast;
 mod hashkv;
 mod log;
 mod member_settings;
+mod move_wal;
 mod output;
 mod page_file;
 mod pages;
@@ -25,6 +27,7 @@ mod replay;
 mod restore;
 mod ringd_buckets;
 mod salvage;
+mod set_aside;
 mod snapshot_file;
 mod source;
 mod staging;
@@ -83,6 +86,10 @@ enum Command {
     Salvage(salvage::Arguments),
     /// Lets a running member continue alone after a majority of the volumes is lost
     Recover(recover::Arguments),
+    /// Empties a stopped member's directories, and keeps their data
+    SetAside(set_aside::Arguments),
+    /// Moves a stopped member's WAL to another directory
+    MoveWal(move_wal::Arguments),
     /// Prints the contents of a backup or database file
     DumpDb(dump_db::Arguments),
     /// Prints the entries of a data directory's WAL
@@ -116,9 +123,26 @@ pub fn command_tree() -> clap::Command {
     CommandLine::command()
 }
 
+/// Gives each command a copy of the global `--write-out` whose help offers only the formats that the command has.
+fn describe_formats(command: clap::Command, write_out: &clap::Arg) -> clap::Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(|next| describe_formats(next, write_out));
+    }
+    let help = format!("Output formats: {}", arguments::formats(command.get_name()).join(", "));
+    command.arg(
+        write_out
+            .clone()
+            .hide_possible_values(true)
+            .help(&help)
+            .long_help(&help),
+    )
+}
+
 /// Runs an offline command. `tree` has all commands of the program, and `arguments` exclude its name.
 pub fn main(program: Program, tree: &clap::Command, arguments: Vec<OsString>) -> ExitCode {
     let mut root = command_tree().name(program.name());
+    let write_out = root.get_arguments().find(|flag| flag.get_id() == "write_out").cloned();
+    root = write_out.iter().fold(root, describe_formats);
     root.build();
     let arguments = match arguments::normalize(&root, arguments) {
         Ok(arguments) => arguments,
@@ -180,11 +204,13 @@ fn run(program: Program, tree: &clap::Command, line: &CommandLine) -> Result<(),
         Command::Snapshot(Snapshot::Convert(arguments)) => to_snapshot::run(arguments, line.timeout),
         Command::Hashkv(arguments) => hashkv::run(arguments, line.write_out, line.timeout),
         Command::Defrag(arguments) => defrag::run(arguments, line.timeout),
-        Command::Import(arguments) => convert::import(arguments, line.timeout),
-        Command::Export(arguments) => convert::export(arguments, line.timeout),
+        Command::Import(arguments) => convert::import(arguments, line.write_out, line.timeout),
+        Command::Export(arguments) => convert::export(arguments, line.write_out, line.timeout),
         Command::Verify(arguments) => verify::run(arguments, line.timeout),
         Command::Salvage(arguments) => salvage::run(arguments, line.write_out, line.timeout),
         Command::Recover(arguments) => recover::run(arguments),
+        Command::SetAside(arguments) => set_aside::run(arguments, line.timeout),
+        Command::MoveWal(arguments) => move_wal::run(arguments, line.timeout),
         Command::DumpDb(arguments) => dump_db::run(arguments, line.write_out, line.timeout),
         Command::DumpLogs(arguments) => dump_logs::run(arguments, line.timeout),
         Command::Version => output::print(&program.version()),

@@ -5,7 +5,7 @@ use super::database::Database;
 use super::disk::ProgressReportingDisk;
 use super::source::Source;
 use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
-use super::{BadFlags, backup, page_file};
+use super::{BadFlags, backup, fences, page_file};
 use crate::progress::Progress;
 use clap::ArgAction;
 use ringd_config::cluster::{InitialCluster, has_log};
@@ -88,8 +88,16 @@ pub fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error
     };
     let recovered = own_files.as_ref().and_then(Database::revision);
     let restored = match own_files {
-        Some(own_files) => page_file::restore(own_files, &backup)?,
+        Some(mut own_files) => {
+            fences::warn_of_database(&mut own_files);
+            page_file::restore(own_files, &backup)?
+        }
         None => {
+            // Only a running etcd would hold the lock, and its database has no fence.
+            if let Ok(mut database) = Database::open(&backup.database, Operation::ReadData, Duration::from_nanos(1)) {
+                database.shows_progress = false;
+                fences::warn_of_database(&mut database);
+            }
             // Choosing the compression dictionaries takes a pass of its own.
             let passes = 1 + u64::from(arguments.value_compression);
             let progress = Progress::reading("restoring", &backup.database).repeated(passes);
@@ -121,7 +129,8 @@ fn open_source(source: &Source, arguments: &Arguments, timeout: Duration) -> Res
         // As for etcd's database, the flag accepts that the writes in the WAL are lost.
         Source::Member { pages, wal: None } if !arguments.skip_hash_check => Err(format!(
             "snapshot missing hash but --skip-hash-check=false: member/wal has no WAL, so the data is in {} only up \
-             to its last checkpoint; add --skip-hash-check to restore that",
+             to its last checkpoint; add --skip-hash-check to restore that. If the member has a --wal-dir, \
+             `ringctl salvage` takes that flag, and writes a complete backup",
             pages.display()
         )
         .into()),
@@ -227,7 +236,7 @@ impl RestoreTarget {
         let wal = normalize(non_empty(&arguments.wal_dir).unwrap_or_else(default_wal))?;
         let (data_state, wal_state) = (target_state(&data, &wal)?, target_state(&wal, &wal)?);
         if data_state == RestorePathContents::Occupied {
-            let problem = "data-dir not empty; choose another with --data-dir, or move its contents away";
+            let problem = "data-dir not empty; choose another with --data-dir, or use `ringctl set-aside`";
             return Err(StagingError::new(&data, problem).into());
         }
         if wal_state == RestorePathContents::Occupied {

@@ -111,6 +111,12 @@ impl RingdBuckets {
         })
     }
 
+    /// The encoded role and fences, which no bucket shows.
+    pub fn standby_row(&self, disk: &mut ReadOnlyDisk) -> Result<Option<Vec<u8>>, BucketError> {
+        let mut pairs = self.read_tree(&mut BlockingPageReader::new(&self.store, disk), TreeId::Meta)?;
+        Ok(pairs.remove(names::STANDBY))
+    }
+
     /// The commit fields that a checkpoint of all the data would have.
     pub fn fields(&self) -> StateMachineMetadata {
         let stored = self.store.root().fields().clone();

@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 /// The suffix of a directory's temporary name while a restore fills it.
 const SUFFIX: &str = ".restoring";
 /// The directory that `mkfs` creates in every new ext4 volume.
-const LOST_AND_FOUND: &str = "lost+found";
+pub const LOST_AND_FOUND: &str = "lost+found";
+/// The part of a name that marks what `set-aside` has moved away.
+pub const SET_ASIDE: &str = "set-aside";
 
 /// A directory can't be created.
 #[derive(Debug, thiserror::Error)]
@@ -124,8 +126,8 @@ pub fn make_directory(path: &Path) -> Result<(), StagingError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePathContents {
     Missing,
-    /// A directory that contains nothing but `lost+found`, the temporary directories of restores, and the
-    /// directories that lead to an empty WAL directory, which may be another mount point.
+    /// A directory that contains nothing but `lost+found`, data that was set aside, the temporary directories of
+    /// restores, and the directories that lead to an empty WAL directory, which may be another mount point.
     Empty,
     Occupied,
 }
@@ -142,6 +144,7 @@ pub fn target_state(target: &Path, wal: &Path) -> Result<RestorePathContents, St
         let entry = entry.map_err(failed)?;
         let (name, path) = (entry.file_name(), entry.path());
         let is_ignored = name.to_string_lossy().ends_with(SUFFIX)
+            || name.to_string_lossy().contains(SET_ASIDE)
             || name == LOST_AND_FOUND && path.is_dir()
             || wal.starts_with(&path) && target_state(&path, wal)? == RestorePathContents::Empty;
         if !is_ignored {

@@ -2,7 +2,7 @@
 
 use super::backup::check_hash;
 use super::database::{Database, DatabaseError};
-use super::snapshot_file;
+use super::{fences, snapshot_file};
 use ringd_state_machine::mvcc::marker::is_marker;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -41,6 +41,7 @@ pub fn run(Arguments { source, backup }: &Arguments, timeout: Duration) -> Resul
             )?)
         })
     })?;
+    fences::warn_of_database(&mut database);
     let revision = database
         .revision()
         .map_or(String::new(), |main| format!(": revision {main}"));

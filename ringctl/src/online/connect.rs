@@ -153,9 +153,17 @@ impl Credentials {
             Some((user, password)) => (user, password.to_string()),
             None => (user, terminal::ask_password(prompt)?),
         };
-        if user.is_empty() || password.is_empty() {
+        if user.is_empty() {
             return Ok(Credentials::Anonymous);
         }
+        if password.is_empty() {
+            stderr_line!(
+                "Warning: the password of {} is empty; continuing without a login",
+                go::quote(user)
+            );
+            return Ok(Credentials::Anonymous);
+        }
+        crate::password::warn_of_blanks(&password, "the flag or variable for the login");
         let user = user.to_string();
         Ok(Credentials::Password { user, password })
     }

@@ -109,6 +109,20 @@ fn check_s3_flags(command: &str, scanned: &ScannedArgs) -> Result {
     }
 }
 
+/// The values of `--write-out` that one of ringctl's own commands has, for its help.
+pub fn formats(command: &str) -> Option<&'static str> {
+    match command {
+        "backup run" | "member replace" | "member prune" | "reclaim" | "replicate" | "switchover" | "promote" => {
+            Some("simple")
+        }
+        "backup list" | "backup restore" | "backup verify" | "doctor" | "quota delete" | "quota list" | "quota set"
+        | "status" | "top" | "usage" => Some("simple, json"),
+        "history" => Some("simple, json, yaml"),
+        "revert" => Some("simple, yaml"),
+        _ => None,
+    }
+}
+
 /// The commands that have several formats check `--write-out` themselves.
 fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
     let format = scanned.values("write-out").pop().unwrap_or("simple".to_string());
@@ -116,10 +130,7 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
         _ if scanned.has("hex") => format!("{command} does not support --hex"),
         ("revert", "yaml") if scanned.has("dry-run") => return Ok(()),
         ("revert", "yaml") => "--write-out=yaml needs --dry-run".to_string(),
-        (
-            "revert" | "backup run" | "member replace" | "member prune" | "replicate" | "switchover" | "promote",
-            format,
-        ) if format != "simple" => {
+        (_, format) if format != "simple" && (command == "revert" || formats(command) == Some("simple")) => {
             format!("{command} does not support --write-out={format}")
         }
         ("backup restore", "table") => "backup restore does not support --write-out=table".to_string(),

@@ -50,9 +50,9 @@ pub fn etcdctl_command_tree() -> clap::Command {
         .subcommands(commands)
 }
 
-/// A [`RingdOnlyCommand`] has no abbreviation, nor have `salvage` and `recover`, so that etcdctl's keep working.
+/// A [`RingdOnlyCommand`] has no abbreviation, nor have some offline commands, so that etcdctl's keep working.
 fn may_abbreviate(name: &str) -> bool {
-    !RingdOnlyCommand::has_subcommand(name) && !["salvage", "recover"].contains(&name)
+    !RingdOnlyCommand::has_subcommand(name) && !["move-wal", "recover", "salvage", "set-aside"].contains(&name)
 }
 
 /// The subcommand that `word` names or abbreviates.
@@ -79,7 +79,7 @@ pub fn parse(
     let mut scanned = path.scan(arguments).map_err(with_usage)?;
     let operands = &scanned.operands;
     let output = match path.names()[1..] {
-        _ if scanned.wants_help || path.command.has_subcommands() => help::help(&path).into_bytes(),
+        _ if scanned.wants_help || path.command.has_subcommands() => describe(&path).into_bytes(),
         ["version"] => program.version().into_bytes(),
         ["options"] => help::options(root).into_bytes(),
         ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?, root.clone()),
@@ -103,6 +103,13 @@ pub fn parse(
     terminal::write(output).map(|()| None)
 }
 
+/// A command's help, and which of the global flags for the output it lacks.
+fn describe(path: &CommandPath) -> String {
+    let formats = own_flags::formats(&path.names()[1..].join(" "));
+    let note = formats.map(|formats| format!("This command has no --hex. Output formats: {formats}\n"));
+    help::help(path) + &note.unwrap_or_default()
+}
+
 fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
     let [name] = operands else {
         return Err(format!("accepts 1 arg(s), received {}", operands.len()));
@@ -120,7 +127,7 @@ fn shell(program: Program, operands: &[String]) -> Result<Shell, String> {
 fn help_topic(program: Program, root: &clap::Command, words: &[Bytes]) -> Result<String> {
     let path = CommandPath::resolve(root, &mut to_arguments(words), may_abbreviate);
     if !path.is_root() || words.is_empty() {
-        return Ok(help::help(&path));
+        return Ok(describe(&path));
     }
     let words = words.iter().map(|word| format!("`{}`", String::from_utf8_lossy(word)));
     let topic = go::list(&words.collect::<Vec<_>>());

@@ -66,7 +66,7 @@ pub fn ask_password(prompt: &str) -> Result<String> {
     let failed = |cause: String| Failure::error(format!("failed during password entry: {cause}"));
     let line = line.map_err(|error| failed(go::os_error(&error)))?;
     let password = String::from_utf8(line).map_err(|_| failed("the password is not valid UTF-8".into()))?;
-    Ok(password.trim().to_string())
+    Ok(crate::password::trimmed(&password).to_string())
 }
 
 const FATAL_SIGNALS: [libc::c_int; 4] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];

@@ -14,6 +14,7 @@ mod replaced;
 mod revert;
 mod s3;
 mod samples;
+mod second_cluster;
 mod secrets;
 mod targets;
 mod timelines;

@@ -62,6 +62,7 @@ mod snapshots;
 mod standby_cluster;
 mod states;
 mod tls;
+mod tools;
 mod unfit_members;
 mod upgrade_rollback;
 mod urls;

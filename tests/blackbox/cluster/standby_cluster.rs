@@ -1,5 +1,6 @@
 //! Standby clusters: `ringctl replicate`, `switchover` and `promote`, with ringd and etcd as the source.
 
+mod dropped_fences;
 mod faults;
 mod followers;
 mod harness;

@@ -20,11 +20,10 @@ const PASSWORD_BYTES_MAX: usize = 72;
 
 #[derive(clap::Args)]
 pub struct AccessFlags {
-    /// If root is lost, or changes to users may be: turn authentication on, and give root the password in this file.
-    /// In the second case all other users are deleted, unless --trust-users is set
+    /// Root's new password, if root is lost or users may be outdated. Turns authentication on, and deletes such users
     #[arg(long, value_name = "FILE")]
     root_password_file: Option<PathBuf>,
-    /// Keep users, roles and the state of authentication as they were found, although later changes may be lost
+    /// Keep users, roles and authentication as found, although they may be outdated
     #[arg(long)]
     pub trust_users: bool,
 }
@@ -82,9 +81,17 @@ impl AccessDoubts {
         if !self.is_incomplete && !self.is_outdated {
             return Ok(was_enabled);
         }
-        let may_be_enabled = was_enabled || has_root(rows) || self.lacks_users || self.has_seen_user;
+        let has_traces = was_enabled || has_root(rows) || self.lacks_users || self.has_seen_user;
+        // Lost entries may have created root and enabled authentication without leaving any trace.
+        let may_be_enabled = has_traces || flags.root_password_file.is_some();
         let drops_users = self.is_outdated && may_be_enabled && !flags.trust_users;
         let is_enabled = was_enabled || self.must_enable || drops_users;
+        if self.is_outdated && !is_enabled {
+            stderr_line!(
+                "Warning: authentication is off in the backup, but the lost writes may have enabled it. If they did, \
+                 salvage again with --root-password-file and without --trust-users"
+            );
+        }
         let mut dropped = self.dropped.clone();
         if drops_users {
             let users = rows[&TreeId::Users].keys();
@@ -147,8 +154,8 @@ fn refusal(drops_users: bool) -> &'static str {
 }
 
 fn new_root(password_file: &Path, revision: u64) -> Result<User, Box<dyn Error>> {
-    let text = ringd_config::input::text(&std::fs::read(password_file)?)?;
-    let password = text.trim_end_matches(['\r', '\n']);
+    let password = ringd_config::input::secret(&std::fs::read(password_file)?)?;
+    crate::password::warn_of_blanks(&password, "--root-password-file");
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes").into());
     }

@@ -4,9 +4,10 @@ use super::checkpoint::Rows;
 use super::replay::{Replay, is_visible};
 use crate::offline::database::PairVisitor;
 use crate::offline::ringd_buckets::tree;
-use crate::offline::snapshot_file;
+use crate::offline::{fences, snapshot_file};
 use prost::Message;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
+use ringd_proto::ringdpb::Fence;
 use ringd_state_machine::limits::RESTORE_REVISION_MAX;
 use ringd_state_machine::mvcc::index::NEWEST;
 use ringd_state_machine::mvcc::marker::PendingMarker;
@@ -33,8 +34,25 @@ pub struct Backup<'f> {
 impl<'f> Backup<'f> {
     pub fn new(replay: Replay<'f>, mut rows: Rows, is_bumped: bool) -> Result<Backup<'f>, Box<dyn Error>> {
         // The alarm was about the files that this backup replaces, and would block all writes.
-        let is_corrupt = |key: &[u8]| AlarmMember::decode(key).is_ok_and(|of| of.alarm == AlarmType::Corrupt as i32);
-        (rows.entry(TreeId::Alarms).or_default()).retain(|key, _| !is_corrupt(key));
+        let corrupt = |key: &[u8]| {
+            AlarmMember::decode(key)
+                .ok()
+                .filter(|of| of.alarm == AlarmType::Corrupt as i32)
+        };
+        let alarms = rows.entry(TreeId::Alarms).or_default();
+        // One that names no member is the fence of a cluster with an etcd member.
+        let is_member = |id| id == 0 || replay.state.members().iter().any(|member| member.id == id);
+        for alarm in alarms
+            .keys()
+            .filter_map(|key| corrupt(key))
+            .filter(|alarm| !is_member(alarm.member_id))
+        {
+            fences::warn(&Fence {
+                destination_id: alarm.member_id,
+                ..Fence::default()
+            });
+        }
+        alarms.retain(|key, _| corrupt(key).is_none());
         // A restore keeps quotas only if a member is marked, and the members may be lost or not replayed.
         if rows[&TreeId::Meta].contains_key(names::QUOTAS) {
             let member = Member {

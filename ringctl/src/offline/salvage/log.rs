@@ -11,7 +11,7 @@ use ringd_state_machine::state::delta::DeltaDecoder;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_storage::limits::WAL_SEGMENT_READ_BYTES_MAX;
 use ringd_storage::pages::{Root, StateMachineMetadata};
-use ringd_storage::wal::{Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName};
+use ringd_storage::wal::{CORRUPT_SUFFIX, Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
@@ -66,7 +66,9 @@ impl Log {
     }
 
     /// Reads the WAL in `directory`. `snap` is the directory of the file that tracks its newest segment.
-    pub fn read(directory: &Path, snap: &Path) -> Result<Log, Box<dyn Error>> {
+    ///
+    /// With `includes_set_aside`, it begins with the segments that a repair has set aside. Their numbers are lower.
+    pub fn read(directory: &Path, snap: &Path, includes_set_aside: bool) -> Result<Log, Box<dyn Error>> {
         let failed = |path: &Path, error| format!("{}: {error}", path.display());
         let mut names = Vec::new();
         match fs::read_dir(directory) {
@@ -74,14 +76,16 @@ impl Log {
             listed => {
                 for entry in listed.map_err(|error| failed(directory, error))? {
                     let name = entry.map_err(|error| failed(directory, error))?.file_name();
-                    names.extend(name.to_str().and_then(SegmentName::parse));
+                    let text = name.to_string_lossy();
+                    let original = text.strip_suffix(CORRUPT_SUFFIX).filter(|_| includes_set_aside);
+                    let segment = SegmentName::parse(original.unwrap_or(&text));
+                    names.extend(segment.map(|segment| (segment, directory.join(&name))));
                 }
             }
         }
         names.sort();
         let (mut log, mut last) = (Log::default(), None);
-        for name in names {
-            let path = directory.join(name.file_name());
+        for (name, path) in names {
             let file = File::open(&path).map_err(|error| failed(&path, error))?;
             let length = file.metadata().map_err(|error| failed(&path, error))?.len();
             let bytes = medium::read(&file, 0, length.min(WAL_SEGMENT_READ_BYTES_MAX) as usize);

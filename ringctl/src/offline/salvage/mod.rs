@@ -19,15 +19,15 @@ mod sources;
 mod trees;
 mod writes;
 
-use super::directory::{DataDirFlags, LockMode, LockedDataDirectory, check_role, check_states};
+use super::directory::{DataDirFlags, LockMode, LockedDataDirectory, check_role, check_states, names_in};
 use super::output::Format;
-use super::snapshot_file;
 use super::source::Source;
+use super::{fences, snapshot_file};
 use backup::Backup;
 use file::PageFile;
 use log::Log;
-use ringd_engine::log_core::boot::directory::CORRUPT_FILE;
-use ringd_state_machine::state_table::Operation;
+use ringd_engine::log_core::boot::directory::{CORRUPT_FILE, stored_states};
+use ringd_state_machine::state_table::{MemberState, Operation};
 use std::error::Error;
 use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
@@ -43,6 +43,9 @@ pub struct Arguments {
     /// Path to the WAL directory, if it is outside the data directory or SOURCE is a page file
     #[arg(long, value_name = "DIRECTORY")]
     wal_dir: Option<PathBuf>,
+    /// For a member whose repair cannot finish: also read the files that it has set aside
+    #[arg(long)]
+    before_repair: bool,
     #[command(flatten)]
     access: access::AccessFlags,
 }
@@ -84,6 +87,7 @@ pub fn run(arguments: &Arguments, format: Format, timeout: Duration) -> Result<(
     let (mut rows, copies) = (replay.take_rows(), replay.checkpoint.copies.len());
     replay.access.is_outdated |= files.log.lost_end.is_some();
     let has_authentication = replay.access.settle(&mut rows, &arguments.access, &mut losses)?;
+    fences::warn_of_state(replay.state.standby().state());
     let backup = Backup::new(replay, rows, !losses.is_empty())?;
     snapshot_file::create(target, |file| {
         (backup.write(file)).map_err(|error| format!("failed to write {}: {error}", target.display()))?;
@@ -110,12 +114,15 @@ fn open(arguments: &Arguments, timeout: Duration) -> Result<MemberFiles, Box<dyn
     if !arguments.source.is_dir() {
         let path = arguments.source.clone();
         let lock = Source::PageFile(path.clone()).lock(timeout)?;
+        if arguments.before_repair {
+            return Err(format!("{}: --before-repair needs a data directory", path.display()).into());
+        }
         let log = match &arguments.wal_dir {
             Some(wal) => {
                 let file = absolute(&path)?;
                 let snap = file.parent().unwrap_or(Path::new("/"));
                 check_states(snap, Operation::Salvage)?;
-                Log::read(wal, snap)?
+                Log::read(wal, snap, false)?
             }
             None => Log::missing("a page file was named without --wal-dir".to_string()),
         };
@@ -130,23 +137,40 @@ fn open(arguments: &Arguments, timeout: Duration) -> Result<MemberFiles, Box<dyn
         data_dir: arguments.source.clone(),
         wal_dir: arguments.wal_dir.clone(),
     };
-    let directory = LockedDataDirectory::open_for_wal(&flags, Operation::Salvage, LockMode::Shared, timeout)?;
+    let directory = LockedDataDirectory::open_for_wal(&flags, Operation::ReadWal, LockMode::Shared, timeout)?;
     if directory.etcd_database.is_some() {
         let source = arguments.source.display();
         return Err(
             format!("{source} is etcd's data directory; if it is ringd's, name its page file and --wal-dir").into(),
         );
     }
-    // A member that repairs itself sets its corrupt page file aside.
-    let paths = [
-        directory.page_file.clone(),
-        directory.page_file.with_file_name(CORRUPT_FILE),
-    ];
+    let snap = directory.data.join("member/snap");
+    let has_lost_entries = match stored_states(&names_in(&snap)).check(Operation::Salvage) {
+        Ok(()) => false,
+        Err(MemberState::WithoutLog) if arguments.before_repair => true,
+        Err(state @ MemberState::WithoutLog) => {
+            return Err(format!("{state}; --before-repair salvages what it had before").into());
+        }
+        Err(state) => return Err(state.into()),
+    };
+    let mut log = Log::read(&directory.wal, &snap, has_lost_entries)?;
+    if has_lost_entries {
+        // The record of where the old WAL ended has gone with it.
+        (log.lost_end).get_or_insert_with(|| "the member has lost WAL entries".to_string());
+    }
+    // A member that repairs itself sets its corrupt page file aside, and may have put an empty one in its place.
+    let mut paths = [directory.page_file.clone(), snap.join(CORRUPT_FILE)];
+    let is_empty = |pages: PageFile| {
+        (pages.commits()).is_ok_and(|commits| commits.first().is_some_and(|newest| newest.fields.applied_index == 0))
+    };
+    if has_lost_entries && open_pages(&paths[0]).is_ok_and(is_empty) {
+        paths.reverse();
+    }
     let path = paths.into_iter().find(|path| path.exists());
     Ok(MemberFiles {
         pages: path.as_deref().map(open_pages).transpose()?.unwrap_or_default(),
         path: path.unwrap_or_else(|| directory.page_file.clone()),
-        log: Log::read(&directory.wal, &directory.data.join("member/snap"))?,
+        log,
         _lock: Box::new(directory),
     })
 }

@@ -41,7 +41,10 @@ pub fn apply<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> EnvVa
             continue;
         };
         if !scanned.values(flag.get_long().unwrap_or_default()).is_empty() {
-            report.shadowed.get_or_insert(name);
+            // Runbooks keep all members in the variable, and some of their commands need another endpoint.
+            if path.root().get_name() != "ringctl" || flag.get_long() != Some("endpoints") {
+                report.shadowed.get_or_insert(name);
+            }
         } else if !value.is_empty()
             && let Err(error) = scanned.set(flag, &value)
         {

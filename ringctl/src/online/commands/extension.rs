@@ -1,7 +1,7 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, diagnosis, history, quota, revert, standby, top, usage};
+use super::{backup, diagnosis, history, quota, reclaim, revert, standby, top, usage};
 use crate::online::failure::Result;
 use crate::online::invocation::Invocation;
 
@@ -27,6 +27,9 @@ pub enum RingdOnlyCommand {
     /// Manages the quotas of key prefixes
     #[command(subcommand)]
     Quota(quota::Quota),
+    /// Frees space: deletes the keys under a prefix, and discards the history of all keys
+    #[command(override_usage = "<prefix>")]
+    Reclaim(reclaim::Reclaim),
     /// Keeps a continuous backup, and restores from it to any point in time
     #[command(subcommand)]
     Backup(backup::Backup),
@@ -68,6 +71,7 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,
             RingdOnlyCommand::Quota(command) => command.run(invocation).await,
+            RingdOnlyCommand::Reclaim(command) => command.run(invocation).await,
             RingdOnlyCommand::Backup(command) => command.run(invocation).await,
             RingdOnlyCommand::History(command) => command.run(invocation).await,
             RingdOnlyCommand::Revert(command) => command.run(invocation).await,

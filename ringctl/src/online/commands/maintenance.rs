@@ -4,13 +4,15 @@ use crate::online::failure::{Failure, Result};
 use crate::online::go;
 use crate::online::invocation::Invocation;
 use crate::online::print::{DowngradeResult, HeaderOnlyOutput};
+use crate::program::Program;
 use ringd_client::proto::alarm_request::AlarmAction;
 use ringd_client::proto::downgrade_request::DowngradeAction;
-use ringd_client::proto::{AlarmRequest, AlarmResponse, DowngradeRequest, MoveLeaderRequest, StatusRequest};
+use ringd_client::proto::{AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, MoveLeaderRequest, StatusRequest};
 
 #[derive(clap::Subcommand)]
 pub enum Alarm {
-    /// Clears all alarms
+    /// Clears all alarms, or with ringctl only those of one type
+    #[command(override_usage = "[NOSPACE | CORRUPT]")]
     Disarm,
     /// Lists the active alarms
     List,
@@ -34,14 +36,29 @@ impl Alarm {
             Alarm::Disarm => "disarm",
             Alarm::List => "list",
         };
-        let [] = (invocation.operands).exactly(&format!("alarm {name} command accepts no arguments"))?;
+        let selected = match (self, &invocation.operands.texts()?[..]) {
+            (_, []) => None,
+            (Alarm::Disarm, [kind]) if invocation.program == Program::Ringctl => {
+                let known = AlarmType::from_str_name(&kind.to_uppercase()).filter(|kind| *kind != AlarmType::None);
+                Some(known.ok_or_else(|| Failure::bad_arguments("the type of an alarm is NOSPACE or CORRUPT"))?)
+            }
+            _ => {
+                return Err(Failure::bad_arguments(format!(
+                    "alarm {name} command accepts no arguments"
+                )));
+            }
+        };
         let (client, printer) = invocation.connect().await?;
         let active = client.call(AlarmRequest::default()).await?;
         if let Alarm::List = self {
             return printer.print(&active);
         }
         let mut cleared = AlarmResponse::default();
-        for alarm in active.alarms {
+        for alarm in active
+            .alarms
+            .iter()
+            .filter(|alarm| selected.is_none_or(|kind| alarm.alarm() == kind))
+        {
             let request = AlarmRequest {
                 action: AlarmAction::Deactivate.into(),
                 member_id: alarm.member_id,

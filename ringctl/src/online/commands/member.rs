@@ -1,7 +1,8 @@
 //! The `member` commands.
 
 use super::kv::is_serializable;
-use super::{prune, replace};
+use super::prune;
+use super::replace::{self, POLL_INTERVAL, RETRY_TIMEOUT};
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Format, MemberList, MembershipChange, startup_settings};
@@ -12,6 +13,8 @@ use ringd_client::proto::{
     self, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, ResponseHeader,
 };
+use ringd_client::{Client, Reason, Request};
+use std::time::Instant;
 
 #[derive(clap::Subcommand)]
 pub enum Member {
@@ -74,7 +77,7 @@ impl Member {
             Member::Remove => {
                 let id = member_operand(invocation)?;
                 let (client, printer) = invocation.connect().await?;
-                let response = client.call(MemberRemoveRequest { id }).await?;
+                let response = call_when_ready(invocation, &client, MemberRemoveRequest { id }).await?;
                 printer.print(&change(id, "removed from", response.header, response.members))
             }
             Member::Update { peer_urls } => {
@@ -100,7 +103,7 @@ impl Member {
             Member::Promote => {
                 let id = member_operand(invocation)?;
                 let (client, printer) = invocation.connect().await?;
-                let response = client.call(MemberPromoteRequest { id }).await?;
+                let response = call_when_ready(invocation, &client, MemberPromoteRequest { id }).await?;
                 printer.print(&change(id, "promoted in", response.header, response.members))
             }
         }
@@ -120,11 +123,40 @@ async fn add(invocation: &Invocation, peer_urls: &str, is_learner: bool) -> Resu
     };
     let peer_ur_ls = split_urls(peer_urls)?;
     let (client, printer) = invocation.connect().await?;
-    let response = client.call(MemberAddRequest { peer_ur_ls, is_learner }).await?;
+    let response = call_when_ready(invocation, &client, MemberAddRequest { peer_ur_ls, is_learner }).await?;
     printer.print(&response)?;
     match printer.format {
         Format::Simple => terminal::write(startup_settings(name, peer_urls, &response)),
         _ => Ok(()),
+    }
+}
+
+/// A cluster refuses changes until its members have been connected for five seconds, and a promotion until the learner
+/// has caught up. Such a refusal changes nothing, so ringctl repeats the request; etcdctl fails at once.
+async fn call_when_ready<R: Request + Clone>(
+    invocation: &Invocation,
+    client: &Client,
+    request: R,
+) -> Result<R::Response> {
+    use Reason::{LearnerNotReady, NotEnoughStartedMembers, Unhealthy};
+    let limit = invocation.explicit_timeout.unwrap_or(RETRY_TIMEOUT);
+    let (began, mut has_reported) = (Instant::now(), false);
+    loop {
+        let error = match client.call(request.clone()).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        let is_early = matches!(
+            error.reason(),
+            Some(LearnerNotReady | NotEnoughStartedMembers | Unhealthy)
+        );
+        if !is_early || invocation.program != Program::Ringctl || began.elapsed() + POLL_INTERVAL >= limit {
+            return Err(error.into());
+        }
+        if !std::mem::replace(&mut has_reported, true) {
+            stderr_line!("Retrying for up to {}: {error}", go::format_duration(limit));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -15,6 +15,7 @@ mod member;
 mod mirror;
 mod prune;
 mod quota;
+mod reclaim;
 mod replace;
 mod revert;
 mod role;

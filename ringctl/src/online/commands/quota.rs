@@ -4,7 +4,7 @@ use crate::columns::align;
 use crate::online::failure::{Failure, Result, call_failure};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
-use ringd_client::{Bytes, Error, Method};
+use ringd_client::{Bytes, Client, Error, Method};
 use ringd_config::input;
 use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::{
@@ -21,7 +21,7 @@ pub enum Quota {
     /// Limits the live bytes or keys under a prefix
     ///
     /// A * stands for one path segment, and gives each match a quota of its own; quote it for the shell. Setting a
-    /// quota again replaces both of its limits.
+    /// quota again replaces both of its limits, unless --keep is given.
     #[command(override_usage = "<prefix>")]
     Set {
         /// Maximum size of the keys and values, such as 500MiB; M, Mi and MiB are powers of 1024, MB is one of 1000
@@ -30,6 +30,9 @@ pub enum Quota {
         /// Maximum number of keys
         #[arg(long)]
         keys: Option<String>,
+        /// Keep the limit that is omitted, instead of removing it
+        #[arg(long)]
+        keep: bool,
     },
     /// Lists the quotas and their use
     #[command(override_usage = "[prefix]")]
@@ -47,7 +50,7 @@ impl Quota {
     pub async fn run(&self, invocation: &Invocation) -> Result {
         let is_json = invocation.is_json()?;
         let (text, json) = match self {
-            Quota::Set { bytes, keys } => set(invocation, bytes.as_deref(), keys.as_deref()).await?,
+            Quota::Set { bytes, keys, keep } => set(invocation, bytes.as_deref(), keys.as_deref(), *keep).await?,
             Quota::List { limit } => list(invocation, *limit).await?,
             Quota::Delete => {
                 let request = QuotaDeleteRequest {
@@ -88,14 +91,50 @@ fn limit(flag: &str, text: Option<&str>, parse: fn(&str) -> std::result::Result<
     }
 }
 
-async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>) -> Result<(String, Value)> {
-    let quota = pb::Quota {
+/// The quota that a new one on `prefix` replaces: its own, or else one with a `*` that matches it.
+async fn replaced_quota(client: &Client, prefix: &Bytes) -> Result<pb::Quota> {
+    let request = QuotaListRequest {
+        prefix: prefix.clone(),
+        limit: 0,
+        linearizable: true,
+    };
+    let response: QuotaListResponse = client.unary(QUOTA_LIST, &request).await.map_err(failure)?;
+    let is_own = |status: &&QuotaStatus| status.quota.as_ref().is_some_and(|quota| quota.prefix == prefix);
+    let is_match = |status: &&QuotaStatus| status.fullest.iter().any(|usage| usage.prefix == prefix);
+    let found = response
+        .quotas
+        .iter()
+        .find(is_own)
+        .or(response.quotas.iter().find(is_match));
+    Ok(found.and_then(|status| status.quota.clone()).unwrap_or_default())
+}
+
+async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>, keeps: bool) -> Result<(String, Value)> {
+    let mut quota = pb::Quota {
         prefix: prefix_operand(invocation, "set")?,
         max_bytes: limit("bytes", bytes, input::size)?,
         max_keys: limit("keys", keys, input::count)?,
     };
+    if bytes.is_none() && keys.is_none() {
+        return Err(Failure::bad_arguments("quota set needs --bytes, --keys or both"));
+    }
+    let (client, _) = invocation.connect().await?;
+    let mut removed = None;
+    if bytes.is_none() || keys.is_none() {
+        let old = replaced_quota(&client, &quota.prefix).await?;
+        let (flag, omitted, old) = match bytes {
+            None => ("bytes", &mut quota.max_bytes, old.max_bytes),
+            Some(_) => ("keys", &mut quota.max_keys, old.max_keys),
+        };
+        if keeps {
+            *omitted = old;
+        } else if old > 0 {
+            removed = Some(format!(
+                "the limit --{flag}={old} is removed, because it was omitted without --keep"
+            ));
+        }
+    }
     let limits = match (quota.max_bytes, quota.max_keys) {
-        (0, 0) => return Err(Failure::bad_arguments("quota set needs --bytes, --keys or both")),
         (bytes, 0) => format!("{}, any number of keys", size(bytes)),
         (0, keys) => format!("any size, {keys} keys"),
         (bytes, keys) => format!("{}, {keys} keys", size(bytes)),
@@ -104,10 +143,12 @@ async fn set(invocation: &Invocation, bytes: Option<&str>, keys: Option<&str>) -
         format!("Quota of {} set: {limits}", printable(&quota.prefix)),
         limits_json(&quota),
     );
-    let (client, _) = invocation.connect().await?;
     let request = QuotaSetRequest { quota: Some(quota) };
     let set = client.unary(Method::write("/ringdpb.Admin/QuotaSet"), &request);
     let _: QuotaSetResponse = set.await.map_err(failure)?;
+    if let Some(removed) = removed {
+        stderr_line!("Warning: {removed}");
+    }
     Ok(output)
 }
 

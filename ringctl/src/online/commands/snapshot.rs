@@ -2,16 +2,24 @@
 //!
 //! The backup is written to `FILE.part`, verified against its trailing SHA-256, synced and then renamed. So an existing
 //! `FILE` is only ever replaced by a complete backup. Standard output gets the hash only once it is verified.
+//!
+//! Unlike etcdctl, ringctl chooses among several endpoints, and keeps a `FILE` that is not a snapshot.
 
+use super::replace::STATUS_TIMEOUT;
 use super::within;
+use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::invocation::Invocation;
 use crate::online::{go, log, terminal};
+use crate::output_file::{self, is_saved_snapshot};
 use crate::program::Program;
 use crate::progress::Progress;
 use crate::table::size;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringd_client::Client;
+use ringd_client::proto::StatusRequest;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -51,15 +59,23 @@ impl Snapshot {
             return Err(Failure::bad_arguments("snapshot save expects one argument <filename>"));
         };
         // For etcdctl, `-` is the name of a file.
-        let is_streamed = matches!(invocation.program, Program::Ringctl) && matches!(&path[..], b"-" | b"/dev/stdout");
+        let is_ringctl = invocation.program == Program::Ringctl;
+        let is_streamed = is_ringctl && matches!(&path[..], b"-" | b"/dev/stdout");
         if is_streamed && io::stdout().is_terminal() {
             let message =
                 "a terminal would corrupt the snapshot; redirect the output, and run `kubectl exec` without -t";
             return Err(Failure::bad_arguments(message));
         }
-        let (connector, _) = invocation.connector()?;
+        let (mut connector, _) = invocation.connector()?;
         connector.tls.load()?;
         let save = async {
+            let file = Path::new(OsStr::from_bytes(path));
+            let must_keep = is_ringctl
+                && !is_streamed
+                && output_file::must_keep(file, is_saved_snapshot).map_err(Failure::error)?;
+            if is_ringctl && connector.endpoints.len() > 1 {
+                connector = connector.to(&choose_endpoint(&connector).await?);
+            }
             let [endpoint] = &connector.endpoints[..] else {
                 let endpoints = go::list(&connector.endpoints);
                 let message = format!("snapshot must be requested to one selected node, not multiple {endpoints}");
@@ -69,7 +85,7 @@ impl Snapshot {
             if is_streamed {
                 return download(&client, endpoint, &mut io::stdout()).await;
             }
-            save(&client, endpoint, Path::new(OsStr::from_bytes(path))).await
+            save(&client, endpoint, file, must_keep).await
         };
         let version = within(invocation.explicit_timeout, save).await;
         let version = version.map_err(|failure| failure.with_code(exit::INTERRUPTED))?;
@@ -84,11 +100,50 @@ impl Snapshot {
     }
 }
 
+/// The endpoint of the member with the newest data: a voter with a leader and without an alarm, if there is one.
+async fn choose_endpoint(connector: &Connector) -> Result<String> {
+    let ask = async |endpoint: &String| -> Result<_> {
+        let client = connector.to(endpoint).connect().await?;
+        Ok((client.call(StatusRequest {}).await?, endpoint.clone()))
+    };
+    let mut responses: FuturesUnordered<_> = connector.endpoints.iter().map(ask).collect();
+    let (mut members, mut failure) = (Vec::new(), None);
+    // Once one member has responded, those that are down delay the backup only briefly.
+    let patience = |members: &[_]| (!members.is_empty()).then_some(STATUS_TIMEOUT);
+    while let Ok(Some(result)) = within(patience(&members), async { Ok(responses.next().await) }).await {
+        match result {
+            Ok(member) => members.push(member),
+            Err(cause) => failure = Some(cause),
+        }
+    }
+    let clusters = members
+        .iter()
+        .map(|(status, _)| status.header.unwrap_or_default().cluster_id);
+    if BTreeSet::from_iter(clusters).len() > 1 {
+        return Err(Failure::error(
+            "the endpoints belong to several clusters; name those of one",
+        ));
+    }
+    let best = members.into_iter().max_by_key(|(status, _)| {
+        (
+            !status.is_learner,
+            status.leader != 0,
+            status.errors.is_empty(),
+            status.raft_applied_index,
+        )
+    });
+    best.map(|(_, endpoint)| endpoint)
+        .ok_or_else(|| failure.unwrap_or(Failure::error("no endpoint responds")))
+}
+
 /// Downloads a snapshot to `path`. Returns the server's storage version, which is empty before etcd 3.6.
-async fn save(client: &Client, endpoint: &str, path: &Path) -> Result<String> {
+async fn save(client: &Client, endpoint: &str, path: &Path, must_keep: bool) -> Result<String> {
     let mut backup = PartialBackup::create(path)?;
     log::info("created temporary db file", &[("path", &backup.path.to_string_lossy())]);
     let version = download(client, endpoint, &mut backup.file).await?;
+    if must_keep {
+        output_file::keep(path, "snapshot save").map_err(Failure::error)?;
+    }
     backup.commit(path)?;
     log::info("saved", &[("path", &path.to_string_lossy())]);
     Ok(version)

@@ -4,6 +4,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::terminal;
+use crate::password::{first_word, warn_of_blanks};
 use clap::ArgAction;
 use ringd_client::proto::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
@@ -115,9 +116,14 @@ impl UserAddArgs {
             _ if self.no_password => (operand.as_str(), String::new()),
             _ if !self.new_user_password.is_empty() => (operand.as_str(), self.new_user_password.clone()),
             Some(("", _)) => return Err(Failure::bad_arguments("empty user name is not allowed")),
+            Some((name, "")) => {
+                stderr_line!("Warning: the password is empty, because nothing follows the colon");
+                (name, String::new())
+            }
             Some((name, password)) => (name, password.to_string()),
             None => (operand.as_str(), self.input.read(&operand)?),
         };
+        warn_of_blanks(&password, "the command line");
         let no_password = self.no_password;
         let request = AuthUserAddRequest {
             name: name.to_string(),
@@ -137,7 +143,7 @@ impl PasswordInput {
         if !self.interactive {
             let line = terminal::read_line_blocking().map_err(|error| failed(error.to_string()))?;
             let line = String::from_utf8(line).map_err(|_| failed("the password is not valid UTF-8".to_string()))?;
-            return Ok(line.split_whitespace().next().unwrap_or_default().to_string());
+            return Ok(first_word(&line).to_string());
         }
         let ask = |prompt: String| terminal::ask_password(&prompt).map_err(|failure| failed(failure.message));
         let password = ask(format!("Password of {user}: "))?;

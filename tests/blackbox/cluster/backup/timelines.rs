@@ -86,7 +86,7 @@ fn different_cluster_gets_its_own_timeline() {
     let mut backup = BackupFixture::of(&first, &[]);
     backup.stop();
     let revision = put(&second, "key", "other");
-    backup.start(&second.address(), &[]);
+    backup.start(&second.address(), &[&super::second_cluster::replaces(&first)]);
     backup.wait_for_revision(revision);
     assert!(backup.log().contains("the cluster ID changed"));
     assert_eq!(backup.ranges(), [(1, 1), (2, 2)]);

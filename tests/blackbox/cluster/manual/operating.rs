@@ -54,7 +54,8 @@ fn assembly_page_founds_and_shrinks_a_cluster() {
 fn cluster_commands_succeed() {
     let page = "docs/operating/clusters.md";
     let script = [
-        commands(page, &["## Start three members"]).as_str(),
+        LONG_TIMEOUTS,
+        &commands(page, &["## Start three members"]),
         PUT,
         &commands(page, &["## Add and remove members", "## Restart members"]),
         AUTOPILOT_ACTS,

@@ -3,8 +3,8 @@
 use super::TargetFlags;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
-use crate::online::log;
 use crate::online::terminal::StopSignals;
+use crate::online::{go, log};
 use ringd_backup::Recipients;
 use ringd_backup::run::Options;
 use std::net::SocketAddr;
@@ -19,6 +19,9 @@ pub struct BackupRunArgs {
     /// How long the last state of a timeline is kept after a new one has started, if longer; 0 keeps it
     #[arg(long, default_value = "30d")]
     timeline_retention: String,
+    /// ID of an earlier cluster at this URL, whose backup may be taken over and expire; can be repeated
+    #[arg(long)]
+    replaces_cluster: Vec<String>,
     /// Time between full backups
     #[arg(long, default_value = "24h")]
     full_interval: String,
@@ -50,6 +53,7 @@ impl BackupRunArgs {
             full_interval: interval("full-interval", &self.full_interval)?,
             retention: retention("retention", &self.retention)?,
             timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
+            replaced_clusters: cluster_ids(&self.replaces_cluster)?,
             recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
@@ -63,6 +67,12 @@ impl BackupRunArgs {
         let mut signals = StopSignals::install()?;
         Ok(ringd_backup::run::run(client, target, options, signals.received()).await?)
     }
+}
+
+fn cluster_ids(lists: &[String]) -> Result<Vec<u64>> {
+    let invalid = |cause| Failure::bad_arguments(format!("invalid --replaces-cluster: {cause}; the ID is hexadecimal"));
+    let ids = ringd_config::input::list(&lists.join(","));
+    ids.iter().map(|id| go::parse_uint(id, 16).map_err(invalid)).collect()
 }
 
 /// Parses a duration. Unlike etcdctl's syntax, this one has days.

@@ -139,7 +139,7 @@ impl NamespaceRevert {
         {
             return Err(Failure::error(format!(
                 "Kubernetes would delete namespace {} again, because its owner, {} {}, is deleted; first restore that \
-                 with `ringctl revert --key`",
+                 with `ringctl revert --exact-key`",
                 namespace.name,
                 printable(owner.kind.as_bytes()),
                 go::quote(&owner.name),
@@ -160,6 +160,12 @@ impl NamespaceRevert {
                 "the Namespace itself cannot be restored. {notes}"
             )));
         }
+        if recovery
+            .omitted
+            .contains(&(namespace.key().into(), Omission::UnknownUid))
+        {
+            self.check_not_terminating().await?;
+        }
         let is_replaced = recovery.omitted.contains(&(namespace.key().into(), Omission::OtherUid));
         if is_replaced && namespace.phase(&current) == Some(NamespacePhase::Terminating) {
             return Err(self.replaced());
@@ -169,6 +175,20 @@ impl NamespaceRevert {
             recovery,
             skipped,
         })
+    }
+
+    /// Fails if the Namespace is unreadable, and may have been given a `deletionTimestamp` since its creation.
+    async fn check_not_terminating(&self) -> Result {
+        let (name, key) = (&self.namespace.name, self.namespace.key());
+        let now = self.past.client.get(RangeRequest::key(&key)).await?.kvs.pop();
+        if now.is_none_or(|pair| pair.version == 1 || Metadata::read(&pair.value).is_some()) {
+            return Ok(());
+        }
+        Err(Failure::error(format!(
+            "namespace {name} is encrypted or malformed and has changed, so it may be terminating, and Kubernetes \
+             would delete its objects again; nothing was written. Repeat this once the namespace is gone, or after \
+             `ringctl revert --exact-key {key}` to the same moment"
+        )))
     }
 
     fn replaced(&self) -> Failure {

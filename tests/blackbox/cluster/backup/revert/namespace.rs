@@ -390,3 +390,26 @@ fn objects_of_aggregated_apiservers_are_restored_or_reported() {
     assert_contains(&result.out, &notes);
     assert_fails(result, &["not restored: 1"]);
 }
+
+#[test]
+fn nothing_is_written_while_an_encrypted_namespace_may_be_terminating() {
+    let server = Server::subject(&[]);
+    let key = format!("/registry/{NAMESPACE}");
+    put(&server, "/registry/namespaces/other", "k8s:enc:aescbc:v1:key:witness");
+    put(&server, &key, "k8s:enc:aescbc:v1:key:active");
+    let goal = store(&server, OBJECTS[7].0, &object("ConfigMap", "c", None));
+    put(&server, &key, "k8s:enc:aescbc:v1:key:terminating");
+    remove(&server, OBJECTS[7].0);
+    let (line, before) = (format!("{REVERT} --to-revision {goal}"), listing(&server, 0));
+    assert_fails(run(&server, &line), &["may be terminating", "nothing was written"]);
+    assert_eq!(listing(&server, 0), before);
+
+    // A Namespace that has only been created again cannot be terminating.
+    remove(&server, NAMESPACE);
+    put(&server, &key, "k8s:enc:aescbc:v1:key:new");
+    run(&server, &line);
+    assert!(find(&server, OBJECTS[7].0).is_some());
+    remove(&server, OBJECTS[7].0);
+    remove(&server, NAMESPACE);
+    assert!(printed(&server, &line).contains("Reverted 2 of 2"));
+}

@@ -9,9 +9,7 @@ for n in 1 2 3; do on $n; systemctl start --no-block ringd; done
 for n in 1 2 3; do on $n; eventually logged 'this member has lost WAL entries'; done
 for n in 1 2 3; do on $n; check 'has lost WAL entries'; done
 logged 'setting the WAL'
-step 1
-step 2
-step 3 || test $? = 7
+step 1 || test $? = 7
 TOKEN=salvaged
 for n in 1 2 3; do on $n; page=restore-cluster step 2; done
 for n in 1 2 3; do on $n; page=restore-cluster step 3; done

@@ -7,13 +7,12 @@ fill() {
 }
 eventually fill
 check "    $PREFIX " NOSPACE
-step 1
-prints 'compacted revision' step 2
+prints 'compacted revision' step 1
 eventually put_large again
 
 eventually fill
 systemctl restart ringd
-step 1
+eventually ringctl del --prefix $PREFIX
 step 2
 block commands-3 # It has its own timeout.
 verify 'is healthy'

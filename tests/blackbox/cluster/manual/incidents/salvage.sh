@@ -15,7 +15,7 @@ test "$(revision)" -gt 1000000000
 
 put newer write
 systemctl stop ringd
-rm -r m1/data/member/wal m1/data.* snapshot.db
+rm -r m1/data/member/wal snapshot.db
 fails systemctl start ringd
 logged 'the WAL is missing'
 step 1 || test $? = 7

@@ -33,9 +33,19 @@ fn failure(path: &Path, error: io::Error) -> Failure {
     )
 }
 
+/// Whether a file that begins with `start` is an earlier bundle. A tar archive begins with the name of its first file.
+fn is_bundle(start: &[u8]) -> bool {
+    let mut name = [0; FOLDER.len()];
+    io::Read::read_exact(&mut flate2::read::GzDecoder::new(start), &mut name).is_ok() && name == FOLDER.as_bytes()
+}
+
 impl<'a> Bundle<'a> {
     /// Opens the file, so that a wrong path fails before the examination.
     pub fn create(path: &'a Path) -> Result<Bundle<'a>> {
+        if crate::output_file::existing(path).is_some_and(|(start, _)| !is_bundle(&start)) {
+            let cause = "it exists and is not a bundle; name another file";
+            return Err(failure(path, io::Error::other(cause)));
+        }
         let file = File::options()
             .write(true)
             .create(true)

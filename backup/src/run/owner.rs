@@ -1,0 +1,113 @@
+//! Keeps one cluster's backup process from taking over the target of another.
+//!
+//! Clusters with default flags share an ID, and a restored cluster can have a new history under its old one. So within
+//! one ID only a process that is still writing shows that the other history belongs to a second cluster.
+
+use super::backlog::Backlog;
+use super::failure_log::FailureLog;
+use super::reader::poll;
+use super::session::BackupContext;
+use super::{proof, scheduler};
+use crate::catalog::{self, newest_position};
+use crate::format::BackupPosition;
+use crate::limits::{OWNER_ACTIVE_AGE, OWNER_WAIT_FLUSHES, POLL_INTERVAL, RECONNECT_DELAY};
+use crate::{Error, Result};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+/// Fails if the target holds the backup of a cluster that the operator has not named as replaced.
+pub async fn check(context: &BackupContext) -> Result<()> {
+    let timelines = match catalog::load_any(&context.target).await {
+        // The directory of a first backup does not exist yet.
+        Err(Error::Target { .. }) => {
+            context.target.prepare().await?;
+            catalog::load_any(&context.target).await?
+        }
+        loaded => loaded?,
+    };
+    let Some(end) = newest_position(&timelines) else {
+        return Ok(());
+    };
+    if context.options.replaced_clusters.contains(&end.cluster_id) {
+        return Ok(());
+    }
+    // The cluster may be down for long, and the alerts need the backup's age meanwhile.
+    context.metrics.target_up.set(1);
+    scheduler::correct_age(context, &timelines).await?;
+    let (url, owner) = (context.target.url(), end.cluster_id);
+    let problem = match compare(context, end).await {
+        Cluster::Other(id) => format!("{url} holds the backup of cluster {owner:x}, but this is cluster {id:x}"),
+        Cluster::Diverged if is_being_written(context, end).await? => {
+            format!("another process is backing up a cluster with the same ID, but other keys or recipients, to {url}")
+        }
+        Cluster::Diverged | Cluster::Same => return Ok(()),
+    };
+    Err(Error::Refused(format!(
+        "{problem}; give each cluster its own URL. If this one replaces the other, as after a restore or a \
+         switchover, add --replaces-cluster={owner:x}"
+    )))
+}
+
+/// How the followed cluster relates to the backed-up one.
+enum Cluster {
+    /// It has the ID. Its keys were compared only if another process may be writing.
+    Same,
+    /// It has the ID, but another history.
+    Diverged,
+    Other(u64),
+}
+
+/// Tries the endpoints in turn until one responds.
+async fn compare(context: &BackupContext, end: &BackupPosition) -> Cluster {
+    let mut failures = FailureLog::default();
+    loop {
+        match compare_member(context, end).await {
+            Ok(cluster) => return cluster,
+            Err(error) if failures.is_due() => {
+                warn!(%error, "failed to follow the cluster; trying the endpoints in turn");
+            }
+            Err(_) => {}
+        }
+        context.metrics.cluster_errors.add(1);
+        context.endpoint.set(context.endpoint.get() + 1);
+        sleep(RECONNECT_DELAY).await;
+    }
+}
+
+async fn compare_member(context: &BackupContext, end: &BackupPosition) -> Result<Cluster> {
+    let member = context.connect()?;
+    let first = poll(&*member, end.compact_revision).await?;
+    if first.status.cluster_id != end.cluster_id {
+        return Ok(Cluster::Other(first.status.cluster_id));
+    }
+    if context.clock.read().time.since(end.synced) > OWNER_ACTIVE_AGE + context.options.flush_interval {
+        return Ok(Cluster::Same);
+    }
+    if proof::check_history(end, &first).is_err() {
+        return Ok(Cluster::Diverged);
+    }
+    let backlog = Backlog::after(end.revision);
+    let read = proof::read_keys(&*member, &backlog, &context.options.recipients, &[]);
+    let keys = backlog.collect_during(&*member, read).await?.value();
+    if end.keys.as_ref().is_some_and(|stored| *stored != keys) {
+        return Ok(Cluster::Diverged);
+    }
+    Ok(Cluster::Same)
+}
+
+/// Whether the backup moves on from `end`. Every flush advances its time, even for an idle cluster.
+async fn is_being_written(context: &BackupContext, end: &BackupPosition) -> Result<bool> {
+    let wait = OWNER_ACTIVE_AGE.min(OWNER_WAIT_FLUSHES * context.options.flush_interval);
+    info!(
+        ?wait,
+        "the backup has another history; checking that no process still writes it"
+    );
+    let deadline = Instant::now() + wait;
+    while Instant::now() < deadline {
+        sleep(POLL_INTERVAL.min(wait)).await;
+        if newest_position(&catalog::load_any(&context.target).await?) != Some(end) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

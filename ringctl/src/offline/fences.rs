@@ -1,0 +1,35 @@
+//! Says that a fence is dropped. Offline commands make new clusters, which take writes, and a fence that came back with
+//! them would name a destination that may be gone.
+
+use super::database::Database;
+use ringd_proto::keys::printable;
+use ringd_proto::ringdpb::{Fence, StandbyState};
+
+/// Warns of the role and the fences in a database. If they are unreadable, so is the database for its command.
+pub fn warn_of_database(database: &mut Database) {
+    warn_of_state(&database.standby().unwrap_or_default());
+}
+
+pub fn warn_of_state(state: &StandbyState) {
+    if let Some(source) = &state.source {
+        stderr_line!(
+            "Warning: the data is from a standby of cluster {:x}, and that role is dropped: the restored cluster takes \
+             writes. Give it clients only if the source is lost",
+            source.cluster_id
+        );
+    }
+    state.fences.iter().for_each(warn);
+}
+
+pub fn warn(fence: &Fence) {
+    let prefixes = Vec::from_iter(fence.prefixes.iter().map(|prefix| printable(prefix)));
+    let keys = match &prefixes[..] {
+        [] => "all keys".to_string(),
+        _ => format!("the keys under {}", prefixes.join(", ")),
+    };
+    stderr_line!(
+        "Warning: a switchover has moved {keys} to cluster {:x}, and the fence is dropped: the restored cluster takes \
+         writes to them too. Give it clients only if that destination is lost",
+        fence.destination_id
+    );
+}

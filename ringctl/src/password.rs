@@ -1,0 +1,37 @@
+//! Warns of passwords that are probably not what the operator meant. They are used as etcdctl would use them, and no
+//! warning shows any part of one.
+
+/// Warns of blanks around a password that is used with them. `source` names its flag or file.
+pub fn warn_of_blanks(password: &str, source: &str) {
+    if password.trim() != password {
+        stderr_line!(
+            "Warning: the password in {source} begins or ends with a blank or a line break, which counts as part of it"
+        );
+    }
+}
+
+/// The first word of a line, which is what `--interactive=false` takes for the password.
+pub fn first_word(line: &str) -> &str {
+    let mut words = line.split_whitespace();
+    let Some(first) = words.next() else {
+        stderr_line!("Warning: the password is empty, because standard input or its first line is");
+        return "";
+    };
+    if words.next().is_some() {
+        stderr_line!(
+            "Warning: the password is only the first word of standard input, because --interactive=false stops at a \
+             blank; without that flag, the whole line is read, twice"
+        );
+    } else {
+        trimmed(line);
+    }
+    first
+}
+
+/// A line without its surrounding blanks, which is what a prompt takes for the password.
+pub fn trimmed(line: &str) -> &str {
+    if line.trim() != line.trim_end_matches(['\r', '\n']) {
+        stderr_line!("Warning: the blanks at the start or end of the password are dropped");
+    }
+    line.trim()
+}

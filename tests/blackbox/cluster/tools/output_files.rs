@@ -1,0 +1,67 @@
+//! A command replaces only its own earlier output.
+
+use super::*;
+use std::fs;
+
+#[test]
+fn backup_restore_and_snapshot_save_keep_each_others_files() {
+    let server = Server::subject(&[]);
+    let backup = BackupFixture::of(&server, &[]);
+    let file = backup.path("restored.db");
+    let save = || online(&server, &format!("snapshot save {}", file.display()));
+    let read = |name: &str| fs::read(backup.path(name)).ok();
+    fs::write(&file, "notes").unwrap();
+    assert_warns(save(), "restored.db.kept-1");
+    assert_eq!(read("restored.db.kept-1").unwrap(), b"notes");
+    assert!(!assert_succeeds(save()).error.contains("Warning"));
+
+    let snapshot = read("restored.db");
+    assert_fails(backup.restore(&["--to-revision=99"]), &["99"]);
+    assert!(read("restored.db") == snapshot && read("restored.db.kept-2").is_none());
+    assert_warns(backup.restore(&[]), "restored.db.kept-2");
+    assert!(read("restored.db.kept-2") == snapshot);
+
+    backup.wait_for_revision(put(&server, "key", "later"));
+    assert_eq!(assert_succeeds(backup.restore(&[])).error, "");
+    assert_eq!(read("restored.db.kept-3"), None);
+    let status = offline(&format!("snapshot status {} -w json", file.display()));
+    assert!(status.out.contains("\"revision\":2"), "{status:?}");
+    assert_warns(save(), "restored.db.kept-3");
+
+    let database = server.data_directory().join("member/snap/db");
+    let database = database.to_str().unwrap();
+    assert_fails(backup.run("restore", &["--output", database]), &["a member's files"]);
+    assert_fails(
+        online(&server, &format!("snapshot save {database}")),
+        &["a member's files"],
+    );
+}
+
+#[test]
+fn bundle_replaces_a_bundle_but_no_snapshot() {
+    let (server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    let file = directory.path().join("file");
+    let doctor = || online(&server, &format!("doctor --duration=1s --bundle={}", file.display()));
+    assert_succeeds(online(&server, &format!("snapshot save {}", file.display())));
+    let snapshot = fs::read(&file).unwrap();
+    assert_fails(doctor(), &["is not a bundle"]);
+    assert!(fs::read(&file).unwrap() == snapshot);
+    fs::remove_file(&file).unwrap();
+    for _ in 0..2 {
+        let result = doctor();
+        assert!(result.error.contains("Wrote "), "{result:?}");
+    }
+}
+
+#[test]
+fn init_container_needs_no_backup_beside_a_ready_member() {
+    let (mut server, backup) = (Server::subject(&[]), BackupFixture::new());
+    let peers = format!("http://{}", server.address());
+    let restore = || {
+        let mut command = ringctl(&["backup", "restore", &backup.url, "--output"]);
+        output(command.arg(backup.path("file")).env("RINGCTL_SKIP_IF_READY", &peers))
+    };
+    support::wait::until("the skip", || restore().out.contains("is ready"));
+    server.kill();
+    assert_fails(restore(), &[&backup.url]);
+}
