@@ -61,6 +61,9 @@ class Options(unittest.TestCase):
             second[0].delete()
             second.start(0)
             second.await_ready()
+            # So does one that has lost its volume.
+            second.lose_volumes(1)
+            second.await_ready()
 
     def test_cluster_without_tls_users_and_volumes_starts_from_a_snapshot(self) -> None:
         with Node() as node:

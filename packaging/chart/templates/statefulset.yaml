@@ -65,6 +65,10 @@ spec:
             {{- end }}
           env:
             - {name: TMPDIR, value: /snapshot}
+            {{- /* A pod that joins needs no backup. The list is fixed, so that scaling restarts no pod. */}}
+            {{- $domain := include "ringd.domain" $ }}
+            - name: RINGCTL_SKIP_IF_READY
+              value: "{{ range until 3 }}{{ if . }},{{ end }}http://{{ $name }}-{{ . }}.{{ $domain }}:2381{{ end }}"
           {{- with .existingSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
