@@ -4,6 +4,7 @@
 //! `Cargo.toml` and `clippy.toml`.
 
 mod cycles;
+mod doctor;
 mod documents;
 mod layering;
 mod references;

@@ -3,7 +3,7 @@
 mod dropped_fences;
 mod faults;
 mod followers;
-mod harness;
+pub mod harness;
 mod members;
 mod prefixes;
 mod promoted;

@@ -10,7 +10,7 @@ pub enum RingdOnlyCommand {
     /// Shows all members, and how many more may fail
     ///
     /// Finds the members from one endpoint of ringd or etcd, and ends within 2 seconds unless --command-timeout is set.
-    /// Exits with 0 if the cluster has a quorum.
+    /// Exits with 0 if there is one cluster, with a quorum.
     Status,
     /// Reports what needs action, with the evidence and the cure
     ///

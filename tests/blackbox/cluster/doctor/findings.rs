@@ -1,6 +1,6 @@
 //! Each condition is caused, reported, cured, and then no longer reported.
 
-use super::harness::{ETCD, RINGD, Ringctl, start};
+use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, start};
 use crate::corruption::diverge_with;
 use crate::versions::replace;
 use futures::future::join_all;
@@ -98,8 +98,10 @@ fn full_disk_is_found_until_space_is_freed() {
 
 #[test]
 fn history_is_found_until_it_is_compacted_or_will_be() {
-    for program in [RINGD, Program::Etcd351] {
+    for program in [RINGD, ETCD, Program::Etcd351] {
         let mut cluster = start(&[program], &[]);
+        cluster.members[0].set_overrides(&["--auto-compaction-retention=0".to_string()]);
+        cluster.members[0].kill_and_restart();
         let member = &mut cluster.members[0];
         member.with_channel(async |channel| {
             for _ in 0..101 {
@@ -108,13 +110,18 @@ fn history_is_found_until_it_is_compacted_or_will_be() {
         });
         let ringctl = Ringctl::at(member);
         ringctl.finds(&["revision 10101", "never compacted"]);
-        if program == RINGD {
-            member.stop();
-            let mut command = member.command(RINGD);
-            command.env("ETCD_AUTO_COMPACTION_RETENTION", "1h");
-            member.spawn_command(command).expect("it starts");
-        } else {
+        member.stop();
+        member.set_overrides(&[]);
+        let mut command = member.command(program);
+        command.env("ETCD_AUTO_COMPACTION_RETENTION", "1h");
+        member.spawn_command(command).expect("it starts");
+        if program != RINGD {
+            let hidden = "UNCHECKED compaction cause one: --auto-compaction-retention is not on its command line";
+            ringctl.prints(DOCTOR, 2, &["No findings", hidden]);
             ringctl.ok("compaction latest");
+            wait::until("the check passes", || {
+                ringctl.json(DOCTOR)["passed"].to_string().contains("compaction")
+            });
         }
         ringctl.finds_nothing();
     }

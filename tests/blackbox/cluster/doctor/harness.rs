@@ -12,6 +12,13 @@ pub const ETCD: Program = Program::Reference;
 pub const DOCTOR: &str = "doctor --duration=200ms";
 pub const PATIENT: &str = "--command-timeout=60s";
 
+/// Why checks do not run on a healthy etcd.
+const HIDDEN_BY_ETCD: [&str; 3] = [
+    "only a current ringd reports this",
+    "--force-new-cluster is not on its command line",
+    "it notices a silent peer only after",
+];
+
 /// Also for one member, because a plain [`Server`] advertises ports that are not its own.
 pub fn start(programs: &[Program], flags: &[&str]) -> Cluster {
     Cluster::start_with(programs, &[&[STEADY], flags].concat())
@@ -24,6 +31,14 @@ pub struct Ringctl(Vec<String>);
 impl Ringctl {
     pub fn at(member: &Server) -> Ringctl {
         Ringctl(vec![format!("--endpoints={}", member.address())])
+    }
+
+    /// With the scheme, so that `--cacert` does not turn TLS on.
+    pub fn at_all(cluster: &Cluster) -> Ringctl {
+        Ringctl(vec![format!(
+            "--endpoints=http://{}",
+            cluster.addresses().join(",http://")
+        )])
     }
 
     pub fn with(&self, flag: &str) -> Ringctl {
@@ -82,9 +97,26 @@ impl Ringctl {
         report
     }
 
+    /// Waits until all checks pass, but for those that cannot run on etcd.
     #[track_caller]
     pub fn finds_nothing(&self) {
-        assert_eq!(self.prints(DOCTOR, 0, &[]), "No findings; 15 checks passed.");
+        wait::until("the doctor finds nothing", || {
+            let output = self.with("--write-out=json").run(DOCTOR);
+            let report: Value = serde_json::from_str(&output.out).map_err(|_| format!("{output:?}"))?;
+            let list = |name: &str| report[name].as_array().expect("a list");
+            let has_etcd = || self.with(PATIENT).run("status").out.contains(" etcd 3.");
+            let is_of_etcd = |gap: &Value| {
+                HIDDEN_BY_ETCD
+                    .iter()
+                    .any(|cause| gap["cause"].to_string().contains(cause))
+            };
+            let is_expected = match output.code {
+                Some(0) => list("passed").len() == 24,
+                Some(2) => list("unchecked").iter().all(is_of_etcd) && has_etcd(),
+                _ => false,
+            };
+            is_expected.then_some(()).ok_or(output.out)
+        });
     }
 
     /// Enables authentication, and returns root's ringctl.

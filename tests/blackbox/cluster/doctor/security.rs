@@ -44,8 +44,8 @@ fn open_ports_are_found_until_they_need_a_login_or_a_certificate() {
             let plain = Ringctl::at(&cluster.members[0]);
             plain.finds(&both);
             let root = plain.enable_authentication("secret");
-            root.with("--skip=Peer-Port")
-                .prints(DOCTOR, 0, &["14 checks passed, 1 skipped"]);
+            root.with("--skip=Peer-Port,disk_space,memory,restart")
+                .prints(DOCTOR, 0, &["checks passed, 4 skipped"]);
 
             let mut cluster = Cluster::unstarted(&[program], &[]);
             listen_everywhere(&mut cluster.members[0], "https", &one_way);
@@ -88,6 +88,19 @@ fn expiring_and_expired_certificates_are_found_until_they_are_replaced() {
 }
 
 #[test]
+fn healthy_clusters_with_tls_and_authentication_get_no_finding() {
+    let authority = CertificateAuthority::new("authority");
+    let files = TlsFiles::of(&authority, &authority.certify("member"));
+    let flags = [files.for_clients(), files.for_peers(), vec!["--bcrypt-cost=4".into()]].concat();
+    for programs in [&[RINGD][..], &[RINGD; 3], &[ETCD], &[ETCD; 3]] {
+        let cluster = start(programs, &as_args(&flags));
+        let ringctl = with_tls(&cluster.members[0], &files);
+        ringctl.finds_nothing();
+        ringctl.enable_authentication("secret").finds_nothing();
+    }
+}
+
+#[test]
 fn checks_that_need_root_do_not_pass_without_it() {
     let cluster = start(&[RINGD, ETCD, RINGD], &["--bcrypt-cost=4"]);
     let anonymous = Ringctl::at(&cluster.members[0]);
@@ -95,11 +108,7 @@ fn checks_that_need_root_do_not_pass_without_it() {
     anonymous.enable_authentication("secret").finds_nothing();
     let ann = anonymous.with("--user=ann:secret");
     ann.prints("status", 0, &["1 more member may fail"]);
-    ann.prints(
-        DOCTOR,
-        2,
-        &["UNCHECKED hashes", "needs the role root", "14 checks passed"],
-    );
+    ann.prints(DOCTOR, 2, &["UNCHECKED hashes", "needs the role root", "No findings"]);
     anonymous.prints(DOCTOR, 2, &["UNCHECKED alarms", "--user"]);
     anonymous
         .with("--user=ann:wrong")

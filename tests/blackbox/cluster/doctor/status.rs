@@ -42,7 +42,7 @@ fn healthy_mixed_clusters_show_each_program_and_raise_no_false_alarm() {
             assert!(text.contains(&format!("{} {version}", member.name())), "{text}");
         }
         // No retry, but an overloaded machine is slow indeed.
-        ringctl.ok(&format!("{DOCTOR} --skip=disk-latency,peer-latency"));
+        ringctl.ok("doctor --skip=disk-latency,peer-latency,disk-space,memory,restart");
         ringctl.finds_nothing();
         let status = ringctl.with(PATIENT).json("status");
         assert!(status["may_fail"] == 1 && status["revision"] == 5, "{status}");
@@ -84,7 +84,7 @@ fn dead_and_frozen_members_cost_the_margin_and_the_quorum_even_without_a_login()
 fn learner_finds_the_cluster_and_does_not_count_for_the_margin() {
     let mut cluster = start(&[RINGD], &[]);
     let ringctl = Ringctl::at(&cluster.members[0]);
-    let new = cluster.prepare(ETCD, "new");
+    let new = cluster.prepare_with(ETCD, "new", &[STEADY]);
     ringctl.ok(&format!(
         "member add new --learner --peer-urls={}",
         cluster.members[new].peer_url()
@@ -106,6 +106,7 @@ fn features_fences_and_the_source_of_a_standby_are_shown() {
         let cluster = start(&[RINGD; 3], &[]);
         let ringctl = Ringctl::at(&cluster.members[0]);
         ringctl.prints("status", 0, &["failover", "Role open Quorum"]);
+        let is_whole = prefixes.is_empty();
         let request = StandbyChangeRequest {
             action: action.into(),
             cluster_id: 0xabc,
@@ -114,8 +115,10 @@ fn features_fences_and_the_source_of_a_standby_are_shown() {
         };
         let _: StandbyChangeResponse = cluster.members[0].call("/ringdpb.Admin/StandbyChange", &request);
         ringctl.prints("status", 0, &[expected]);
-        if action == Action::Fence {
-            ringctl.finds_nothing();
+        match (action, is_whole) {
+            (Action::Fence, true) => drop(ringctl.finds(&["CRITICAL The cluster is fenced", "fence abc on all keys"])),
+            (Action::Fence, false) => ringctl.finds_nothing(),
+            _ => drop(ringctl.finds(&["The initial copy is incomplete"])),
         }
     }
 }

@@ -100,8 +100,12 @@ impl Replicator {
         assert!(status.code() == Some(code) && self.log().contains(text), "{status}");
     }
 
+    pub fn metrics_address(&self) -> String {
+        format!("127.0.0.1:{}", self.metrics_port.number())
+    }
+
     pub fn metric(&mut self, name: &str) -> f64 {
-        let address = format!("127.0.0.1:{}", self.metrics_port.number());
+        let address = self.metrics_address();
         wait::until("the metrics port", || {
             assert_eq!(self.exit_status(), None);
             TcpStream::connect(&address).ok()

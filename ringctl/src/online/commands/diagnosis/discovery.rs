@@ -1,5 +1,6 @@
 //! Finds the members from the given endpoints, without a quorum.
 
+use super::metrics::{ACTIVE_PEERS, KNOWN_PEERS};
 use super::probe::{Access, Contact, Unknown, by};
 use super::settings::Settings;
 use super::text::clean;
@@ -22,6 +23,9 @@ pub struct Listing {
     pub peer_urls: Vec<String>,
     #[serde(rename = "isLearner")]
     pub is_learner: bool,
+    /// The cluster that lists it, if the source of the list says.
+    #[serde(skip)]
+    pub cluster_id: Option<u64>,
 }
 
 /// The members. If no endpoint lists them, also the causes; the members then have only IDs, or are missing.
@@ -32,10 +36,13 @@ pub async fn discover(access: &Access, timeout: Duration) -> Result<(Vec<Listing
         .collect();
     let mut ids = Vec::new();
     let mut problems = Vec::new();
+    let mut sole = None;
     while let Some((url, listed)) = attempts.next().await {
         match listed {
+            // It may have started empty, beside the cluster that another endpoint lists.
+            Ok(members) if members.len() == 1 => sole = sole.or(Some(members)),
             Ok(members) => return Ok((members.into_iter().map(Listing::cleaned).collect(), Vec::new())),
-            Err((cause, _)) if is_wrong_login(&cause) => {
+            Err((cause, _)) if is_wrong_login(&cause) && sole.is_none() => {
                 return Err(Failure::new(exit::BAD_CONNECTION, cause.to_string()));
             }
             Err((cause, known)) => {
@@ -43,6 +50,9 @@ pub async fn discover(access: &Access, timeout: Duration) -> Result<(Vec<Listing
                 ids = std::cmp::max_by_key(known, ids, Vec::len);
             }
         }
+    }
+    if let Some(members) = sole {
+        return Ok((members.into_iter().map(Listing::cleaned).collect(), Vec::new()));
     }
     let members = ids.into_iter().map(|id| Listing {
         id,
@@ -68,6 +78,7 @@ async fn list(access: &Access, url: &str, timeout: Duration) -> Result<Vec<Listi
                 client_urls: member.client_ur_ls,
                 peer_urls: member.peer_ur_ls,
                 is_learner: member.is_learner,
+                cluster_id: list.header.map(|header| header.cluster_id),
             });
             return Ok(members.collect());
         }
@@ -80,10 +91,10 @@ async fn list(access: &Access, url: &str, timeout: Duration) -> Result<Vec<Listi
         Err(of_http) => return Err((of_http.clone(), Vec::new())),
     };
     let own = metrics.member_id();
-    let mut ids = metrics.ids("etcd_network_known_peers", "Remote");
+    let mut ids = metrics.ids(KNOWN_PEERS, "Remote");
     // etcd 3.5 lacks that series.
     if ids.is_empty() {
-        ids = metrics.ids("etcd_network_active_peers", "Remote");
+        ids = metrics.ids(ACTIVE_PEERS, "Remote");
         ids.extend(own);
     }
     let settings = Settings::fetch(access, &contact, deadline - timeout / 8).await;

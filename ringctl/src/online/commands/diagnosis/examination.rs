@@ -2,10 +2,11 @@
 
 use super::handshake::{Certificate, Handshake};
 use super::hashes::Hashes;
-use super::limits::{PREFIX_DEPTH, SAMPLE_INTERVAL_MIN, SAMPLES_MAX, TIMING_ROUNDS};
+use super::limits::{PREFIX_DEPTH, RESTART_REPORT_TIMEOUT, SAMPLE_INTERVAL_MIN, SAMPLES_MAX, TIMING_ROUNDS};
 use super::metrics::Scrape;
 use super::ports::Port;
 use super::probe::{Access, Fact, Probe, Unknown, by};
+use super::restart::RestartReport;
 use super::settings::Settings;
 use super::survey::{Member, Survey};
 use super::text::clean;
@@ -53,12 +54,17 @@ pub struct Examination<'a> {
     pub certificates: Vec<(String, Certificate)>,
     /// The certificates of `--cacert`.
     pub authorities: Vec<Certificate>,
+    /// The metrics of replicators and continuous backups, each with its URL.
+    pub copies: Vec<(String, Fact<Scrape>)>,
 }
 
 /// What was observed of one member.
 pub struct Observation<'a> {
     pub member: &'a Member,
     pub settings: Settings,
+    /// In seconds.
+    pub election_timeout: Fact<f64>,
+    restart: Fact<RestartReport>,
     pub client_port: Port,
     pub peer_port: Port,
     /// The seconds by which a linearizable read is slower than a local one.
@@ -98,6 +104,13 @@ impl<'a> Examination<'a> {
                 certificates.extend(seen.chain.into_iter().map(|certificate| (clean(url), certificate)));
             }
         }
+        let copies = join_all(
+            access
+                .copy_urls
+                .iter()
+                .map(|url| scrape_copy(access, url, plan.deadline())),
+        )
+        .await;
         let authorities = certificates_in(&access.connector.tls.cacert);
         Examination {
             plan,
@@ -107,8 +120,17 @@ impl<'a> Examination<'a> {
             hashes,
             certificates,
             authorities,
+            copies,
         }
     }
+}
+
+async fn scrape_copy(access: &Access, url: &str, deadline: Instant) -> (String, Fact<Scrape>) {
+    // These processes serve no TLS, whatever the cluster does.
+    let scheme = if url.contains("://") { "" } else { "http://" };
+    let origin = access.origin(&format!("{scheme}{url}"));
+    let scrape = async { Scrape::of_any_program(&origin, origin.connect(&access.connector).await?).await };
+    (clean(url), by(deadline, scrape).await)
 }
 
 /// The connector has validated the file, if the flag is set.
@@ -151,8 +173,12 @@ impl<'a> Observation<'a> {
             Port::for_peers(access, member, &settings, plan.deadline()),
         );
         let load = Err(Unknown::new("it does not respond"));
+        let given = access.election_timeout.map(|timeout| timeout.as_secs_f64());
+        let election_timeout = settings.election_timeout().or_else(|cause| given.ok_or(cause));
         Observation {
             member,
+            election_timeout,
+            restart: Err(Unknown::new("it does not respond")),
             settings,
             client_port,
             peer_port,
@@ -170,6 +196,11 @@ impl<'a> Observation<'a> {
             .map_err(|_| Unknown::new(format!("it is {}", member.state().name())))
     }
 
+    pub fn restart(&self) -> Fact<&RestartReport> {
+        self.probe()?;
+        self.restart.as_ref().map_err(Unknown::clone)
+    }
+
     /// The first and the last sample.
     pub fn window(&self) -> Fact<(&Scrape, &Scrape)> {
         self.probe()?.metrics()?;
@@ -183,12 +214,9 @@ impl<'a> Observation<'a> {
         let Some(probe) = self.probe().ok().filter(|probe| probe.metrics().is_ok()) else {
             return;
         };
-        let origin = &probe.contact.origin;
-        if let Ok(socket) = by(deadline, origin.connect(&access.connector)).await {
-            let scrape = by(deadline, Scrape::fetch(origin, socket)).await.ok();
-            self.samples
-                .extend(scrape.filter(|scrape| scrape.member_id() == Some(probe.id)));
-        }
+        let scrape = access.scrape(&probe.contact.origin, deadline).await.ok();
+        self.samples
+            .extend(scrape.filter(|scrape| scrape.member_id() == Some(probe.id)));
     }
 
     /// Measures the load, and takes the samples between the first and the last.
@@ -208,7 +236,9 @@ impl<'a> Observation<'a> {
             end + plan.timeout,
             probe.contact.client.unary::<_, LoadResponse>(LOAD, &request),
         );
-        let (load, ()) = tokio::join!(measuring, scraping);
+        let reporting = RestartReport::fetch(access, probe, Instant::now() + plan.timeout.max(RESTART_REPORT_TIMEOUT));
+        let (load, restart, ()) = tokio::join!(measuring, reporting, scraping);
+        self.restart = restart;
         self.load = load;
     }
 }

@@ -3,15 +3,17 @@
 use super::probe::{Fact, Unknown, by};
 use super::text::clean;
 use crate::online::http::Origin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
-use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
 
 #[derive(Clone, Debug)]
 pub struct Certificate {
@@ -19,16 +21,35 @@ pub struct Certificate {
     pub issuer: String,
     /// In seconds since 1970.
     pub not_after: i64,
+    pub raw_subject: Vec<u8>,
+    pub raw_issuer: Vec<u8>,
+    pub has_server_auth: bool,
+    pub has_client_auth: bool,
+    der: CertificateDer<'static>,
 }
 
 impl Certificate {
     pub fn parse(der: &[u8]) -> Option<Certificate> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let usage = certificate.extended_key_usage().ok().flatten().map(|usage| usage.value);
         Some(Certificate {
             subject: clean(certificate.subject()),
             issuer: clean(certificate.issuer()),
             not_after: certificate.validity().not_after.timestamp(),
+            raw_subject: certificate.subject().as_raw().to_vec(),
+            raw_issuer: certificate.issuer().as_raw().to_vec(),
+            has_server_auth: usage.is_none_or(|usage| usage.any || usage.server_auth),
+            has_client_auth: usage.is_none_or(|usage| usage.any || usage.client_auth),
+            der: der.to_vec().into(),
         })
+    }
+
+    /// Whether it has a SAN for this host name or address.
+    pub fn names(&self, host: &str) -> Fact<bool> {
+        match (ParsedCertificate::try_from(&self.der), ServerName::try_from(host)) {
+            (Ok(parsed), Ok(name)) => Ok(verify_server_name(&parsed, &name).is_ok()),
+            _ => Err(Unknown::new("its certificate's names cannot be verified")),
+        }
     }
 }
 
@@ -37,6 +58,8 @@ pub struct Handshake {
     pub chain: Vec<Certificate>,
     /// ringd and etcd ask for a certificate only if they require one.
     pub requires_certificate: bool,
+    /// The names of the CAs from which it accepts one, in DER.
+    pub trusted: Vec<Vec<u8>>,
 }
 
 impl Handshake {
@@ -50,14 +73,30 @@ impl Handshake {
             .with_custom_certificate_verifier(observer.clone())
             .with_client_cert_resolver(observer.clone());
         let result = by(deadline, origin.handshake(config, "")).await;
-        let requires_certificate = observer.was_asked.load(Ordering::Relaxed);
+        let requires_certificate = observer.trusted.get().is_some();
         match (result, observer.chain.get().cloned()) {
             (Err(cause), chain) if chain.is_none() || !requires_certificate => Err(cause),
             (_, Some(Some(chain))) => Ok(Handshake {
                 chain,
                 requires_certificate,
+                trusted: observer.trusted.get().cloned().unwrap_or_default(),
             }),
             _ => Err(Unknown::new("its certificate cannot be parsed")),
+        }
+    }
+
+    /// Whether the chain leads to one of these CAs; `None` if it fails for another reason, which Go may not mind.
+    pub fn is_signed_by(&self, authorities: &[Certificate]) -> Option<bool> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.iter().map(|authority| authority.der.clone()));
+        let (leaf, issuers) = self.chain.split_first()?;
+        let leaf = ParsedCertificate::try_from(&leaf.der).ok()?;
+        let issuers = Vec::from_iter(issuers.iter().map(|issuer| issuer.der.clone()));
+        let algorithms = default_provider().signature_verification_algorithms.all;
+        match verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &issuers, UnixTime::now(), algorithms) {
+            Ok(()) => Some(true),
+            Err(Error::InvalidCertificate(CertificateError::BadSignature)) => Some(false),
+            Err(_) => None,
         }
     }
 }
@@ -65,12 +104,14 @@ impl Handshake {
 #[derive(Debug, Default)]
 struct Observer {
     chain: OnceLock<Option<Vec<Certificate>>>,
-    was_asked: AtomicBool,
+    /// Set when the server asks for a certificate.
+    trusted: OnceLock<Vec<Vec<u8>>>,
 }
 
 impl ResolvesClientCert for Observer {
-    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.was_asked.store(true, Ordering::Relaxed);
+    fn resolve(&self, names: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.trusted
+            .get_or_init(|| names.iter().map(|name| name.to_vec()).collect());
         None
     }
 

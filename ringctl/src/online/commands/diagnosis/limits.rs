@@ -9,6 +9,14 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_millis(1600);
 /// The default timeouts of comparing the hashes, and of summing the space by prefix.
 pub const HASH_TIMEOUT: Duration = Duration::from_secs(30);
 pub const SPACE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A member takes up to three seconds to dial its peers, and as long to read its files.
+pub const RESTART_REPORT_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a member takes to notice that a peer's streams are silent.
+pub const SILENT_LINK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A process's start time follows from the boot time, which the kernel rounds to a second and moves with the clock.
+pub const START_TIME_JITTER_SECONDS: f64 = 1.5;
+/// The margin is found by trying every set of failures. Beyond this many voters, it ignores broken links.
+pub const MARGIN_VOTERS_MAX: usize = 15;
 /// A compaction makes hashes incomparable until all members have applied it.
 pub const HASH_ATTEMPTS: usize = 4;
 /// The interval is no divisor of a second, so that the `Date` headers narrow down a member's clock.
@@ -28,6 +36,12 @@ pub const CHART_BARS_MAX: usize = 10;
 /// The parts of the database's quota, and of another limit, whose use is a finding.
 pub const QUOTA_SHARE: f64 = 0.8;
 pub const LIMIT_SHARE: f64 = 0.9;
+/// The part of a disk whose use is a finding although the rest exceeds the quota.
+pub const LARGE_DISK_SHARE: f64 = 0.97;
+/// The thresholds of the alerts on standby clusters, backups and the scrubber.
+pub const COPY_LAG_SECONDS: f64 = 60.0;
+pub const TIMELINE_BREAK_SECONDS: f64 = 3600.0;
+pub const SCRUB_AGE_SECONDS: f64 = 86_400.0;
 /// Uncompacted history is a finding with this many old revisions, or with fewer in this part of the quota.
 pub const HISTORY_REVISIONS: f64 = 10_000.0;
 pub const LARGE_HISTORY_REVISIONS: f64 = 100.0;

@@ -8,6 +8,8 @@ use std::time::SystemTime;
 
 pub const WAL_SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 pub const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
+pub const KNOWN_PEERS: &str = "etcd_network_known_peers";
+pub const ACTIVE_PEERS: &str = "etcd_network_active_peers";
 
 pub struct Scrape {
     pub text: String,
@@ -39,6 +41,14 @@ pub fn now() -> f64 {
 
 impl Scrape {
     pub async fn fetch(origin: &Origin, socket: Box<dyn Socket>) -> io::Result<Scrape> {
+        let scrape = Scrape::of_any_program(origin, socket).await?;
+        if !scrape.series.contains_key("etcd_server_has_leader") {
+            return Err(io::Error::other("/metrics lacks the member's state"));
+        }
+        Ok(scrape)
+    }
+
+    pub async fn of_any_program(origin: &Origin, socket: Box<dyn Socket>) -> io::Result<Scrape> {
         let sent = now();
         let response = origin.get_on(socket, "/metrics").await?;
         let received = now();
@@ -59,9 +69,6 @@ impl Scrape {
                     .push(Series { labels, value });
             }
         }
-        if !series.contains_key("etcd_server_has_leader") {
-            return Err(io::Error::other("/metrics lacks the member's state"));
-        }
         Ok(Scrape {
             text: response.body,
             sent,
@@ -73,6 +80,15 @@ impl Scrape {
 
     pub fn series(&self, name: &str) -> &[Series] {
         self.series.get(name).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Each series of `name`, with the value of the series of `other` that has the same labels.
+    pub fn pairs<'a>(&'a self, name: &str, other: &str) -> impl Iterator<Item = (&'a Series, f64)> + use<'a> {
+        let others = self.series(other);
+        self.series(name).iter().filter_map(move |series| {
+            let other = others.iter().find(|other| other.labels == series.labels)?;
+            Some((series, other.value))
+        })
     }
 
     /// The sum of the series with this name.

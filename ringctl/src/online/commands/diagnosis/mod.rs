@@ -3,16 +3,19 @@
 
 mod bundle;
 mod checks;
+mod clusters;
 mod discovery;
 mod examination;
 mod handshake;
 mod hashes;
+mod headroom;
 mod limits;
 mod metrics;
 mod overview;
 mod ports;
 mod probe;
 mod report;
+mod restart;
 mod settings;
 mod survey;
 mod text;
@@ -47,6 +50,7 @@ pub async fn status(invocation: &Invocation) -> Result {
         overview.text()
     })?;
     match survey.has_quorum() {
+        _ if !survey.other_clusters.is_empty() => Err(Failure::silent(exit::ERROR)),
         Some(true) => Ok(()),
         Some(false) => Err(Failure::silent(exit::ERROR)),
         None => Err(Failure::silent(exit::BAD_CONNECTION)),
@@ -58,6 +62,12 @@ pub struct Doctor {
     /// Also write a .tar.gz archive for a bug report, without values or credentials
     #[arg(long)]
     bundle: Option<PathBuf>,
+    /// Comma-separated --listen-metrics addresses of `replicate` and `backup run`
+    #[arg(long)]
+    copy_urls: Vec<String>,
+    /// The election timeout of members that do not show it
+    #[arg(long, value_parser = input::duration)]
+    election_timeout: Option<Duration>,
     /// How long the members are observed
     #[arg(long, default_value = "5s", value_parser = input::duration)]
     duration: Duration,
@@ -87,7 +97,9 @@ impl Doctor {
             hash_timeout: (!skipped.contains(&"hashes")).then(|| invocation.explicit_timeout.unwrap_or(HASH_TIMEOUT)),
             expiry_warning: self.expiry_warning,
         };
-        let access = Access::new(invocation.connector()?.0, input::list(&self.metrics_urls.join(",")))?;
+        let mut access = Access::new(invocation.connector()?.0, input::list(&self.metrics_urls.join(",")))?;
+        access.copy_urls = input::list(&self.copy_urls.join(","));
+        access.election_timeout = self.election_timeout;
         let survey = Survey::take(&access, plan.timeout).await?;
         let bundle = self.bundle.as_deref().map(Bundle::create).transpose()?;
         let mut exam = Examination::run(&access, &survey, plan).await;

@@ -1,5 +1,6 @@
 //! The output of `status`, as text and as JSON.
 
+use super::headroom::Usage;
 use super::limits::COLUMNS;
 use super::metrics::WAL_SYNCS;
 use super::probe::Probe;
@@ -30,6 +31,12 @@ pub struct Overview {
     voters: usize,
     healthy_voters: usize,
     may_fail: Option<usize>,
+    /// Whether the endpoints lead to more than one cluster.
+    is_split: bool,
+    /// Without a quorum, the ID of the voter to continue from.
+    survivor: Option<String>,
+    #[serde(skip)]
+    survivor_text: Option<String>,
     problems: Vec<String>,
 }
 
@@ -46,6 +53,9 @@ pub struct MemberOverview {
     sync_p99_seconds: Option<f64>,
     size_bytes: Option<u64>,
     quota_bytes: Option<u64>,
+    nearest_limit: Option<Usage>,
+    #[serde(skip)]
+    hides_disk: bool,
     alarms: Vec<String>,
     pub errors: Vec<String>,
 }
@@ -67,6 +77,13 @@ impl MemberOverview {
         let syncs = probe.and_then(|probe| probe.metrics().ok()?.histogram(WAL_SYNCS, None));
         let mut errors = probe.map(Probe::errors).unwrap_or_default();
         errors.extend(member.problem());
+        errors.extend(
+            probe
+                .filter(|_| member.state() == State::Healthy)
+                .into_iter()
+                .flat_map(Probe::complaints),
+        );
+        errors.retain(|error| !survey.other_clusters.contains(error));
         errors.retain(|error| !error.contains("alarm:") && error != "etcdserver: no leader");
         let alarms = survey.alarms().into_iter().filter(|alarm| alarm.0 == id);
         MemberOverview {
@@ -84,6 +101,8 @@ impl MemberOverview {
             sync_p99_seconds: syncs.map(|syncs| syncs.quantile(0.99).1),
             size_bytes: probe.map(|probe| probe.size() as u64),
             quota_bytes: probe.and_then(Probe::quota).map(|quota| quota as u64),
+            nearest_limit: probe.and_then(Usage::nearest),
+            hides_disk: probe.is_some_and(|probe| probe.metric("ringd_disk_size_bytes").is_none()),
             alarms: alarms.map(|alarm| alarm.1).collect(),
             errors,
         }
@@ -143,6 +162,7 @@ impl Overview {
                 standby.push(format!("the alarm for {id:x}, which is no member, fences all keys"));
             }
         }
+        let (survivor, survivor_text) = survey.survivor().unzip();
         Overview {
             cluster_id: header.map(|header| format!("{:x}", header.cluster_id)),
             revision: header.map(|header| header.revision),
@@ -159,8 +179,20 @@ impl Overview {
             voters: survey.voters().count(),
             healthy_voters: survey.healthy_voters(),
             may_fail: survey.margin(),
-            problems: survey.problems.clone(),
+            is_split: !survey.other_clusters.is_empty(),
+            survivor: survivor.map(|member| format!("{:x}", member.listing.id)),
+            survivor_text,
+            problems: [&survey.other_clusters[..], &survey.problems, &survey.broken_links()].concat(),
         }
+    }
+
+    fn nearest_limit(&self) -> Option<String> {
+        let members = self.members.iter().rev();
+        let limits = members.filter_map(|member| Some((&member.name, member.nearest_limit.as_ref()?)));
+        let (name, usage) = limits.max_by(|one, other| one.1.share().total_cmp(&other.1.share()))?;
+        let hides_disk = self.members.iter().any(|member| member.hides_disk);
+        let caveat = if hides_disk { "; not all disks are visible" } else { "" };
+        Some(format!("{name}, {usage}{caveat}"))
     }
 
     /// The labelled lines about the whole cluster.
@@ -175,6 +207,7 @@ impl Overview {
         };
         let healthy = format!("{} of {} healthy", self.healthy_voters, counted(self.voters, "voter"));
         let quorum = match (self.has_quorum, self.may_fail) {
+            _ if self.is_split => "SPLIT: there is more than one cluster".to_string(),
             (None, _) => "unknown: no voter responds".to_string(),
             (Some(false), _) => format!("LOST: {healthy}, {} needed", self.voters / 2 + 1),
             (_, None) => "present; how many members may fail is unknown".to_string(),
@@ -189,10 +222,12 @@ impl Overview {
                 identity.map_or_else(unknown, |(id, revision)| format!("{id}, revision {revision}")),
             ),
             ("Alarms", self.alarms.as_deref().map_or_else(unknown, list)),
+            ("Limit", self.nearest_limit().unwrap_or_else(unknown)),
             ("Features", list(&self.features)),
             ("Role", [&role[..], &self.standby[..]].concat().join("; ")),
             ("Quorum", quorum),
         ]);
+        facts.extend(self.survivor_text.clone().map(|text| ("Survivor", text)));
         facts
     }
 

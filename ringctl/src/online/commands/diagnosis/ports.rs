@@ -24,7 +24,8 @@ impl Port {
         let mut listeners = settings.urls("listen-client-urls");
         listeners.extend(settings.urls("listen-client-http-urls"));
         let has_ca = settings.get("trusted-ca-file").is_some();
-        Port::inspect(access, &urls, &listeners, has_ca, deadline).await
+        let port = Port::inspect(access, &urls, &listeners, has_ca, deadline).await;
+        port.unless_hidden(settings, "listen-client-urls")
     }
 
     pub async fn for_peers(access: &Access, member: &Member, settings: &Settings, deadline: Instant) -> Port {
@@ -44,7 +45,16 @@ impl Port {
             urls.retain(|url| !access.origin(url).is_local());
         }
         let has_ca = settings.get("peer-trusted-ca-file").is_some();
-        Port::inspect(access, &urls, &settings.urls("listen-peer-urls"), has_ca, deadline).await
+        let port = Port::inspect(access, &urls, &settings.urls("listen-peer-urls"), has_ca, deadline).await;
+        port.unless_hidden(settings, "listen-peer-urls")
+    }
+
+    /// Advertised URLs can show that a port is open, but not that it has no other listener.
+    fn unless_hidden(mut self, settings: &Settings, flag: &str) -> Port {
+        if let (Ok(None), Err(cause)) = (&self.unprotected, settings.find(flag)) {
+            self.unprotected = Err(cause);
+        }
+        self
     }
 
     /// With `has_ca`, the member's flags show that it requires certificates.

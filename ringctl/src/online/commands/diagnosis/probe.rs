@@ -2,7 +2,7 @@
 //!
 //! A login needs a quorum, and `/metrics` needs no login. So the metrics stand in for the calls that fail.
 
-use super::metrics::Scrape;
+use super::metrics::{ACTIVE_PEERS, Scrape};
 use super::text::clean;
 use crate::online::connect::{Connector, Credentials};
 use crate::online::failure::Failure;
@@ -13,6 +13,8 @@ use ringd_client::proto::admin_latest::StandbyStatusRequest;
 use ringd_client::proto::{MemberListRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code, Error, Reason};
 use ringd_proto::keys::printable;
+use ringd_state_machine::state_table::MemberState;
+use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::{Instant, timeout_at};
 
@@ -24,6 +26,8 @@ pub type Fact<T> = Result<T, Unknown>;
 #[derive(Clone)]
 pub struct Unknown {
     pub reason: Option<Reason>,
+    /// Whether the server responds, but for another cluster.
+    pub is_other_cluster: bool,
     message: String,
 }
 
@@ -31,7 +35,28 @@ impl Unknown {
     pub fn new(message: impl Into<String>) -> Unknown {
         Unknown {
             reason: None,
+            is_other_cluster: false,
             message: message.into(),
+        }
+    }
+
+    pub fn other_cluster(message: String) -> Unknown {
+        Unknown {
+            is_other_cluster: true,
+            ..Unknown::new(message)
+        }
+    }
+
+    pub fn unreported() -> Unknown {
+        Unknown::new("only a current ringd reports this")
+    }
+
+    /// Names the URL that the cause concerns.
+    pub fn at(self, url: &str) -> Unknown {
+        Unknown {
+            reason: None,
+            message: format!("{}: {self}", clean(url)),
+            ..self
         }
     }
 
@@ -52,11 +77,14 @@ impl From<Error> for Unknown {
         let message = match (reason, error.status()) {
             (Some(Reason::UserEmpty), _) => "this needs a login, which takes --user and a quorum".to_string(),
             (Some(Reason::PermissionDenied), _) => "this needs the role root".to_string(),
-            _ if error.code() == Code::Unimplemented => "only a current ringd reports this".to_string(),
+            _ if error.code() == Code::Unimplemented => Unknown::unreported().message,
             (_, Some(status)) => clean(status.message()),
             (_, None) => clean(&error),
         };
-        Unknown { reason, message }
+        Unknown {
+            reason,
+            ..Unknown::new(message)
+        }
     }
 }
 
@@ -81,6 +109,10 @@ pub struct Access {
     anonymous: Client,
     /// Where to look for the metrics of a member whose client URL serves only gRPC.
     metrics_urls: Vec<String>,
+    /// Where replicators and continuous backups serve their metrics.
+    pub copy_urls: Vec<String>,
+    /// The election timeout of the members that do not show theirs.
+    pub election_timeout: Option<Duration>,
 }
 
 /// A client URL that accepts connections.
@@ -107,6 +139,8 @@ impl Access {
             user,
             anonymous,
             metrics_urls,
+            copy_urls: Vec::new(),
+            election_timeout: None,
         })
     }
 
@@ -118,11 +152,15 @@ impl Access {
         matches!(self.connector.credentials, Credentials::Password { .. })
     }
 
+    pub async fn scrape(&self, origin: &Origin, deadline: Instant) -> Fact<Scrape> {
+        let socket = by(deadline, origin.connect(&self.connector)).await?;
+        by(deadline, Scrape::fetch(origin, socket)).await
+    }
+
     async fn find_metrics(&self, id: u64, deadline: Instant) -> Option<(Origin, Scrape)> {
         let scrapes = self.metrics_urls.iter().map(|url| async move {
             let origin = self.origin(url);
-            let socket = by(deadline, origin.connect(&self.connector)).await.ok()?;
-            let scrape = by(deadline, Scrape::fetch(&origin, socket)).await.ok()?;
+            let scrape = self.scrape(&origin, deadline).await.ok()?;
             (scrape.member_id() == Some(id)).then_some((origin, scrape))
         });
         join_all(scrapes).await.into_iter().flatten().next()
@@ -238,14 +276,30 @@ pub struct Probe {
     pub standby: Vec<String>,
 }
 
+/// A server that is no member may also have just been added or removed, and then has no leader of its own.
+fn stranger(id: u64, has_other_leader: bool) -> Unknown {
+    let message = format!("{id:x} responds there, which is not a member");
+    if has_other_leader {
+        Unknown::other_cluster(format!("{message}, and serves another cluster"))
+    } else {
+        Unknown::new(message)
+    }
+}
+
 impl Probe {
     /// Queries a URL, unless its server is none of `members`, which then gets no credentials.
     pub async fn take(access: &Access, url: &str, members: &[u64], deadline: Instant) -> Fact<Probe> {
         let mut contact = access.contact(url, deadline).await?;
-        let stranger = |id: u64| Unknown::new(format!("{id:x} responds there, which is not a member"));
         let scraped = contact.metrics.as_ref().ok().map(Scrape::member_id);
         match scraped {
-            Some(Some(id)) if !members.contains(&id) => return Err(stranger(id)),
+            Some(Some(id)) if !members.contains(&id) => {
+                let peers = contact
+                    .metrics
+                    .iter()
+                    .flat_map(|metrics| metrics.ids(ACTIVE_PEERS, "Remote"));
+                let is_apart = peers.filter(|peer| members.contains(peer)).count() == 0;
+                return Err(stranger(id, is_apart && !is_leaderless(&contact.metrics)));
+            }
             Some(None) => return Err(Unknown::new("its metrics name no member")),
             _ => {}
         }
@@ -261,7 +315,8 @@ impl Probe {
             (Err(cause), None) => return Err(contact.metrics.err().unwrap_or(cause.clone())),
         };
         if !members.contains(&id) {
-            return Err(stranger(id));
+            let leader = status.map_or(0, |status| status.leader);
+            return Err(stranger(id, leader != 0 && !members.contains(&leader)));
         }
         if scraped.is_some_and(|scraped| scraped != Some(id)) {
             contact.metrics = Err(Unknown::new("several members share its URL"));
@@ -313,6 +368,26 @@ impl Probe {
             Ok(status) => Some(clean(&status.version)),
             Err(_) => self.labels("etcd_server_version", "server_version").pop(),
         }
+    }
+
+    /// Whether it reports that it has no connection to a peer.
+    pub fn lacks_peer(&self, id: u64) -> bool {
+        let metrics = self.metrics();
+        metrics.is_ok_and(|metrics| !metrics.ids(ACTIVE_PEERS, "Remote").contains(&id))
+    }
+
+    /// What it reports against itself, although it may still confirm reads.
+    pub fn complaints(&self) -> Vec<String> {
+        let letters = self.labels("ringd_member_state", "state");
+        let stays_a_learner = (self.roles.as_ref()).is_some_and(|roles| roles.is_meant_to_stay_a_learner(self.id));
+        let states = MemberState::ALL.iter().filter(|state| match state {
+            MemberState::Serving => false,
+            MemberState::Newcomer if stays_a_learner => false,
+            state => letters.contains(&state.letter().to_string()),
+        });
+        let is_stalled = self.metric("ringd_apply_stalled") == Some(1.0);
+        let stall = is_stalled.then(|| "apply is stalled".to_string());
+        states.map(MemberState::to_string).chain(stall).collect()
     }
 
     pub fn has_leader(&self) -> bool {

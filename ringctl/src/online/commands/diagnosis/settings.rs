@@ -71,9 +71,14 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Whether a flag that is absent can be taken to have its default: the member is not configured elsewhere.
-    pub fn are_visible(&self) -> bool {
-        self.is_complete || self.flags.keys().any(|name| name != "config-file")
+    /// A flag's value, or `None` if it is known to have its default.
+    pub fn find(&self, name: &str) -> Fact<Option<&str>> {
+        match self.get(name) {
+            None if !self.is_complete => Err(Unknown::new(format!(
+                "--{name} is not on its command line; only ringd shows its other settings, to root"
+            ))),
+            value => Ok(value),
+        }
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
@@ -89,8 +94,8 @@ impl Settings {
     }
 
     /// In seconds.
-    pub fn election_timeout(&self) -> f64 {
-        let milliseconds = self.get("election-timeout").and_then(|text| text.parse::<f64>().ok());
-        milliseconds.map_or(1.0, |milliseconds| milliseconds / 1000.0)
+    pub fn election_timeout(&self) -> Fact<f64> {
+        let milliseconds = self.find("election-timeout")?.unwrap_or("1000").parse::<f64>();
+        Ok(milliseconds.map_err(|_| Unknown::new("its --election-timeout is no number"))? / 1000.0)
     }
 }

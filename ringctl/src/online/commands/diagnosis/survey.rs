@@ -1,8 +1,9 @@
 //! The state of all members at one moment, and what follows from it for the cluster.
 
+use super::clusters::reject_impostors;
 use super::discovery::{Listing, discover};
+use super::limits::MARGIN_VOTERS_MAX;
 use super::probe::{Access, Fact, Probe, Unknown};
-use super::text::clean;
 use crate::online::failure::Result;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -13,6 +14,8 @@ pub struct Survey {
     pub members: Vec<Member>,
     /// Why the member list is incomplete, and which given endpoints lead to no member.
     pub problems: Vec<String>,
+    /// The URLs at which another cluster serves, each with the evidence.
+    pub other_clusters: Vec<String>,
 }
 
 pub struct Member {
@@ -27,6 +30,8 @@ pub enum State {
     Unknown,
     Unstarted,
     Unreachable,
+    /// Its URL leads to another cluster.
+    Split,
     Repairing,
     Leaderless,
     /// It knows a leader, but serves no linearizable read.
@@ -40,6 +45,7 @@ impl State {
             State::Unknown => "unknown",
             State::Unstarted => "unstarted",
             State::Unreachable => "unreachable",
+            State::Split => "split",
             State::Repairing => "repairing",
             State::Leaderless => "no leader",
             State::Stalled => "stalled",
@@ -61,6 +67,7 @@ impl Member {
 
     pub fn state(&self) -> State {
         match &self.probe {
+            Err(cause) if cause.is_other_cluster => State::Split,
             Err(_) if self.listing.peer_urls.is_empty() => State::Unknown,
             Err(_) if self.listing.client_urls.is_empty() => State::Unstarted,
             Err(_) => State::Unreachable,
@@ -92,12 +99,19 @@ impl Survey {
             return Ok(Survey {
                 members: Vec::new(),
                 problems,
+                other_clusters: Vec::new(),
             });
         }
         listings.sort_by_key(|listing| (listing.name.is_empty(), listing.name.clone(), listing.id));
         let ids = Vec::from_iter(listings.iter().map(|listing| listing.id));
         let urls = urls_to_probe(access, &listings);
-        let probes = join_all(urls.iter().map(|url| Probe::take(access, url, &ids, deadline))).await;
+        let mut probes = join_all(urls.iter().map(|url| Probe::take(access, url, &ids, deadline))).await;
+        // A frozen member takes all the time until the deadline.
+        reject_impostors(access, &listings, &mut probes, deadline + timeout / 8).await;
+        let probes = urls.iter().zip(probes);
+        let probes = Vec::from_iter(probes.map(|(url, probe)| (url, probe.map_err(|cause| cause.at(url)))));
+        let causes = probes.iter().filter_map(|(_, probe)| probe.as_ref().err());
+        let other_clusters = Vec::from_iter(causes.filter(|cause| cause.is_other_cluster).map(Unknown::to_string));
         let unprobed = |listing: Listing| {
             let cause = match listing.client_urls.first() {
                 Some(url) => format!("{url} leads to another member; add its own address to --endpoints"),
@@ -111,21 +125,22 @@ impl Survey {
         };
         let mut members = Vec::from_iter(listings.into_iter().map(unprobed));
         // In reverse, so that the preferred URLs overwrite the others.
-        for (url, probe) in urls.iter().zip(probes).rev() {
+        for (url, probe) in probes.into_iter().rev() {
             let owner = members.iter_mut().find(|member| match &probe {
                 Ok(probe) => probe.id == member.listing.id,
                 Err(_) => member.listing.client_urls.contains(url),
             });
-            match (
-                owner,
-                probe.map_err(|cause| Unknown::new(format!("{}: {cause}", clean(url)))),
-            ) {
+            match (owner, probe) {
                 (Some(member), probe) if probe.is_ok() || member.probe.is_err() => member.probe = probe,
-                (None, Err(cause)) => problems.push(cause.to_string()),
+                (None, Err(cause)) if !cause.is_other_cluster => problems.push(cause.to_string()),
                 _ => {}
             }
         }
-        Ok(Survey { members, problems })
+        Ok(Survey {
+            members,
+            problems,
+            other_clusters,
+        })
     }
 
     pub fn probes(&self) -> impl Iterator<Item = &Probe> {
@@ -170,7 +185,48 @@ impl Survey {
     /// How many more voters may fail; `None` without a quorum, or without the member list.
     pub fn margin(&self) -> Option<usize> {
         let is_known = self.members.iter().all(|member| member.state() != State::Unknown);
-        (is_known && self.has_quorum()?).then(|| self.healthy_voters().saturating_sub(self.quorum()))
+        if !is_known || !self.has_quorum()? {
+            return None;
+        }
+        let healthy = Vec::from_iter(self.voters().filter(|member| member.state() == State::Healthy));
+        if healthy.len() > MARGIN_VOTERS_MAX {
+            return Some(healthy.len().saturating_sub(self.quorum()));
+        }
+        let neighbours = |member: &&Member| {
+            let linked = healthy.iter().enumerate().filter(|(_, other)| !is_cut(member, other));
+            linked.map(|(position, _)| 1 << position).sum()
+        };
+        Some(failures_survived(
+            &Vec::from_iter(healthy.iter().map(neighbours)),
+            self.quorum(),
+        ))
+    }
+
+    /// The pairs of responding members that are not connected, in words.
+    pub fn broken_links(&self) -> Vec<String> {
+        let mut links = Vec::new();
+        for (position, member) in self.members.iter().enumerate() {
+            let cut = self.members[position..].iter().filter(|other| is_cut(member, other));
+            links.extend(cut.map(|other| format!("{} and {} are not connected", member.name(), other.name())));
+        }
+        links
+    }
+
+    /// Without a quorum, the responding voter to continue from, and how far each of them is, in words.
+    pub fn survivor(&self) -> Option<(&Member, String)> {
+        let voters = self.voters().filter(|member| member.state() != State::Repairing);
+        let mut voters = Vec::from_iter(voters.filter_map(|member| Some((member, member.probe.as_ref().ok()?))));
+        voters.sort_by_key(|(_, probe)| std::cmp::Reverse((probe.committed(), probe.applied())));
+        let (best, probe) = voters.first().filter(|_| self.has_quorum() == Some(false))?;
+        let indexes = voters
+            .iter()
+            .map(|(member, probe)| format!("{} {}", member.name(), probe.committed()));
+        let indexes = Vec::from_iter(indexes).join(", ");
+        let url = &probe.contact.url;
+        Some((
+            best,
+            format!("{} at {url} has the highest commit index ({indexes})", best.name()),
+        ))
     }
 
     pub fn committed(&self) -> u64 {
@@ -198,6 +254,24 @@ impl Survey {
     pub fn is_fence(&self, (id, kind): &(u64, String)) -> bool {
         kind == "CORRUPT" && *id != 0 && self.member(*id).is_none()
     }
+}
+
+fn is_cut(member: &Member, other: &Member) -> bool {
+    match (&member.probe, &other.probe) {
+        (Ok(one), Ok(other)) => one.id != other.id && (one.lacks_peer(other.id) || other.lacks_peer(one.id)),
+        _ => false,
+    }
+}
+
+/// How many voters may fail, whichever they are, so that one of the rest still reaches a quorum. Each voter's
+/// `neighbours` are a bit set that includes itself.
+fn failures_survived(neighbours: &[u32], quorum: usize) -> usize {
+    let is_fatal = |failed: &u32| {
+        let mut voters = neighbours.iter().enumerate();
+        !voters.any(|(own, reached)| failed & (1 << own) == 0 && (reached & !failed).count_ones() as usize >= quorum)
+    };
+    let fewest = (0..1 << neighbours.len()).filter(is_fatal).map(u32::count_ones).min();
+    (fewest.unwrap_or(0) as usize).saturating_sub(1)
 }
 
 /// The URLs that only one member advertises, and then the given ones, which may be load balancers. A sole member is

@@ -4,10 +4,11 @@ on 1
 ETCDCTL_ENDPOINTS=$URL eventually has kept here
 for n in 2 3; do on $n; crash; done
 on 1
-check '0 of 3 voters healthy' 'APPLIED INDEX'
-curl -s "$URL/metrics" | grep "^etcd_server_proposals_applied_total [1-9]"
+check '0 of 3 voters healthy' '^Survivor  m1 '
 step 1
+ETCDCTL_ENDPOINTS=$URL eventually prints 'force-new-cluster is still set' ringctl doctor --duration=200ms
 step 2
-verify '1 of 1 voter' leader
+ETCDCTL_ENDPOINTS=$URL
+eventually doctor_is_content
 test -f m1/data.*/snap/db.ringd
 fails grep FORCE m1/etc/default/ringd

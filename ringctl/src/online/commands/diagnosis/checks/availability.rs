@@ -3,7 +3,7 @@
 use super::outcome::Outcome;
 use crate::online::commands::diagnosis::examination::Examination;
 use crate::online::commands::diagnosis::limits::LEADER_CHANGES;
-use crate::online::commands::diagnosis::probe::Unknown;
+use crate::online::commands::diagnosis::probe::{Probe, Unknown};
 use crate::online::commands::diagnosis::report::{Condition, Severity};
 use crate::online::commands::diagnosis::survey::State;
 use crate::online::commands::diagnosis::text::{counted, seconds};
@@ -22,6 +22,12 @@ const NO_QUORUM: Condition = Condition {
     cure: "Start the members that are down, or restore the network between them. Only if a majority is lost for \
            good, restart one survivor with --force-new-cluster, or run `ringctl recover` where the members ask for it.",
     runbook: "docs/runbooks/lost-quorum.md",
+};
+const NO_WRITES: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "The cluster commits nothing",
+    cure: "Look for a stalled or full disk in the members' logs, the leader's first. Stop that member.",
+    runbook: "docs/runbooks/member-down.md",
 };
 const NO_MARGIN: Condition = Condition {
     severity: Severity::Warning,
@@ -64,11 +70,29 @@ pub fn quorum(exam: &Examination, outcome: &mut Outcome) {
     match (survey.has_quorum(), survey.margin()) {
         _ if survey.members.is_empty() => outcome.found.push((NO_RESPONSE, survey.problems.clone())),
         (None, _) => outcome.gaps.push("no voter responds".to_string()),
-        (Some(false), _) => outcome.add(NO_QUORUM, evidence),
+        (Some(false), _) => {
+            let survivor = survey.survivor().map(|(_, text)| text);
+            outcome
+                .found
+                .push((NO_QUORUM, [evidence].into_iter().chain(survivor).collect()));
+        }
         (_, None) => outcome.gaps.push(survey.problems.join("; ")),
         // A sole voter is a choice, not a fault.
-        (_, Some(0)) if voters > 1 => outcome.add(NO_MARGIN, evidence),
+        (_, Some(0)) if voters > 1 => {
+            outcome
+                .found
+                .push((NO_MARGIN, [vec![evidence], survey.broken_links()].concat()));
+        }
         _ => {}
+    }
+}
+
+/// Reads are confirmed without the disks, so a quorum does not prove that the log advances.
+pub fn writes(exam: &Examination, outcome: &mut Outcome) {
+    match &exam.has_authentication {
+        _ if exam.survey.has_quorum() != Some(true) => outcome.gaps.push("there is no quorum".to_string()),
+        Err(cause) => outcome.add(NO_WRITES, format!("a call through the log failed: {cause}")),
+        Ok(_) => {}
     }
 }
 
@@ -84,6 +108,10 @@ pub fn members(exam: &Examination, outcome: &mut Outcome) {
                 .map(|cause| format!("; {cause}"))
                 .unwrap_or_default();
             return Ok(Some(format!("{}, ID {id:x}{cause}", state.name())));
+        }
+        let complaints = seen.probe()?.complaints();
+        if !complaints.is_empty() {
+            return Ok(Some(format!("ID {id:x}; {}", complaints.join("; "))));
         }
         if seen.probe()?.confirmation.is_ok() {
             return Ok(None);
@@ -117,11 +145,12 @@ pub fn elections(exam: &Examination, outcome: &mut Outcome) {
 }
 
 pub fn flows(exam: &Examination, outcome: &mut Outcome) {
+    outcome.has_no_subject = !exam.survey.probes().any(Probe::is_ringd);
     outcome.each(exam, LIMITED, |seen| {
+        let (first, last) = seen.window()?;
         if !seen.probe()?.is_ringd() {
             return Ok(None);
         }
-        let (first, last) = seen.window()?;
         let refused = last.increase("ringd_flow_rate_limited_total", Some(first));
         // A burst of writes gets backpressure too. That is a finding only if it lasts.
         let pairs = seen.samples.windows(2);

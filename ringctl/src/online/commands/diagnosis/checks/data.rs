@@ -2,11 +2,12 @@
 
 use super::outcome::{Outcome, Verdict};
 use crate::online::commands::diagnosis::examination::{Examination, Observation};
+use crate::online::commands::diagnosis::headroom::Usage;
 use crate::online::commands::diagnosis::limits::{
     COMPACTION_AGE_SECONDS, HISTORY_REVISIONS, LARGE_HISTORY_REVISIONS, LARGE_HISTORY_SHARE, LIMIT_SHARE, QUOTA_SHARE,
+    SCRUB_AGE_SECONDS,
 };
-use crate::online::commands::diagnosis::metrics::{Scrape, Series};
-use crate::online::commands::diagnosis::probe::Unknown;
+use crate::online::commands::diagnosis::probe::{Probe, Unknown};
 use crate::online::commands::diagnosis::report::{Condition, Severity};
 use crate::online::commands::diagnosis::survey::Member;
 use crate::online::commands::diagnosis::text::bytes;
@@ -45,11 +46,17 @@ const FENCE: Condition = Condition {
            the ID is that of a removed member, run `ringctl alarm disarm`.",
     runbook: "docs/runbooks/fenced.md",
 };
-const DISK_FULL: Condition = Condition {
-    severity: Severity::Critical,
-    summary: "A disk is full",
-    cure: "Free space on it, or delete keys and run `ringctl compaction latest`. Writes resume by themselves.",
-    runbook: "docs/runbooks/disk-full.md",
+const SCRUB_FINDING: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "The scrubber has found corruption",
+    cure: "Check the member's disk and its kernel's log. The finding ends with a restart, or after a day of uptime.",
+    runbook: "docs/runbooks/corrupt-member.md",
+};
+const SCRUB_OVERDUE: Condition = Condition {
+    severity: Severity::Warning,
+    summary: "A scrub is overdue",
+    cure: "Look for errors of the scrubber in the member's log.",
+    runbook: "docs/runbooks/corrupt-member.md",
 };
 const QUOTA: Condition = Condition {
     severity: Severity::Warning,
@@ -122,16 +129,26 @@ pub fn alarms(exam: &Examination, outcome: &mut Outcome) {
     }
 }
 
-pub fn disk_space(exam: &Examination, outcome: &mut Outcome) {
-    // etcd has no such state: it exits.
-    outcome.each(exam, DISK_FULL, |seen| {
-        let probe = seen.probe()?;
-        let reported = probe
-            .errors()
-            .into_iter()
-            .find(|error| error.starts_with("writes are refused"));
-        let is_full = probe.metric("ringd_disk_full") == Some(1.0);
-        Ok(reported.or(is_full.then(|| "ringd_disk_full is 1".to_string())))
+pub fn scrub(exam: &Examination, outcome: &mut Outcome) {
+    outcome.has_no_subject = !exam.survey.probes().any(Probe::is_ringd);
+    outcome.each(exam, SCRUB_FINDING, |seen| {
+        let (first, last) = seen.window()?;
+        // The counter has no date, so all of it is recent only in a young process.
+        let is_young = last.uptime().is_some_and(|uptime| uptime < SCRUB_AGE_SECONDS);
+        let count = last.increase("ringd_scrub_findings_total", (!is_young).then_some(first));
+        Ok((count > 0.0).then(|| format!("ringd_scrub_findings_total rose by {count} within a day")))
+    });
+    outcome.each(exam, SCRUB_OVERDUE, |seen| {
+        let (_, last) = seen.window()?;
+        let age = last.age("ringd_scrub_last_pass_timestamp_seconds").zip(last.uptime());
+        let age = age.map_or(0.0, |(age, uptime)| age.min(uptime));
+        if age <= SCRUB_AGE_SECONDS {
+            return Ok(None);
+        }
+        let interval = seen.settings.find("scrub-interval")?;
+        let interval = interval.and_then(|text| ringd_config::input::duration(text).ok());
+        let is_intended = interval.is_some_and(|interval| interval.is_zero() || 2.0 * interval.as_secs_f64() > age);
+        Ok((!is_intended).then(|| format!("no pass has ended for {:.0} hours", age / 3600.0)))
     });
 }
 
@@ -140,29 +157,21 @@ pub fn quota(exam: &Examination, outcome: &mut Outcome) {
         let probe = seen.probe()?;
         let Some(quota) = probe.quota().filter(|quota| probe.size() >= QUOTA_SHARE * quota) else {
             probe.metrics()?;
-            return Ok(probe.errors().into_iter().find(|error| error.contains("out of space")));
+            // A learner raises no alarm, and only its metrics need no login.
+            let is_out = probe.is_learner() && probe.metric("ringd_out_of_space") == Some(1.0);
+            let reported = probe.errors().into_iter().find(|error| error.contains("out of space"));
+            return Ok(reported.or(is_out.then(|| "ringd_out_of_space is 1".to_string())));
         };
         let percent = 100.0 * probe.size() / quota;
         let [size, in_use, quota] = [probe.size(), probe.size_in_use(), quota].map(bytes);
         Ok(Some(format!("{size} of {quota} ({percent:.0}%), {in_use} in use")))
     });
     if let Some(metrics) = exam.survey.best().and_then(|best| best.metrics().ok()) {
-        prefix_quotas(metrics, outcome);
-    }
-}
-
-fn prefix_quotas(metrics: &Scrape, outcome: &mut Outcome) {
-    for unit in ["bytes", "keys"] {
-        let usage = metrics.series(&format!("ringd_quota_used_{unit}"));
-        for limit in metrics.series(&format!("ringd_quota_limit_{unit}")) {
-            let is_near = |used: &&Series| used.labels == limit.labels && used.value >= LIMIT_SHARE * limit.value;
-            if let Some(used) = usage.iter().find(is_near) {
-                let prefix = used.label("prefix").unwrap_or_default();
-                outcome.add(
-                    PREFIX_QUOTA,
-                    format!("{prefix}: {} of {} {unit}", used.value, limit.value),
-                );
-            }
+        for usage in Usage::of_prefixes(metrics)
+            .iter()
+            .filter(|usage| usage.share() >= LIMIT_SHARE)
+        {
+            outcome.add(PREFIX_QUOTA, usage.to_string());
         }
     }
 }
@@ -206,11 +215,7 @@ fn history(seen: &Observation) -> Verdict {
         _ if is_large && is_overdue => format!("last compacted at {compacted}, more than a day ago"),
         _ => return Ok(None),
     };
-    if !is_overdue && !seen.settings.are_visible() {
-        return Err(Unknown::new(
-            "it has not compacted yet, and its settings are not visible",
-        ));
-    }
+    seen.settings.find("auto-compaction-retention")?;
     Ok(Some(format!(
         "revision {revision} with {keys} keys in {}; {last}",
         bytes(probe.size_in_use())

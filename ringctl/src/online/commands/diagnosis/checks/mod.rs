@@ -1,10 +1,16 @@
 //! The checks of `doctor`. Each is a function of the examination, and makes no request.
+//!
+//! `coverage.txt` derives them from what can go wrong. A check that cannot see its subject leaves a gap, never a pass.
 
 mod availability;
+mod copies;
 mod data;
 mod outcome;
+mod peer_certificates;
+mod resources;
 mod security;
 mod timing;
+mod topology;
 
 use super::examination::Examination;
 use super::report::{Finding, Gap, Report};
@@ -13,13 +19,22 @@ use outcome::Outcome;
 type Check = fn(&Examination, &mut Outcome);
 
 /// Findings of the same severity are reported in this order.
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 25] = [
     ("quorum", availability::quorum),
     ("hashes", data::hashes),
+    ("cluster", topology::cluster),
     ("alarms", data::alarms),
-    ("disk-space", data::disk_space),
+    ("role", copies::role),
+    ("disk-space", resources::disk_space),
+    ("writes", availability::writes),
     ("members", availability::members),
+    ("peer-certificates", peer_certificates::check),
+    ("peers", topology::peers),
+    ("restart", topology::restart),
     ("quota", data::quota),
+    ("memory", resources::memory),
+    ("descriptors", resources::descriptors),
+    ("copies", copies::copies),
     ("certificates", security::certificates),
     ("client-port", security::client_port),
     ("peer-port", security::peer_port),
@@ -28,6 +43,7 @@ const CHECKS: [(&str, Check); 15] = [
     ("peer-latency", timing::peer_latency),
     ("clocks", timing::clocks),
     ("compaction", data::compaction),
+    ("scrub", data::scrub),
     ("flows", availability::flows),
 ];
 
@@ -43,7 +59,7 @@ pub fn run(exam: &Examination, skipped: Vec<&'static str>) -> Report {
         if exam.survey.best().is_none() {
             outcome.gaps = vec!["no member responds".to_string()];
         }
-        if outcome.found.is_empty() && outcome.gaps.is_empty() {
+        if outcome.found.is_empty() && outcome.gaps.is_empty() && !outcome.has_no_subject {
             report.passed.push(check);
         }
         for (condition, evidence) in outcome.found {

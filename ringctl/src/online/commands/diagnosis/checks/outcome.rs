@@ -11,6 +11,8 @@ pub type Verdict = Fact<Option<String>>;
 pub struct Outcome {
     pub found: Vec<(Condition, Vec<String>)>,
     pub gaps: Vec<String>,
+    /// Whether there was nothing to check, so that nothing has passed.
+    pub has_no_subject: bool,
 }
 
 impl Outcome {

@@ -30,13 +30,14 @@ const SKEW: Condition = Condition {
     runbook: "docs/runbooks/clock-skew.md",
 };
 
-fn against_timeout(seen: &Observation, evidence: String) -> String {
-    let is_known = seen.settings.is_complete || seen.settings.get("election-timeout").is_some();
-    let kind = if is_known { "its" } else { "the default" };
-    format!(
-        "{evidence}; {kind} election timeout is {}",
-        seconds(seen.settings.election_timeout())
-    )
+fn against_timeout(timeout: f64, evidence: String) -> String {
+    format!("{evidence}; its election timeout is {}", seconds(timeout))
+}
+
+/// Without the timeout there is no verdict, so the cause has the measurement.
+fn election_timeout(seen: &Observation, measurement: &str) -> Fact<f64> {
+    let cause = format!("{measurement}, but its election timeout is not visible; pass --election-timeout");
+    seen.election_timeout.clone().map_err(|_| Unknown::new(cause))
 }
 
 pub fn disk_latency(exam: &Examination, outcome: &mut Outcome) {
@@ -47,17 +48,18 @@ fn slow_syncs(seen: &Observation) -> Verdict {
     let (first, last) = seen.window()?;
     let syncs = last.histogram(WAL_SYNCS, Some(first));
     let syncs = syncs.ok_or(Unknown::new("it completed no sync during the samples"))?;
-    let timeout = seen.settings.election_timeout();
+    let mean = format!("a WAL sync takes {} on average", seconds(syncs.mean));
+    let timeout = election_timeout(seen, &mean)?;
     let (longest, _) = syncs.quantile(1.0);
     // The mean is exact, and the median keeps one outlier from counting.
     let evidence = if syncs.mean.min(syncs.quantile(0.5).1) > SYNC_SHARE * timeout {
-        format!("a WAL sync takes {} on average", seconds(syncs.mean))
+        mean
     } else if longest >= timeout {
         format!("a WAL sync took more than {}", seconds(longest))
     } else {
         return Ok(None);
     };
-    Ok(Some(against_timeout(seen, evidence)))
+    Ok(Some(against_timeout(timeout, evidence)))
 }
 
 pub fn peer_latency(exam: &Examination, outcome: &mut Outcome) {
@@ -68,7 +70,8 @@ pub fn peer_latency(exam: &Examination, outcome: &mut Outcome) {
         }
         let probe = seen.probe()?;
         let time = seen.confirmation.clone()?;
-        let timeout = seen.settings.election_timeout();
+        let evidence = format!("a quorum takes at least {} to confirm a read", seconds(time));
+        let timeout = election_timeout(seen, &evidence)?;
         if time <= CONFIRMATION_SHARE * timeout {
             return Ok(None);
         }
@@ -79,8 +82,7 @@ pub fn peer_latency(exam: &Examination, outcome: &mut Outcome) {
         if has_slow_disk && trips.is_none_or(|trips| trips.mean <= SYNC_SHARE * timeout) {
             return Err(Unknown::new("its reads may be waiting for the slow disk"));
         }
-        let evidence = format!("a quorum takes at least {} to confirm a read", seconds(time));
-        Ok(Some(against_timeout(seen, evidence)))
+        Ok(Some(against_timeout(timeout, evidence)))
     });
 }
 
