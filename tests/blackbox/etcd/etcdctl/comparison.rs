@@ -110,12 +110,14 @@ impl Drop for RunningCliProcess {
     }
 }
 
-/// Drops log lines, usage texts, and the complaints of the `stty` that etcdctl runs for a password prompt.
+/// Drops log lines, usage texts, ringctl's warnings about passwords, and the complaints of the `stty` that etcdctl runs
+/// for a password prompt.
 fn without_log_and_usage(text: &str) -> String {
     let mut is_usage = false;
     let lines = text.lines().filter(|line| {
         is_usage = *line == "Usage:" || (is_usage && !line.starts_with("Error: "));
-        !is_usage && !line.starts_with('{') && !line.starts_with("stty: ")
+        let is_about_password = line.starts_with("Warning: ") && line.contains("the password");
+        !is_usage && !is_about_password && !line.starts_with('{') && !line.starts_with("stty: ")
     });
     lines.map(|line| format!("{line}\n")).collect()
 }
