@@ -5,6 +5,7 @@ mod certificates;
 mod copies;
 mod findings;
 mod harness;
+mod random;
 mod resources;
 mod security;
 mod status;
