@@ -14,6 +14,7 @@ mod select;
 
 pub use database::is_restored_file;
 pub use goal::RestorePoint;
+pub use replay::KeyVersion;
 
 use crate::format::digest::KeysDigest;
 use crate::revert::{Listing, ValueWithLease};
@@ -113,27 +114,40 @@ impl SourceBackup {
         keys: &KeySelection,
         progress: &dyn Fn(u64, u64),
     ) -> Result<(RestoreOutcome, Listing)> {
-        let list = async |plan: &RestorePlan| {
-            let mut listing = Listing::new();
-            let visit = |item: ReplayedBackupItem<'_>| {
-                if let ReplayedBackupItem::Version(version) = item
-                    && keys.contains(version.fields.key)
-                {
-                    // The value is copied, because a `Bytes` slice would keep its whole decoded block in memory.
-                    let (key, value) = (version.fields.key, Bytes::copy_from_slice(version.fields.value));
-                    let lease = version.fields.lease;
-                    match version.is_tombstone || key.is_empty() {
-                        true => listing.remove(key),
-                        false => listing.insert(Bytes::copy_from_slice(key), ValueWithLease { value, lease }),
-                    };
-                }
-                Ok(())
+        let list = |listing: &mut Listing, version: &KeyVersion<'_>| {
+            let (key, lease) = (version.fields.key, version.fields.lease);
+            if version.is_tombstone {
+                listing.remove(key);
+            } else if keys.contains(key) {
+                // The value is copied, because a `Bytes` slice would keep its whole decoded block in memory.
+                let value = Bytes::copy_from_slice(version.fields.value);
+                listing.insert(Bytes::copy_from_slice(key), ValueWithLease { value, lease });
+            }
+            Ok(())
+        };
+        self.fold_versions(point, progress, list).await
+    }
+
+    /// Passes the versions that a restore of `point` would contain to `add`, in revision order. After a damaged object
+    /// it starts again, with a new `T`.
+    pub async fn fold_versions<T: Default>(
+        &self,
+        point: RestorePoint,
+        progress: &dyn Fn(u64, u64),
+        add: impl Fn(&mut T, &KeyVersion<'_>) -> Result<()>,
+    ) -> Result<(RestoreOutcome, T)> {
+        let fold = async |plan: &RestorePlan| {
+            let mut folded = T::default();
+            let visit = |item: ReplayedBackupItem<'_>| match item {
+                // The marker of `--bump-revision` has an empty key.
+                ReplayedBackupItem::Version(version) if !version.fields.key.is_empty() => add(&mut folded, &version),
+                _ => Ok(()),
             };
             let size = plan.size();
             replay(self, plan, &|bytes| progress(bytes, size), visit).await?;
-            Ok(listing)
+            Ok(folded)
         };
-        self.with_plan(point, list).await
+        self.with_plan(point, fold).await
     }
 
     pub(crate) async fn with_plan<T>(

@@ -30,16 +30,25 @@ pub struct KeyVersion<'a> {
     pub is_tombstone: bool,
     pub stored: &'a [u8],
     pub fields: KeyValueView<'a>,
+    /// When the backup received the revision. A full backup records no times.
+    pub time: Option<Timestamp>,
 }
 
 impl<'a> KeyVersion<'a> {
-    fn item(object: &str, revision: Revision, is_tombstone: bool, stored: &'a [u8]) -> Result<ReplayedBackupItem<'a>> {
+    fn item(
+        object: &str,
+        revision: Revision,
+        is_tombstone: bool,
+        stored: &'a [u8],
+        time: Option<Timestamp>,
+    ) -> Result<ReplayedBackupItem<'a>> {
         let invalid = || Error::corrupt(object, format!("invalid key-value pair at revision {}", revision.main));
         Ok(ReplayedBackupItem::Version(KeyVersion {
             revision,
             is_tombstone,
             stored,
             fields: KeyValueView::decode(stored).ok_or_else(invalid)?,
+            time,
         }))
     }
 }
@@ -116,7 +125,7 @@ async fn replay_full(
                     let parsed = Revision::from_bytes(&row.key).filter(is_next);
                     let (revision, is_tombstone) = parsed.ok_or_else(|| Error::corrupt(&path, "invalid revision"))?;
                     last = Some(revision);
-                    visit(KeyVersion::item(&path, revision, is_tombstone, &row.value)?)?;
+                    visit(KeyVersion::item(&path, revision, is_tombstone, &row.value, None)?)?;
                 }
                 BackupRecord::Row(row) if last.is_none() => visit(ReplayedBackupItem::Row(row))?,
                 _ => return Err(Error::corrupt(&path, "unexpected record")),
@@ -133,7 +142,14 @@ fn replay_revision(
 ) -> Result<()> {
     for (sub, change) in (0..).zip(&record.changes) {
         let revision = Revision::new(record.revision, sub);
-        visit(KeyVersion::item(path, revision, change.tombstone, &change.key_value)?)?;
+        let time = Some(Timestamp(record.time));
+        visit(KeyVersion::item(
+            path,
+            revision,
+            change.tombstone,
+            &change.key_value,
+            time,
+        )?)?;
     }
     Ok(())
 }

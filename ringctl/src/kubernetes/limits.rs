@@ -2,6 +2,8 @@
 
 /// Larger values are not decoded. etcd's default limit for a request is 1.5 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
+/// The apiserver neither compresses nor inflates a larger value.
+pub const INFLATED_BYTES_MAX: u64 = (1536 - 64) << 10;
 /// The nesting depth of protobuf and CBOR. serde_json has the same limit.
 pub const DEPTH_MAX: usize = 128;
 /// The fields of one decoded protobuf object. An empty message of two bytes expands to the zero values of its fields.
@@ -13,6 +15,10 @@ pub const WITNESS_PAGE_KEYS: u32 = 50;
 pub enum DecodeError {
     #[error("larger than {VALUE_BYTES_MAX} bytes")]
     TooLarge,
+    #[error("compressed from more than {INFLATED_BYTES_MAX} bytes")]
+    InflatesTooFar,
+    #[error("invalid compression frame: {0}")]
+    Frame(&'static str),
     #[error("nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
     #[error("more than {FIELDS_MAX} fields")]

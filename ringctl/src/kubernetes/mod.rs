@@ -3,7 +3,9 @@
 
 mod cbor;
 pub mod cluster_scoped;
+pub mod compression;
 pub mod encoding;
+pub mod json;
 pub mod keys;
 pub mod limits;
 pub mod object;

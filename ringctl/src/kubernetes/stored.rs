@@ -3,7 +3,7 @@
 use super::limits::{DecodeError, VALUE_BYTES_MAX};
 use super::schema::{OBJECT_META, SCHEMA};
 use super::wire::WireMessage;
-use super::{cbor, protobuf, served, yaml};
+use super::{cbor, compression, protobuf, served, yaml};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use ringd_proto::keys::printable;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ pub enum StoredValue {
     UnknownType(Value),
     /// Describes the provider and the key.
     Encrypted(String),
-    /// Starts like a protobuf or CBOR object, but is not one.
+    /// Starts like a protobuf, CBOR or compressed object, but is not one.
     Malformed(DecodeError),
     /// Not a value of Kubernetes.
     Other,
@@ -34,9 +34,15 @@ pub enum StoredValue {
 
 impl StoredValue {
     pub fn decode(bytes: &[u8]) -> StoredValue {
-        let decoded = if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
-            Ok(StoredValue::Encrypted(describe_encryption(rest)))
-        } else if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
+        if let Some(rest) = bytes.strip_prefix(ENCRYPTED_PREFIX) {
+            return StoredValue::Encrypted(describe_encryption(rest));
+        }
+        let bytes = match compression::unframe(bytes) {
+            Ok(bytes) => bytes,
+            Err(error) => return StoredValue::Malformed(error),
+        };
+        let bytes = &bytes[..];
+        let decoded = if let Some(envelope) = bytes.strip_prefix(PROTOBUF_PREFIX) {
             check_size(bytes).and_then(|()| decode_envelope(envelope))
         } else if bytes.starts_with(cbor::PREFIX) {
             check_size(bytes).and_then(|()| cbor::decode(bytes)).map(from_json)
@@ -158,10 +164,13 @@ pub fn render(bytes: &[u8]) -> (String, bool) {
         }
         StoredValue::Encrypted(how) => comment(format!("encrypted with {how}")),
         StoredValue::Malformed(error) => comment(format!("cannot be decoded: {error}")),
-        StoredValue::Other => match str::from_utf8(bytes) {
-            Ok(text) => (yaml::to_string(&json!({ "value": text })), true),
-            Err(_) => (format!("value: !!binary {}\n", BASE64_STANDARD.encode(bytes)), true),
-        },
+        StoredValue::Other => {
+            let bytes = compression::unframe(bytes).unwrap_or(bytes.into());
+            match str::from_utf8(&bytes) {
+                Ok(text) => (yaml::to_string(&json!({ "value": text })), true),
+                Err(_) => (format!("value: !!binary {}\n", BASE64_STANDARD.encode(&bytes)), true),
+            }
+        }
     }
 }
 

@@ -114,7 +114,7 @@ fn is_plain(string: &str) -> bool {
 }
 
 /// Excludes control characters, YAML's other line breaks, and the marks that change the direction of a terminal's text.
-fn is_printable(c: char) -> bool {
+pub(super) fn is_printable(c: char) -> bool {
     !c.is_control()
         && !matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }

@@ -18,7 +18,7 @@ use ringd_state_machine::mvcc::usage::KeyVersionSizes;
 use ringd_state_machine::state::backend::{Row, names};
 use ringd_state_machine::state::standby::decode_standby;
 use ringd_state_machine::state_table::{ClusterRole, Operation};
-use ringd_storage::bbolt::{Bucket, DiskFile, File, ReadError, ValueOrBucket};
+use ringd_storage::bbolt::{Bucket, DiskFile, File, FileByteSource, ReadError, ValueOrBucket};
 use ringd_storage::limits::pages::OPERATIONS;
 use ringd_storage::pages::{FatalStoreError, Options, PageStore};
 use std::error::Error;
@@ -87,7 +87,8 @@ pub struct Database {
     pub shows_progress: bool,
     disk: ReadOnlyDisk,
     kind: DatabaseFile,
-    _lock: std::fs::File,
+    /// For etcd's format, this is the database itself.
+    lock: std::fs::File,
 }
 
 enum DatabaseFile {
@@ -137,7 +138,7 @@ impl Database {
             shows_progress: true,
             disk,
             kind,
-            _lock: lock,
+            lock,
         })
     }
 
@@ -156,6 +157,55 @@ impl Database {
             DatabaseFile::Etcd { .. } => None,
             DatabaseFile::Ringd(data) => Some(data.fields().revision.max(1)),
         }
+    }
+
+    /// The revision of ringd's data, or else that of the last stored version.
+    pub fn last_revision(&mut self) -> Result<i64, DatabaseError> {
+        let mut last = self.revision().unwrap_or(1);
+        self.seek(&[u8::MAX], |key, _| {
+            last = last.max(Revision::from_bytes(key).map_or(0, |(revision, _)| revision.main));
+            ControlFlow::Continue(())
+        })?;
+        Ok(last)
+    }
+
+    /// The value that was put at `revision`.
+    pub fn value(&mut self, revision: Revision) -> Result<Option<Vec<u8>>, DatabaseError> {
+        if let DatabaseFile::Ringd(data) = &self.kind {
+            return Ok(data.value(&mut self.disk, revision)?);
+        }
+        let (wanted, length) = revision.to_bytes(false);
+        let mut value = None;
+        self.seek(&wanted[..length], |key, stored| {
+            if key < &wanted[..length] {
+                return ControlFlow::Continue(());
+            }
+            let record = KeyValueView::decode(stored).filter(|_| key == &wanted[..length]);
+            value = record.map(|record| record.value.to_vec());
+            ControlFlow::Break(())
+        })?;
+        Ok(value)
+    }
+
+    /// Visits the `key` bucket of etcd's format from the leaf that would hold `start`. It bypasses the disk's threads
+    /// and read-ahead, which only slow a lookup down.
+    fn seek(&mut self, start: &[u8], mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), ReadError> {
+        let DatabaseFile::Etcd { file, .. } = &self.kind else {
+            return Ok(());
+        };
+        let buckets = list_buckets(file, &mut self.lock)?;
+        if let Some((_, bucket)) = buckets.iter().find(|(name, _)| name == names::KEY) {
+            let mut cursor = file.cursor(bucket);
+            cursor.skip_leaves_before(start);
+            while let Some(element) = cursor.next(&mut self.lock)? {
+                if let ValueOrBucket::Value(value) = element.content
+                    && visit(element.key, value).is_break()
+                {
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The database's size in bytes, up to the end of its last page.
@@ -180,7 +230,10 @@ impl Database {
         if let DatabaseFile::Ringd(data) = &self.kind
             && data.later.is_none()
         {
-            return Ok(data.for_each_size(&mut self.disk, visit)?);
+            self.disk.set_progress(Progress::reading("reading", &self.path));
+            let visited = data.for_each_size(&mut self.disk, visit);
+            self.disk.set_progress(Progress::none());
+            return Ok(visited?);
         }
         self.for_each(names::KEY, &mut |key, value| {
             let (revision, tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
@@ -201,7 +254,7 @@ impl Database {
     pub fn buckets(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
         match &mut self.kind {
             DatabaseFile::Etcd { file, source } => {
-                let buckets = list_buckets(file, source, &mut self.disk)?;
+                let buckets = list_buckets(file, &mut source.on(&mut self.disk))?;
                 Ok(buckets.into_iter().map(|(name, _)| name).collect())
             }
             DatabaseFile::Ringd(_) => Ok(names::BUCKETS.map(<[u8]>::to_vec).to_vec()),
@@ -258,7 +311,7 @@ impl Database {
         };
         match &mut self.kind {
             DatabaseFile::Etcd { file, source } => {
-                let buckets = list_buckets(file, source, &mut self.disk)?;
+                let buckets = list_buckets(file, &mut source.on(&mut self.disk))?;
                 if let Some((_, found)) = buckets.iter().find(|(name, _)| name == bucket) {
                     let mut cursor = file.cursor(found);
                     while let Some(element) = cursor.next(&mut source.on(&mut self.disk))? {
@@ -278,14 +331,10 @@ impl Database {
 }
 
 /// The buckets of etcd's database.
-fn list_buckets(
-    file: &File,
-    source: &mut DiskFile,
-    disk: &mut ReadOnlyDisk,
-) -> Result<Vec<(Vec<u8>, Bucket)>, ReadError> {
+fn list_buckets(file: &File, source: &mut dyn FileByteSource) -> Result<Vec<(Vec<u8>, Bucket)>, ReadError> {
     let mut cursor = file.cursor(&file.root());
     let mut buckets = Vec::new();
-    while let Some(element) = cursor.next(&mut source.on(disk))? {
+    while let Some(element) = cursor.next(source)? {
         if let ValueOrBucket::Bucket(bucket) = element.content {
             buckets.push((element.key.to_vec(), bucket));
         }

@@ -6,6 +6,7 @@
 pub mod arguments;
 mod backup;
 mod convert;
+pub mod data_file;
 mod database;
 mod defrag;
 mod defrag_etcd;
@@ -33,7 +34,6 @@ mod source;
 mod staging;
 mod status;
 mod to_snapshot;
-pub mod usage;
 mod verify;
 
 use crate::program::Program;

@@ -102,6 +102,17 @@ impl RingdBuckets {
         Ok(())
     }
 
+    /// The value that was put at `revision`.
+    pub fn value(&self, disk: &mut ReadOnlyDisk, revision: Revision) -> Result<Option<Vec<u8>>, BucketError> {
+        if let Some(record) = self.later.as_ref().and_then(|later| later.window.get(revision)) {
+            return Ok(KeyValueView::decode(record.stored()).map(|record| record.value.to_vec()));
+        }
+        let Revision { main, sub } = revision;
+        let mut pages = BlockingPageReader::new(&self.store, disk);
+        let record = pages.read(|root, cache| root.record(cache, RecordId { main, sub }))?;
+        Ok(record.map(|record| record.view().value.to_vec()))
+    }
+
     /// The role of the member's cluster.
     pub fn role(&self, disk: &mut ReadOnlyDisk) -> Result<ClusterRole, BucketError> {
         let pairs = self.read_tree(&mut BlockingPageReader::new(&self.store, disk), TreeId::Meta)?;

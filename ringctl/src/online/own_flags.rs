@@ -22,17 +22,29 @@ const OVERRIDABLE: &[&str] = &[
 /// The global flags that are not about the connection.
 const OUTPUT_FLAGS: &[&str] = &["debug", "hex", "write-out"];
 const S3_FLAGS: &[&str] = &["s3-endpoint", "s3-platform-credentials"];
+/// The flags that `get` has only in ringctl. With one of them, it counts as ringctl's own command.
+pub const SOURCE_FLAGS: &[&str] = &[
+    "from",
+    "identity",
+    "s3-endpoint",
+    "s3-platform-credentials",
+    "timeline",
+    "to-revision",
+    "to-time",
+];
 
 /// A command's flag that has an effect only with one of some others.
 const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("history", "identity", &["from"]),
     ("history", "timeline", &["from"]),
     ("replicate", "dest-password", &["dest-user"]),
+    ("revert", "allow-other-cluster", &["from"]),
     ("revert", "identity", &["from"]),
     ("revert", "stage-pause", &["namespace"]),
     ("revert", "timeline", &["from"]),
     ("switchover", "dest-password", &["dest-user"]),
-    ("usage", "quota-backend-bytes", &["data-dir", "file"]),
+    ("usage", "quota-backend-bytes", &["from", "data-dir", "file"]),
+    ("usage", "to-revision", &["from", "data-dir", "file"]),
 ];
 
 /// Checks the flags of a command of ringctl's own, and resolves `revert --key`.
@@ -41,6 +53,7 @@ pub fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Resul
     let command = names[1..].join(" ");
     if !names.get(1).is_some_and(|name| RingdOnlyCommand::has_subcommand(name))
         && !["member replace", "member prune"].contains(&&*command)
+        && !(command == "get" && SOURCE_FLAGS.iter().any(|flag| scanned.has(flag)))
     {
         return Ok(());
     }
@@ -127,6 +140,7 @@ pub fn formats(command: &str) -> Option<&'static str> {
 fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
     let format = scanned.values("write-out").pop().unwrap_or("simple".to_string());
     let problem = match (command, format.as_str()) {
+        ("get", _) => return Ok(()),
         _ if scanned.has("hex") => format!("{command} does not support --hex"),
         ("revert", "yaml") if scanned.has("dry-run") => return Ok(()),
         ("revert", "yaml") => "--write-out=yaml needs --dry-run".to_string(),
@@ -145,15 +159,15 @@ fn warn_of_connection_flags(command: &str, path: &CommandPath, scanned: &Scanned
     let is_set = |flag: &str| scanned.has(flag) || is_in_environment(flag);
     let is_offline = match command {
         "backup list" | "backup restore" | "backup verify" => true,
-        "history" => scanned.has("from"),
-        "usage" => scanned.has("data-dir") || scanned.has("file"),
+        "get" | "history" | "ls" => scanned.has("from"),
+        "usage" => scanned.has("from") || scanned.has("data-dir") || scanned.has("file"),
         _ => false,
     };
     let flags = path.root().get_arguments().filter_map(clap::Arg::get_long);
     for flag in flags.filter(|flag| scanned.has(flag) && !OUTPUT_FLAGS.contains(flag)) {
         let cause = match flag {
             // This limits the wait for a file's lock.
-            "command-timeout" if command == "usage" => continue,
+            "command-timeout" if command == "usage" || scanned.has("from") => continue,
             _ if is_offline => "the cluster is not contacted",
             "command-timeout" | "dial-timeout" if command == "backup run" => "the backup has its own timeouts",
             "command-timeout" if matches!(command, "replicate" | "switchover" | "promote") => "it has its own timeouts",

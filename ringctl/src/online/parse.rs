@@ -48,6 +48,14 @@ pub fn etcdctl_command_tree() -> clap::Command {
         .disable_help_subcommand(true)
         .args(all.get_arguments())
         .subcommands(commands)
+        .mut_subcommand("get", |get| {
+            get.mut_args(|flag| {
+                let is_own = flag
+                    .get_long()
+                    .is_some_and(|name| own_flags::SOURCE_FLAGS.contains(&name));
+                flag.hide(is_own)
+            })
+        })
 }
 
 /// A [`RingdOnlyCommand`] has no abbreviation, nor have some offline commands, so that etcdctl's keep working.
@@ -158,7 +166,9 @@ mod tests {
         backup restore URL --output=FILE -w table | 4 | does not support
         backup restore URL --output=FILE.1 --output=FILE.2 | 128 | more than once
         backup run URL --retention=week -w json | 4 | does not support
-        usage --quota-backend-bytes=1000 | 128 | needs --data-dir or --file
+        usage --quota-backend-bytes=1000 | 128 | needs --from or --data-dir or --file
+        usage --to-revision=2 | 128 | needs --from
+        get key --from=A --from=B | 128 | more than once
         usage --depth=1 --depth=2 | 128 | more than once
         top --once --limit=1 -w json | 4 | --limit
         member replace 1 new --peer-urls=http://127.0.0.1:1 --peer-urls=http://127.0.0.1:2 | 128 | more than once";

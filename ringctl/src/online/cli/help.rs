@@ -113,7 +113,9 @@ fn command_list(title: &str, parent: &Command, is_included: impl Fn(&str) -> boo
 }
 
 fn flag_list<'a>(flags: impl Iterator<Item = &'a Arg>) -> String {
-    let mut flags: Vec<&Arg> = flags.filter(|flag| !flag.is_positional()).collect();
+    let mut flags: Vec<&Arg> = flags
+        .filter(|flag| !flag.is_positional() && !flag.is_hide_set())
+        .collect();
     flags.sort_by_key(|flag| flag.get_long());
     let width = flags
         .iter()

@@ -152,7 +152,8 @@ impl<'a> CommandPath<'a> {
     }
 
     fn flags(&self) -> impl Iterator<Item = &'a Arg> {
-        self.command.get_arguments().chain(self.inherited_flags())
+        let own = self.command.get_arguments().filter(|flag| !flag.is_hide_set());
+        own.chain(self.inherited_flags())
     }
 
     pub fn long_flag(&self, name: &[u8]) -> Option<&'a Arg> {

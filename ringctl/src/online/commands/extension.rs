@@ -1,7 +1,7 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, diagnosis, history, quota, reclaim, revert, standby, top, usage};
+use super::{backup, diagnosis, history, ls, quota, reclaim, revert, standby, top, usage};
 use crate::online::failure::Result;
 use crate::online::invocation::Invocation;
 
@@ -19,7 +19,8 @@ pub enum RingdOnlyCommand {
     Doctor(diagnosis::Doctor),
     /// Shows what fills the database, by key prefix
     ///
-    /// Reads a running member, or with --data-dir or --file a stopped member or a backup.
+    /// Reads a running member, or what --from names. A running etcd reports no sizes, so its values are read, with
+    /// pauses.
     #[command(override_usage = "[prefix]")]
     Usage(usage::PrefixUsageArgs),
     /// Shows the request load on the members, by key prefix, method and client
@@ -33,15 +34,19 @@ pub enum RingdOnlyCommand {
     /// Keeps a continuous backup, and restores from it to any point in time
     #[command(subcommand)]
     Backup(backup::Backup),
+    /// Lists one level of the keys below a prefix, with counts
+    #[command(override_usage = "[prefix]")]
+    Ls(ls::Ls),
     /// Lists the revisions of a key or a prefix
     ///
-    /// Reads the cluster's history, or with --from a backup, which also has the times. --to-revision or --to-time ends
-    /// the list.
+    /// Reads the cluster's history, or that of --from. A continuous backup also has the times. --to-revision or
+    /// --to-time ends the list.
     #[command(override_usage = "<key>")]
     History(history::History),
     /// Puts keys back to an earlier revision or time, or brings back a Kubernetes namespace
     ///
-    /// Shows the changes and asks first. A key that is written in the meantime is left as it is.
+    /// Shows the changes and asks first. A key that is written in the meantime is left as it is. With --from FILE,
+    /// the default is the file's last revision.
     #[command(override_usage = "(--prefix <prefix> --to-revision <revision> | --namespace <name>)")]
     Revert(revert::Revert),
     /// Makes an empty cluster a standby of this one, and keeps it equal, with the same revisions
@@ -73,6 +78,7 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Quota(command) => command.run(invocation).await,
             RingdOnlyCommand::Reclaim(command) => command.run(invocation).await,
             RingdOnlyCommand::Backup(command) => command.run(invocation).await,
+            RingdOnlyCommand::Ls(command) => command.run(invocation).await,
             RingdOnlyCommand::History(command) => command.run(invocation).await,
             RingdOnlyCommand::Revert(command) => command.run(invocation).await,
             RingdOnlyCommand::Replicate(command) => command.run(invocation).await,

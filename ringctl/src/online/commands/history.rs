@@ -1,6 +1,7 @@
-//! `history`: the revisions of a key or a prefix, from the cluster or from a backup.
+//! `history`: the revisions of a key or a prefix, from any source.
 
-use super::backup::RestorePointFlags;
+use super::source::{Source, SourceFlags, Spool};
+use crate::kubernetes::json;
 use crate::kubernetes::object::{Metadata, last_recorded_time};
 use crate::kubernetes::stored::{self, Documents, StoredValue};
 use crate::online::failure::{Failure, Result};
@@ -11,12 +12,12 @@ use crate::table::size;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::SecondsFormat;
 use ringd_backup::KeySelection;
-use ringd_backup::history::{self, HistoryEntry, HistoryExtent, HistorySummary};
-use ringd_backup::restore::{RestorePoint, SourceBackup};
+use ringd_backup::history::{HistoryEntry, HistoryExtent, HistorySummary};
 use ringd_proto::keys::printable;
 use serde_json::json;
 use similar::TextDiff;
 use std::collections::HashMap;
+use std::io::{self, IsTerminal, Write};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -28,23 +29,11 @@ pub struct History {
     /// Show all keys that start with the key, in which * matches within one level
     #[arg(long)]
     prefix: bool,
-    /// Show what each revision changed, as a diff of the values in YAML
+    /// Show what each revision changed, as a diff of the values in YAML or JSON
     #[arg(long)]
     diff: bool,
-    /// URL of a continuous backup to read, instead of the cluster's history
-    #[arg(long)]
-    from: Option<String>,
     #[command(flatten)]
-    point: RestorePointFlags,
-}
-
-/// Opens the backup that `--from` names, if any.
-pub fn open_backup(url: Option<&str>, flags: &RestorePointFlags, point: RestorePoint) -> Result<Option<SourceBackup>> {
-    if url.is_none() && matches!(point, RestorePoint::Time(_)) {
-        let message = "--to-time needs --from URL, because only a backup records the times of revisions";
-        return Err(Failure::bad_arguments(message));
-    }
-    url.map(|url| flags.source(url)).transpose()
+    source: SourceFlags,
 }
 
 impl History {
@@ -59,23 +48,23 @@ impl History {
             }
         };
         let mut printer = HistoryPrinter::new(invocation.printer()?.format, self.diff)?;
+        let point = self.source.point.parse()?;
+        let source = self.source.open(invocation).await?;
+        let shares_terminal = matches!(source, Source::File(_)) && io::stdout().is_terminal();
         let mut written = Ok(());
         let visit = &mut |entry: HistoryEntry<'_>| {
-            written = terminal::write(printer.format(entry));
+            if shares_terminal && io::stderr().is_terminal() {
+                // Erase the progress bar, which is then drawn again below the new lines.
+                let _ = io::stderr().write_all(b"\r\x1b[K");
+            }
+            written = printer.format(entry).and_then(terminal::write);
             if written.is_ok() {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
             }
         };
-        let point = self.point.parse()?;
-        let summary = match (open_backup(self.from.as_deref(), &self.point, point)?, point) {
-            (Some(backup), _) => backup.read_history(&keys, point, HistoryExtent::All, visit).await?,
-            (None, RestorePoint::Revision(last)) => {
-                history::read_cluster(&invocation.connect().await?.0, &keys, Some(last), visit).await?
-            }
-            (None, _) => history::read_cluster(&invocation.connect().await?.0, &keys, None, visit).await?,
-        };
+        let summary = source.read_history(&keys, point, HistoryExtent::All, visit).await?;
         written?;
         terminal::write(printer.end())?;
         stored::warn_of_incomplete(printer.incomplete);
@@ -110,8 +99,9 @@ fn report_omissions(summary: &HistorySummary) -> Result {
 
 struct HistoryPrinter {
     format: Format,
-    /// With `--diff`, the last value of each key that exists.
-    previous: Option<HashMap<Vec<u8>, Vec<u8>>>,
+    /// With `--diff`, the offset in `values` and the length of the last value of each key that exists.
+    previous: Option<HashMap<Vec<u8>, (u64, usize)>>,
+    values: Spool,
     count: usize,
     /// The number of values that `-w yaml` did not show in full.
     incomplete: usize,
@@ -125,15 +115,16 @@ impl HistoryPrinter {
         Ok(HistoryPrinter {
             format,
             previous: shows_diffs.then(HashMap::new),
+            values: Spool::default(),
             count: 0,
             incomplete: 0,
         })
     }
 
-    fn format(&mut self, entry: HistoryEntry<'_>) -> String {
-        let (diff, is_first) = (self.diff(entry), self.count == 0);
+    fn format(&mut self, entry: HistoryEntry<'_>) -> Result<String> {
+        let (diff, is_first) = (self.diff(entry)?, self.count == 0);
         self.count += 1;
-        match (self.format, diff) {
+        Ok(match (self.format, diff) {
             (Format::Json, diff) => format!("{}\n{}", if is_first { "[" } else { "," }, to_json(entry, diff)),
             (Format::Yaml, None) => {
                 let time = entry.time.map(|time| format!(", {time}")).unwrap_or_default();
@@ -147,7 +138,7 @@ impl HistoryPrinter {
                 let headings = is_first.then(|| row(["REVISION", "TIME", "KIND", "SIZE", "KEY"]));
                 headings.unwrap_or_default() + &to_row(entry) + &diff.unwrap_or_default()
             }
-        }
+        })
     }
 
     fn end(&self) -> &'static str {
@@ -158,20 +149,31 @@ impl HistoryPrinter {
         }
     }
 
-    fn diff(&mut self, entry: HistoryEntry<'_>) -> Option<String> {
-        let previous = self.previous.as_mut()?;
+    fn diff(&mut self, entry: HistoryEntry<'_>) -> Result<Option<String>> {
+        let Some(previous) = &mut self.previous else {
+            return Ok(None);
+        };
         let before = match entry.value {
-            Some(value) => previous.insert(entry.key.to_vec(), value.to_vec()),
+            Some(value) => previous.insert(entry.key.to_vec(), (self.values.append(value)?, value.len())),
             None => previous.remove(entry.key),
         };
-        let [old, new] = [before.as_deref(), entry.value].map(|value| value.map(|value| stored::render(value).0));
-        let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
-        if old == new && before.as_deref() != entry.value {
-            return Some("# only bytes that cannot be shown have changed\n".to_string());
-        }
-        let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
-        Some(diff.unified_diff().to_string())
+        let before = before.map(|(offset, length)| self.values.read(offset, length));
+        Ok(Some(diff(before.transpose()?.as_deref(), entry.value)))
     }
+}
+
+/// A unified diff of two values: Kubernetes' objects in YAML, and other JSON with one member on each line.
+pub fn diff(before: Option<&[u8]>, after: Option<&[u8]>) -> String {
+    let lines = |value: &[u8]| {
+        let indented = json::indent(value).filter(|_| matches!(StoredValue::decode(value), StoredValue::Other));
+        indented.unwrap_or_else(|| stored::render(value).0)
+    };
+    let [old, new] = [before, after].map(|value| value.map(lines).unwrap_or_default());
+    if old == new && before != after {
+        return "# only bytes that cannot be shown have changed\n".to_string();
+    }
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
+    diff.unified_diff().to_string()
 }
 
 fn kind_of(entry: HistoryEntry<'_>) -> &'static str {

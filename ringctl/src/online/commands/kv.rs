@@ -1,11 +1,13 @@
 //! `get`, `put`, `del` and `compaction`.
 
+use super::source::{Detail, Keyspace, PAGE_BYTES, Source, SourceFlags};
 use super::within;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
-use crate::online::print::Format;
+use crate::online::print::{Format, Printer};
 use crate::online::{go, terminal};
 use crate::program::Program;
+use ringd_backup::restore::RestorePoint;
 use ringd_client::proto::range_request::{SortOrder, SortTarget};
 use ringd_client::proto::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
@@ -17,6 +19,15 @@ use std::time::Duration;
 const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 /// The smallest key, and the range end that means "no upper bound".
 pub const ZERO_KEY: Bytes = Bytes::from_static(b"\0");
+
+/// `get` on the command line. In a transaction, it has no source.
+#[derive(clap::Args)]
+pub struct GetCommand {
+    #[command(flatten)]
+    get: Get,
+    #[command(flatten)]
+    source: SourceFlags,
+}
 
 #[derive(clap::Args)]
 pub struct Get {
@@ -106,11 +117,26 @@ pub struct Compaction {
     physical: bool,
 }
 
-impl Get {
+impl GetCommand {
     pub async fn run(&self, invocation: &Invocation) -> Result {
-        let request = self.request(&invocation.operands.values)?;
-        let (client, mut printer) = invocation.connect().await?;
-        let response = match self.stream {
+        let mut request = self.get.request(&invocation.operands.values)?;
+        let point = match self.source.point.parse()? {
+            RestorePoint::Latest if request.revision > 0 => RestorePoint::Revision(request.revision),
+            _ if request.revision > 0 => {
+                return Err(Failure::bad_arguments(
+                    "--rev cannot be combined with --to-revision or --to-time",
+                ));
+            }
+            point => point,
+        };
+        if let Some(source) = self.source.open_stored(invocation)? {
+            return self.print_stored(source, point, request, invocation.printer()?).await;
+        }
+        if let RestorePoint::Revision(revision) = point {
+            request.revision = revision;
+        }
+        let (client, printer) = invocation.connect().await?;
+        let response = match self.get.stream {
             true => {
                 within(
                     Some(invocation.globals.command_timeout),
@@ -120,6 +146,42 @@ impl Get {
             }
             false => client.call(request).await?,
         };
+        self.get.configure(printer)?.print(&response)
+    }
+
+    /// Prints the formats that have no envelope in parts, so that a whole snapshot need not fit in memory.
+    async fn print_stored(
+        &self,
+        source: Source,
+        point: RestorePoint,
+        mut request: RangeRequest,
+        printer: Printer,
+    ) -> Result {
+        let printer = self.get.configure(printer)?;
+        if request.key.is_empty() {
+            return Err(Failure::error("key is not provided"));
+        }
+        let needs_values = !(request.keys_only || request.count_only) || request.sort_target() == SortTarget::Value;
+        let detail = if needs_values { Detail::Values } else { Detail::Fields };
+        let keyspace = source.keyspace(point, &request, detail).await?;
+        let (Keyspace::Stored(stored), Format::Simple | Format::Yaml) = (&keyspace, printer.format) else {
+            return printer.print(&keyspace.range(request).await?);
+        };
+        loop {
+            let part = stored.range(&request, PAGE_BYTES)?;
+            printer.print(&part)?;
+            let count = part.kvs.len() as i64;
+            let Some(last) = part.kvs.last().filter(|_| part.more && count != request.limit) else {
+                return Ok(());
+            };
+            request.key = [&last.key[..], b"\0"].concat().into();
+            request.limit = request.limit.saturating_sub(count).max(0);
+        }
+    }
+}
+
+impl Get {
+    fn configure(&self, mut printer: Printer) -> Result<Printer> {
         if self.count_only && printer.format != Format::Fields {
             return Err(Failure::bad_arguments("--count-only is only for `--write-out=fields`"));
         }
@@ -129,7 +191,7 @@ impl Get {
             ));
         }
         printer.is_value_only = self.print_value_only;
-        printer.print(&response)
+        Ok(printer)
     }
 
     pub fn request(&self, operands: &[Bytes]) -> Result<RangeRequest> {

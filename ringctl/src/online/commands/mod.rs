@@ -10,6 +10,7 @@ pub mod extension;
 mod history;
 mod kv;
 mod lease;
+mod ls;
 mod maintenance;
 mod member;
 mod mirror;
@@ -20,6 +21,7 @@ mod replace;
 mod revert;
 mod role;
 mod snapshot;
+mod source;
 mod standby;
 mod top;
 mod txn;
@@ -36,7 +38,7 @@ use std::time::Duration;
 pub enum Command {
     /// Gets a key or a range of keys
     #[command(override_usage = "<key> [range_end]")]
-    Get(kv::Get),
+    Get(kv::GetCommand),
     /// Puts a key
     ///
     /// Without a value, reads it from standard input. Put -- before a key or value that starts with a dash.

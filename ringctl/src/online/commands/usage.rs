@@ -1,13 +1,16 @@
 //! `usage`: what fills the database, as a tree of key prefixes and lists of keys.
 
 use super::quota;
+use super::source::{Detail, Keyspace, Scan, Source, SourceFlags};
 use crate::columns::align;
-use crate::offline::usage as files;
-use crate::online::failure::{Failure, Result, call_failure};
+use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
+use crate::progress::Activity;
 use crate::table::size;
-use ringd_client::{Bytes, Code, Method};
+use ringd_client::proto::{RangeRequest, StatusRequest, StatusResponse};
+use ringd_client::{Bytes, Client, Code, Method};
+use ringd_proto::etcdserverpb::ResponseHeader;
 use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::{
     KeyUsage, PrefixUsage, QuotaListRequest, QuotaListResponse, QuotaStatus, UsageRequest, UsageResponse,
@@ -34,15 +37,17 @@ pub struct PrefixUsageArgs {
     /// The character that ends a level of a key
     #[arg(long, default_value = "/")]
     separator: String,
-    /// Read the data directory of a stopped ringd or etcd
+    /// Like --from, but reads a directory as of its last checkpoint
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Read a backup or a database file
+    /// The same as --data-dir
     #[arg(long)]
     file: Option<PathBuf>,
-    /// Backend quota in bytes to compare the usage with, for --data-dir or --file
+    /// Backend quota in bytes to compare the usage with, for --from
     #[arg(long, default_value = "2147483648")]
     quota_backend_bytes: i64,
+    #[command(flatten)]
+    source: SourceFlags,
 }
 
 impl PrefixUsageArgs {
@@ -60,15 +65,21 @@ impl PrefixUsageArgs {
             key_limit: self.limit.try_into().unwrap_or(u32::MAX),
         };
         let tally = KeyspaceUsageTotals::new(&request).map_err(|error| Failure::bad_arguments(error.to_string()))?;
-        let (response, quotas) = match (&self.data_dir, &self.file) {
-            (None, None) => query(invocation, &request).await?,
-            (Some(path), None) | (None, Some(path)) => (self.read(path, tally, invocation)?, Vec::new()),
-            (Some(_), Some(_)) => return Err(Failure::bad_arguments("--data-dir and --file exclude each other")),
+        let point = self.source.point.parse()?;
+        let source = self.open(invocation).await?;
+        let (report, quotas) = match source.keyspace(point, &RangeRequest::prefix(""), Detail::Sizes).await? {
+            Keyspace::Cluster { client, .. } => query(&client, invocation, &request, tally).await?,
+            Keyspace::Stored(stored) => {
+                let response = UsageResponse {
+                    db_size_quota: self.quota_backend_bytes,
+                    ..stored.usage(tally)?
+                };
+                (UsageTree::new(response)?, Vec::new())
+            }
         };
-        let report = UsageTree::new(response)?;
         let operand = String::from_utf8_lossy(&request.prefix);
         if report.response.prefixes[0].stored_bytes == 0 && Path::new(&*operand).exists() {
-            stderr_line!("No key has this prefix. To read a file or a directory, use --file or --data-dir.");
+            stderr_line!("No key has this prefix. To read a file or a directory, use --from.");
         }
         terminal::write(match is_json {
             true => {
@@ -85,29 +96,36 @@ impl PrefixUsageArgs {
         })
     }
 
-    fn read(&self, path: &Path, tally: KeyspaceUsageTotals, invocation: &Invocation) -> Result<UsageResponse> {
-        let file = match path.is_dir() {
-            true => files::database_of(path),
-            false => Ok(path.to_path_buf()),
-        };
-        let scanned = file.and_then(|file| files::scan(&file, tally, invocation.globals.command_timeout));
-        // File lock errors suggest the offline flag `--timeout`; this command's equivalent is `--command-timeout`.
-        let failure = |error: String| Failure::error(error.replace("with --timeout", "with --command-timeout"));
-        Ok(UsageResponse {
-            db_size_quota: self.quota_backend_bytes,
-            ..scanned.map_err(|error| failure(error.to_string()))?
-        })
+    async fn open(&self, invocation: &Invocation) -> Result<Source> {
+        match (&self.source.from, &self.data_dir, &self.file) {
+            (_, None, None) => self.source.open(invocation).await,
+            (None, Some(path), None) | (None, None, Some(path)) => {
+                // This refuses the flags of a continuous backup.
+                self.source.open_stored(invocation)?;
+                Source::checkpoint(path, invocation)
+            }
+            _ => Err(Failure::bad_arguments(
+                "--from, --data-dir and --file exclude each other",
+            )),
+        }
     }
 }
 
-async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<(UsageResponse, Vec<QuotaStatus>)> {
-    let (client, _) = invocation.connect().await?;
-    let failure = |error| call_failure(error, "save a backup with `snapshot save` and read it with --file");
+async fn query(
+    client: &Client,
+    invocation: &Invocation,
+    request: &UsageRequest,
+    tally: KeyspaceUsageTotals,
+) -> Result<(UsageTree, Vec<QuotaStatus>)> {
     // Call `Status` before the slow usage scan, so that an unreachable member fails within the usual timeout.
-    let status = ringd_client::proto::StatusRequest {};
-    client.call(status).await?;
+    let status = client.call(StatusRequest {}).await?;
     let client = client.with_timeout(invocation.explicit_timeout.unwrap_or(SCAN_TIMEOUT));
-    let usage = client.unary(USAGE, request).await.map_err(failure)?;
+    let usage = match client.unary(USAGE, request).await {
+        Err(error) if error.code() == Code::Unimplemented => {
+            return Ok((scan(&client, &status, request, tally).await?, Vec::new()));
+        }
+        result => UsageTree::new(result?)?,
+    };
     let list = QuotaListRequest {
         prefix: request.prefix.clone(),
         limit: request.key_limit,
@@ -121,11 +139,44 @@ async fn query(invocation: &Invocation, request: &UsageRequest) -> Result<(Usage
     Ok((usage, quotas))
 }
 
+/// Measures the live keys of a server that has no `Usage` call.
+async fn scan(
+    client: &Client,
+    status: &StatusResponse,
+    request: &UsageRequest,
+    mut tally: KeyspaceUsageTotals,
+) -> Result<UsageTree> {
+    let keyspace = Keyspace::serializable(client);
+    let mut scan = Scan::new(&keyspace, request.prefix.clone(), None);
+    let progress = Activity::keys("reading");
+    while scan.position.is_some() {
+        let (keys, _) = scan.measure(&mut tally).await?;
+        (0..keys).for_each(|_| progress.count_key());
+    }
+    let tree = UsageTree::new(UsageResponse {
+        header: Some(ResponseHeader {
+            revision: status.header.map_or(0, |header| header.revision),
+            ..ResponseHeader::default()
+        }),
+        db_size: status.db_size,
+        db_size_in_use: status.db_size_in_use,
+        db_size_quota: status.db_size_quota,
+        // The rest of the space in use belongs to other prefixes and the history, so it is not divided among these.
+        stored_bytes: status.db_size_in_use.max(0) as u64,
+        ..tally.finish()
+    })?;
+    Ok(UsageTree {
+        has_history: false,
+        ..tree
+    })
+}
+
 /// A usage response, with its key prefixes arranged as a tree.
 struct UsageTree {
     response: UsageResponse,
     /// For each prefix, the positions of the prefixes directly below it, largest first.
     children: Vec<Vec<usize>>,
+    has_history: bool,
 }
 
 impl UsageTree {
@@ -145,7 +196,11 @@ impl UsageTree {
         for siblings in &mut children {
             siblings.sort_by_key(|child| Reverse(prefixes[*child].stored_bytes));
         }
-        Ok(UsageTree { response, children })
+        Ok(UsageTree {
+            response,
+            children,
+            has_history: true,
+        })
     }
 
     /// The part of the quota that a prefix takes: the space in use, divided in proportion to the stored bytes.
@@ -163,6 +218,8 @@ impl UsageTree {
         let response = &self.response;
         let bytes = |bytes: i64| size(bytes.max(0) as u64);
         let quota = match response.db_size_quota {
+            // etcd 3.5 does not report its quota.
+            0 if !self.has_history => "quota unknown".to_string(),
             ..=0 => "no quota".to_string(),
             quota => format!("quota {}", bytes(quota)),
         };
@@ -190,6 +247,9 @@ impl UsageTree {
         if response.prefixes.iter().any(|usage| usage.partial) {
             text += "\nThere are too many prefixes to track: small ones count as (other), and figures\n\
                      with > are lower bounds. Name a longer prefix or lower --depth.\n";
+        }
+        if !self.has_history {
+            text += "\nThis server does not report its history. To include it, use --from with a snapshot.\n";
         }
         text
     }
@@ -222,11 +282,14 @@ impl UsageTree {
         let share = self
             .quota_share(usage)
             .map(|share| format!("{bound}{:.1}%", 100.0 * share));
+        let history = self
+            .has_history
+            .then(|| format!("{bound}{}", size(usage.history_bytes)));
         vec![
             format!("{}{name}", "  ".repeat(level)),
             format!("{bound}{}", usage.keys),
             format!("{bound}{}", size(usage.live_bytes)),
-            format!("{bound}{}", size(usage.history_bytes)),
+            history.unwrap_or_else(|| "-".to_string()),
             share.unwrap_or_else(|| "-".to_string()),
         ]
     }
@@ -237,8 +300,8 @@ impl UsageTree {
                 "prefix": printable(&usage.prefix),
                 "keys": usage.keys,
                 "live_bytes": usage.live_bytes,
-                "history_records": usage.history_records,
-                "history_bytes": usage.history_bytes,
+                "history_records": self.has_history.then_some(usage.history_records),
+                "history_bytes": self.has_history.then_some(usage.history_bytes),
                 "quota_share": self.quota_share(usage),
                 "partial": usage.partial,
             })

@@ -8,6 +8,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
 use ringd_backup::{BackupTarget, Identities, S3Options, Timestamp};
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
@@ -100,6 +101,15 @@ impl RestorePointFlags {
             (Some(_), Some(_)) => Err("--to-revision and --to-time cannot be combined".to_string()),
         }
         .map_err(Failure::bad_arguments)
+    }
+
+    /// The names and values of the given flags that only a continuous backup has a use for.
+    pub fn backup_flags(&self) -> Vec<(&'static str, OsString)> {
+        let identities = self.identities.identity.iter().map(|path| ("identity", path.into()));
+        let timeline = self.timeline.iter().map(|name| ("timeline", name.into()));
+        let endpoint = self.target.s3_endpoint.iter().map(|url| ("s3-endpoint", url.into()));
+        let platform = (self.target.s3_platform_credentials).then(|| ("s3-platform-credentials", "true".into()));
+        identities.chain(timeline).chain(endpoint).chain(platform).collect()
     }
 
     pub fn source(&self, url: &str) -> Result<SourceBackup> {

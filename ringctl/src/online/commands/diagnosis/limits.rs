@@ -24,8 +24,7 @@ pub const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(430);
 pub const SAMPLES_MAX: u32 = 31;
 /// How often a sync and a quorum's confirmation are timed, so that one outlier is no finding.
 pub const TIMING_ROUNDS: usize = 3;
-/// The keys in one read of etcd's keys, and the bytes after which reading ends.
-pub const SPACE_PAGE_KEYS: i64 = 200;
+/// The bytes after which the reading of etcd's keys ends.
 pub const SPACE_READ_BYTES_MAX: usize = 512 << 20;
 pub const PREFIX_DEPTH: u32 = 2;
 /// A prefix with fewer keys may be an identifier, such as a session's, so a bundle omits it unless it is large.

@@ -3,6 +3,7 @@
 use super::past::Past;
 use crate::kubernetes::object::Metadata;
 use crate::kubernetes::recovery::Namespace;
+use crate::online::commands::source::Source;
 use crate::online::failure::{Failure, Result};
 use crate::progress::Activity;
 use ringd_backup::history::{self, HistoryEntry, HistoryExtent, HistorySummary};
@@ -35,12 +36,18 @@ impl Deletions {
 }
 
 /// Sets `past` to the revision before the namespace's last deletion began, and returns notes that explain the choice.
+/// A file from before the deletion stays at its last revision.
 pub async fn select_moment(past: &mut Past, namespace: &Namespace) -> Result<Vec<String>> {
     let (deletions, summary) = read_deletions(past, &KeySelection::key(namespace.key())).await?;
     for warning in &summary.warnings {
         stderr_line!("Warning: {warning}");
     }
     let name = &namespace.name;
+    if let Source::File(file) = &past.source
+        && (deletions.is_active || deletions.is_unreadable || deletions.starts.is_empty())
+    {
+        return Ok(vec![format!("Using the file's last revision, {}", file.revision)]);
+    }
     let unknown = |cause: &str| Failure::error(format!("cannot tell when namespace {name} was deleted: {cause}"));
     if deletions.is_unreadable {
         return Err(unknown(
@@ -53,13 +60,13 @@ pub async fn select_moment(past: &mut Past, namespace: &Namespace) -> Result<Vec
     if let Some(gap) = summary.gaps.iter().find(|gap| gap.last_revision >= revision) {
         return Err(unknown(&format!("{}; use --to-revision", gap.cause)));
     }
-    if past.backup.is_some() && is_deleted_again(&past.client, namespace, &deletions).await? {
+    if matches!(past.source, Source::Backup(_)) && is_deleted_again(&past.client, namespace, &deletions).await? {
         return Err(unknown(
             "the backup ends before its last deletion; wait for the next flush, leave out --from, or use --to-revision",
         ));
     }
     past.point = RestorePoint::Revision(revision - 1);
-    if let Some(backup) = &mut past.backup {
+    if let Source::Backup(backup) = &mut past.source {
         backup.timeline = summary.timeline;
     }
     let time = time.map(|time| format!(", {time}")).unwrap_or_default();
@@ -84,19 +91,21 @@ async fn is_deleted_again(client: &Client, namespace: &Namespace, in_backup: &De
 }
 
 async fn read_deletions(past: &Past, key: &KeySelection) -> Result<(Deletions, HistorySummary)> {
-    let _progress = Activity::timed("searching for the deletion");
+    // A file shows its own progress.
+    let _progress = (!matches!(past.source, Source::File(_))).then(|| Activity::timed("searching for the deletion"));
+    let is_backup = matches!(past.source, Source::Backup(_));
     let read = async |extent| -> Result<_> {
         let mut deletions = Deletions::default();
         let visit = &mut |entry: HistoryEntry<'_>| deletions.visit(entry);
-        let summary = match &past.backup {
-            Some(backup) => backup.read_history(key, RestorePoint::Latest, extent, visit).await?,
-            None => history::read_cluster(&past.client, key, None, visit).await?,
-        };
+        let summary = past
+            .source
+            .read_history(key, RestorePoint::Latest, extent, visit)
+            .await?;
         Ok((deletions, summary))
     };
     // The deletion is usually recent, and the whole backup can take long to read.
     match read(HistoryExtent::SinceLastFullBackup).await? {
-        (deletions, _) if deletions.starts.is_empty() && past.backup.is_some() => read(HistoryExtent::All).await,
+        (deletions, _) if deletions.starts.is_empty() && is_backup => read(HistoryExtent::All).await,
         found => Ok(found),
     }
 }

@@ -1,16 +1,17 @@
 //! `revert`: puts keys back to an earlier state, after showing the changes.
 //!
 //! `keys` reverts prefixes and exact keys, and `namespace` brings back a namespace of Kubernetes. Both read the earlier
-//! state through `past`, leave out what `undecodable` finds, and print through `report`.
+//! state through `past`, leave out what `undecodable` finds, and print through `report`. `origin` doubts files.
 
 mod deletion;
 mod keys;
 mod namespace;
+mod origin;
 mod past;
 mod report;
 mod undecodable;
 
-use super::backup::RestorePointFlags;
+use super::source::{Source, SourceFlags};
 use crate::kubernetes::keys::{DEFAULT_ETCD_PREFIX, Registry, is_namespace_name};
 use crate::kubernetes::recovery::Namespace;
 use crate::online::failure::{Failure, Result};
@@ -22,7 +23,9 @@ use past::Past;
 use report::Reporter;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::LeasePolicy;
+use ringd_client::Client;
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 #[derive(clap::Args)]
@@ -42,11 +45,8 @@ pub struct Revert {
     /// Time that Kubernetes' controllers get to see each stage of --namespace
     #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
     stage_pause: Duration,
-    /// URL of a continuous backup to read, instead of the cluster's history
-    #[arg(long)]
-    from: Option<String>,
     #[command(flatten)]
-    point: RestorePointFlags,
+    source: SourceFlags,
     /// Also revert keys that have or had a lease, such as locks
     #[arg(long)]
     include_leased: bool,
@@ -56,6 +56,9 @@ pub struct Revert {
     /// Also write Kubernetes objects whose encryption key or version the apiserver may no longer have
     #[arg(long)]
     allow_undecodable: bool,
+    /// Do not ask if the file of --from may be of another cluster
+    #[arg(long)]
+    allow_other_cluster: bool,
     /// List all changes, and make none; with -w yaml, print the values too
     #[arg(long)]
     dry_run: bool,
@@ -68,22 +71,26 @@ impl Revert {
     pub async fn run(&self, invocation: &Invocation) -> Result {
         let [] = (invocation.operands).exactly("revert takes no arguments; use --prefix, --key or --namespace")?;
         let namespace = self.namespace()?;
-        let point = self.point.parse()?;
-        if namespace.is_none() && matches!(point, RestorePoint::Latest) {
+        let point = self.source.point.parse()?;
+        if namespace.is_none() && matches!(point, RestorePoint::Latest) && !self.source.is_file() {
+            // A mistyped path is the more likely fault.
+            self.source.open_stored(invocation)?;
             return Err(Failure::bad_arguments("--to-revision or --to-time is required"));
         }
-        let backup = super::history::open_backup(self.from.as_deref(), &self.point, point)?;
+        let stored = self.source.open_stored(invocation)?;
         let (client, printer) = invocation.connect().await?;
+        let source = stored.unwrap_or_else(|| Source::Cluster(client.clone()));
         let reporter = Reporter {
             is_dry_run: self.dry_run,
             is_yaml: self.dry_run && printer.format == Format::Yaml,
             is_confirmed: self.yes,
+            doubts_origin: self.warn_of_origin(&client, &source).await? && !self.allow_other_cluster,
         };
         let leases = LeasePolicy {
             includes_leased: self.include_leased,
             detaches_expired: self.detach_expired,
         };
-        let past = Past { client, backup, point };
+        let past = Past { client, source, point };
         let Some(namespace) = namespace else {
             let checked = (!self.allow_undecodable).then(|| Registry::new(&self.etcd_prefix));
             return keys::run(&past, (&self.prefix, &self.exact_key), leases, checked, reporter).await;
@@ -97,6 +104,16 @@ impl Revert {
             reporter,
         };
         revert.run().await
+    }
+
+    /// Returns whether the source is a file that may be of another cluster.
+    async fn warn_of_origin(&self, client: &Client, source: &Source) -> Result<bool> {
+        let prefixes = Vec::from_iter(self.prefix.iter().chain(&self.exact_key).map(|text| text.as_bytes()));
+        let doubt = origin::doubt(client, source, &Registry::new(&self.etcd_prefix), &prefixes).await?;
+        if let Some(doubt) = &doubt {
+            stderr_line!("Warning: the file may be of another cluster, or from before a restore: {doubt}");
+        }
+        Ok(doubt.is_some())
     }
 
     /// Validates the flags that select keys. Returns `None` for prefixes and exact keys.

@@ -1,18 +1,19 @@
 //! Reads the earlier state that a revert goes back to, and the current one.
 
 use crate::online::commands::backup::print_warnings;
-use crate::online::failure::{Failure, Result};
+use crate::online::commands::source::Source;
+use crate::online::failure::Result;
 use crate::progress::Activity;
 use ringd_backup::KeySelection;
-use ringd_backup::restore::{RestoreOutcome, RestorePoint, SourceBackup};
-use ringd_backup::revert::{self, CurrentKeys, Listing};
+use ringd_backup::restore::{RestoreOutcome, RestorePoint};
+use ringd_backup::revert::{CurrentKeys, Listing};
 use ringd_client::Client;
 use ringd_client::proto::StatusRequest;
 
-/// A moment in a backup, or without one in the cluster's own history.
+/// A moment in a source, and the cluster that is to go back to it.
 pub struct Past {
     pub client: Client,
-    pub backup: Option<SourceBackup>,
+    pub source: Source,
     pub point: RestorePoint,
 }
 
@@ -28,20 +29,7 @@ impl Past {
     }
 
     pub async fn read_without_warnings(&self, keys: &KeySelection) -> Result<(i64, Listing, Option<RestoreOutcome>)> {
-        match (&self.backup, self.point) {
-            (Some(backup), point) => {
-                let progress = Activity::fraction("reading the backup");
-                let report = |done, total| progress.report(done, total);
-                let (restored, listing) = backup.restore_keys(point, keys, &report).await?;
-                Ok((restored.revision, listing, Some(restored)))
-            }
-            (None, RestorePoint::Revision(revision)) => {
-                let progress = Activity::keys("reading the earlier state");
-                let listing = revert::read_revision(&self.client, keys, revision, &|| progress.count_key()).await?;
-                Ok((revision, listing, None))
-            }
-            (None, _) => Err(Failure::bad_arguments("--to-revision or --from is required")),
-        }
+        self.source.read_keys(keys, self.point).await
     }
 
     /// Warns if the backup is of another cluster. That is intended after a restore, and otherwise a wrong URL or

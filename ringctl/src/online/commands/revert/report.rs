@@ -15,6 +15,8 @@ pub struct Reporter {
     pub is_yaml: bool,
     /// Whether `--yes` has answered the question.
     pub is_confirmed: bool,
+    /// Whether the source may be of another cluster. `--yes` does not answer that, because scripts always pass it.
+    pub doubts_origin: bool,
 }
 
 pub struct PlanReport<'a> {
@@ -42,7 +44,15 @@ impl Reporter {
         if self.is_dry_run || plan.changes.is_empty() {
             return Ok(false);
         }
-        if !self.is_confirmed {
+        if self.doubts_origin {
+            let question = "The file may be of another cluster. Apply these changes anyway?";
+            if self.is_confirmed || terminal::confirm(question).await.is_err() {
+                return Err(Failure::error(
+                    "nothing was changed, because the file may be of another cluster; if it is the right one, pass \
+                     --allow-other-cluster",
+                ));
+            }
+        } else if !self.is_confirmed {
             terminal::confirm("Apply these changes?").await?;
         }
         Ok(true)

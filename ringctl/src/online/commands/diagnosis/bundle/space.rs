@@ -2,16 +2,18 @@
 
 use crate::online::commands::diagnosis::examination::Examination;
 use crate::online::commands::diagnosis::limits::{
-    NAMED_PREFIX_BYTES_MIN, NAMED_PREFIX_KEYS_MIN, PREFIX_DEPTH, SPACE_PAGE_KEYS, SPACE_READ_BYTES_MAX,
+    NAMED_PREFIX_BYTES_MIN, NAMED_PREFIX_KEYS_MIN, PREFIX_DEPTH, SPACE_READ_BYTES_MAX,
 };
 use crate::online::commands::diagnosis::probe::{Fact, Unknown, by};
 use crate::online::commands::diagnosis::survey::Survey;
+use crate::online::commands::diagnosis::text::clean;
+use crate::online::commands::source::{Keyspace, Scan};
 use crate::online::commands::usage::USAGE;
-use ringd_client::proto::RangeRequest;
+use futures_util::TryFutureExt;
 use ringd_client::{Bytes, Client};
 use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::{PrefixUsage, UsageRequest, UsageResponse};
-use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
+use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -102,30 +104,17 @@ async fn totals(survey: &Survey, deadline: Instant) -> Fact<(UsageResponse, Stri
 
 /// etcd reports no sizes, so its values are read, measured and dropped.
 async fn read_keys(client: &Client, tally: &mut KeyspaceUsageTotals, deadline: Instant) -> Fact<()> {
-    let mut request = RangeRequest {
-        key: Bytes::from_static(&[0]),
-        range_end: Bytes::from_static(&[0]),
-        limit: SPACE_PAGE_KEYS,
-        serializable: true,
-        ..RangeRequest::default()
-    };
+    let keyspace = Keyspace::serializable(client);
+    let mut scan = Scan::new(&keyspace, Bytes::new(), None);
     let mut read = 0;
-    while read < SPACE_READ_BYTES_MAX {
-        let page = by(deadline, client.call(request.clone())).await?;
-        for record in &page.kvs {
-            let value_bytes = record.value.len();
-            let sizes = KeyVersionSizes {
-                value_bytes,
-                stored_value_bytes: value_bytes,
-                live_version: Some(record.version),
-            };
-            tally.add(&record.key, sizes);
-            read += record.key.len() + value_bytes;
+    while scan.position.is_some() {
+        if read >= SPACE_READ_BYTES_MAX {
+            return Err(Unknown::new("there are too many to read"));
         }
-        match page.kvs.last() {
-            Some(last) if page.more => request.key = [&last.key[..], &[0u8][..]].concat().into(),
-            _ => return Ok(()),
-        }
+        let measured = scan
+            .measure(tally)
+            .map_err(|failure| Unknown::new(clean(failure.message)));
+        read += by(deadline, measured).await?.1;
     }
-    Err(Unknown::new("there are too many to read"))
+    Ok(())
 }

@@ -1,0 +1,212 @@
+//! A snapshot, a copied database or a stopped member's directory, as a source for the commands that read keys.
+
+use super::backup::check_hash;
+use super::database::Database;
+use super::directory::check_states;
+use super::log;
+use ringd_backup::restore::KeyVersion;
+use ringd_engine::conversion::SnapAndWalDirs;
+use ringd_engine::log_core::boot::database::OLD_PAGE_FILE;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_state_machine::mvcc::marker::is_marker;
+use ringd_state_machine::mvcc::record::KeyValueView;
+use ringd_state_machine::mvcc::revision::Revision;
+use ringd_state_machine::mvcc::usage::KeyVersionSizes;
+use ringd_state_machine::state::backend::{Row, names};
+use ringd_state_machine::state_table::Operation;
+use std::cell::RefCell;
+use std::error::Error;
+use std::fs::File;
+use std::io::Read;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// The wrappers in which backups are often kept: the offset of a mark, the mark, and what the file then is. A database
+/// is read at random offsets, so it cannot be unpacked on the way.
+const WRAPPERS: [(usize, &[u8], &str); 9] = [
+    (0, b"\x1f\x8b", "compressed with gzip; unpack it with `gunzip --keep`"),
+    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd; unpack it with `unzstd`"),
+    (0, b"\xfd7zXZ\0", "compressed with xz; unpack it with `unxz --keep`"),
+    (0, b"BZh", "compressed with bzip2; unpack it with `bunzip2 --keep`"),
+    (0, b"\x04\x22\x4d\x18", "compressed with lz4; unpack it with `unlz4`"),
+    (0, b"PK\x03\x04", "a zip archive; unpack it with `unzip`"),
+    (257, b"ustar", "a tar archive; unpack it with `tar xf`"),
+    (0, b"age-encryption.org/", "encrypted with age; decrypt it first"),
+    (0, b"-----BEGIN AGE", "encrypted with age; decrypt it first"),
+];
+/// The bytes at the start of a file that cover every mark.
+const START_BYTES: u64 = 512;
+
+/// An open database, which is locked against servers and never written.
+pub struct DataFile {
+    /// The file or directory, as it was named.
+    pub path: PathBuf,
+    pub revision: i64,
+    /// 0 if the data was never compacted.
+    pub compact_revision: i64,
+    /// The IDs and names of the cluster's members.
+    pub members: Vec<(u64, String)>,
+    database: RefCell<Box<Database>>,
+}
+
+/// The path of `member/snap/db` for a data directory, its `member` or its `member/snap`.
+fn database_in(directory: &Path) -> Option<PathBuf> {
+    let snap = ["member/snap", "snap", ""].map(|path| directory.join(path));
+    let mut files = snap.iter().flat_map(|snap| [snap.join("db"), snap.join(OLD_PAGE_FILE)]);
+    files.find(|file| file.is_file())
+}
+
+/// Whether a path names what [`DataFile::open`] reads, rather than a continuous backup.
+pub fn is_data_file(path: &Path) -> bool {
+    path.exists() && (!path.is_dir() || path.join("member").is_dir() || database_in(path).is_some())
+}
+
+/// The file that stands for the last checkpoint of ringd's or etcd's data directory.
+pub fn checkpoint_of(directory: &Path) -> Result<PathBuf> {
+    let directories = SnapAndWalDirs::new(OsFileSystem, directory, &directory.join("member/wal"));
+    let page_file = directory.join("member/snap").join(OLD_PAGE_FILE);
+    if !directories.database().exists() && !page_file.exists() {
+        return Err(not_a_data_directory(directory));
+    }
+    if directories.belongs_to_etcd()? {
+        return Ok(directories.database());
+    }
+    check_states(&directory.join("member/snap"), Operation::ReadData)?;
+    // Under its old name, the file stands for its last checkpoint, whose values need not be read.
+    Ok(if page_file.exists() {
+        page_file
+    } else {
+        directories.database()
+    })
+}
+
+fn not_a_data_directory(directory: &Path) -> Box<dyn Error> {
+    let problem = format!("not a data directory: member/snap has neither db nor {OLD_PAGE_FILE}");
+    format!("{}: {problem}", directory.display()).into()
+}
+
+/// Names the cause for the files that would otherwise only be called corrupt.
+fn check_start(path: &Path) -> Result<()> {
+    let unreadable = |error| format!("{}: {error}", path.display());
+    if !path.metadata().map_err(unreadable)?.is_file() {
+        return Err(format!("{} is a pipe or a device; save it as a file first", path.display()).into());
+    }
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(START_BYTES).read_to_end(&mut start));
+    read.map_err(unreadable)?;
+    let is_marked = |offset: usize, mark: &[u8]| start.get(offset..).is_some_and(|rest| rest.starts_with(mark));
+    match WRAPPERS.iter().find(|(offset, mark, _)| is_marked(*offset, mark)) {
+        Some((_, _, problem)) => Err(format!("{} is {problem}", path.display()).into()),
+        None if start.is_empty() => Err(format!("{} is empty; copy or save it again", path.display()).into()),
+        None => Ok(()),
+    }
+}
+
+/// Warns if the WAL beside etcd's database has later entries. Only a server can apply those.
+fn warn_of_later_entries(database: &Path, applied: u64) {
+    let wal = database.ancestors().nth(2).map(|member| member.join("wal"));
+    let log = wal.filter(|wal| wal.is_dir()).map(|wal| log::read_after(&wal, applied));
+    let Some(Ok(log)) = log else { return };
+    let later = log.entries.iter().filter(|entry| entry.index > applied);
+    if let count @ 1.. = later.filter(|entry| !entry.data.is_empty()).count() {
+        stderr_line!(
+            "Warning: {} lacks the last {count} entries of the WAL, which may be writes; starting and stopping the \
+             member applies them",
+            database.display()
+        );
+    }
+}
+
+impl DataFile {
+    /// Verifies the hash of a snapshot, and waits up to `timeout` for a server to release its lock.
+    pub fn open(path: &Path, timeout: Duration) -> Result<DataFile> {
+        let file = if path.is_dir() {
+            database_in(path).ok_or_else(|| not_a_data_directory(path))?
+        } else {
+            path.to_path_buf()
+        };
+        check_start(&file)?;
+        let mut database = Database::open_backup(&file, Operation::ReadData, timeout)?;
+        check_hash(&file)?;
+        if !database.buckets()?.iter().any(|bucket| bucket == names::KEY) {
+            return Err(format!("{} is a bbolt database, but not etcd's", file.display()).into());
+        }
+        let mut members = Vec::new();
+        for bucket in [names::MEMBERS, names::META] {
+            let mut applied = None;
+            database.for_each(bucket, &mut |key, value| {
+                match Row::decode(bucket, key, value)? {
+                    Some(Row::Member(member)) => members.push((member.id, member.name)),
+                    Some(Row::ConsistentIndex(index)) => applied = Some(index),
+                    _ => {}
+                }
+                Ok(())
+            })?;
+            if let Some(applied) = applied.filter(|_| database.revision().is_none()) {
+                warn_of_later_entries(&file, applied);
+            }
+        }
+        let compact_revision = database.compact_revision()?.max(0);
+        Ok(DataFile {
+            path: path.to_path_buf(),
+            // The current revision may have no stored version, after a compaction.
+            revision: database.last_revision()?.max(compact_revision),
+            compact_revision,
+            members,
+            database: RefCell::new(Box::new(database)),
+        })
+    }
+
+    /// The size of the database, and for a page file its size without free pages.
+    pub fn sizes(&self) -> (u64, Option<u64>) {
+        let database = self.database.borrow();
+        (database.length(), database.length_in_use())
+    }
+
+    /// Visits the versions up to `last` in revision order, until `visit` breaks.
+    pub fn for_each_version(&self, last: i64, mut visit: impl FnMut(&KeyVersion) -> ControlFlow<()>) -> Result<()> {
+        let mut is_ended = false;
+        let read = self.database.borrow_mut().for_each(names::KEY, &mut |key, stored| {
+            let (revision, is_tombstone) = Revision::from_bytes(key).ok_or("the key is not a valid revision")?;
+            let version = KeyVersion {
+                revision,
+                is_tombstone,
+                stored,
+                fields: KeyValueView::decode(stored).ok_or("the value is not a valid mvccpb.KeyValue")?,
+                time: None,
+            };
+            is_ended = revision.main > last || (!is_marker(is_tombstone, stored) && visit(&version).is_break());
+            if is_ended { Err("ended early".into()) } else { Ok(()) }
+        });
+        if is_ended { Ok(()) } else { Ok(read?) }
+    }
+
+    /// Visits the main revision, key and sizes of all versions in revision order, reading as few values as possible.
+    pub fn for_each_size(&self, visit: &mut dyn FnMut(i64, &[u8], KeyVersionSizes)) -> Result<()> {
+        Ok(self.database.borrow_mut().for_each_size(visit)?)
+    }
+
+    /// The value of a put that [`Self::for_each_version`] has visited.
+    pub fn value(&self, revision: Revision) -> Result<Vec<u8>> {
+        let value = self.database.borrow_mut().value(revision)?;
+        let lost = || format!("{}: revision {} has vanished", self.path.display(), revision.main);
+        Ok(value.ok_or_else(lost)?)
+    }
+
+    /// The TTL with which a lease was granted, if the lease exists.
+    pub fn lease_ttl(&self, id: i64) -> Result<Option<i64>> {
+        let mut ttl = None;
+        self.database.borrow_mut().for_each(names::LEASE, &mut |key, value| {
+            if key == id.to_be_bytes()
+                && let Some(Row::Lease(lease)) = Row::decode(names::LEASE, key, value)?
+            {
+                ttl = Some(lease.ttl);
+            }
+            Ok(())
+        })?;
+        Ok(ttl)
+    }
+}

@@ -1,0 +1,75 @@
+//! `ls`: one level of the keys below a prefix, with counts.
+
+use super::source::{Child, Detail, Scan, SourceFlags};
+use crate::online::failure::{Failure, Result};
+use crate::online::invocation::Invocation;
+use crate::online::{go, terminal};
+use ringd_client::Bytes;
+use ringd_client::proto::RangeRequest;
+use ringd_proto::keys::printable;
+use serde_json::json;
+
+#[derive(clap::Args)]
+pub struct Ls {
+    /// The character that ends a level of a key
+    #[arg(long, default_value = "/")]
+    separator: String,
+    #[command(flatten)]
+    source: SourceFlags,
+}
+
+impl Ls {
+    pub async fn run(&self, invocation: &Invocation) -> Result {
+        let is_json = invocation.is_json()?;
+        let prefix = match &invocation.operands.values[..] {
+            [] => Bytes::new(),
+            [prefix] => prefix.clone(),
+            _ => return Err(Failure::bad_arguments("ls takes at most one prefix")),
+        };
+        let &[separator] = self.separator.as_bytes() else {
+            return Err(Failure::bad_arguments("--separator must be a single byte"));
+        };
+        let point = self.source.point.parse()?;
+        let source = self.source.open(invocation).await?;
+        let keyspace = source
+            .keyspace(point, &RangeRequest::prefix(&prefix), Detail::Sizes)
+            .await?;
+        let mut scan = Scan::new(&keyspace, prefix.clone(), None);
+        let mut is_first = true;
+        while scan.position.is_some() {
+            let mut text = String::new();
+            for child in scan.children(separator).await? {
+                text += &if is_json {
+                    element(&child, is_first)
+                } else {
+                    row(&child, is_first)
+                };
+                is_first = false;
+            }
+            terminal::write(text)?;
+        }
+        if is_first {
+            stderr_line!("No key starts with {}", go::quote(&prefix));
+        }
+        match (is_json, is_first) {
+            (true, true) => terminal::write("[]\n"),
+            (true, false) => terminal::write("\n]\n"),
+            (false, _) => Ok(()),
+        }
+    }
+}
+
+fn row(child: &Child, is_first: bool) -> String {
+    let line = |keys: &str, name: &str| format!("{keys:>8}  {name}\n");
+    let headings = is_first.then(|| line("KEYS", "NAME"));
+    let keys = child.keys.map_or("-".to_string(), |keys| keys.to_string());
+    headings.unwrap_or_default() + &line(&keys, &printable(&child.name))
+}
+
+fn element(child: &Child, is_first: bool) -> String {
+    let object = match child.keys {
+        Some(keys) => json!({"prefix": printable(&child.name), "keys": keys}),
+        None => json!({"key": printable(&child.name), "mod_revision": child.revision, "version": child.version}),
+    };
+    format!("{}\n{object}", if is_first { "[" } else { "," })
+}

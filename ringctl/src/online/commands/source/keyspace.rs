@@ -1,0 +1,158 @@
+//! Reads by key, which are the same for a cluster, a file and a backup.
+
+use super::stored::{StoredKeys, file_failure};
+use crate::online::failure::Result;
+use ringd_backup::history::{self, HistoryEntry};
+use ringd_backup::{KeySelection, Timestamp};
+use ringd_client::proto::{KeyValue, LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
+use ringd_client::{Bytes, Client, Reason};
+use std::ops::ControlFlow;
+
+pub enum Keyspace {
+    Cluster {
+        client: Client,
+        /// 0 reads each page at the then current revision, so that no compaction ends a long scan.
+        revision: i64,
+        /// Whether to read without a quorum's confirmation.
+        serializable: bool,
+    },
+    Stored(Box<StoredKeys>),
+}
+
+/// A put or a deletion of a key.
+pub struct Version {
+    pub pair: KeyValue,
+    pub is_deletion: bool,
+    pub time: Option<Timestamp>,
+}
+
+/// The last version of a key at a revision.
+pub enum Lookup {
+    Found(Version),
+    /// A cluster also answers this for a deleted key; see [`Keyspace::find_deletion`].
+    Absent,
+    Compacted,
+}
+
+/// The seconds of a lease, as far as the source has them.
+#[derive(Default)]
+pub struct LeaseTimes {
+    pub granted: Option<i64>,
+    /// Negative if the lease has ended.
+    pub remaining: Option<i64>,
+}
+
+impl Keyspace {
+    /// The current keys of a cluster, which stay readable if it loses its quorum.
+    pub fn serializable(client: &Client) -> Keyspace {
+        Keyspace::Cluster {
+            client: client.clone(),
+            revision: 0,
+            serializable: true,
+        }
+    }
+
+    pub async fn range(&self, mut request: RangeRequest) -> Result<RangeResponse> {
+        match self {
+            Keyspace::Stored(stored) => stored.range(&request, usize::MAX),
+            Keyspace::Cluster {
+                client,
+                revision,
+                serializable,
+            } => {
+                request.revision = *revision;
+                request.serializable = *serializable;
+                Ok(client.call(request).await?)
+            }
+        }
+    }
+
+    /// Revision 0 is the latest.
+    pub async fn version_at(&self, key: &Bytes, revision: i64) -> Result<Lookup> {
+        match self {
+            Keyspace::Stored(stored) if (1..stored.compact_revision).contains(&revision) => Ok(Lookup::Compacted),
+            Keyspace::Stored(stored) => {
+                let (mut entries, _) = stored.index.seek(key, if revision > 0 { revision } else { i64::MAX })?;
+                let Some(entry) = entries.next().transpose()?.filter(|entry| entry.key == *key) else {
+                    return Ok(Lookup::Absent);
+                };
+                Ok(Lookup::Found(Version {
+                    is_deletion: entry.is_deletion,
+                    time: entry.time.map(Timestamp),
+                    pair: stored.pair(entry, true)?,
+                }))
+            }
+            Keyspace::Cluster {
+                client, serializable, ..
+            } => {
+                let request = RangeRequest {
+                    revision,
+                    serializable: *serializable,
+                    ..RangeRequest::key(key)
+                };
+                let mut response = match client.call(request).await {
+                    Err(error) if error.reason() == Some(Reason::Compacted) => return Ok(Lookup::Compacted),
+                    result => result?,
+                };
+                Ok(response.kvs.pop().map_or(Lookup::Absent, |pair| {
+                    Lookup::Found(Version {
+                        pair,
+                        is_deletion: false,
+                        time: None,
+                    })
+                }))
+            }
+        }
+    }
+
+    /// The deletion of a key that is absent at `revision`. For this, a cluster has to go through its history.
+    pub async fn find_deletion(&self, key: &Bytes, revision: i64) -> Result<Lookup> {
+        let Keyspace::Cluster { client, .. } = self else {
+            return Ok(Lookup::Absent);
+        };
+        let mut deleted_at = None;
+        let visit = &mut |entry: HistoryEntry<'_>| {
+            deleted_at = entry.value.is_none().then_some(entry.revision).or(deleted_at);
+            ControlFlow::Continue(())
+        };
+        let last = (revision > 0).then_some(revision);
+        let summary = history::read_cluster(client, &KeySelection::key(key), last, visit).await?;
+        Ok(match deleted_at {
+            Some(mod_revision) => Lookup::Found(Version {
+                pair: KeyValue {
+                    key: key.clone(),
+                    mod_revision,
+                    ..KeyValue::default()
+                },
+                is_deletion: true,
+                time: None,
+            }),
+            None if summary.compact_revision > 1 => Lookup::Compacted,
+            None => Lookup::Absent,
+        })
+    }
+
+    pub async fn lease(&self, id: i64) -> Result<LeaseTimes> {
+        match self {
+            Keyspace::Stored(stored) => {
+                let granted = stored
+                    .file
+                    .as_ref()
+                    .map(|file| file.lease_ttl(id).map_err(file_failure));
+                Ok(LeaseTimes {
+                    granted: granted.transpose()?.flatten(),
+                    remaining: None,
+                })
+            }
+            Keyspace::Cluster { client, .. } => {
+                // Only the leader knows the remaining time, so without one this would wait.
+                let client = client.with_require_leader(true);
+                let lease = client.call(LeaseTimeToLiveRequest { id, keys: false }).await?;
+                Ok(LeaseTimes {
+                    granted: (lease.ttl >= 0).then_some(lease.granted_ttl),
+                    remaining: Some(lease.ttl),
+                })
+            }
+        }
+    }
+}

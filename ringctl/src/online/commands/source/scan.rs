@@ -1,0 +1,143 @@
+//! Goes through the keys of a prefix in pages, at a cost that is about linear in their number.
+//!
+//! For each page, a server counts all keys of the requested range. Asking for the rest of the prefix every time would
+//! therefore be quadratic. So a scan asks only for the keys that share some more bytes with its position. It takes more
+//! bytes if the count was large, and fewer when it has read all of those keys.
+
+use super::keyspace::Keyspace;
+use super::limits::{COUNTED_KEYS_MAX, FIRST_PAGE_KEYS, PAGE_BYTES, PAGE_KEYS};
+use crate::online::failure::Result;
+use ringd_client::proto::{KeyValue, RangeRequest};
+use ringd_client::{Bytes, prefix_end};
+use ringd_state_machine::mvcc::usage::{KeyVersionSizes, KeyspaceUsageTotals};
+use tokio::time::{Instant, sleep};
+
+pub struct Scan<'a> {
+    keyspace: &'a Keyspace,
+    prefix: Bytes,
+    /// The first key that may be unread; `None` at the end.
+    pub position: Option<Bytes>,
+    /// How many bytes of the position the keys of the next page share.
+    shared: usize,
+    /// The number of empty pages in a row.
+    misses: u32,
+    /// The number of keys in the next page with values.
+    value_limit: i64,
+}
+
+/// A key or a prefix directly below the prefix of a scan.
+pub struct Child {
+    /// The whole key or prefix.
+    pub name: Bytes,
+    /// The number of keys that a prefix has; `None` for a key.
+    pub keys: Option<i64>,
+    /// A key's mod revision and version.
+    pub revision: i64,
+    pub version: i64,
+}
+
+impl<'a> Scan<'a> {
+    /// Starts at the beginning of `prefix`, or continues at the position of an earlier scan.
+    pub fn new(keyspace: &'a Keyspace, prefix: Bytes, position: Option<Bytes>) -> Scan<'a> {
+        let position = position.unwrap_or_else(|| prefix.clone());
+        Scan {
+            keyspace,
+            shared: position.len(),
+            position: position.starts_with(&prefix).then_some(position),
+            prefix,
+            misses: 0,
+            value_limit: FIRST_PAGE_KEYS,
+        }
+    }
+
+    /// Continues behind all keys that start with `prefix`.
+    fn skip(&mut self, prefix: &[u8]) {
+        let end = prefix_end(prefix);
+        self.position = (end != "\0" && end.starts_with(&self.prefix)).then_some(end);
+    }
+
+    async fn read(&mut self, limit: i64, keys_only: bool) -> Result<Vec<KeyValue>> {
+        let Some(position) = self.position.clone() else {
+            return Ok(Vec::new());
+        };
+        self.shared = self.shared.clamp(self.prefix.len(), position.len());
+        let window = &position[..self.shared];
+        let mut request = RangeRequest::from_key(&position).with_limit(limit);
+        request.range_end = prefix_end(window);
+        request.keys_only = keys_only;
+        let page = self.keyspace.range(request).await?;
+        self.misses = if page.kvs.is_empty() { self.misses + 1 } else { 0 };
+        match page.kvs.first().zip(page.kvs.last()).filter(|_| page.more) {
+            Some((first, last)) => {
+                self.position = Some([&last.key[..], b"\0"].concat().into());
+                if page.count > COUNTED_KEYS_MAX {
+                    let common = first.key.iter().zip(&last.key).take_while(|(one, other)| one == other);
+                    self.shared = common.count().max(self.shared + 1);
+                }
+            }
+            None => {
+                self.skip(window);
+                // The step grows, or the end of a long name would take a round trip for each of its bytes.
+                let step = 2usize.saturating_pow(self.misses.saturating_sub(2));
+                self.shared = self.shared.saturating_sub(step);
+            }
+        }
+        Ok(page.kvs)
+    }
+
+    /// The next keys, without their values. There may be none although the scan has not ended.
+    pub async fn keys(&mut self) -> Result<Vec<KeyValue>> {
+        self.read(PAGE_KEYS, true).await
+    }
+
+    /// Like [`Self::keys`], for one level. The keys of a large prefix are only counted.
+    pub async fn children(&mut self, separator: u8) -> Result<Vec<Child>> {
+        // As in `usage`, a separator at the very beginning is no level.
+        let start = self.prefix.len().max(1);
+        let mut children = Vec::<Child>::new();
+        for pair in self.keys().await? {
+            let end = (start..pair.key.len()).find(|at| pair.key[*at] == separator);
+            let name = end.map_or(pair.key.clone(), |end| pair.key.slice(..=end));
+            match children.last_mut() {
+                Some(last) if last.name == name => last.keys = last.keys.map(|keys| keys + 1),
+                _ => children.push(Child {
+                    name,
+                    keys: end.map(|_| 1),
+                    revision: pair.mod_revision,
+                    version: pair.version,
+                }),
+            }
+        }
+        if let Some(last) = children.last_mut().filter(|last| last.keys.is_some())
+            && (self.position.as_ref()).is_some_and(|position| position.starts_with(&last.name))
+        {
+            let mut request = RangeRequest::prefix(&last.name);
+            request.count_only = true;
+            last.keys = Some(self.keyspace.range(request).await?.count);
+            self.skip(&last.name);
+        }
+        Ok(children)
+    }
+
+    /// Adds the next keys to `tally`, for a server that reports no sizes. It then pauses for as long as the server
+    /// took, which leaves that at least half of its time. Returns the numbers of keys and bytes.
+    pub async fn measure(&mut self, tally: &mut KeyspaceUsageTotals) -> Result<(usize, usize)> {
+        let began = Instant::now();
+        let page = self.read(self.value_limit, false).await?;
+        let took = began.elapsed();
+        for pair in &page {
+            let sizes = KeyVersionSizes {
+                value_bytes: pair.value.len(),
+                stored_value_bytes: pair.value.len(),
+                live_version: Some(pair.version),
+            };
+            tally.add(&pair.key, sizes);
+        }
+        let bytes: usize = page.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+        if let Some(fitting) = (PAGE_BYTES * page.len()).checked_div(bytes) {
+            self.value_limit = (fitting as i64).clamp(1, PAGE_KEYS.min(2 * self.value_limit));
+        }
+        sleep(took).await;
+        Ok((page.len(), bytes))
+    }
+}
