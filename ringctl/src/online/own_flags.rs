@@ -43,6 +43,7 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("revert", "stage-pause", &["namespace"]),
     ("revert", "timeline", &["from"]),
     ("switchover", "dest-password", &["dest-user"]),
+    ("ui", "to-revision", &["from"]),
     ("usage", "quota-backend-bytes", &["from", "data-dir", "file"]),
     ("usage", "to-revision", &["from", "data-dir", "file"]),
 ];
@@ -125,11 +126,10 @@ fn check_s3_flags(command: &str, scanned: &ScannedArgs) -> Result {
 /// The values of `--write-out` that one of ringctl's own commands has, for its help.
 pub fn formats(command: &str) -> Option<&'static str> {
     match command {
-        "backup run" | "member replace" | "member prune" | "reclaim" | "replicate" | "switchover" | "promote" => {
-            Some("simple")
-        }
-        "backup list" | "backup restore" | "backup verify" | "doctor" | "quota delete" | "quota list" | "quota set"
-        | "status" | "top" | "usage" => Some("simple, json"),
+        "backup run" | "member replace" | "member prune" | "reclaim" | "replicate" | "switchover" | "promote"
+        | "ui" => Some("simple"),
+        "backup list" | "backup restore" | "backup verify" | "doctor" | "ls" | "quota delete" | "quota list"
+        | "quota set" | "status" | "top" | "usage" => Some("simple, json"),
         "history" => Some("simple, json, yaml"),
         "revert" => Some("simple, yaml"),
         _ => None,

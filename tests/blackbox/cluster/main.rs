@@ -31,6 +31,7 @@ mod five_members;
 mod force_new_cluster;
 mod full_disk;
 mod health;
+mod inspect;
 mod leaderless_and_learner;
 mod lifecycle;
 mod locks;

@@ -1,7 +1,7 @@
 //! The commands that etcdctl does not have. They exist only under the name `ringctl`, and must be spelled in full, so
 //! that the abbreviations of etcdctl's commands keep their meaning.
 
-use super::{backup, diagnosis, history, ls, quota, reclaim, revert, standby, top, usage};
+use super::{backup, diagnosis, history, ls, quota, reclaim, revert, standby, top, ui, usage};
 use crate::online::failure::Result;
 use crate::online::invocation::Invocation;
 
@@ -25,6 +25,10 @@ pub enum RingdOnlyCommand {
     Usage(usage::PrefixUsageArgs),
     /// Shows the request load on the members, by key prefix, method and client
     Top(top::Top),
+    /// Serves a read-only page for a cluster, a snapshot or a backup
+    ///
+    /// Listens on 127.0.0.1, and prints an address with a random token. The page has ringctl's permissions.
+    Ui(ui::Ui),
     /// Manages the quotas of key prefixes
     #[command(subcommand)]
     Quota(quota::Quota),
@@ -75,6 +79,7 @@ impl RingdOnlyCommand {
             RingdOnlyCommand::Doctor(command) => command.run(invocation).await,
             RingdOnlyCommand::Usage(command) => command.run(invocation).await,
             RingdOnlyCommand::Top(command) => command.run(invocation).await,
+            RingdOnlyCommand::Ui(command) => command.run(invocation).await,
             RingdOnlyCommand::Quota(command) => command.run(invocation).await,
             RingdOnlyCommand::Reclaim(command) => command.run(invocation).await,
             RingdOnlyCommand::Backup(command) => command.run(invocation).await,

@@ -25,6 +25,7 @@ mod source;
 mod standby;
 mod top;
 mod txn;
+mod ui;
 mod usage;
 mod user;
 mod watch;

@@ -100,10 +100,10 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
 }
 
 #[test]
-fn etcd_is_read_from_its_directory_but_not_online() {
+fn etcd_reports_its_history_only_from_its_directory() {
     let mut server = Server::reference(&[]);
     fill(&server);
-    run(&server, "usage").expect(1, &["the server is etcd", "--file"]);
+    run(&server, "usage /r/").expect(0, &["/r/pods/", "2499", "does not report its history"]);
     run(&server, "top --once").expect(1, &["the server is etcd"]);
     server.stop();
     let report = json(

@@ -20,6 +20,8 @@ mod settings;
 mod survey;
 mod text;
 
+pub use bundle::{Dashboard, STYLE, stored_page};
+
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;

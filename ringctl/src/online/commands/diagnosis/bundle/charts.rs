@@ -14,7 +14,7 @@ pub struct Bar {
     pub member: Option<usize>,
 }
 
-/// One member's values over time, in seconds.
+/// One member's values over time, in seconds since the start, or in negative seconds before now.
 pub struct Line {
     pub name: String,
     pub points: Vec<(f64, f64)>,
@@ -78,20 +78,28 @@ pub fn lines(title: &str, note: &str, lines: &[Line], unit: fn(f64) -> String) -
     let highest = if highest > 0.0 { highest } else { 1.0 };
     let step = 2.0 * 10f64.powf((highest / 2.0).log10().floor());
     let top = (highest / step).ceil() * step;
-    let end = points().map(|point| point.0).fold(0.1, f64::max);
+    let start = (points().map(|point| point.0).fold(0.0, f64::min) / 30.0).floor() * 30.0;
+    let span = points()
+        .map(|point| point.0 - start)
+        .fold(f64::max(0.1, -start), f64::max);
+    let moment = |share: f64| match start + span * share {
+        time if start == 0.0 => format!("{time:.1} s"),
+        ..0.0 => format!("{:.0} s ago", -start - span * share),
+        _ => "now".to_string(),
+    };
     let mut body = format!("<svg viewBox='0 0 360 160' role='img' aria-label='{}'>", escape(title));
     for share in [0.0, 0.5, 1.0] {
         let x = 56.0 + 286.0 * share;
         let y = 136.0 - 126.0 * share;
         body += &format!(
             "<line x1='56' x2='342' y1='{y}' y2='{y}'/><text x='50' y='{y}' dy='4' text-anchor='end'>{}</text>\
-             <text x='{x}' y='154' text-anchor='middle'>{:.1} s</text>",
+             <text x='{x}' y='154' text-anchor='middle'>{}</text>",
             if share > 0.0 {
                 unit(top * share)
             } else {
                 "0".to_string()
             },
-            end * share,
+            moment(share),
         );
     }
     let mut legend = String::new();
@@ -100,7 +108,7 @@ pub fn lines(title: &str, note: &str, lines: &[Line], unit: fn(f64) -> String) -
         let mut path = String::new();
         body += &format!("<g class='{}'>", colour(member));
         for (time, value) in &line.points {
-            let x = 56.0 + 286.0 * time / end;
+            let x = 56.0 + 286.0 * (time - start) / span;
             let y = 136.0 - 126.0 * value / top;
             path += &format!("{x:.1},{y:.1} ");
             body += &format!(

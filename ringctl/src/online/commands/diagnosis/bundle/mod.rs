@@ -1,9 +1,12 @@
 //! The archive for a bug report.
 
 mod charts;
+mod live;
 mod page;
 mod space;
 
+pub use live::{Dashboard, stored_page};
+pub use page::STYLE;
 pub use space::Space;
 
 use super::examination::Examination;

@@ -6,20 +6,22 @@ use crate::online::commands::diagnosis::examination::{Examination, Observation};
 use crate::online::commands::diagnosis::metrics::{Scrape, WAL_SYNCS, now};
 use crate::online::commands::diagnosis::overview::{MemberOverview, Overview};
 use crate::online::commands::diagnosis::report::Report;
+use crate::online::commands::diagnosis::survey::Survey;
 use crate::online::commands::diagnosis::text::{bytes, counted, seconds};
 use crate::online::commands::top::report::{LoadReport, SortOrder, rate};
 use ringd_proto::keys::printable;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-const STYLE: &str = include_str!("page.css");
-const CALLS: &str = "grpc_server_started_total";
+pub const STYLE: &str = include_str!("page.css");
+pub const CALLS: &str = "grpc_server_started_total";
 
 pub fn render(exam: &Examination, overview: &Overview, report: &Report, load: &LoadReport, space: &Space) -> String {
     let title = escape(&format!(
         "Cluster {}",
         overview.cluster_id.as_deref().unwrap_or("report")
     ));
-    let time = chrono::DateTime::from_timestamp(now() as i64, 0).unwrap_or_default();
+    let time = time();
     let mut page = format!(
         "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\n\
          <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
@@ -30,15 +32,15 @@ pub fn render(exam: &Examination, overview: &Overview, report: &Report, load: &L
         env!("CARGO_PKG_VERSION"),
         definitions(overview.facts()),
     );
+    page += "<h2>Findings</h2>";
     page += &findings(report);
+    let windows = exam.members.iter().filter_map(|seen| seen.window().ok()).collect();
+    let by_name = calls_by_method(windows) + &calls_by_name(load, exam.plan.duration);
     for (heading, cards) in [
-        (
-            "Members",
-            overview.members.iter().enumerate().map(member).collect::<String>(),
-        ),
+        ("Members", members(overview)),
         ("Latencies", latencies(exam)),
-        ("Load", load_over_time(exam) + &load_by_name(exam, load)),
-        ("Space", space_charts(exam, space)),
+        ("Load", load_over_time(exam) + &by_name),
+        ("Space", space_by_prefix(space) + &databases(exam.survey)),
         ("Settings", exam.members.iter().map(settings).collect::<String>()),
     ] {
         if !exam.members.is_empty() {
@@ -48,15 +50,21 @@ pub fn render(exam: &Examination, overview: &Overview, report: &Report, load: &L
     page + "</body></html>\n"
 }
 
-fn definitions<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
+pub fn time() -> String {
+    chrono::DateTime::from_timestamp(now() as i64, 0)
+        .unwrap_or_default()
+        .to_string()
+}
+
+pub fn definitions<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let pairs = pairs
         .into_iter()
         .map(|(term, text)| format!("<dt>{}</dt><dd>{}</dd>", escape(term), escape(&text)));
     format!("<dl>{}</dl>", pairs.collect::<String>())
 }
 
-fn findings(report: &Report) -> String {
-    let mut html = format!("<h2>Findings</h2><p>{}</p>", report.summary());
+pub fn findings(report: &Report) -> String {
+    let mut html = format!("<p>{}</p>", report.summary());
     let mut card = |kind: &str, title: &str, body: String| {
         html += &format!(
             "<article class='finding {kind}'><h3><b>{kind}</b> {}</h3>{body}</article>\n",
@@ -88,6 +96,10 @@ fn findings(report: &Report) -> String {
         card("passed", "", format!("<p>{}</p>", report.passed.join(", ")));
     }
     html
+}
+
+pub fn members(overview: &Overview) -> String {
+    overview.members.iter().enumerate().map(member).collect()
 }
 
 fn member((position, member): (usize, &MemberOverview)) -> String {
@@ -166,12 +178,12 @@ fn latencies(exam: &Examination) -> String {
         + &bars("Peers", "Time for a quorum to confirm a read", confirmations)
 }
 
+pub fn per_second(counter: &str, before: &Scrape, after: &Scrape) -> f64 {
+    after.increase(counter, Some(before)) / (after.received - before.received)
+}
+
 fn load_over_time(exam: &Examination) -> String {
-    let rates = |name: &str| {
-        over_time(exam, |before, after| {
-            Some(after.increase(name, Some(before)) / (after.received - before.received))
-        })
-    };
+    let rates = |name: &str| over_time(exam, |before, after| Some(per_second(name, before, after)));
     let memory = over_time(exam, |_, after| after.value("process_resident_memory_bytes"));
     let percent = |share: f64| format!("{}%", rate(100.0 * share));
     lines("Calls", "Per second, including the doctor's own", &rates(CALLS), rate)
@@ -179,7 +191,7 @@ fn load_over_time(exam: &Examination) -> String {
         + &lines("Memory", "Resident", &memory, bytes)
 }
 
-fn prefix_name(prefix: &[u8]) -> String {
+pub fn prefix_name(prefix: &[u8]) -> String {
     if prefix.is_empty() {
         "(other)".to_string()
     } else {
@@ -187,15 +199,19 @@ fn prefix_name(prefix: &[u8]) -> String {
     }
 }
 
-fn load_by_name(exam: &Examination, load: &LoadReport) -> String {
-    let bar = |(name, calls): (String, f64)| Bar {
+pub fn rate_bar(name: String, per_second: f64) -> Bar {
+    Bar {
         name,
-        parts: [calls, 0.0],
-        label: format!("{}/s", rate(calls)),
+        parts: [per_second, 0.0],
+        label: format!("{}/s", rate(per_second)),
         member: None,
-    };
+    }
+}
+
+/// `windows` has two scrapes of each member.
+pub fn calls_by_method(windows: Vec<(&Scrape, &Scrape)>) -> String {
     let mut methods = BTreeMap::<String, f64>::new();
-    for (first, last) in exam.members.iter().filter_map(|seen| seen.window().ok()) {
+    for (first, last) in windows {
         for series in last.series(CALLS) {
             let before = first
                 .series(CALLS)
@@ -206,11 +222,12 @@ fn load_by_name(exam: &Examination, load: &LoadReport) -> String {
             *methods.entry(method).or_default() += calls / (last.received - first.received);
         }
     }
-    let mut html = bars(
-        "Calls by method",
-        "On all members that respond",
-        methods.into_iter().map(bar).collect(),
-    );
+    let rows = methods.into_iter().map(|(method, calls)| rate_bar(method, calls));
+    bars("Calls by method", "On all members that respond", rows.collect())
+}
+
+pub fn calls_by_name(load: &LoadReport, duration: Duration) -> String {
+    let mut html = String::new();
     let note = if load.errors.is_empty() {
         "On all members".to_string()
     } else {
@@ -227,15 +244,18 @@ fn load_by_name(exam: &Examination, load: &LoadReport) -> String {
         ),
     ] {
         let rows = rows.iter().map(|row| {
-            let name = format!("{} {}", prefix_name(&row.name), printable(&row.user));
-            bar((name, row.calls as f64 / exam.plan.duration.as_secs_f64()))
+            let mut name = prefix_name(&row.name);
+            if !row.user.is_empty() {
+                name += &format!(" {}", printable(&row.user));
+            }
+            rate_bar(name, row.calls as f64 / duration.as_secs_f64())
         });
         html += &bars(title, &note, rows.collect());
     }
     html
 }
 
-fn space_charts(exam: &Examination, space: &Space) -> String {
+pub fn space_by_prefix(space: &Space) -> String {
     let prefixes = space.prefixes.iter().map(|usage| {
         let parts = [usage.live_bytes as f64, usage.history_bytes as f64];
         let mut label = format!("{}, {}", counted(usage.keys as usize, "key"), bytes(parts[0]));
@@ -249,13 +269,22 @@ fn space_charts(exam: &Examination, space: &Space) -> String {
             member: None,
         }
     });
-    let sizes = by_member(exam, |seen| {
-        let probe = seen.probe().ok()?;
+    bars("Space by prefix", &space.note, prefixes.collect())
+}
+
+pub fn databases(survey: &Survey) -> String {
+    let sizes = survey.members.iter().enumerate().filter_map(|(position, member)| {
+        let probe = member.probe.as_ref().ok()?;
         let free = probe.quota().map_or(0.0, |quota| (quota - probe.size()).max(0.0));
         let quota = probe.quota().map_or("no quota".to_string(), bytes);
-        Some(([probe.size(), free], format!("{} of {quota}", bytes(probe.size()))))
+        Some(Bar {
+            name: member.name(),
+            parts: [probe.size(), free],
+            label: format!("{} of {quota}", bytes(probe.size())),
+            member: Some(position),
+        })
     });
-    bars("Space by prefix", &space.note, prefixes.collect()) + &bars("Databases", "Size against the quota", sizes)
+    bars("Databases", "Size against the quota", sizes.collect())
 }
 
 fn settings(seen: &Observation) -> String {

@@ -26,15 +26,23 @@ pub struct Space {
 }
 
 impl Space {
+    /// Names only the prefixes that a bundle may name.
     pub async fn fetch(survey: &Survey, timeout: Duration) -> Space {
-        let (mut prefixes, note) = match totals(survey, Instant::now() + timeout).await {
-            Ok((usage, note)) => (usage.prefixes, note),
-            Err(cause) => (Vec::new(), format!("Not measured: {cause}")),
-        };
+        let (mut prefixes, note) = measure(survey, timeout).await;
         prefixes.retain(|usage| {
             let is_large = usage.live_bytes + usage.history_bytes >= NAMED_PREFIX_BYTES_MIN;
             usage.prefix.is_empty() || usage.keys >= NAMED_PREFIX_KEYS_MIN || is_large
         });
+        Space::new(prefixes, note)
+    }
+
+    pub async fn fetch_all(survey: &Survey, timeout: Duration) -> Space {
+        let (prefixes, note) = measure(survey, timeout).await;
+        Space::new(prefixes, note)
+    }
+
+    /// Takes totals in which a key counts for each of its prefixes.
+    pub fn new(mut prefixes: Vec<PrefixUsage>, note: String) -> Space {
         for position in 1..prefixes.len() {
             let child = prefixes[position].clone();
             if let Some(parent) = prefixes[..position]
@@ -70,6 +78,13 @@ impl Space {
             })
         });
         json!({"note": self.note, "prefixes": Vec::from_iter(prefixes)})
+    }
+}
+
+async fn measure(survey: &Survey, timeout: Duration) -> (Vec<PrefixUsage>, String) {
+    match totals(survey, Instant::now() + timeout).await {
+        Ok((usage, note)) => (usage.prefixes, note),
+        Err(cause) => (Vec::new(), format!("Not measured: {cause}")),
     }
 }
 

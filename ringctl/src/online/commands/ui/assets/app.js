@@ -1,0 +1,82 @@
+// The frame of the page, and the choice of the view by the address.
+
+import { address, api, fill, h, levels, loading } from './common.js';
+import { history, value } from './key.js';
+import { overview } from './overview.js';
+import { changes, keys, search } from './prefix.js';
+import { Tree } from './tree.js';
+
+const VIEWS = new Map(Object.entries({ overview, keys, search, changes, value, history }));
+
+const find = (selector) => document.querySelector(selector);
+const main = find('main');
+const field = find('#search');
+const tree = new Tree(find('#tree'));
+let source;
+let controller;
+let scope = '';
+
+function route() {
+  const [, name, query] = location.hash.match(/^#?\/?([^?]*)\??(.*)$/);
+  const view = VIEWS.has(name) ? name : 'overview';
+  const parameters = { prefix: '', key: '', text: '', ...Object.fromEntries(new URLSearchParams(query)) };
+  const hasTree = view !== 'overview';
+  controller?.abort();
+  controller = new AbortController();
+
+  find('aside').hidden = !hasTree;
+  find('#to-overview').ariaCurrent = hasTree ? null : 'page';
+  find('#to-keys').ariaCurrent = hasTree ? 'page' : null;
+  document.title = `${hasTree ? parameters.key || parameters.prefix || 'Keys' : 'Overview'} · ringctl`;
+  scope = parameters.prefix;
+  field.placeholder = scope ? `Search in ${scope.slice(levels(scope).at(-2)?.length ?? 0)}` : 'Search all keys';
+  field.value = parameters.text;
+  if (hasTree) tree.select(parameters.key || parameters.prefix, !parameters.key);
+
+  // Each view gets its own element, so that a late response of the previous one shows nowhere.
+  const root = h(`div.view.${view}`);
+  const hadFocus = main.contains(document.activeElement);
+  fill(main, root).scrollTop = 0;
+  if (hadFocus) main.focus();
+  VIEWS.get(view)(root, parameters, controller.signal, source);
+}
+
+function setTheme(theme) {
+  const isDark = theme ? theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
+  const other = isDark ? 'light' : 'dark';
+  document.documentElement.style.colorScheme = theme ?? '';
+  find('#theme').textContent = isDark ? 'Light theme' : 'Dark theme';
+  find('#theme').onclick = () => {
+    localStorage.setItem('theme', other);
+    setTheme(other);
+  };
+}
+
+setTheme(localStorage.getItem('theme'));
+matchMedia('(prefers-color-scheme: dark)').onchange = () => setTheme(localStorage.getItem('theme'));
+find('#skip').onclick = () => main.focus();
+find('form').onsubmit = (event) => {
+  event.preventDefault();
+  location.hash = address(field.value ? 'search' : 'keys', { prefix: scope, text: field.value });
+};
+addEventListener('keydown', (event) => {
+  if (event.key === '/' && !event.ctrlKey && !event.metaKey && event.target.tagName !== 'INPUT') {
+    event.preventDefault();
+    if (find('aside').hidden) location.hash = address('keys');
+    find('aside').hidden = false;
+    field.select();
+    field.focus();
+  } else if (event.target === field && event.key === 'ArrowDown') {
+    event.preventDefault();
+    tree.focus();
+  }
+});
+
+loading(main, new AbortController().signal, async () => {
+  source = await api('source', {});
+  fill(find('#source'),
+    h('span', { title: source.name }, source.name),
+    h(source.is_live ? 'span.chip.live' : 'span.chip', {}, source.is_live ? 'live' : `revision ${source.revision}`));
+  addEventListener('hashchange', route);
+  route();
+});

@@ -1,0 +1,175 @@
+// The views of one key: its value, and its history.
+
+import { address, api, copyButton, counted, fill, h, heading, loading, notice, size, tab } from './common.js';
+
+const FORMATS = { yaml: 'YAML', json: 'JSON', text: 'Text', hex: 'Hex' };
+/** The parts of a line in each format: what precedes a name, the name, and the rest. */
+const NAMES = {
+  yaml: /^(\s*(?:- )*)([\w./-]+:|"(?:[^"\\]|\\.)*":)( .*|)$/,
+  json: /^(\s*)("(?:[^"\\]|\\.)*":)( .*)$/,
+  hex: /^()(\w{8})(.*)$/,
+};
+
+function keyHeading(key, view) {
+  const tabs = [['Value', 'value'], ['History', 'history']];
+  return heading(key, tabs.map(([label, name]) => [label, address(name, { key }), name === view]));
+}
+
+function line(text, format) {
+  const parts = NAMES[format]?.exec(text);
+  if (!parts) return h(format === 'yaml' && text.startsWith('#') ? 'div.comment' : 'div', {}, text);
+  const isLiteral = format !== 'hex' && /^ (-?[\d.e+]+|true|false|null),?$/.test(parts[3]);
+  return h('div', {}, parts[1], h('span.field', {}, parts[2]), isLiteral ? h('span.literal', {}, parts[3]) : parts[3]);
+}
+
+/** Folds `managedFields`, which is often half of an object. */
+function lines(text, format) {
+  const texts = text.replace(/\n$/, '').split('\n');
+  const rows = texts.map((each) => line(each, format));
+  const start = format === 'yaml' ? texts.indexOf('  managedFields:') : -1;
+  const end = texts.findIndex((each, index) => index > start && !/^ {2}[ -]/.test(each));
+  if (start >= 0 && end > start) {
+    const folded = rows.splice(start + 1, end - start - 1);
+    const button = h('button.fold', {}, `show ${counted(folded.length, 'line')}`);
+    button.onclick = () => {
+      rows[start].after(...folded);
+      button.remove();
+    };
+    rows[start].append(button);
+  }
+  return rows;
+}
+
+function revertCommand(command) {
+  // A line must not break at the hyphens of a flag.
+  const words = command?.split(/(?<= )(?=--)/).map((word) => h('span', {}, word));
+  return command && h('div.revert', {}, h('small', {}, 'Restore'), h('code', {}, words), copyButton(() => command));
+}
+
+function lease({ id, granted, remaining }) {
+  if (remaining < 0) return `${id}, ended`;
+  if (granted === null) return id;
+  return remaining === null ? `${id}, granted for ${granted} s` : `${id}, ${remaining} of ${granted} s left`;
+}
+
+function facts(version) {
+  const inflated = version.content?.inflated;
+  const pairs = [
+    ['Revision', version.revision],
+    ['Created', version.created],
+    ['Version', version.version],
+    ['Size', size(version.size) + (inflated ? `, compressed from ${size(inflated)}` : '')],
+    ['Lease', version.lease ? lease(version.lease) : 'none'],
+    ['Time', version.time],
+  ];
+  const shown = pairs.filter(([, text]) => text);
+  return h('dl.facts', {}, shown.map(([term, text]) => h('div', {}, h('dt', {}, term), h('dd', {}, text))));
+}
+
+function secret(reveal) {
+  return notice('This value may be a secret', h('p', {}, 'It has not been sent to the browser.'),
+    h('button', { onclick: reveal }, 'Show it'));
+}
+
+function missing(key, revision, cause) {
+  const title = cause === 'compacted' ? `Revision ${revision} is compacted`
+    : revision ? `This key did not exist at revision ${revision}` : 'This key does not exist';
+  return notice(title, h('p', {}, 'Its ', h('a', { href: address('history', { key }) }, 'history'),
+    ' has the versions that are left.'));
+}
+
+/** The key whose secret was asked for. It is in no address, so that no link or reload reveals one. */
+let revealed;
+addEventListener('hashchange', () => {
+  if (new URLSearchParams(location.hash.split('?')[1]).get('key') !== revealed) revealed = undefined;
+});
+
+export function value(root, { key, revision, format }, signal) {
+  const body = h('div');
+  const read = (more) => api('value', { key, revision, format, reveal: revealed === key, ...more }, signal);
+  const setRevealed = (name) => () => {
+    revealed = name;
+    loading(body, signal, load);
+  };
+  const content = (version) => {
+    const { formats, format: shown } = version.content;
+    const code = h(`div.code.${shown}`, { tabindex: 0, role: 'region', 'aria-label': 'Value' });
+    const footer = h('footer');
+    let text = '';
+    const add = (part) => {
+      text += part.text;
+      lines(part.text, shown).forEach((row) => code.append(row));
+      const more = async () => {
+        const later = await read({ offset: part.next });
+        if (later.revision !== version.revision) throw { message: 'the key has changed; reload the page' };
+        add(later.content);
+      };
+      fill(footer, part.next && h('button', { onclick: () => loading(footer, signal, more) }, 'Show more'));
+    };
+    add(version.content);
+    const choices = formats.map((name) =>
+      tab([FORMATS[name], address('value', { key, revision, format: name }), name === shown]));
+    const toolbar = h('div.toolbar', {},
+      h('nav.choices', { 'aria-label': 'Formats' }, choices),
+      version.is_secret && h('button', { onclick: setRevealed() }, 'Hide'),
+      copyButton(() => text, version.content.next ? 'Copy what is shown' : 'Copy'));
+    return version.size ? [toolbar, code, footer] : notice('The value is empty');
+  };
+  const load = async () => {
+    const version = await read();
+    if (version.missing) return fill(body, missing(key, revision, version.missing));
+    fill(body,
+      revision && h('p.old', {}, `As of revision ${revision}. `,
+        h('a', { href: address('value', { key, format }) }, 'Show the latest value')),
+      facts(version),
+      revertCommand(version.revert),
+      version.content ? content(version) : secret(setRevealed(key)));
+  };
+  fill(root, keyHeading(key, 'value'), body);
+  loading(body, signal, load);
+}
+
+function diff({ diff: text, is_cut: isCut }) {
+  if (!text) return h('p.remark', {}, 'The value is the same.');
+  const kinds = { '+': 'div.added', '-': 'div.removed', '@': 'div.hunk', '#': 'div.comment' };
+  const rows = text.replace(/\n$/, '').split('\n').map((each) => h(kinds[each[0]] ?? 'div', {}, each));
+  return [
+    h('div.code.diff', { tabindex: 0, role: 'region', 'aria-label': 'Changes' }, rows),
+    isCut && h('p.remark', {}, 'The diff is longer; ', h('code', {}, 'ringctl history --diff'), ' prints all of it.'),
+  ];
+}
+
+export function history(root, { key }, signal) {
+  const list = h('div');
+  const footer = h('footer');
+  const reveal = () => {
+    revealed = key;
+    history(root, { key }, signal);
+  };
+  const card = (version) => h('article.version', {},
+    h('h2', {},
+      h(`span.chip.${version.kind}`, {}, version.kind),
+      `Revision ${version.revision}`,
+      h('small', {}, [version.kind !== 'delete' && `version ${version.version} · ${size(version.size)}`, version.time]
+        .filter(Boolean).join(' · ')),
+      version.kind !== 'delete' && h('a', { href: address('value', { key, revision: version.at }) }, 'Value')),
+    revertCommand(version.revert),
+    'diff' in version ? diff(version) : version.is_secret
+      && h('p.remark', {}, 'The changes may show a secret. ', h('button', { onclick: reveal }, 'Show them')));
+  const load = (revision) => loading(footer, signal, async () => {
+    const page = await api('history', { key, revision, reveal: revealed === key }, signal);
+    list.append(...page.versions.map(card));
+    const more = (label) => h('button', { onclick: () => load(page.next) }, label);
+    const compacted = 'Anything earlier has been compacted.';
+    const ends = {
+      more: () => more('Show older versions'),
+      created: () => more('Look for versions before its creation'),
+      compacted: () => h('p', {}, compacted),
+      first: () => h('p', {}, 'There is no earlier version.'),
+    };
+    fill(footer, list.children.length ? ends[page.end]()
+      : notice('This key has no history', page.end === 'compacted' && h('p', {}, compacted)));
+  });
+  fill(root, keyHeading(key, 'history'), list, footer);
+  load();
+}

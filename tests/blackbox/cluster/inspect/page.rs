@@ -1,0 +1,377 @@
+//! `ringctl ui`, in a browser and as an HTTP server.
+
+use super::browser::Browser;
+use super::*;
+use crate::backup::harness::{BackupFixture, grant, put, put_leased};
+use ringd_client::proto::{DeleteRangeRequest, RangeRequest};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
+use std::process::Stdio;
+use support::cli::ringctl_path;
+use support::exited::KillOnDrop;
+use support::http;
+use support::server::Program;
+
+const MARKUP: &str = "<img src=x onerror=alert(1)>";
+/// A key with everything that a page, a URL or a shell could take for syntax, and how it is shown.
+const ODD_KEY: &[u8] = b"/odd/<img src=x onerror=alert(1)>/\xff\xfe 'a' \"$(b)\" #&+%41\\x41\n7";
+const ODD_NAME: &str = r#"\xff\xfe 'a' "$(b)" #&+%41\\x41\x0a7"#;
+const SECRET: &str = "/registry/secrets/shop/password";
+
+struct Ui {
+    url: String,
+    address: String,
+    token: String,
+    process: KillOnDrop,
+}
+
+impl Ui {
+    fn start(mut command: Command) -> Ui {
+        let mut process = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut url = String::new();
+        BufReader::new(process.0.stdout.take().unwrap())
+            .read_line(&mut url)
+            .unwrap();
+        let parts = Vec::from_iter(url.split('/').map(str::to_string));
+        let [_, _, address, token, _] = parts.try_into().expect("an address");
+        Ui {
+            url: url.trim().to_string(),
+            address,
+            token,
+            process,
+        }
+    }
+
+    fn api(&self, request: &str) -> Value {
+        let response = http::request(&self.address, "GET", &format!("/{}/api/{request}", self.token));
+        serde_json::from_str(&response.body).unwrap()
+    }
+}
+
+/// Returns the last revision.
+fn fill(server: &Server) -> i64 {
+    call(
+        server,
+        PutRequest::new(ODD_KEY, format!("<script>alert(1)</script>{MARKUP}")),
+    );
+    call(server, PutRequest::new(ODD_KEY, b"\xff\x00binary"));
+    for replicas in 1..=12 {
+        put(server, "/app/config", json!({"replicas": replicas}).to_string());
+    }
+    put(server, "/app/gone", "last words");
+    call(server, DeleteRangeRequest::key("/app/gone"));
+    for password in ["b2xk", "aHVudGVyMg=="] {
+        put(
+            server,
+            SECRET,
+            json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": password}}).to_string(),
+        );
+    }
+    put_all(
+        server,
+        (0..250).map(|number| (format!("/many/{number:03}").into_bytes(), Vec::new())),
+    );
+    grant(server, 0xabc, 3600);
+    put_leased(server, "/app/lock", "held", 0xabc)
+}
+
+fn browse_values(browser: &mut Browser, ui: &Ui) {
+    browser.open(&format!("{}#/value?key={SECRET}", ui.url));
+    browser.expect("main", &["may be a secret"]);
+    browser.click("main", "History");
+    browser.expect("main", &["may show a secret"]);
+    for request in ["value?format=hex&", "value?", "history?"] {
+        let response = ui.api(&format!("{request}key={SECRET}")).to_string();
+        assert!(response.contains("is_secret") && !response.contains("\"text") && !response.contains("aHVu"));
+    }
+    browser.click("main", "Show them");
+    browser.expect("main", &["-  key: b2xk", "+  key: aHVudGVyMg=="]);
+    browser.click(".tabs", "Value");
+    browser.expect(".code.yaml", &["kind: Secret"]);
+    browser.click("main", "JSON");
+    browser.expect(".code.json", &["\"kind\": \"Secret\""]);
+    browser.call("Page.reload", json!({}));
+    browser.expect("main", &["may be a secret"]);
+
+    browser.open(&format!("{}#/value?key=/app/lock", ui.url));
+    browser.expect("main", &["0000000000000abc", "3600 s", "held"]);
+    browser.open(&format!("{}#/history?key=/app/config", ui.url));
+    browser.expect("main", &["-  \"replicas\": 11\n+  \"replicas\": 12"]);
+    browser.click("main", "Show older versions");
+    browser.expect("main", &["version 1 "]);
+    browser.open(&format!("{}#/value?key=/app/gone", ui.url));
+    browser.expect("main", &["This key does not exist"]);
+    browser.click("main", "history");
+    browser.expect(
+        "main",
+        &["delete", "Revision 17", "--exact-key=/app/gone --to-revision=16"],
+    );
+    browser.click(".version", "Value");
+    browser.expect("main", &["As of revision 16", "last words"]);
+}
+
+/// Goes through every view that all sources have, and runs the command that restores the odd key.
+fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
+    browser.open(&ui.url);
+    browser.expect("main", &["Space by prefix", &format!("/odd/{MARKUP}/")]);
+    browser.click(":is(.space, .stored)", "/many/");
+    browser.expect(".keys table", &["099"]);
+    for last in ["199", "249"] {
+        browser.click("main", "Show more");
+        browser.expect(".keys table", &[last]);
+    }
+    browser.expect("main footer", &["250 keys"]);
+    browser.click("#tree", "Show more");
+    browser.expect("#tree [title='/many/199']", &["199"]);
+    browser.open(&format!("{}#/keys?prefix=/nothing/", ui.url));
+    browser.expect("main", &["This prefix is empty"]);
+
+    browser.click("header", "Keys");
+    browser.expect("h1", &["All keys"]);
+    "/ONERROR".split_inclusive(|_| true).for_each(|key| browser.press(key));
+    browser.press("Enter");
+    browser.expect("main", &[ODD_NAME, "1 of 254 keys"]);
+    browse_values(browser, ui);
+
+    // By keyboard alone, on a fresh page: /app/, /many/, /odd/, its only prefix, and that one's key.
+    browser.open("about:blank");
+    browser.open(&format!("{}#/keys", ui.url));
+    browser.expect("#tree", &["/odd/"]);
+    ["/", "ArrowDown", "ArrowDown", "ArrowDown", "ArrowRight"]
+        .iter()
+        .for_each(|key| browser.press(key));
+    browser.expect("#tree [aria-level='3']:is(a)", &[r"\xff\xfe"]);
+    ["ArrowDown", "ArrowDown", "Enter"]
+        .iter()
+        .for_each(|key| browser.press(key));
+    browser.expect("main", &[ODD_NAME, "ff 00 62 69"]);
+    browser.click("main", "History");
+    browser.expect("main", &["<script>alert(1)</script>", "--to-revision=2"]);
+    assert_eq!(
+        browser.evaluate("document.querySelectorAll('img, body script').length"),
+        0
+    );
+    browser.evaluate("getSelection().selectAllChildren(document.querySelector('.version:last-child .revert code'))");
+    let revert = browser
+        .evaluate("getSelection().toString()")
+        .as_str()
+        .unwrap()
+        .to_string();
+    let mut shell = Command::new("bash");
+    shell
+        .args(["-c", &format!("ringctl() {{ \"$0\" \"$@\" --yes; }}; {revert}")])
+        .arg(ringctl_path());
+    shell
+        .env("ETCDCTL_ENDPOINTS", server.address())
+        .env("ETCDCTL_COMMAND_TIMEOUT", "60s");
+    assert_succeeds(output(&mut shell));
+    assert!(
+        call(server, RangeRequest::key(ODD_KEY)).kvs[0]
+            .value
+            .ends_with(MARKUP.as_bytes())
+    );
+
+    let background = "getComputedStyle(document.body).backgroundColor";
+    assert_eq!(browser.evaluate(background), "rgb(245, 246, 248)");
+    browser.click("header", "Dark theme");
+    assert_eq!(browser.evaluate(background), "rgb(19, 22, 28)");
+    assert_eq!(browser.problems, [""; 0]);
+    let is_own = |url: &String| url.starts_with(&ui.url) || url.starts_with("data:");
+    assert!(browser.requests.iter().all(is_own), "{:?}", browser.requests);
+}
+
+fn page_shows_a_live_cluster(program: Program, busiest: &str) {
+    let Some(mut browser) = Browser::start() else { return };
+    let mut server = Server::start(program, &[]);
+    fill(&server);
+    let mut ui = Ui::start(command(&server, "ui"));
+    browse(&mut browser, &ui, &server);
+
+    browser.click("header", "Overview");
+    browser.expect("main", &["1 of 1 voter healthy", "checks passed", "Databases"]);
+    let drawn = "[...document.querySelectorAll('.charts figure')].every((chart) => chart.querySelector('circle'))";
+    support::wait::until("the charts", || {
+        put(&server, "/busy/key", "value");
+        let load = browser.text(".load");
+        (load.contains(busiest) && load.contains("/busy/") && browser.evaluate(drawn) == true)
+            .then_some(())
+            .ok_or(load)
+    });
+    browser.open(&format!("{}#/changes?prefix=/app/", ui.url));
+    browser.expect("main", &["Waiting for a change"]);
+    put(&server, "/elsewhere", "value");
+    put(&server, &format!("/app/{MARKUP}"), "value");
+    call(&server, DeleteRangeRequest::key("/app/config"));
+    browser.expect("main", &["2 changes", MARKUP, "create", "delete"]);
+
+    server.kill();
+    browser.click("header", "Overview");
+    browser.expect("main", &["The cluster does not respond"]);
+    server.restart();
+    browser.expect("main", &["1 of 1 voter healthy"]);
+    ui.process.0.kill().unwrap();
+    browser.expect("main", &["ringctl ui has stopped"]);
+    assert_eq!(browser.problems, [""; 0]);
+}
+
+#[test]
+fn page_shows_ringd() {
+    page_shows_a_live_cluster(Program::Ringd, "127.0.0.1");
+}
+
+#[test]
+fn page_shows_etcd() {
+    page_shows_a_live_cluster(Program::Reference, "Writes by prefix");
+}
+
+#[test]
+fn page_shows_a_snapshot() {
+    let Some(mut browser) = Browser::start() else { return };
+    let server = Server::reference(&[]);
+    let last = fill(&server);
+    let scratch = tempfile::Builder::new().prefix("it's a ").tempdir().unwrap();
+    let snapshot = scratch.path().join("snapshot.db");
+    assert_succeeds(output(command(&server, "snapshot save").arg(&snapshot)));
+    server.compact(last);
+    let ui = Ui::start(ringctl(&["ui", "--from", snapshot.to_str().unwrap()]));
+    browse(&mut browser, &ui, &server);
+    browser.expect("header", &[&format!("revision {last}")]);
+}
+
+#[test]
+fn page_says_that_access_is_denied_and_that_the_cluster_is_gone() {
+    let Some(mut browser) = Browser::start() else { return };
+    let mut server = Server::subject(&[]);
+    fill(&server);
+    for line in [
+        "user add root:root",
+        "user grant-role root root",
+        "user add reader:hunter2",
+        "role add app",
+        "role grant-permission app read /app/ --prefix",
+        "user grant-role reader app",
+        "auth enable",
+    ] {
+        printed(&server, line);
+    }
+    let ui = Ui::start(command(&server, "ui --user=reader:hunter2"));
+    for view in [
+        "keys",
+        "search?text=a",
+        "changes",
+        "value?key=/many/001",
+        "history?key=/many/001",
+    ] {
+        browser.open("about:blank");
+        browser.open(&format!("{}#/{view}", ui.url));
+        browser.expect("main", &["Access denied", "permission denied"]);
+    }
+    browser.open(&format!("{}#/history?key=/app/config", ui.url));
+    browser.expect("#tree", &["config", "lock", "Access denied"]);
+    browser.expect(".revert", &["--user=reader"]);
+    assert!(!browser.text("body").contains("hunter2"));
+    let space = ui.api("overview?part=space").to_string();
+    assert!(
+        space.contains("needs the role root") && !space.contains("/many/"),
+        "{space}"
+    );
+
+    server.kill();
+    let ui = Ui::start(ringctl(&[
+        "ui",
+        "--command-timeout=200ms",
+        "--endpoints",
+        &server.address(),
+    ]));
+    for view in ["keys", "changes", "value?key=/app/config"] {
+        browser.open("about:blank");
+        browser.open(&format!("{}#/{view}", ui.url));
+        browser.expect("main", &["The cluster does not respond"]);
+    }
+}
+
+#[test]
+fn requests_need_the_token_the_own_host_and_the_own_origin() {
+    let server = Server::subject(&[]);
+    put(&server, "/key", "value");
+    let ui = Ui::start(command(&server, "ui"));
+    let Ui { address, token, .. } = &ui;
+    assert!(token.len() == 32 && *token != Ui::start(command(&server, "ui")).token);
+    let (host, port) = address.split_once(':').unwrap();
+    assert!(host == "127.0.0.1" && TcpStream::connect(format!("127.0.0.2:{port}")).is_err());
+    let own = format!("/{token}/api/value?key=/key");
+    for (method, target, fields, status) in [
+        ("GET", &*own, format!("Host: {address}"), 200),
+        (
+            "GET",
+            &own,
+            "Host: localhost:1\r\nOrigin: http://localhost:1".to_string(),
+            200,
+        ),
+        ("GET", "/", format!("Host: {address}"), 403),
+        ("GET", "/api/value?key=/key", format!("Host: {address}"), 403),
+        (
+            "GET",
+            &format!("/{}/app.js", &token[1..]),
+            format!("Host: {address}"),
+            403,
+        ),
+        (
+            "GET",
+            &format!("/{}/app.js", "0".repeat(32)),
+            format!("Host: {address}"),
+            403,
+        ),
+        ("GET", &own, format!("Host: localhost.example.com:{port}"), 403),
+        ("GET", &own, "Accept: */*".to_string(), 403),
+        (
+            "GET",
+            &own,
+            format!("Host: {address}\r\nOrigin: http://127.0.0.1:1"),
+            403,
+        ),
+        ("GET", &own, format!("Host: {address}\r\nOrigin: null"), 403),
+        ("POST", &own, format!("Host: {address}"), 405),
+        ("GET", &format!("{own}&revision=-1"), format!("Host: {address}"), 400),
+    ] {
+        let request = format!("{method} {target} HTTP/1.1\r\n{fields}\r\nConnection: close\r\n\r\n");
+        let response = http::send_raw(address, method, request.as_bytes());
+        assert_eq!(
+            (response.status, response.body.contains("\"value\"")),
+            (status, status == 200),
+            "{request}"
+        );
+    }
+}
+
+#[test]
+fn large_values_come_in_parts_and_commands_name_revisions_that_can_be_read() {
+    let server = Server::subject(&[]);
+    let mut backup = BackupFixture::of(&server, &[]);
+    let text = "größe\n".repeat(50_000);
+    put(&server, "/key", &text);
+    let compacted = put(&server, "/other", "");
+    backup.wait_for_revision(put(&server, "/key", "new"));
+    backup.stop();
+    server.compact(compacted);
+    let live = Ui::start(command(&server, "ui"));
+    let stored = Ui::start(command(&server, &format!("ui --from={}", backup.url)));
+    for (ui, revision) in [(live, 3), (stored, 2)] {
+        let versions = &ui.api("history?key=/key")["versions"];
+        assert_eq!(
+            (&versions[0]["is_cut"], versions[0]["time"].is_string()),
+            (&json!(true), revision == 2)
+        );
+        let revert = versions[1]["revert"].as_str().unwrap();
+        assert!(revert.contains(&format!("--to-revision={revision}")), "{revert}");
+        printed(&server, &format!("{} --dry-run", &revert["ringctl ".len()..]));
+        let (mut parts, mut offset) = (Vec::new(), json!(0));
+        while !offset.is_null() {
+            let content = &ui.api(&format!("value?key=/key&revision={revision}&offset={offset}"))["content"];
+            parts.push(content["text"].as_str().unwrap().to_string());
+            offset = content["next"].clone();
+        }
+        assert!(parts.len() == 4 && parts.concat() == text);
+    }
+}
