@@ -41,6 +41,7 @@ BENCHMARKS = {
     "lossy-link": Benchmark("lossy_link", "elections while a link drops packets", ("taskset", "iptables", "setpriv")),
     "backup": Benchmark("backup", "a snapshot's duration, and put latency meanwhile"),
     "point-in-time": Benchmark("point_in_time", "the size of a continuous backup, and the speed of its restore"),
+    "inspect": Benchmark("inspecting", "ringctl on large snapshots, and the first screen of its page"),
     "accounting": Benchmark("accounting", "the CPU cost of load accounting and of the audit log"),
     "stages": Benchmark("stages", "CPU time per call, by stage", ("taskset", "perf")),
     "builds": Benchmark("builds", "two ringd binaries on small values"),

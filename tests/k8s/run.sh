@@ -3,8 +3,9 @@
 # bench/, schema/, standby/ and recovery/. Arguments go to `go test`, such as `-run Watch`.
 # RINGD_BINARY names the server to test, which may be etcd, and RINGCTL_BINARY names ringctl; by default debug builds are
 # made. The tests in recovery/ run only if KUBERNETES_BINARIES names a directory with a control plane's programs.
+# One of them also needs ETCD_BINARIES, such as target/reference.
 set -euo pipefail
-for name in RINGD_BINARY RINGCTL_BINARY KUBERNETES_BINARIES; do
+for name in RINGD_BINARY RINGCTL_BINARY KUBERNETES_BINARIES ETCD_BINARIES; do
     [[ -z "${!name:-}" ]] || export "$name=$(realpath "${!name}")"
 done
 cd "$(dirname "$0")/../.."

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -134,6 +135,31 @@ func TestControlPlaneGetsDeletedNamespaceBackFromBackup(t *testing.T) {
 	// The controllers manage the restored objects.
 	p.kubectl("", "scale", "deployment/web", "--namespace=shop", "--replicas=4")
 	p.waitUntil("there is one more Pod", func() bool { return len(p.objects("shop")) == applicationObjects+1 })
+}
+
+// No ringd takes part: etcd is the store, and etcdctl saves the snapshot.
+func TestControlPlaneGetsDeletedNamespaceBackFromSnapshotOfEtcd(t *testing.T) {
+	tools := os.Getenv("ETCD_BINARIES")
+	if tools == "" {
+		t.Skip("ETCD_BINARIES is not set; scripts/soak recovery runs this test")
+	}
+	t.Setenv("RINGD_BINARY", filepath.Join(tools, "reference"))
+	p := startWithApplications(t, "shop")
+	shop := p.objects("shop")
+	snapshot := filepath.Join(p.directory, "snapshot.db")
+	save := exec.Command(filepath.Join(tools, "etcdctl"), "--endpoints", p.endpoint, "snapshot", "save", snapshot)
+	save.Env = []string{}
+	output, err := save.CombinedOutput()
+	require.NoError(t, err, string(output))
+
+	p.kubectl("", "delete", "namespace", "shop")
+	require.Empty(t, p.objects("shop"))
+	ringctl.Output(t, p.endpoint, "compaction", "latest")
+
+	result := ringctl.Run(t, p.endpoint, "revert", "--namespace", "shop", "--from", snapshot, "--yes")
+	t.Log(result.Stdout)
+	require.Equal(t, ringctl.Result{Stdout: result.Stdout}, result)
+	p.requireStable("shop", shop)
 }
 
 func TestControlPlaneGetsTerminatingNamespaceBack(t *testing.T) {

@@ -27,6 +27,9 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 	utiljson "k8s.io/apimachinery/pkg/util/json"
 	"k8s.io/apimachinery/pkg/util/yaml"
+	"k8s.io/apiserver/pkg/storage/value"
+	"k8s.io/apiserver/pkg/storage/value/compression"
+	"k8s.io/apiserver/pkg/storage/value/encrypt/identity"
 	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/randfill"
 
@@ -93,6 +96,29 @@ func TestYAMLKeepsStringsAndNumbersInEveryEncoding(t *testing.T) {
 		marshal(t, custom), encode(t, cborCodec, custom),
 	}
 	compareYAML(t, values, [][]byte{marshal(t, builtIn), marshal(t, builtIn), marshal(t, custom), marshal(t, custom)})
+}
+
+// The apiserver's own encoder makes the frames. It stores a value that DEFLATE would enlarge.
+func TestYAMLOfCompressedValuesEqualsTheirJSON(t *testing.T) {
+	rule := compression.Rule{Algorithm: compression.AlgorithmDeflate}
+	transformer := compression.WithCompression(identity.NewEncryptCheckTransformer(), rule,
+		corev1.Resource("configmaps"))
+	var values, expected [][]byte
+	algorithms := map[byte]bool{}
+	for _, data := range []string{"", strings.Repeat("compressible ", 100_000)} {
+		object := &corev1.ConfigMap{Data: map[string]string{"data": data}}
+		object.APIVersion, object.Kind = "v1", "ConfigMap"
+		text := marshal(t, object)
+		for _, plain := range [][]byte{encode(t, protobufCodec, object), encode(t, cborCodec, object), text} {
+			frame, err := transformer.TransformToStorage(context.Background(), plain, value.DefaultContext(nil))
+			require.NoError(t, err)
+			require.Equal(t, "\x00k8s", string(frame[:4]))
+			algorithms[frame[4]] = true
+			values, expected = append(values, frame), append(expected, text)
+		}
+	}
+	require.Len(t, algorithms, 2)
+	compareYAML(t, values, expected)
 }
 
 func newFiller(seed int64, nilChance float64) *randfill.Filler {
