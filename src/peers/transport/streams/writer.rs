@@ -2,8 +2,8 @@
 
 use super::{StreamContext, StreamError};
 use crate::limits::transport::{
-    CONNECTION_IO_TIMEOUT, PROGRESS_HINT_QUEUE_BYTES, SPARE_OUTPUT_BYTES_MAX, STREAM_HEARTBEAT, STREAM_TIMER_SLACK,
-    STREAM_WRITE_BYTES, STREAM_WRITES_PER_ITERATION,
+    BUSY_OUTPUT_BYTES_MAX, CONNECTION_IO_TIMEOUT, PROGRESS_HINT_QUEUE_BYTES, SPARE_OUTPUT_BYTES_MAX, STREAM_HEARTBEAT,
+    STREAM_TIMER_SLACK, STREAM_WRITE_BYTES, STREAM_WRITES_PER_ITERATION,
 };
 use crate::peers::transport::outbox::{PeerChannelKind, SendQueue};
 use raft::eraftpb::Message;
@@ -146,7 +146,7 @@ impl StreamWriter {
     fn encode(&mut self, cx: &StreamContext, now: Duration) {
         let (output, mut counted) = (&mut self.output, self.prefix.len());
         output.clear();
-        output.shrink_to(2 * STREAM_WRITE_BYTES);
+        output.shrink_to(BUSY_OUTPUT_BYTES_MAX);
         output.resize(CHUNK_LINE_BYTES, 0);
         output.append(&mut self.prefix);
         while output.len() < STREAM_WRITE_BYTES
