@@ -1,9 +1,8 @@
-//! `--check-config`: the checks of a startup that need no socket and write no file, so they can run beside a member.
+//! `--check-config`: the checks of a startup that take no port and write no file, so they can run beside a member.
 
-use super::peer_certificates;
-use super::resources::check_listen_addresses;
+use super::resources::{check_listen_addresses, warn_of_foreign_addresses};
 use super::security::TlsContexts;
-use super::{ServerError, requested_driver, system};
+use super::{ServerError, peer_certificates, requested_driver, root_password, system};
 use crate::api::auth::jwt;
 use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
@@ -23,6 +22,8 @@ use std::path::Path;
 
 /// Returns the problems of a configuration that has been parsed, and logs its warnings.
 pub fn problems(config: &Config) -> Vec<ServerError> {
+    root_password::warn_of_blanks(config);
+    warn_of_foreign_addresses(config);
     let results = [
         check_resources(config),
         check_certificates(config),

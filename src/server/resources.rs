@@ -11,7 +11,7 @@ use ringd_runtime::reactor::accept::ConnectionPlacement;
 use ringd_runtime::reactor::socket::{BindError, ListenAddress, ListenOptions};
 use std::fs::{File, TryLockError};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Instant;
@@ -118,6 +118,18 @@ pub fn check_listen_addresses(config: &Config) -> Result<(), ServerError> {
         }
     }
     Ok(())
+}
+
+/// Warns of listen addresses that this host does not have. That is no error, since the member may run on another.
+pub fn warn_of_foreign_addresses(config: &Config) {
+    for ListenSocketSpec { flag, address, .. } in socket_specs(config) {
+        if let Ok(ListenAddress::Tcp(mut address)) = resolve(flag, address) {
+            address.set_port(0);
+            if let Err(error) = UdpSocket::bind(address) {
+                tracing::warn!("--{flag}: this host cannot listen on {}: {error}", address.ip());
+            }
+        }
+    }
 }
 
 /// Binds all listen addresses.

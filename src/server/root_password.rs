@@ -8,8 +8,17 @@ use std::sync::Arc;
 /// The password, hashed as in a log entry.
 pub fn hash(config: &Config) -> Option<String> {
     let password = config.initial_contents.root_password.as_ref()?;
+    warn_of_blanks(config);
     let hash = PasswordHasher::new(config.auth.bcrypt_cost).hash(&password.0);
     Some(hash.expect("the password's length and the cost are valid"))
+}
+
+/// Warns of blanks around the password, which are part of it but invisible in its file.
+pub fn warn_of_blanks(config: &Config) {
+    let password = config.initial_contents.root_password.as_ref();
+    if password.is_some_and(|password| password.0.trim() != password.0) {
+        tracing::warn!("--initial-root-password-file: the password begins or ends with a blank, which is part of it");
+    }
 }
 
 /// Warns if the data that the member started with has another password, since tools that read the file are locked out.

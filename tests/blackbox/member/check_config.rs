@@ -133,3 +133,14 @@ fn truncated_or_missing_initial_snapshot_causes_a_warning() {
     drop(file);
     check(&server, &[]).expect(0, &["No such file", "could not found the cluster"]);
 }
+
+#[test]
+fn foreign_listen_address_and_padded_password_cause_warnings() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(file.path(), "secret \r\n").expect("a password");
+    let password = format!("--initial-root-password-file={}", file.path().display());
+    let server = Server::prepare(Program::Ringd, &[]);
+    // No host has an address of this range, which is reserved for documentation.
+    let flags = [&password, "--listen-metrics-urls=http://203.0.113.77:2381"];
+    check(&server, &flags).expect(0, &["ends with a blank", "cannot listen on 203.0.113.77"]);
+}
