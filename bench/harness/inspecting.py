@@ -89,7 +89,6 @@ def measure_store(runner: Runner, ringctl: Path, keys: int, value_bytes: int, ha
             address = cluster.leader.address
             found[REFERENCE] = {words[0]: measure(ringctl, address, *words) for words in COMMANDS[:2]}
             found[REFERENCE] |= measure_page(ringctl, f"--endpoints={address}")
-    file.unlink()
     say(f"{keys} keys of {value_bytes} bytes: {found}")
     return [
         {"keys": keys, "source": source, "command": command, **figures}
@@ -112,7 +111,8 @@ def run(arguments: Namespace) -> int:
     for keys, value_bytes in ((arguments.keys, SMALL_BYTES), (arguments.large_keys, LARGE_BYTES)):
         for count in (keys // 4, keys):
             has_etcd = value_bytes == SMALL_BYTES and not arguments.no_etcd
-            rows += measure_store(runner, ringctl, count, value_bytes, has_etcd)
+            with runner.scope() as scoped:
+                rows += measure_store(scoped, ringctl, count, value_bytes, has_etcd)
     runner.keep("inspect", found=rows, command=arguments.command)
     print(markdown_table(["keys", "source", "command", "time", "ringctl's CPU per key", "memory"], [*map(cells, rows)]))
     is_large = any(row.get("peak", 0) >= MEMORY_BYTES_MAX for row in rows)
