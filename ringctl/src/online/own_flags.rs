@@ -52,10 +52,10 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
 pub fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Result {
     let names = path.names();
     let command = names[1..].join(" ");
-    if !names.get(1).is_some_and(|name| RingdOnlyCommand::has_subcommand(name))
-        && !["member replace", "member prune"].contains(&&*command)
-        && !(command == "get" && SOURCE_FLAGS.iter().any(|flag| scanned.has(flag)))
-    {
+    let is_own = names.get(1).is_some_and(|name| RingdOnlyCommand::has_subcommand(name))
+        || ["member replace", "member prune"].contains(&&*command)
+        || command == "get" && SOURCE_FLAGS.iter().any(|flag| scanned.has(flag));
+    if !is_own {
         return Ok(());
     }
     if command == "revert" {

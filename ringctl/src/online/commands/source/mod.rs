@@ -52,7 +52,7 @@ impl SourceFlags {
         let text = self.from.as_deref()?.trim_end_matches(['\r', '\n']);
         match text.split_once("://") {
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") && path.starts_with('/') => {
-                Some(ringd_config::input::file_url_path(path).into())
+                Some(ringd_config::input::file_url_path(path))
             }
             None => Some(text.into()),
             Some(_) => None,
