@@ -79,6 +79,8 @@ fn metrics_that_the_doctor_reads_exist() {
         let is_name = |text: &&str| text.chars().all(|letter| letter.is_ascii_lowercase() || letter == '_');
         let names = source.text.split('"').filter(is_name);
         let names = names.filter(|name| name.starts_with("ringd_") || name.starts_with("etcd_"));
+        // The page names a histogram without the suffix of its buckets.
+        let names = names.map(|name| name.strip_suffix("_bucket").unwrap_or(name));
         let unknown =
             names.filter(|name| !page.contains(&format!("`{name}`")) && !page.contains(&format!("`{name}{{")));
         problems.extend(unknown.map(|name| format!("{} reads {name}, which nothing exports", source.path)));

@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 
 /// The sections of the top-level help. Commands that are not listed here are offline commands.
 const GROUPS: &[(&str, &str)] = &[
-    ("Key-value commands", "compaction del get lease put txn watch"),
+    ("Key-value commands", "compaction del get lease ls put txn watch"),
     (
         "Cluster maintenance commands",
         "alarm defrag downgrade endpoint member move-leader quota reclaim snapshot",
@@ -15,7 +15,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Standby cluster commands", "promote replicate switchover"),
     ("Concurrency commands", "elect lock"),
     ("Authentication commands", "auth role user"),
-    ("Diagnostic commands", "doctor status top usage"),
+    ("Diagnostic commands", "doctor status top ui usage"),
     ("Utility commands", "check completion help make-mirror options version"),
 ];
 const OFFLINE_GROUP: &str = "Offline commands, for backups and data directories";
