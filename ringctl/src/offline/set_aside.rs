@@ -8,6 +8,7 @@ use super::output;
 use super::staging::{LOST_AND_FOUND, SET_ASIDE};
 use crate::output_file::{rename, unused_name};
 use ringd_config::cluster::has_log;
+use ringd_engine::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
 use std::error::Error;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -48,7 +49,10 @@ pub fn run(Arguments { directory: flags }: &Arguments, timeout: Duration) -> Res
             wal_names(wal).map_err(|error| format!("{}: {error}", wal.display()))?,
         ));
     }
-    moves.push((data, Vec::from_iter(member.exists().then(|| OsString::from("member")))));
+    moves.push((
+        data,
+        data_names(data).map_err(|error| format!("{}: {error}", data.display()))?,
+    ));
     for (directory, names) in moves {
         let shown = directory.display();
         let kept = set_aside(directory, &names).map_err(|error| format!("{shown}: {error}"))?;
@@ -58,6 +62,25 @@ pub fn run(Arguments { directory: flags }: &Arguments, timeout: Duration) -> Res
         })?;
     }
     Ok(())
+}
+
+/// `member`, and then what an assembling member keeps beside it: earlier copies, and the markers of its steps.
+fn data_names(data: &Path) -> io::Result<Vec<OsString>> {
+    if !data.exists() {
+        return Ok(Vec::new());
+    }
+    let names = fs::read_dir(data)?.map(|entry| Ok(entry?.file_name()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    let starts = [
+        "member.removed",
+        "member.unstarted",
+        "member.candidate-",
+        RECOVERY_OFFERED,
+        RECOVERY_REQUESTED,
+    ];
+    names.retain(|name| name == "member" || starts.iter().any(|start| name.to_string_lossy().starts_with(start)));
+    names.sort();
+    Ok(names)
 }
 
 /// The files of a WAL directory, newest segment first: startup notices a missing end. Another directory has none.

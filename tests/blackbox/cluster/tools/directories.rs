@@ -40,6 +40,22 @@ fn stopped_member_is_set_aside_whole_after_its_wal_has_moved() {
 }
 
 #[test]
+fn copy_that_a_member_has_set_aside_is_salvaged_and_makes_way_for_a_restore() {
+    let (mut server, directory) = (Server::subject(&[]), tempfile::tempdir().unwrap());
+    put(&server, "key", "value");
+    server.kill();
+    let (data, file) = (server.data_directory(), directory.path().join("file"));
+    fs::rename(data.join("member"), data.join("member.removed")).unwrap();
+    fs::write(data.join("member.candidate-0000000000000001"), "").unwrap();
+    let (data, file) = (data.display(), file.display());
+    let copy = format!("{data}/member.removed");
+    assert_succeeds(offline(&format!("salvage {copy}/snap/db {file} --wal-dir={copy}/wal")));
+    assert_succeeds(offline(&format!("set-aside --data-dir={data}")));
+    assert!(fs::exists(format!("{data}.set-aside-1/member.removed/wal")).unwrap());
+    assert_succeeds(offline(&format!("snapshot restore {file} --data-dir={data}")));
+}
+
+#[test]
 fn import_refuses_the_wal_of_another_member() {
     let mut cluster = Cluster::start(&[Program::Reference; 2]);
     put(&cluster.members[0], "key", "value");
