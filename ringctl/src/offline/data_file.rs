@@ -113,7 +113,7 @@ fn warn_of_later_entries(database: &Path, applied: u64) {
     let later = log.entries.iter().filter(|entry| entry.index > applied);
     if let count @ 1.. = later.filter(|entry| !entry.data.is_empty()).count() {
         stderr_line!(
-            "Warning: {} lacks the last {count} entries of the WAL, which may be writes; starting and stopping the \
+            "Warning: {} lacks the last entries of the WAL ({count}), which may be writes; starting and stopping the \
              member applies them",
             database.display()
         );
@@ -130,7 +130,10 @@ impl DataFile {
         };
         check_start(&file)?;
         let mut database = Database::open_backup(&file, Operation::ReadData, timeout)?;
-        check_hash(&file)?;
+        // A copied database has no hash either, but ends with a whole page.
+        if !check_hash(&file)? && database.revision().is_none() && !file.metadata()?.len().is_multiple_of(512) {
+            return Err(format!("{} is truncated: it ends inside a page or its hash", file.display()).into());
+        }
         if !database.buckets()?.iter().any(|bucket| bucket == names::KEY) {
             return Err(format!("{} is a bbolt database, but not etcd's", file.display()).into());
         }

@@ -238,6 +238,7 @@ fn bad_files_get_errors_that_name_the_cause() {
     let path = scratch.path().join("bad").display().to_string();
     for (bytes, cause) in [
         (whole[..whole.len() / 2].to_vec(), "is truncated"),
+        (flipped[..flipped.len() - 10].to_vec(), "is truncated"),
         (flipped, "is corrupt"),
         (gzip.finish().unwrap(), "compressed with gzip; unpack it"),
         (Vec::new(), "is empty"),

@@ -1,7 +1,7 @@
 //! Reads by key, which are the same for a cluster, a file and a backup.
 
 use super::stored::{StoredKeys, file_failure};
-use crate::online::failure::Result;
+use crate::online::failure::{Failure, Result};
 use ringd_backup::history::{self, HistoryEntry};
 use ringd_backup::{KeySelection, Timestamp};
 use ringd_client::proto::{KeyValue, LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
@@ -71,6 +71,9 @@ impl Keyspace {
     pub async fn version_at(&self, key: &Bytes, revision: i64) -> Result<Lookup> {
         match self {
             Keyspace::Stored(stored) if (1..stored.compact_revision).contains(&revision) => Ok(Lookup::Compacted),
+            Keyspace::Stored(stored) if revision > stored.revision => {
+                Err(Failure::error(format!("revision {revision} is in the source's future")))
+            }
             Keyspace::Stored(stored) => {
                 let (mut entries, _) = stored.index.seek(key, if revision > 0 { revision } else { i64::MAX })?;
                 let Some(entry) = entries.next().transpose()?.filter(|entry| entry.key == *key) else {

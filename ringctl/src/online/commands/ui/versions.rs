@@ -18,13 +18,15 @@ const SECRET_WORDS: [&str; 5] = ["secret", "password", "passwd", "token", "crede
 
 fn is_secret(pair: &KeyValue) -> bool {
     let key = String::from_utf8_lossy(&pair.key).to_lowercase();
-    match StoredValue::decode(&pair.value).into_object() {
-        Some(object) => object["kind"] == "Secret" || key.contains("/secrets/"),
-        None => {
-            let has_private_key = String::from_utf8_lossy(&pair.value).contains("PRIVATE KEY-----");
-            has_private_key || SECRET_WORDS.iter().any(|word| key.contains(word))
+    let has_private_key = |text: &str| text.contains("PRIVATE KEY-----");
+    has_private_key(&String::from_utf8_lossy(&pair.value))
+        || match StoredValue::decode(&pair.value).into_object() {
+            // The object may have been compressed.
+            Some(object) => {
+                object["kind"] == "Secret" || key.contains("/secrets/") || has_private_key(&object.to_string())
+            }
+            None => SECRET_WORDS.iter().any(|word| key.contains(word)),
         }
-    }
 }
 
 fn describe(version: &Version) -> Value {
@@ -198,4 +200,21 @@ pub async fn history(keyspace: &Keyspace, command: &RevertCommand, query: Query<
         Lookup::Absent => ("first", false),
     };
     Ok(json!({"versions": versions, "end": end, "next": has_next.then(|| at.to_string())}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn private_key_is_a_secret_in_any_object() {
+        for (data, expected) in [("-----BEGIN PRIVATE KEY-----", true), ("text", false)] {
+            let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"a": data}});
+            let pair = KeyValue {
+                value: object.to_string().into(),
+                ..KeyValue::default()
+            };
+            assert_eq!(is_secret(&pair), expected);
+        }
+    }
 }
