@@ -6,10 +6,14 @@ use crate::limits::diagnostics::FILE_INSPECTIONS_MAX;
 use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
 use ringd_config::cluster::has_log;
+use ringd_config::parse::{self, CommandLineAction};
 use ringd_config::security::TlsSettings;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_runtime::reactor::serve;
 use ringd_runtime::tls::TlsContext;
+use std::fs::OpenOptions;
+use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +23,7 @@ use std::time::Duration;
 pub struct MemberFiles {
     data_directory: PathBuf,
     wal_directory: PathBuf,
+    forces_new_cluster: bool,
     /// The settings whose files a startup must be able to load.
     tls: Vec<TlsSettings>,
     /// Each inspection that has not ended holds a reference.
@@ -41,6 +46,7 @@ impl MemberFiles {
         MemberFiles {
             data_directory: config.data_directory.clone(),
             wal_directory: config.wal_directory.clone(),
+            forces_new_cluster: config.force_new_cluster,
             tls: tls.filter(is_required).cloned().collect(),
             inspections: Arc::default(),
         }
@@ -73,8 +79,47 @@ impl MemberFiles {
         if !has_log(&self.wal_directory) {
             problems.push(format!("{} no longer has the WAL", self.wal_directory.display()));
         }
+        for directory in [&self.data_directory, &self.wal_directory] {
+            if has_no_inode(directory) {
+                problems.push(format!("no file can be created in {}", directory.display()));
+            }
+        }
+        problems.extend(self.config_file_problem().map(str::to_string));
         problems
     }
+
+    /// Reads the config file again, if there is one. No error is quoted, because it may show the file's text.
+    fn config_file_problem(&self) -> Option<&'static str> {
+        let has_file = std::env::args_os().any(|argument| argument.to_string_lossy().contains("-config-file"));
+        if !has_file && std::env::var_os("ETCD_CONFIG_FILE").is_none() {
+            return None;
+        }
+        let config = match parse::read(std::env::args_os().skip(1), std::env::vars_os()) {
+            Ok(CommandLineAction::Start(raw)) => Config::from_raw(raw).ok(),
+            _ => None,
+        };
+        match config {
+            None => Some("the config file is no longer valid; see ringd --check-config"),
+            Some(config)
+                if config.data_directory != self.data_directory || config.wal_directory != self.wal_directory =>
+            {
+                Some("the config file now names another data or WAL directory")
+            }
+            Some(config) if config.force_new_cluster && !self.forces_new_cluster => {
+                Some("the config file now sets force-new-cluster")
+            }
+            Some(_) => None,
+        }
+    }
+}
+
+/// Tries to create a file that has no name, and so leaves no trace.
+fn has_no_inode(directory: &Path) -> bool {
+    let created = OpenOptions::new()
+        .write(true)
+        .custom_flags(libc::O_TMPFILE)
+        .open(directory);
+    created.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
 fn volume_usage(directory: &'static str, path: &Path) -> Option<VolumeUsage> {

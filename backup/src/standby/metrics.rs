@@ -17,6 +17,7 @@ pub struct ReplicationMetrics {
     pub sent_bytes: MetricValue,
     pub source_errors: MetricValue,
     pub destination_errors: MetricValue,
+    pub destination_failing: MetricValue,
 }
 
 impl ReplicationMetrics {
@@ -48,6 +49,7 @@ impl ReplicationMetrics {
             ("sent_bytes_total", &self.sent_bytes, "Bytes of changes that the destination has applied."),
             ("source_errors_total", &self.source_errors, "Failed connections to members of the source."),
             ("destination_errors_total", &self.destination_errors, "Batches that had to be sent again."),
+            ("destination_failing", &self.destination_failing, "Whether the last batch has failed."),
         ];
         let values = values.map(|(name, value, help)| (name, value.get().to_string(), help));
         let metrics = [lag, self.fences.metric()].into_iter().chain(values);

@@ -181,6 +181,7 @@ impl Outbox {
 
     pub fn acknowledge(&self, batch: &Batch) {
         self.metrics.sent_bytes.add(batch.changes.len() as i64);
+        self.metrics.destination_failing.set(0);
         self.update(|state| {
             state.in_flight_bytes -= batch.changes.len();
             state.applied_items += batch.items;

@@ -48,6 +48,7 @@ impl<'a> Sender<'a> {
             let error = loop {
                 let error = self.send_to(&member).await;
                 self.outbox.metrics.destination_errors.add(1);
+                self.outbox.metrics.destination_failing.set(1);
                 if error.reason() != Some(Reason::StandbyBatchOutOfOrder) {
                     break error;
                 }

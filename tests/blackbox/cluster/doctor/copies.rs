@@ -20,6 +20,8 @@ fn standby_cluster_passes_only_by_its_replicators_word() {
     at_standby
         .with(&url)
         .prints(DOCTOR, 0, &["24 checks passed, 1 skipped"]);
+    drop(standby);
+    at_source.finds(&["takes no batches"]);
     drop(replicator);
     at_source.finds(&["A replicator or backup is gone"]);
 }

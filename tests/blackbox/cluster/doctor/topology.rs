@@ -128,6 +128,35 @@ fn directory_that_was_moved_under_a_member_is_found_until_it_is_back() {
 }
 
 #[test]
+fn config_file_that_would_spoil_the_next_start_is_found() {
+    let mut member = Server::prepare(RINGD, &[]);
+    let (data, client, peer) = (member.data_directory(), member.address(), member.peer_address());
+    let file = data.with_file_name("config.yaml");
+    let rest = format!(
+        "cores: 1\nmemory-budget: 128MiB\nlisten-client-urls: http://{client}\n\
+         advertise-client-urls: http://{client}\nlisten-peer-urls: http://{peer}\n"
+    );
+    let valid = format!("data-dir: {}\n{rest}", data.display());
+    fs::write(&file, &valid).expect("a file");
+    member.set_arguments(&[&format!("--config-file={}", file.display())]);
+    member.restart();
+    let ringctl = Ringctl::at(&member);
+    for (text, finding) in [
+        (format!("{valid}x: [\n"), "no longer valid"),
+        (
+            format!("{valid}force-new-cluster: true\n"),
+            "now sets force-new-cluster",
+        ),
+        (format!("data-dir: other\n{rest}"), "names another data"),
+    ] {
+        fs::write(&file, text).expect("a file");
+        ringctl.finds(&["could not start again", finding]);
+    }
+    fs::write(&file, &valid).expect("a file");
+    assert!(!ringctl.run(DOCTOR).out.contains("could not start again"));
+}
+
+#[test]
 fn survivor_of_a_lost_quorum_is_named_without_a_login() {
     for program in [RINGD, ETCD] {
         let mut cluster = Cluster::unstarted(&[program; 5], &[STEADY, "--bcrypt-cost=4"]);

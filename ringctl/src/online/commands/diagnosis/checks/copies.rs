@@ -107,6 +107,10 @@ pub fn copies(exam: &Examination, outcome: &mut Outcome) {
 
 fn judge(url: &str, scrape: &Scrape, (condition, lag): (Condition, &str), outcome: &mut Outcome) {
     match scrape.value(lag) {
+        // A standby cluster that is down does not fall behind an idle source.
+        _ if scrape.value("ringd_replicate_destination_failing") > Some(0.0) => {
+            outcome.add(condition, format!("{url}: the destination takes no batches"));
+        }
         Some(lag) if lag <= COPY_LAG_SECONDS => {}
         Some(lag) => outcome.add(condition, format!("{url}: {lag:.0} s behind")),
         None => outcome.add(condition, format!("{url}: it has not caught up since it started")),
