@@ -114,6 +114,14 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
 /// Goes through every view that all sources have, and runs the command that restores the odd key.
 fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
     browser.open(&ui.url);
+    // The page measures once, and a member on a stalled disk does not respond in time.
+    support::wait::until("the space is measured", || {
+        let shown = browser.text("main");
+        if shown.contains("Not measured") {
+            browser.click("main", "Measure again");
+        }
+        shown.contains("/many/").then_some(()).ok_or(shown)
+    });
     browser.expect("main", &["Space by prefix", &format!("/odd/{MARKUP}/")]);
     browser.click(":is(.space, .stored)", "/many/");
     browser.expect(".keys table", &["099"]);
