@@ -65,7 +65,8 @@ async fn fill(channel: &Channel, mut accepted: usize) -> usize {
     }
 }
 
-async fn wait_for_space(channel: &Channel, value: &[u8]) {
+/// Returns the revision of the first accepted write.
+async fn wait_for_space(channel: &Channel, value: &[u8]) -> i64 {
     wait::until_async("writes are accepted again", async || {
         let is_expected = |status: &Status| [NO_SPACE, TIMED_OUT].contains(&status.message.as_str());
         channel
@@ -73,7 +74,7 @@ async fn wait_for_space(channel: &Channel, value: &[u8]) {
             .await
             .inspect_err(|status| assert!(is_expected(status), "{status:?}"))
     })
-    .await;
+    .await
 }
 
 /// Asserts that reads and lease renewals work while writes are rejected.
@@ -126,7 +127,9 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         server.kill_and_restart();
         let channel = server.channel().await;
         assert_eq!(get(&channel, "last").await, Ok(Some(b"write".to_vec())));
-        assert_eq!(channel.try_put("after", b"").await, Ok(revision + 1));
+        // Checkpoints may not have deleted the compacted records yet. Then the disk is still full, and the member starts
+        // by refusing writes until they have.
+        assert_eq!(wait_for_space(&channel, b"").await, revision + 1);
     });
 }
 
