@@ -28,8 +28,8 @@ SMALL_BYTES, LARGE_BYTES = 100, 10_000
 MEMORY_BYTES_MAX, FIRST_SCREEN_SECONDS_MAX = 256 << 20, 1
 PREFIX = "/bench/key/"
 SCRIPTS = ("app.js", "common.js", "key.js", "overview.js", "prefix.js", "tree.js")
-# The tree lists each level, and the table lists the last one again.
-LISTINGS = tuple(f"api/list?prefix={prefix}" for prefix in ("", "/bench/", PREFIX, PREFIX))
+# The tree lists each level, and the table shares its last request.
+LISTINGS = tuple(f"api/list?prefix={prefix}" for prefix in ("", "/bench/", PREFIX))
 FIRST_SCREEN = ("", "page.css", "ui.css", *SCRIPTS, "api/source", *LISTINGS)
 COMMANDS = (
     ("ls", "/bench/"),

@@ -121,7 +121,8 @@ async fn query(
     let status = client.call(StatusRequest {}).await?;
     let client = client.with_timeout(invocation.explicit_timeout.unwrap_or(SCAN_TIMEOUT));
     let usage = match client.unary(USAGE, request).await {
-        Err(error) if error.code() == Code::Unimplemented => {
+        // The call needs the role root. Other users may still read their own prefix.
+        Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => {
             return Ok((scan(&client, &status, request, tally).await?, Vec::new()));
         }
         result => UsageTree::new(result?)?,
@@ -139,7 +140,7 @@ async fn query(
     Ok((usage, quotas))
 }
 
-/// Measures the live keys of a server that has no `Usage` call.
+/// Measures the live keys without the `Usage` call.
 async fn scan(
     client: &Client,
     status: &StatusResponse,
@@ -249,7 +250,7 @@ impl UsageTree {
                      with > are lower bounds. Name a longer prefix or lower --depth.\n";
         }
         if !self.has_history {
-            text += "\nThis server does not report its history. To include it, use --from with a snapshot.\n";
+            text += "\nThe server did not report its history. To include it, use --from with a snapshot.\n";
         }
         text
     }

@@ -221,6 +221,31 @@ fn levels_and_usage_of_a_live_etcd_count_every_key_once() {
 }
 
 #[test]
+fn level_whose_last_prefix_holds_nearly_all_keys_is_counted_exactly() {
+    let server = Server::subject(&[]);
+    let keys = (0..12_000).map(|number| format!("/p/many/{number}"));
+    let keys = keys.chain(["/p/a", "/p/few/1", "/p/few/2", "/q"].map(String::from));
+    put_all(&server, keys.map(|key| (key.into_bytes(), b"v".to_vec())));
+    let level = "    KEYS  NAME\n       -  /p/a\n       2  /p/few/\n   12000  /p/many/\n";
+    assert_eq!(printed(&server, "ls /p/"), level);
+    put(&server, "/p/z", "v");
+    assert_eq!(printed(&server, "ls /p/"), format!("{level}       -  /p/z\n"));
+}
+
+#[test]
+fn keys_only_shows_the_leases_that_a_server_shows() {
+    let (server, directory) = (Server::reference(&[]), tempfile::tempdir().unwrap());
+    grant(&server, 7, 3600);
+    put_leased(&server, "lock", "held", 7);
+    let file = save(&server, directory.path());
+    let pairs = |line: &str| serde_json::from_str::<Value>(&printed(&server, line)).unwrap()["kvs"].take();
+    for order in ["KEY", "VALUE"] {
+        let line = format!("get lock --keys-only --sort-by={order} -w json");
+        assert_eq!(pairs(&format!("{line} --from={file}")), pairs(&line), "{order}");
+    }
+}
+
+#[test]
 fn bad_files_get_errors_that_name_the_cause() {
     let server = Server::reference(&[]);
     put(&server, "/a", "first");

@@ -103,7 +103,7 @@ fn member_directory_and_backup_report_the_same_exact_figures() {
 fn etcd_reports_its_history_only_from_its_directory() {
     let mut server = Server::reference(&[]);
     fill(&server);
-    run(&server, "usage /r/").expect(0, &["/r/pods/", "2499", "does not report its history"]);
+    run(&server, "usage /r/").expect(0, &["/r/pods/", "2499", "did not report its history"]);
     run(&server, "top --once").expect(1, &["the server is etcd"]);
     server.stop();
     let report = json(
@@ -149,10 +149,11 @@ fn keys_are_escaped_and_arguments_validated() {
 }
 
 #[test]
-fn usage_and_top_need_the_root_role() {
+fn top_and_the_usage_of_others_keys_need_the_root_role() {
     let server = Server::start(Program::Ringd, &["--bcrypt-cost=4"]);
     enable_auth(&server);
-    for line in ["usage /ann/", "top --once --interval=100ms"] {
+    run(&server, "usage /ann/ --user=ann:ann-secret").expect(0, &["/ann/", "did not report its history"]);
+    for line in ["usage /", "top --once --interval=100ms"] {
         run(&server, line).expect(1, &["user name is empty"]);
         run(&server, &format!("{line} --user=ann:ann-secret")).expect(1, &["permission denied"]);
         run(&server, &format!("{line} --user=root:root")).expect(0, &["PREFIX"]);

@@ -23,6 +23,8 @@ pub struct Scan<'a> {
     misses: u32,
     /// The number of keys in the next page with values.
     value_limit: i64,
+    /// The number of keys that the server counted for the last page.
+    counted: i64,
 }
 
 /// A key or a prefix directly below the prefix of a scan.
@@ -47,6 +49,7 @@ impl<'a> Scan<'a> {
             prefix,
             misses: 0,
             value_limit: FIRST_PAGE_KEYS,
+            counted: 0,
         }
     }
 
@@ -66,6 +69,7 @@ impl<'a> Scan<'a> {
         request.range_end = prefix_end(window);
         request.keys_only = keys_only;
         let page = self.keyspace.range(request).await?;
+        self.counted = page.count;
         self.misses = if page.kvs.is_empty() { self.misses + 1 } else { 0 };
         match page.kvs.first().zip(page.kvs.last()).filter(|_| page.more) {
             Some((first, last)) => {
@@ -95,7 +99,9 @@ impl<'a> Scan<'a> {
         // As in `usage`, a separator at the very beginning is no level.
         let start = self.prefix.len().max(1);
         let mut children = Vec::<Child>::new();
-        for pair in self.keys().await? {
+        let is_first_page = self.position.as_ref() == Some(&self.prefix);
+        let page = self.keys().await?;
+        for pair in &page {
             let end = (start..pair.key.len()).find(|at| pair.key[*at] == separator);
             let name = end.map_or(pair.key.clone(), |end| pair.key.slice(..=end));
             match children.last_mut() {
@@ -111,12 +117,31 @@ impl<'a> Scan<'a> {
         if let Some(last) = children.last_mut().filter(|last| last.keys.is_some())
             && (self.position.as_ref()).is_some_and(|position| position.starts_with(&last.name))
         {
-            let mut request = RangeRequest::prefix(&last.name);
-            request.count_only = true;
-            last.keys = Some(self.keyspace.range(request).await?.count);
             self.skip(&last.name);
+            // The first page has counted the whole level. Often one prefix holds all the rest, as `/registry/` does,
+            // and counting it again would double the time.
+            last.keys = if is_first_page && self.counted > COUNTED_KEYS_MAX && self.count_rest().await? == 0 {
+                self.position = None;
+                last.keys.map(|keys| keys + self.counted - page.len() as i64)
+            } else {
+                Some(self.count(RangeRequest::prefix(&last.name)).await?)
+            };
         }
         Ok(children)
+    }
+
+    async fn count_rest(&self) -> Result<i64> {
+        let Some(position) = &self.position else {
+            return Ok(0);
+        };
+        let mut request = RangeRequest::from_key(position);
+        request.range_end = prefix_end(&self.prefix);
+        self.count(request).await
+    }
+
+    async fn count(&self, mut request: RangeRequest) -> Result<i64> {
+        request.count_only = true;
+        Ok(self.keyspace.range(request).await?.count)
     }
 
     /// Adds the next keys to `tally`, for a server that reports no sizes. It then pauses for as long as the server

@@ -222,6 +222,10 @@ impl StoredKeys {
         self.sort(&mut found, request)?;
         more |= limit.is_some_and(|limit| found.len() > limit);
         found.truncate(limit.unwrap_or(usize::MAX));
+        // Servers answer such a request from their index, which has no leases.
+        if request.keys_only && request.sort_target() != SortTarget::Value {
+            found.iter_mut().for_each(|entry| entry.lease = 0);
+        }
         let pairs = found.into_iter().map(|entry| self.pair(entry, !request.keys_only));
         Ok(RangeResponse {
             header: Some(ResponseHeader {

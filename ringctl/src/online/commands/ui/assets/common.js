@@ -62,6 +62,17 @@ export async function request(name, parameters, signal) {
 
 export const api = async (name, parameters, signal) => (await request(name, parameters, signal)).json();
 
+const listings = new Map();
+
+/** A page of a level. The tree and the table share a request in flight, since a server counts the keys for each. */
+export async function listing(parameters, signal) {
+  const query = withQuery('', parameters);
+  if (!listings.has(query)) listings.set(query, api('list', parameters).finally(() => listings.delete(query)));
+  const page = await listings.get(query);
+  signal?.throwIfAborted();
+  return page;
+}
+
 export const FAILURES = {
   denied: ['Access denied', 'The credentials that ringctl was started with do not allow this.'],
   unreachable: ['The cluster does not respond', 'Its members may be down, without a quorum, or out of reach.'],

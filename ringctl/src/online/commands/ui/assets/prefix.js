@@ -1,8 +1,8 @@
 // The views of a prefix: its level, a search in it, and its live changes.
 
 import {
-  address, api, counted, entryAddress, failure, fill, h, heading, isPrefix, loading, notice, number, pause, request,
-  size, waiting,
+  address, api, counted, entryAddress, failure, fill, h, heading, isPrefix, listing, loading, notice, number, pause,
+  request, size, waiting,
 } from './common.js';
 
 /** The rows after which a listing waits for a click, and the changes that stay on the page. */
@@ -26,11 +26,11 @@ function table(...headings) {
 const figure = (text) => h('td.figure', {}, text);
 
 /** Requests pages until there are enough new rows, and then offers the rest. */
-function paged(name, parameters, footer, signal, { add, progress, end }) {
+function paged(fetchPage, parameters, footer, signal, { add, progress, end }) {
   let from = '';
   const load = async () => {
     for (let added = 0; added < PAGE_ROWS;) {
-      const page = await api(name, { ...parameters, from }, signal);
+      const page = await fetchPage({ ...parameters, from }, signal);
       add(page);
       added += page.entries.length;
       from = page.next;
@@ -57,7 +57,7 @@ export async function keys(root, { prefix }, signal, source) {
   let total = 0;
   let largest = 1;
   fill(root, prefixHeading(prefix, 'keys', source), list, footer);
-  await paged('list', { prefix }, footer, signal, {
+  await paged(listing, { prefix }, footer, signal, {
     add: ({ entries }) => entries.forEach((entry) => {
       total += entry.keys ?? 1;
       const link = h('a', { href: entryAddress(entry) }, entry.name.slice(prefix.length) || entry.name);
@@ -92,7 +92,7 @@ export function search(root, { prefix, text }, signal, source) {
     h('a', { href: address('history', { key: text }) }, 'Open as a deleted key'));
   let searched = 0;
   fill(root, prefixHeading(prefix, 'search', source), others, list, footer);
-  paged('search', { prefix, text }, footer, signal, {
+  paged((page) => api('search', page, signal), { prefix, text }, footer, signal, {
     add: (page) => {
       searched += page.searched;
       rows.append(...page.entries.map((entry) => h('tr', {},

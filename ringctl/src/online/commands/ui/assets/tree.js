@@ -1,6 +1,6 @@
 // The tree of prefixes. It loads one page of a level at a time, and has the keyboard of an ARIA tree.
 
-import { FAILURES, api, entryAddress, fill, h, isPrefix, levels, number } from './common.js';
+import { FAILURES, entryAddress, fill, h, isPrefix, levels, listing, number } from './common.js';
 
 const TAIL = 8;
 
@@ -60,7 +60,7 @@ export class Tree {
     this.#draw();
     try {
       let page = { entries: [], next: from };
-      do page = await api('list', { prefix: node.name, from: page.next });
+      do page = await listing({ prefix: node.name, from: page.next });
       while (page.next && !page.entries.length);
       const listed = page.entries.map((entry) => Object.assign(this.#child(node, entry), entry));
       listed.forEach((child) => (child.isListed = true));
