@@ -22,7 +22,7 @@ Version: {version}
 Architecture: {architecture}
 Maintainer: the ringd authors <ringd@localhost>
 Installed-Size: {kilobytes}
-Depends: libc6 (>= {glibc}), init-system-helpers, passwd
+Depends: init-system-helpers, passwd
 Recommends: ca-certificates
 Section: database
 Priority: optional
@@ -35,7 +35,6 @@ Description: etcd v3 server for large Kubernetes clusters
 def package(
     version: str,
     architecture: str,
-    glibc: str,
     programs: Mapping[str, bytes],
     documents: Mapping[str, bytes],
     time: int,
@@ -57,7 +56,7 @@ def package(
     control = Archive(time)
     kilobytes = sum(len(content) for content, _ in files.values()) // 1024
     control.add("control", CONTROL.format(
-        version=version, architecture=ARCHITECTURES[architecture], kilobytes=kilobytes, glibc=glibc
+        version=version, architecture=ARCHITECTURES[architecture], kilobytes=kilobytes
     ).encode())
     control.add("conffiles", b"/etc/default/ringd\n")
     control.add("md5sums", "".join(

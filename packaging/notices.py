@@ -28,6 +28,21 @@ k8s.io/api and k8s.io/apimachinery (copyright The Kubernetes Authors). It is use
 under the Apache License 2.0, which is distributed with this file.
 """
 
+GLIBC_NOTICE = """\
+The binaries are linked statically with the GNU C Library {version}, which is used
+under the GNU Lesser General Public License 2.1 or later. Its source is at
+https://sourceware.org/glibc/. To link them with another version of it, run
+scripts/package in ringd's source on a machine that has that version.
+"""
+
+
+@dataclass(frozen=True)
+class Glibc:
+    """The glibc inside static programs."""
+
+    version: str
+    licence_texts: Sequence[str]
+
 
 class MissingLicenceError(Exception):
     """A linked crate has no licence text that could be distributed with it."""
@@ -96,7 +111,7 @@ def licence_texts(crate: Crate, crates: Sequence[Crate]) -> list[str]:
     raise MissingLicenceError(f"{crate} ({crate.licence}) has no licence file in {crate.directory}")
 
 
-def notices(root: Path, packages: Sequence[str], target: str) -> bytes:
+def notices(root: Path, packages: Sequence[str], target: str, glibc: Glibc | None = None) -> bytes:
     """Returns the contents of the notices file for `packages` of the workspace at `root`."""
     crates = linked_crates(root, packages, target)
     crates_by_text: dict[str, list[Crate]] = {}
@@ -107,4 +122,7 @@ def notices(root: Path, packages: Sequence[str], target: str) -> bytes:
     for text, users in crates_by_text.items():
         names = "\n".join(map(str, users))
         sections.append(f"{RULE}\n{names}\n{RULE}\n\n{text}\n")
+    if glibc:
+        sections.append(f"{RULE}\nglibc {glibc.version}\n{RULE}\n\n{GLIBC_NOTICE.format(version=glibc.version)}")
+        sections += glibc.licence_texts
     return "\n".join(sections).encode()

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from datetime import datetime, timezone
 from pathlib import Path
 
-from notices import Crate, linked_crates
+from notices import Crate, Glibc, linked_crates
 
 
 def sha256(digest: str) -> list[dict[str, str]]:
@@ -28,7 +28,9 @@ def crate_component(crate: Crate, checksum: str | None) -> dict[str, object]:
     return component
 
 
-def sbom(root: Path, version: str, architecture: str, programs: Mapping[str, bytes], time: int) -> bytes:
+def sbom(
+    root: Path, version: str, architecture: str, programs: Mapping[str, bytes], glibc: Glibc | None, time: int
+) -> bytes:
     """Returns the SBOM of `programs`, which are named after their packages in the workspace at `root`."""
     lock_file = (root / "Cargo.lock").read_text(encoding="utf-8")
     locked = re.findall(r'name = "(.+)"\nversion = "(.+)"\nsource = .+\nchecksum = "(.+)"', lock_file)
@@ -39,6 +41,9 @@ def sbom(root: Path, version: str, architecture: str, programs: Mapping[str, byt
         for name, content in programs.items()
     ]
     components.append({"type": "library", "name": "rust-std", "version": rustc.stdout.split()[1]})
+    if glibc:
+        licences = [{"expression": "LGPL-2.1-or-later"}]
+        components.append({"type": "library", "name": "glibc", "version": glibc.version, "licenses": licences})
     for crate in linked_crates(root, list(programs), f"{architecture}-unknown-linux-gnu"):
         components.append(crate_component(crate, checksums.get((crate.name, crate.version))))
     metadata = {

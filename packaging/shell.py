@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 import system
+from toolchain import PLATFORMS
 
-PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 VERSIONS = {
     "bash": "5.2.37",
     "coreutils": "9.11",

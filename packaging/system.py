@@ -1,4 +1,4 @@
-"""What an image has of a system besides ringd: glibc, and the certificates of the authorities that the world trusts.
+"""What an image has of a system besides ringd: the public CA certificates, and with a shell also glibc.
 
 As a program, `system.py ARCHITECTURE DIRECTORY`, it fetches them, and needs py-rattler.
 """
@@ -26,6 +26,7 @@ LIBRARIES = (
     "libnss_dns.so.2", "libnss_files.so.2", "libresolv.so.2",
 )
 CERTIFICATES = "etc/ssl/certs/ca-certificates.crt"
+GLIBC_LICENCES = ("usr/share/licenses/glibc/COPYING.LIB", "usr/share/licenses/glibc/LICENSES")
 
 
 async def fetch(architecture: str, directory: Path) -> None:
@@ -53,7 +54,8 @@ def fetched(architecture: str, directory: Path) -> dict[str, bytes]:
 
 def of_this_machine(programs: list[Path]) -> dict[str, bytes]:
     """The libraries that programs of this machine load, where they have them here."""
-    loaded = subprocess.run(["ldd", *programs], check=True, stdout=subprocess.PIPE, text=True).stdout
+    # ldd fails for a static program.
+    loaded = subprocess.run(["ldd", *programs], check=False, stdout=subprocess.PIPE, text=True).stdout
     return {name.removeprefix("/"): Path(name).read_bytes() for name in re.findall(r"(/\S+) \(0x", loaded)}
 
 

@@ -346,7 +346,7 @@ class Packages(unittest.TestCase):
         need("skopeo", "umoci", "runc")
         image = self.package(f"etcd-v*[0-9]{variant}-image-{PLATFORM}.tar")
         version = re.split("-v?", image.name)[1]
-        for tag in (f"{version}-1{variant}", f"v{version}{variant}"):
+        for tag in (f"{version}-2{variant}", f"v{version}{variant}"):
             run("skopeo", "inspect", f"docker-archive:{image}:ringd/etcd:{tag}")
             config = json.loads(run("skopeo", "inspect", "--config", f"oci-archive:{image}:{tag}"))["config"]
             self.assertNotIn("Entrypoint", config)
@@ -435,9 +435,10 @@ class Builds(unittest.TestCase):
             (other, True, False),
         ):
             with mock.patch("subprocess.run", return_value=mock.Mock(returncode=0)) as started:
-                built = package["build"](architecture, Path("/tools"), pgo)
+                built = package["build"](architecture, package["Toolchain"]("2.36", {}), pgo)
             commands = [call.args[0] for call in started.call_args_list]
-            self.assertEqual([ROOT / "scripts/optimize", "--glibc", "2.28"] in commands, is_optimized)
+            self.assertEqual([ROOT / "scripts/optimize", "--static"] in commands, is_optimized)
+            self.assertIn("+crt-static", started.call_args.kwargs["env"]["RUSTFLAGS"])
             self.assertEqual(built["ringd"] == TARGET / "optimized/ringd", is_optimized)
             self.assertEqual("ringd" in commands[-1], not is_optimized)
             self.assertEqual(built["ringctl"], TARGET / f"{architecture}-unknown-linux-gnu/dist/ringctl")

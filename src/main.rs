@@ -19,6 +19,7 @@ const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     abort_on_panic();
+    ringd::reactor::lookup::use_builtin_sources();
     run_action().unwrap_or_else(|error| {
         print_error(&format!("ringd: {error}\nRun ringd --help for the flags."));
         ExitCode::from(USAGE)

@@ -14,7 +14,7 @@ from functools import partial
 from . import scenarios
 from .figures import OURS
 from .machine import ROOT, TARGET, Failure, say
-from .options import Option
+from .options import Option, exclusive
 from .runner import Runner, Settings
 
 OPTIMIZED = TARGET / "optimized"
@@ -22,7 +22,10 @@ KEYS_MAX, OBJECT_KEYS, SECONDS = 300_000, 10_000, 1
 CONTROL_PLANE_NODES = 30_000
 # Values that share pages, and that have pages of their own; the stages' own lie in leaves.
 LONG_VALUES = (4096, 65_536)
-OPTIONS = (Option("--glibc", None, "for packages: link for it with cargo-zigbuild, and strip", metavar="VERSION"),)
+OPTIONS = (
+    Option("--static", False, "for packages: link statically, and strip"),
+    Option("--glibc", None, "link for it with cargo-zigbuild, and strip", metavar="VERSION"),
+)
 
 
 def rustc_prints(what):
@@ -39,11 +42,11 @@ def profdata():
     return program
 
 
-def build(name, flag, glibc=None, strip=False):
-    """Builds ringd with one more flag of the compiler. The target is named so that build scripts go without it. With
+def build(name, more_flags, glibc=None, strip=False):
+    """Builds ringd with more flags of the compiler. The target is named so that build scripts go without it. With
     `glibc`, cargo-zigbuild links it for that version."""
     host, directory = rustc_prints("host-tuple"), OPTIMIZED / name
-    flags = "\x1f".join([*os.environ.get("RUSTFLAGS", "").split(), flag])
+    flags = "\x1f".join([*os.environ.get("RUSTFLAGS", "").split(), *more_flags])
     subcommand, target = ("zigbuild", f"{host}.{glibc}") if glibc else ("build", host)
     command = ["cargo", subcommand, "--profile=dist", "--locked", "-p", "ringd", "--bin", "ringd", "--target", target]
     environment = {**os.environ, "CARGO_ENCODED_RUSTFLAGS": flags, "CARGO_TARGET_DIR": str(directory)}
@@ -107,14 +110,16 @@ def train(program, loader=TARGET / "release/ringd-bench"):
 
 
 def run(arguments):
+    exclusive(arguments, "static", "glibc")
     merger, counts, profile = profdata(), OPTIMIZED / "counts", OPTIMIZED / "ringd.profdata"
     subprocess.run(["cargo", "build", "--release", "--locked", "-p", "ringd", "-p", "ringd-bench"], cwd=ROOT, check=True)
     shutil.rmtree(counts, ignore_errors=True)
     # The profile identifies functions by symbol name, which depends on cargo's packages and settings but not on the
     # linker. So the two builds differ only in the linker: zig cannot link an instrumented binary.
-    strip = arguments.glibc is not None
-    train(build("counting", f"-Cprofile-generate={counts}", strip=strip))
+    strip = arguments.static or arguments.glibc is not None
+    linking = ["-Ctarget-feature=+crt-static"] if arguments.static else []
+    train(build("counting", [*linking, f"-Cprofile-generate={counts}"], strip=strip))
     subprocess.run([merger, "merge", "--output", profile, counts], check=True)
-    shutil.copy(build("guided", f"-Cprofile-use={profile}", arguments.glibc, strip), OPTIMIZED / "ringd")
+    shutil.copy(build("guided", [*linking, f"-Cprofile-use={profile}"], arguments.glibc, strip), OPTIMIZED / "ringd")
     print(OPTIMIZED / "ringd")
     return 0

@@ -11,7 +11,7 @@ from . import optimize
 HOST = "x86_64-unknown-linux-gnu"
 
 
-def builds(glibc: str | None) -> list[tuple[list[str], dict[str, str]]]:
+def builds(glibc: str | None, static: bool = False) -> list[tuple[list[str], dict[str, str]]]:
     """The command and environment of the instrumented and of the optimized build."""
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -26,7 +26,7 @@ def builds(glibc: str | None) -> list[tuple[list[str], dict[str, str]]]:
         mock.patch("builtins.print"),
         mock.patch("subprocess.run") as run,
     ):
-        optimize.run(argparse.Namespace(glibc=glibc))
+        optimize.run(argparse.Namespace(glibc=glibc, static=static))
     return [(call.args[0], call.kwargs["env"]) for call in run.call_args_list if "env" in call.kwargs]
 
 
@@ -36,6 +36,12 @@ class Builds(unittest.TestCase):
         self.assertEqual(instrumented, optimized)
         self.assertIn("-Cprofile-generate=", first["CARGO_ENCODED_RUSTFLAGS"])
         self.assertIn("-Cprofile-use=", second["CARGO_ENCODED_RUSTFLAGS"])
+
+    def test_both_static_builds_link_statically(self) -> None:
+        (instrumented, first), (optimized, second) = builds(None, static=True)
+        self.assertEqual(instrumented, optimized)
+        for environment in (first, second):
+            self.assertIn("+crt-static", environment["CARGO_ENCODED_RUSTFLAGS"])
 
     def test_build_for_an_older_glibc_keeps_the_symbol_names_of_the_profile(self) -> None:
         (instrumented, first), (optimized, second) = builds("2.28")

@@ -25,6 +25,7 @@ use std::process::ExitCode;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
+    ringd_runtime::reactor::lookup::use_builtin_sources();
     let mut arguments = std::env::args_os();
     let program = Program::invoked_as(&arguments.next().unwrap_or_default());
     let mut arguments: Vec<OsString> = arguments.collect();

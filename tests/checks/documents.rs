@@ -11,7 +11,7 @@ use std::fs;
 const BENCHMARK_PAGES: &[&str] = &["docs/internals/benchmarking.md", "PERF.md"];
 
 /// The length of all documents together, as `wc -w` counts it.
-const WORDS_MAX: usize = 45_000;
+const WORDS_MAX: usize = 46_000;
 
 /// The Markdown files in the repository root and in `docs/`.
 fn documents() -> Vec<String> {

@@ -25,6 +25,26 @@ static DIAL_NAMES: DnsLookupPool<String, Vec<SocketAddr>> = DnsLookupPool::new(|
 static CERTIFICATE_NAMES: DnsLookupPool<String, Vec<SocketAddr>> = DnsLookupPool::new(|host| forward(host));
 static REVERSE: DnsLookupPool<IpAddr, Vec<String>> = DnsLookupPool::new(|address| reverse(*address));
 
+/// Limits a static glibc to /etc/hosts and DNS, the sources that etcd uses. It would load the other modules of
+/// nsswitch.conf from the host, whose glibc may be another version. Call this before the first thread starts.
+pub fn use_builtin_sources() {
+    #[cfg(target_env = "gnu")]
+    if cfg!(target_feature = "crt-static") {
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const libc::c_char, sources: *const libc::c_char) -> libc::c_int;
+        }
+        let hosts = if hosts_file::precedes_dns() {
+            c"files dns"
+        } else {
+            c"dns files"
+        };
+        for (database, sources) in [(c"hosts", hosts), (c"passwd", c"files")] {
+            // SAFETY: both strings are terminated and static.
+            unsafe { __nss_configure_lookup(database.as_ptr(), sources.as_ptr()) };
+        }
+    }
+}
+
 /// Starts the DNS lookup of a host at once. The resulting addresses are in dialing order, and never empty.
 pub fn addresses(host: String, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> {
     let literal = literal_addresses(&host, port).ok_or_else(|| DIAL_NAMES.start(host));

@@ -1,0 +1,180 @@
+"""Tests that the packaged programs need nothing of their host, and resolve names as etcd does.
+
+`python3 packaging/test_static.py` takes the packages that scripts/package has left in target/packages, or those in
+RINGD_PACKAGES. Needs root, and etcd and the Python clients from scripts/setup-tests.
+"""
+
+import os
+import platform
+import shutil
+import socket
+import subprocess
+import sys
+import tarfile
+import tempfile
+import threading
+import unittest
+from pathlib import Path
+
+import system
+from test_packages import PLATFORM, TARGET, have_own_network_and_mounts, run, running, wait_until
+
+sys.path.append(str(TARGET / "python-clients"))
+
+import dns.message  # noqa: E402
+import dns.rcode  # noqa: E402
+import dns.rdatatype  # noqa: E402
+import dns.rrset  # noqa: E402
+
+PACKAGES = Path(os.environ.get("RINGD_PACKAGES", TARGET / "packages"))
+ETCD = {"etcd": TARGET / "reference/reference", "etcdctl": TARGET / "reference/etcdctl"}
+MEMBER, NOBODY = "127.0.0.2", "127.0.0.3"
+ZONE = {"in-dns.test": MEMBER, "pod.service.search.test": MEMBER, "short.search.test": MEMBER, "both.test": NOBODY}
+HOSTS = f"{MEMBER} in-hosts both.test\n"
+RESOLV_CONF = "nameserver 127.0.0.1\nsearch other.test search.test\n"
+# The sources in nsswitch.conf, a name, and whether it leads to the member.
+LOOKUPS = (
+    (None, "in-hosts", True),
+    (None, "in-dns.test", True),
+    (None, "short", True),
+    # The search list applies to a name with dots too, once the name alone is not found.
+    (None, "pod.service", True),
+    (None, "absent.test", False),
+    (None, "both.test", True),
+    ("dns files", "both.test", False),
+    ("dns files", "in-hosts", True),
+    ("foreign files dns", "in-dns.test", True),
+    ("files foreign", "in-dns.test", True),
+)
+# A module that ends the process that loads it, as one of another glibc may.
+FOREIGN_MODULE = "__attribute__((constructor)) static void load(void) { __builtin_trap(); }"
+
+
+def serve_dns(server):
+    while True:
+        packet, sender = server.recvfrom(4096)
+        response = dns.message.make_response(dns.message.from_wire(packet), recursion_available=True)
+        [question] = response.question
+        if not (address := ZONE.get(question.name.to_text(omit_final_dot=True))):
+            response.set_rcode(dns.rcode.NXDOMAIN)
+        elif question.rdtype == dns.rdatatype.A:
+            response.answer.append(dns.rrset.from_text(question.name, 5, "IN", "A", address))
+        server.sendto(response.to_wire(), sender)
+
+
+def setUpModule():
+    have_own_network_and_mounts()
+    server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    server.bind(("127.0.0.1", 53))
+    threading.Thread(target=serve_dns, args=(server,), daemon=True).start()
+
+
+def inside(root, *command):
+    # etcd's releases have only Go's own resolver.
+    return [shutil.which("env"), "-i", "GODEBUG=netdns=go", shutil.which("chroot"), root, *command]
+
+
+def succeeds(command):
+    return subprocess.run([str(word) for word in command], capture_output=True).returncode == 0
+
+
+class Static(unittest.TestCase):
+    def directory(self):
+        return Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def root_of_ringd(self):
+        root = self.directory()
+        [tarball] = PACKAGES.glob(f"etcd-v*-linux-{PLATFORM}.tar.gz")
+        run("tar", "xf", tarball, "-C", root, "--strip-components=1", "--wildcards", "*/etcd", "*/etcdctl", "*/ringctl")
+        return root
+
+    def root_of_etcd(self):
+        root = self.directory()
+        for name, content in system.of_this_machine(list(ETCD.values())).items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            (root / name).write_bytes(content)
+            (root / name).chmod(0o755)
+        for name, program in ETCD.items():
+            shutil.copy(program, root / name)
+        return root
+
+    def test_no_program_of_any_architecture_needs_a_library(self):
+        tarballs = list(PACKAGES.glob("*-linux-*.tar.gz"))
+        self.assertTrue(tarballs)
+        for tarball in tarballs:
+            with tarfile.open(tarball) as archive:
+                programs = [member for member in archive if member.isfile() and member.mode & 0o100]
+                self.assertGreaterEqual(len(programs), 2)
+                for member in programs:
+                    file = self.directory() / "program"
+                    file.write_bytes(archive.extractfile(member).read())
+                    self.assertNotRegex(run("readelf", "--segments", "--dynamic", file), "INTERP|NEEDED", member.name)
+
+    def test_notices_have_the_licence_of_glibc(self):
+        [tarball] = PACKAGES.glob(f"ringd-*-linux-{platform.machine()}.tar.gz")
+        notices = run("tar", "xOf", tarball, "--wildcards", "*/THIRD-PARTY-NOTICES")
+        self.assertIn("GNU C Library", notices)
+        self.assertIn("GNU LESSER GENERAL PUBLIC LICENSE", notices)
+
+    def test_programs_work_in_an_empty_root(self):
+        root = self.root_of_ringd()
+        with running(*inside(root, "/etcd", "--log-level=error")) as server:
+            wait_until(lambda: succeeds(inside(root, "/etcdctl", "put", "key", "value")), server)
+            run(*inside(root, "/etcdctl", "snapshot", "save", "/saved.db"))
+            server.kill()
+        with running(*inside(root, "/etcd", "--log-level=error")) as server:
+            wait_until(lambda: succeeds(inside(root, "/etcdctl", "get", "key")), server)
+            self.assertEqual(run(*inside(root, "/etcdctl", "get", "key")), "key\nvalue\n")
+        self.assertEqual(server.returncode, 0)
+        self.assertEqual(run(*inside(root, "/ringctl", "get", "key", "--from=/saved.db")), "key\nvalue\n")
+
+    def test_clients_resolve_names_as_etcdctl_does(self):
+        roots = {"etcd": self.root_of_etcd(), "ringd": self.root_of_ringd()}
+        urls = [f"--{kind}-client-urls=http://{MEMBER}:2379" for kind in ("listen", "advertise")]
+        with running(*inside(roots["ringd"], "/etcd", "--log-level=error", *urls)) as server:
+            wait_until(lambda: succeeds([ETCD["etcdctl"], f"--endpoints={MEMBER}:2379", "get", "key"]), server)
+            for program, root in roots.items():
+                for sources, name, is_found in LOOKUPS:
+                    with self.subTest(program=program, sources=sources, name=name):
+                        self.configure(root, sources)
+                        flags = (f"--endpoints={name}:2379", f"--command-timeout={30 if is_found else 2}s")
+                        self.assertEqual(succeeds(inside(root, "/etcdctl", *flags, "get", "key")), is_found)
+
+    def test_members_find_each_other_by_name(self):
+        for root in (self.root_of_etcd(), self.root_of_ringd()):
+            self.configure(root, "foreign files dns")
+            peers = {"a": "http://pod.service:1380", "b": "http://in-hosts:2380"}
+            cluster = ",".join(f"{name}={url}" for name, url in peers.items())
+            first, second = (
+                inside(
+                    root,
+                    "/etcd",
+                    f"--name={name}",
+                    "--log-level=error",
+                    f"--initial-cluster={cluster}",
+                    f"--initial-advertise-peer-urls={peers[name]}",
+                    f"--listen-peer-urls=http://{MEMBER}:{port + 1}",
+                    f"--listen-client-urls=http://127.0.0.1:{port}",
+                    f"--advertise-client-urls=http://127.0.0.1:{port}",
+                )
+                for name, port in (("a", 1379), ("b", 2379))
+            )
+            with running(*first), running(*second) as server:
+                wait_until(lambda: succeeds([ETCD["etcdctl"], "put", "key", "value"]), server)
+
+    def configure(self, root, sources):
+        for name in ("etc", "usr/lib"):
+            (root / name).mkdir(parents=True, exist_ok=True)
+        (root / "etc/hosts").write_text(HOSTS)
+        (root / "etc/resolv.conf").write_text(RESOLV_CONF)
+        (root / "etc/nsswitch.conf").unlink(missing_ok=True)
+        if sources:
+            (root / "etc/nsswitch.conf").write_text(f"hosts: {sources}\n")
+        module = root / "usr/lib/libnss_foreign.so.2"
+        if not module.exists():
+            compiler = ["cc", "-shared", "-nostdlib", "-o", module, "-xc", "-"]
+            subprocess.run(compiler, input=FOREIGN_MODULE, text=True, check=True)
+
+
+if __name__ == "__main__":
+    unittest.main()
