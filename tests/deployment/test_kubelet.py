@@ -1,6 +1,7 @@
-"""The chart and its page under a real kubelet, for `scripts/soak kubelet`.
+"""The chart, its page and the page on Kubernetes under a real kubelet, for `scripts/soak kubelet`.
 
-`kubelet/run python3 -m test_kubelet [CLASS...]` runs the classes side by side, since they mostly wait.
+`kubelet/run python3 -m test_kubelet [CLASS...]` runs the classes side by side, since they mostly wait. `ControlPlane`
+stops the apiserver, so it runs after the others.
 """
 
 import json
@@ -15,12 +16,18 @@ import unittest
 from collections.abc import Callable
 from pathlib import Path
 
-from test_options import AGE_IDENTITY, AGE_RECIPIENT
-from tools import CHART, ROOT, VERSION, CommandFailed, Json, wait_until
+import yaml
 
-PAGE = (ROOT / "docs/start/helm.md").read_text()
+from kubelet import manual
+from test_options import AGE_IDENTITY, AGE_RECIPIENT
+from tools import CHART, VERSION, CommandFailed, Json, wait_until
+
+HELM_PAGE = "docs/start/helm.md"
+KUBERNETES_PAGE = "docs/start/kubernetes.md"
 WAIT_SECONDS = 600
-S3_ADDRESS = "10.77.0.1:9000"
+NODE_ADDRESS = "10.77.0.1"
+S3_ADDRESS = f"{NODE_ADDRESS}:9000"
+ETCD_IMAGE = "kubernetes.invalid/etcd:3.6.14-0"
 # The node has two CPUs for all releases.
 SMALL = "--set resources.requests.cpu=30m"
 UPGRADE = f"helm upgrade --install ringd $CHART {SMALL} --reuse-values --wait --timeout 9m"
@@ -29,10 +36,7 @@ SKOPEO = f'skopeo() {{ ctr -n k8s.io images tag --force ringd.invalid/ringd:{VER
 
 
 def documented(part: str) -> str:
-    """The one code block or span of the page that contains `part`."""
-    pieces = (block or span for block, span in re.findall(r"```\w+\n(.*?)```|`([^`]+)`", PAGE, re.DOTALL))
-    [found] = (piece for piece in pieces if part in piece)
-    return found
+    return manual.find(HELM_PAGE, part)
 
 
 def is_ready(pod: Json) -> bool:
@@ -41,18 +45,10 @@ def is_ready(pod: Json) -> bool:
 
 
 @unittest.skipUnless("RINGD_NODE" in os.environ, "needs tests/deployment/kubelet/run")
-class InNamespace(unittest.TestCase):
-    def enter(self, namespace: str) -> None:
-        """Creates a namespace at the restricted pod security level, and a working directory with the chart."""
+class OnNode(unittest.TestCase):
+    def make_directory(self) -> None:
         self.directory = Path(tempfile.mkdtemp())
         shutil.copy(os.environ["KUBECONFIG"], self.directory / "kubeconfig")
-        self.sh(f"""kubectl config set-context --current --namespace {namespace}
-            kubectl create namespace {namespace}
-            kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=restricted
-            helm package '{CHART}' --destination target/packages""")
-        self.addCleanup(self.sh, f"kubectl delete namespace {namespace} --ignore-not-found --wait=false")
-        logs = "kubectl get pods,events -o wide; kubectl logs --prefix --tail 200 -l app.kubernetes.io/name=ringd"
-        self.addCleanup(self.sh, f"({logs}) &>/var/log/namespace-{namespace}.log || true")
 
     def sh(self, script: str) -> str:
         variables = os.environ | {"KUBECONFIG": "kubeconfig", "CHART": f"target/packages/ringd-{VERSION}.tgz"}
@@ -65,6 +61,19 @@ class InNamespace(unittest.TestCase):
 
     def wait(self, what: str, condition: Callable[[], object]) -> None:
         wait_until(what, condition, seconds=WAIT_SECONDS, pause=3)
+
+
+class InNamespace(OnNode):
+    def enter(self, namespace: str) -> None:
+        """Creates a namespace at the restricted pod security level, and a working directory with the chart."""
+        self.make_directory()
+        self.sh(f"""kubectl config set-context --current --namespace {namespace}
+            kubectl create namespace {namespace}
+            kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=restricted
+            helm package '{CHART}' --destination target/packages""")
+        self.addCleanup(self.sh, f"kubectl delete namespace {namespace} --ignore-not-found --wait=false")
+        logs = "kubectl get pods,events -o wide; kubectl logs --prefix --tail 200 -l app.kubernetes.io/name=ringd"
+        self.addCleanup(self.sh, f"({logs}) &>/var/log/namespace-{namespace}.log || true")
 
     def ringctl(self, arguments: str, ordinal: int = 0) -> str:
         return self.sh(f"kubectl exec ringd-{ordinal} -- ringctl --dial-timeout=60s --command-timeout=60s {arguments}")
@@ -91,10 +100,6 @@ class InNamespace(unittest.TestCase):
 
 
 class Operations(InNamespace):
-    def test_store_of_the_control_plane_is_ringd(self) -> None:
-        self.enter("store")
-        self.assertIn("\nringd_", self.sh("curl -sS http://127.0.0.1:2381/metrics"))
-
     def test_release_is_installed_and_operated_as_the_page_says(self) -> None:
         self.enter("operations")
         self.assertIn("history", self.sh(f"{SKOPEO}\n{documented('skopeo copy')}"))
@@ -232,7 +237,101 @@ class Rendering(InNamespace):
         self.await_cluster(1)
 
 
-if __name__ == "__main__":
-    names = sys.argv[1:] or [each.__name__ for each in InNamespace.__subclasses__()]
+class ControlPlane(OnNode):
+    """Continues with the cluster that node.sh has created from the page on Kubernetes."""
+
+    def setUp(self) -> None:
+        self.make_directory()
+        self.used = {manual.find(KUBERNETES_PAGE, part) for part in ("images import", "kind: ClusterConfiguration")}
+
+    def block(self, part: str) -> str:
+        found = manual.find(KUBERNETES_PAGE, part)
+        self.used.add(found)
+        return found
+
+    def paste(self, script: str) -> str:
+        """Runs commands in the page's shell, which like a terminal's has no pipefail."""
+        return self.sh(f"set +o pipefail\n{self.block('export ETCDCTL_')}\n{script}")
+
+    def metrics(self) -> str:
+        return self.sh("curl -sS http://127.0.0.1:2381/metrics")
+
+    def create(self, name: str) -> None:
+        command = f"kubectl create configmap {name} --dry-run=client -o yaml | kubectl apply -f-"
+        self.wait(f"{name} is written", lambda: self.sh(command))
+
+    def expect(self, *names: str) -> None:
+        """Waits until the apiserver serves, and checks that it has exactly the ConfigMaps of these names."""
+        self.wait("the apiserver is ready", lambda: self.sh("kubectl get --raw /readyz"))
+        found = set(self.sh("kubectl get configmaps -o jsonpath={..metadata.name}").split())
+        self.assertEqual(found - {"kube-root-ca.crt"}, set(names))
+
+    def assert_ringd_runs_with_the_budget(self) -> None:
+        self.assertIn("\nringd_", self.metrics())
+        self.assertIn("ETCD_MEMORY_BUDGET=1GiB", self.sh("cat /proc/$(pgrep --exact etcd)/environ").split("\0"))
+
+    def restore(self) -> None:
+        self.create("saved")
+        self.paste("ringctl snapshot save snapshot.db")
+        self.create("lost")
+        self.paste(self.block("scheduler}}.yaml"))
+        self.paste(f"MEMBERS=node=https://{NODE_ADDRESS}:2380 TOKEN=restored\n{self.block('snapshot restore')}")
+        self.paste(self.block("restart kubelet"))
+        self.expect("saved")
+        namespaces = json.loads(self.sh("kubectl get --raw /api/v1/namespaces"))
+        self.assertGreater(int(namespaces["metadata"]["resourceVersion"]), 10**9)
+        # This takes the controller manager, the scheduler and the kubelet.
+        self.sh("kubectl --namespace kube-system rollout restart deployment coredns")
+        self.sh("kubectl --namespace kube-system rollout status deployment coredns --timeout 9m")
+
+    def switch_back(self) -> None:
+        self.paste(f"OLD_IMAGE={ETCD_IMAGE} VERSION=3.6\n{self.block('ringctl export')}")
+        self.wait("etcd runs", lambda: 'etcd_server_version{server_version="3.6.' in self.metrics())
+
+    def switch(self) -> None:
+        self.paste(self.block("kubectl patch"))
+        self.assert_ringd_runs_with_the_budget()
+
+    def name_all_members(self) -> None:
+        """Restarts the apiserver with the page's flags. Only the first of their three members exists."""
+        flags = self.block("--etcd-servers").replace("10.0.0.", NODE_ADDRESS.removesuffix("1")).split()
+        path = Path("/etc/kubernetes/manifests/kube-apiserver.yaml")
+        pod = yaml.safe_load(path.read_text())
+        [container] = pod["spec"]["containers"]
+        container["command"] = [word for word in container["command"] if not word.startswith("--etcd-")] + flags
+        path.write_text(yaml.safe_dump(pod))
+        self.wait("it has restarted", lambda: flags[0] in self.sh("pgrep --list-full --exact kube-apiserver"))
+
+    def test_store_is_restored_and_switched_in_both_directions_as_the_page_says(self) -> None:
+        self.assert_ringd_runs_with_the_budget()
+        self.restore()
+
+        # kubeadm 1.34 installs etcd 3.6, which refuses the version of a cluster that ringd has bootstrapped.
+        self.paste("""ringctl downgrade enable 3.6
+            until curl -s 127.0.0.1:2381/metrics | grep '^etcd_cluster_version.*"3.6.* 1$'; do sleep 1; done""")
+        self.switch_back()
+        self.create("on-etcd")
+        self.switch()
+        # Pasting it twice does no harm.
+        self.switch()
+        self.create("on-ringd")
+        self.switch_back()
+        self.create("back-on-etcd")
+        self.switch()
+        self.name_all_members()
+        self.create("external")
+        self.expect("saved", "on-etcd", "on-ringd", "back-on-etcd", "external")
+        self.assertEqual(self.used, {piece for language, piece in manual.code(KUBERNETES_PAGE) if language})
+
+
+def run_side_by_side(names: list[str]) -> bool:
+    """Returns whether all these classes passed."""
     runs = [subprocess.Popen([sys.executable, "-m", "unittest", "-v", f"test_kubelet.{name}"]) for name in names]
-    sys.exit(any([each.wait() for each in runs]))
+    return not any([each.wait() for each in runs])
+
+
+if __name__ == "__main__":
+    last = ControlPlane.__name__
+    chosen = sys.argv[1:] or [each.__name__ for each in InNamespace.__subclasses__()] + [last]
+    groups = [name for name in chosen if name != last], [name for name in chosen if name == last]
+    sys.exit(not all([run_side_by_side(group) for group in groups]))

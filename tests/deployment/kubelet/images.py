@@ -3,6 +3,7 @@
 import gzip
 import sys
 from pathlib import Path
+from unittest import mock
 
 import archive
 import etcd_layout
@@ -20,15 +21,20 @@ KUBERNETES_IMAGES = {
     "kube-apiserver:v1.34.3": ("kube-apiserver",),
     "kube-controller-manager:v1.34.3": ("kube-controller-manager",),
     "kube-scheduler:v1.34.3": ("kube-scheduler",),
+    "etcd:3.6.14-0": ("etcd",),
 }
+ETCD = TARGET / "etcd-3.6/reference"
 
 
+# With a registry of their own, kubeadm finds ringd's image only if the manual's configuration names it.
+@mock.patch.object(image, "REGISTRY", "kubernetes.invalid")
 def write_kubernetes_images(directory: Path) -> None:
-    libraries = system.of_this_machine([TOOLS / "bin/kubelet"])
+    libraries = system.of_this_machine([TOOLS / "bin/kubelet", ETCD])
     for reference, command in KUBERNETES_IMAGES.items():
         files = archive.Archive(TIME)
         program = f"bin/{command[0]}"
-        for path, content in (libraries | {program: (TOOLS / program).read_bytes()}).items():
+        source = ETCD if command == ("etcd",) else TOOLS / program
+        for path, content in (libraries | {program: source.read_bytes()}).items():
             files.add(path, content, 0o755)
         name, tag = reference.split(":")
         settings = {"Env": ["PATH=/bin"], "Entrypoint": command}
@@ -38,7 +44,7 @@ def write_kubernetes_images(directory: Path) -> None:
 def main(work: Path) -> None:
     # Compression would take minutes.
     image.compressed = archive.compressed = etcd_layout.compressed = lambda content, _: gzip.compress(content, 0)
-    for name in ("images", "bin"):
+    for name in ("images", "packages", "bin"):
         (work / name).mkdir()
     write_kubernetes_images(work / "images")
     programs = {}
@@ -50,9 +56,9 @@ def main(work: Path) -> None:
     (work / "images/ringd").write_bytes(image.image(VERSION, ARCHITECTURE, programs, files, TIME))
     etcd = etcd_layout.etcd_version(ROOT)
     packages = etcd_layout.packages((etcd, VERSION), ARCHITECTURE, programs, {}, files, None, TIME)
-    [store] = (content for name, content in packages.items() if "-image-" in name)
-    (work / "images/etcd").write_bytes(store)
-    (work / "store-tag").write_text(f"{etcd}-{etcd_layout.IMAGE_REVISION}")
+    [store] = (name for name in packages if "-image-" in name)
+    # The manual names the file for amd64.
+    (work / "packages" / store.replace("arm64", "amd64")).write_bytes(packages[store])
 
 
 if __name__ == "__main__":

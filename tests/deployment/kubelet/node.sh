@@ -4,6 +4,8 @@ set -euo pipefail
 here="$(dirname "$0")"
 work="$RINGD_NODE"
 
+documented() { python3 "$here/manual.py" docs/start/kubernetes.md "$1"; }
+
 isolate_files() {
     mount --make-rprivate /
     mount -t proc proc /proc
@@ -68,7 +70,7 @@ start_containerd() {
 version = 2
 disabled_plugins = ["io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.zfs"]
 [plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "ringd.invalid/pause:3.10.1"
+sandbox_image = "kubernetes.invalid/pause:3.10.1"
 restrict_oom_score_adj = true
 cni = {bin_dir = "/usr/lib/cni", conf_dir = "/etc/cni/net.d"}
 END
@@ -101,8 +103,13 @@ touch /run/kubelet.on
 END
     chmod +x "$work/bin/systemctl"
     supervise_kubelet &>/var/log/kubelet.log &
-    sed "s/STORE_TAG/$(cat "$work/store-tag")/; s/OPEN_FILES/$(ulimit -Hn)/" "$here/kubeadm.yaml" >/etc/kubeadm.yaml
-    kubeadm init --config /etc/kubeadm.yaml --skip-token-print
+    (
+        cd "$work/packages"
+        documented "kind: ClusterConfiguration" >kubeadm.yaml
+        sed "s/OPEN_FILES/$(ulimit -Hn)/" "$here/kubeadm.yaml" >>kubeadm.yaml
+        documented "images import" | bash -e
+        documented "kubeadm init" | bash -e
+    )
     kubectl replace --filename "$here/dns.yaml"
     kubectl --namespace kube-system scale deployment coredns --replicas 1
     kubectl --namespace kube-system delete pod --selector k8s-app=kube-dns --wait=false
