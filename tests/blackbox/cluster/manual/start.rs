@@ -10,7 +10,16 @@ fn readme_commands_succeed() {
 
 #[test]
 fn tutorial_commands_succeed() {
-    let expected = &["good day", "bye", "remaining(", "ann may not write", "green"];
+    let expected = &[
+        "good day",
+        "bye",
+        "remaining(",
+        "3 of 3 voters healthy",
+        "ann may not write",
+        "\nhttp://127.0.0.1:",
+        "No margin",
+        "green",
+    ];
     run_page("docs/start/tutorial.md", &[], &[], &[], expected);
 }
 
