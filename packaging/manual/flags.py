@@ -25,7 +25,9 @@ def section(text: str, etcd_flags: set[str]) -> list[str]:
     named = []
     described = []
     for name, default, description in flags:
-        flag = f"--{name}={default}" if default else f"--{name}"
+        # The help shows etcd's default even for a flag that has no effect unless it is given.
+        has_default = default and not description.lstrip().startswith("if given")
+        flag = f"--{name}={default}" if has_default else f"--{name}"
         if title == "Ignored":
             named.append(f"--{name}")
         elif name in etcd_flags:
