@@ -159,6 +159,8 @@ pub fn counters_summary(report: &Value) -> String {
     let mut text = String::new();
     let figures = [
         ("rate", "calls per second", 1.0),
+        ("get_rate", "gets per second", 1.0),
+        ("event_rate", "watch events per second", 1.0),
         ("key_rate", "keys per second", 1.0),
         ("watches_cancelled", "watches cancelled", 1.0),
         ("refused", "requests refused", 1.0),

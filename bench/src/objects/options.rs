@@ -52,6 +52,9 @@ pub struct Options {
     /// Updates due per second (an open loop); without it, full load
     #[arg(long, value_parser = within(0.1..=1e6))]
     pub rate: Option<f64>,
+    /// Linearizable gets of random pods for each update, which share the updates' connections and streams
+    #[arg(long, default_value = "0", value_parser = within(0..=1000_u64))]
+    pub gets_per_update: u64,
     /// Watches of all pods, each on its own connection
     #[arg(long, default_value = "3", value_parser = within(0..=1000_usize))]
     pub watchers: usize,

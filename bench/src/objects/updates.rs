@@ -42,6 +42,8 @@ enum InFlightCallTag {
     Watch(usize),
     /// A revision probe, with the newest revision that was acknowledged when it was sent.
     Probe(i64),
+    /// A get of a pod, with its key's hash and the `mod_revision` that was acknowledged when it was sent.
+    Get(u32, i64),
     Compact,
 }
 
@@ -208,6 +210,11 @@ struct PodUpdateLoad {
     /// The delays of watch events.
     since_submission: Histogram<u64>,
     since_acknowledgement: Histogram<u64>,
+    /// The events and the responses to gets that arrived in the measured period.
+    measured_events: u64,
+    measured_gets: u64,
+    /// Without those that the server refused.
+    gets_sent: u64,
     has_prev_kv: bool,
     probes: WatchCacheProbes,
     measured: Range<Instant>,
@@ -266,21 +273,31 @@ impl PodUpdateLoad {
                 }
             }
             InFlightCallTag::Probe(known) => self.probes.complete(known, response)?,
+            InFlightCallTag::Get(..) if response.refused => self.gets_sent -= 1,
+            InFlightCallTag::Get(hash, known) => {
+                if response.rows != 1 || key_hash(&response.key) != hash || response.row.mod_revision < known {
+                    return Err(io::Error::other("a get returned a stale pod, another pod or none"));
+                }
+                self.measured_gets += u64::from(self.measured.contains(&now));
+            }
             InFlightCallTag::Compact if response.refused => self.compactions_refused += 1,
             InFlightCallTag::Compact => self.compactions += 1,
         }
+        self.record_deliveries();
+        Ok(())
+    }
+
+    fn record_deliveries(&mut self) {
+        let is_measured = |at: Nanos| self.measured.contains(&(self.began + Duration::from_nanos(at)));
         for delivery in self.audit.deliveries.drain(..) {
-            if self
-                .measured
-                .contains(&(self.began + Duration::from_nanos(delivery.write.due)))
-            {
+            self.measured_events += u64::from(is_measured(delivery.arrived));
+            if is_measured(delivery.write.due) {
                 let delay = |since| delivery.arrived.saturating_sub(since);
                 self.since_submission.saturating_record(delay(delivery.write.submitted));
                 self.since_acknowledgement
                     .saturating_record(delay(delivery.write.acknowledged));
             }
         }
-        Ok(())
     }
 }
 
@@ -320,6 +337,9 @@ impl<'a> PodUpdateBenchmark<'a> {
             began,
             since_submission: histogram(),
             since_acknowledgement: histogram(),
+            measured_events: 0,
+            measured_gets: 0,
+            gets_sent: 0,
             has_prev_kv: !options.kubernetes.reads_from_cache(),
             probes: WatchCacheProbes::new(options.watchers, began),
             measured: start..start + Duration::from_secs_f64(options.seconds),
@@ -352,6 +372,7 @@ impl<'a> PodUpdateBenchmark<'a> {
             let updates = progress.writers[0].sent;
             (progress.probes).send(clients, updates, InFlightCallTag::Probe(progress.newest), now);
         }
+        self.send_gets();
         let mut wake = deadline.min(now + POLL);
         for writer in &mut self.progress.writers {
             writer.retry(&mut self.pool, self.generator, self.options.streams);
@@ -376,6 +397,22 @@ impl<'a> PodUpdateBenchmark<'a> {
         let progress = &mut self.progress;
         let handler = &mut |call, response: &mut ScannedResponse, now| progress.handle(call, response, now);
         self.pool.poll(timeout, handler)
+    }
+
+    /// Sends the gets that the updates so far call for. They take free streams before further updates do.
+    fn send_gets(&mut self) {
+        let pods = &self.progress.writers[0];
+        let mut key = Vec::new();
+        while self.progress.gets_sent < pods.sent * self.options.gets_per_update
+            && let Some(client) = pods.client(&mut self.pool, self.options.streams)
+        {
+            let object = self.noise.below(self.options.keys);
+            key.clear();
+            self.generator.key(object, &mut key);
+            let tag = InFlightCallTag::Get(key_hash(&key), pods.rows[object as usize].mod_revision);
+            client.call(RpcMethod::Range, tag, |out| requests::get(out, &key));
+            self.progress.gets_sent += 1;
+        }
     }
 
     /// Starts the watches, and restarts cancelled ones from the newest revision so that the load stays the same.
@@ -454,10 +491,14 @@ pub fn run(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Val
     report["mean_value_bytes"] = json!(value_bytes / options.keys);
     report["compactions"] = json!(run.progress.compactions);
     report["refused"] = json!(pods.refused + leases.refused + run.progress.compactions_refused);
+    if options.gets_per_update > 0 {
+        report["get_rate"] = json!(run.progress.measured_gets as f64 / options.seconds);
+    }
     if options.heartbeat_rate > 0.0 {
         report["heartbeats"] = percentiles(&leases.latency_ns);
     }
     if options.watchers > 0 {
+        report["event_rate"] = json!(run.progress.measured_events as f64 / options.seconds);
         report["event_delay"] = percentiles(&run.progress.since_submission);
         report["event_delay_after_ack"] = percentiles(&run.progress.since_acknowledgement);
         report["watches_cancelled"] = json!(run.progress.watches_cancelled);
