@@ -32,7 +32,7 @@ def healthy_run(seconds: int = 3600) -> Results:
         window = {"calls": 100, "failed": int(has_fault), "p99_us": latency, "histogram_us": {str(latency): 100}}
         records.append({"kind": "window", "time": at, **window})
         if has_fault:
-            records.append({"kind": "fault", "began": at - 8, "time": at})
+            records.append({"kind": "fault", "name": "freeze", "began": at - 8, "time": at})
     copy = {"kind": "copy", "time": seconds, "keys": 5, "sha256": "a", "hash": 1, "compact_revision": 2}
     records += [{"name": name, **copy} for name in COPIES]
     records.append({"kind": "verified", "time": seconds, "acknowledged": 500_000, "unknown": 3})
@@ -82,6 +82,25 @@ class Endurance(InDirectory):
         self.assertEqual(healthy_run().p99(with_faults=False), "8 → 8 ms")
         self.assertEqual(healthy_run().p99(with_faults=True), "2000 → 2000 ms")
 
+    def test_slow_windows_are_counted_by_their_fault(self) -> None:
+        results = healthy_run()
+        text = " ".join(passage(results).split())
+        self.assertIn("In 60 of 360 windows it was above 1 s, and up to 2.0 s: all with a member frozen", text)
+        results.of("fault")[0]["name"] = "kill"
+        results.of("window")[4]["p99_us"] = 3_000_000
+        causes = "59 with a member frozen or cut off, 1 with the fault `kill`, 1 between faults."
+        self.assertIn(causes, Results(results.records).slow_windows())
+
+    def test_client_is_blamed_only_for_slow_windows_of_a_silent_member(self) -> None:
+        results = healthy_run()
+        self.assertIn("every third call", results.slow_windows())
+        for fault in results.of("fault"):
+            fault["name"] = "kill"
+        self.assertNotIn("every third call", Results(results.records).slow_windows())
+        for window in results.of("window"):
+            window["p99_us"] = 8000
+        self.assertIn("No 10-second window", results.slow_windows())
+
     def test_plan_is_seeded_covers_both_roles_and_spares_the_survivor(self) -> None:
         plan, again, other = (list(itertools.islice(faults.plan(seed), 60)) for seed in (1, 1, 2))
         self.assertEqual(plan, again)
@@ -115,7 +134,7 @@ class Endurance(InDirectory):
         results = healthy_run()
         publish(results, self.folder)
         self.assertEqual(document.read_text(), f"before\n{BEGIN}\n\n{passage(results)}\n\n{END}\nafter\n")
-        self.assertLessEqual(len(passage(results).split()), 110)
+        self.assertLessEqual(len(passage(results).split()), 150)
         self.assertEqual(len(ElementTree.parse(self.folder / PLOT_PATH).findall("*/{*}polyline")), 3 * len(PROCESSES))
 
     def test_short_or_failed_run_is_not_published(self) -> None:

@@ -7,9 +7,10 @@ if the members, the standby cluster and a restore of the backup differ at the en
 The first ten minutes are the warm-up. A process's memory, disk or file descriptors are flat if their mean in the last
 third of the remaining time is at most 10 % above that in the first third, plus 4 MiB or two descriptors. A run of less
 than 25 minutes is too short for that verdict. The p99 is reported, but depends too much on the machine to fail a run.
+Windows with a p99 above a second are counted by the fault that they overlap.
 Disk includes the audit log, but not the corrupt files that a repair sets aside, of which a directory keeps five.
 
-Needs Go, OpenSSL, a network namespace, and `cargo build --release -p ringd -p ringctl`.
+Needs Go, OpenSSL, iptables, ss, a network namespace, and `cargo build --release -p ringd -p ringctl`.
 """
 
 import argparse
@@ -41,7 +42,7 @@ OPTIONS = (
 def run(arguments: argparse.Namespace) -> int:
     if arguments.render:
         return render(arguments.render, arguments.publish)
-    for program in (arguments.ringd, arguments.ringctl, arguments.load or "go", "openssl"):
+    for program in (arguments.ringd, arguments.ringctl, arguments.load or "go", "openssl", "iptables", "ss"):
         if not shutil.which(program):
             raise Failure(f"{program} is missing; see --help")
     folder = results_folder("endurance", arguments.out)

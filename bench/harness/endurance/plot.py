@@ -3,10 +3,11 @@
 from .. import charts
 from ..charts import Axis, Chart, Line, lines
 from .faults import SURVIVOR
-from .verdicts import MIB, PROCESSES, WINDOW_SECONDS, Results
+from .verdicts import CALM, MIB, PROCESSES, SILENT, WINDOW_SECONDS, Results
 
 SIZE = (840, 200)
 LABELS = {SURVIVOR: f"{SURVIVOR} (never restarted)", "standby": "standby cluster"}
+OTHER = "with another fault"
 RESOURCES = (
     ("memory", "Resident memory", "MiB", MIB),
     ("disk", "Disk, without the corrupt files that repairs set aside", "MiB", MIB),
@@ -28,8 +29,9 @@ def svg(results: Results) -> str:
             drawn.append(Line(style, LABELS.get(name, name), points))
         panels.append(chart(title, Axis(unit), drawn))
     drawn = []
-    for style, name, is_calm in ((charts.GREY, "between faults", True), (1, "with a fault", False)):
-        windows = [each for each in results.of("window") if results.is_calm(each) == is_calm]
+    named = [(results.circumstance(window), window) for window in results.of("window")]
+    for style, name in ((charts.GREY, CALM), (2, SILENT), (1, OTHER)):
+        windows = [each for found, each in named if name == (found if found in (CALM, SILENT) else OTHER)]
         points = [(max(results.offset(each), 0) / 60, each["p99_us"] / 1000, "") for each in windows]
         drawn.append(Line(style, name, points, is_joined=False))
     panels.append(chart(f"p99 of all calls in each {WINDOW_SECONDS} s", Axis("ms", "log"), drawn))

@@ -19,6 +19,10 @@ GROWTH_MAX = 0.10
 SLACK = {"memory": 4 * MIB, "disk": 4 * MIB, "descriptors": 2}
 # As in the load. A call is counted in the window in which it ends.
 WINDOW_SECONDS, CALL_TIMEOUT_SECONDS = 10, 5
+SLOW_P99_SECONDS = 1
+# These faults leave a member's client connection open, so the client's round robin keeps choosing that member.
+SILENT_FAULTS = ("freeze", "partition")
+SILENT, CALM = "with a member frozen or cut off", "between faults"
 PLOT_PATH = "docs/images/endurance.svg"
 
 Span = tuple[float, float]
@@ -54,6 +58,7 @@ class Results:
         third = (self.seconds - warm_up) / 3
         self.spans: list[Span] = [(warm_up, warm_up + third), (self.seconds - third, self.seconds)]
         self.faults: list[Span] = [(self.offset(fault, "began"), self.offset(fault)) for fault in self.of("fault")]
+        self.fault_names: list[str] = [fault["name"] for fault in self.of("fault")]
 
     def of(self, kind: str) -> list[Record]:
         return [record for record in self.records if record["kind"] == kind]
@@ -75,11 +80,36 @@ class Results:
         trends = (self.trend(process, resource) for process in PROCESSES for resource in SLACK)
         return [trend for trend in trends if self.is_long_enough and not trend.is_flat]
 
-    def is_calm(self, window: Record) -> bool:
-        """Whether none of the window's calls can have overlapped a fault or its recovery."""
+    def circumstance(self, window: Record) -> str:
+        """Names the fault, with its recovery, that the window's calls can have overlapped."""
         last = self.offset(window)
         first = last - WINDOW_SECONDS - CALL_TIMEOUT_SECONDS
-        return not any(begin < last and first < end for begin, end in self.faults)
+        faults = zip(self.fault_names, self.faults, strict=True)
+        names = [name for name, (begin, end) in faults if begin < last and first < end]
+        if any(name in SILENT_FAULTS for name in names):
+            return SILENT
+        return f"with the fault `{names[-1]}`" if names else CALM
+
+    def is_calm(self, window: Record) -> bool:
+        return self.circumstance(window) == CALM
+
+    def slow_windows(self) -> str:
+        windows = self.of("window")
+        slow = [window for window in windows if window["p99_us"] > SLOW_P99_SECONDS * 1e6]
+        if not slow:
+            return f"No {WINDOW_SECONDS}-second window had a p99 above {SLOW_P99_SECONDS}\N{NO-BREAK SPACE}s."
+        counts = collections.Counter(map(self.circumstance, slow))
+        causes = ", ".join(f"{'all' if count == len(slow) else count} {cause}" for cause, count in counts.most_common())
+        text = (
+            f"In {len(slow)} of {len(windows)} windows it was above {SLOW_P99_SECONDS}\N{NO-BREAK SPACE}s, and up to "
+            f"{max(window['p99_us'] for window in slow) / 1e6:.1f}\N{NO-BREAK SPACE}s: {causes}."
+        )
+        if SILENT in counts:
+            text += (
+                " Such a member's connection stays open, so etcd's client keeps sending it every third call, which "
+                f"waits for its return or the {CALL_TIMEOUT_SECONDS}-second deadline."
+            )
+        return text
 
     def p99(self, with_faults: bool) -> str:
         windows = [window for window in self.of("window") if with_faults or self.is_calm(window)]
@@ -130,6 +160,7 @@ def report(results: Results) -> str:
         f"means of minutes {spans}" + ("" if results.is_long_enough else "; too short to judge flatness"),
         *("".join(f"{cell:18}" for cell in row).rstrip() for row in rows),
         f"p99: {results.p99(False)} between faults, {results.p99(True)} with them",
+        results.slow_windows(),
         f"faults: {len(results.faults)}",
         f"calls: {results.total('window', 'calls')}",
         f"failed calls: {results.total('window', 'failed')}, of which {calm_failed} between faults",
@@ -153,7 +184,8 @@ def passage(results: Results) -> str:
         "and the standby cluster equalled the members. From the early to the late period, no process's mean memory, "
         f"disk or descriptors grew more than {100 * GROWTH_MAX:.0f}\N{NO-BREAK SPACE}% plus {SLACK['memory'] // MIB} "
         f"MiB or {SLACK['descriptors']} descriptors{growing and ', except ' + growing}. "
-        f"The p99 was {results.p99(False)} between faults, and {results.p99(True)} including them."
+        f"The p99 was {results.p99(False)} between faults, and {results.p99(True)} including them. "
+        f"{results.slow_windows()}"
     )
     wrapped = textwrap.fill(text, 120).replace("\N{NO-BREAK SPACE}", " ")
     return f"{wrapped}\n\n![Memory, disk, file descriptors and p99 over time]({PLOT_PATH})"
