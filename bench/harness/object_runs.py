@@ -44,6 +44,7 @@ class Pods(Workload[Subject]):
     flags: tuple[object, ...] = ()
     keys: int = 30_000
     value_bytes: int = 10_000
+    compacts: bool = True
 
     def conditions(self, runner: Runner) -> Json:
         settings = runner.settings
@@ -67,7 +68,8 @@ class Updates(Pods[Cluster]):
 
     def update(self, runner: Runner, cluster: Cluster, *flags: object, follower: bool = False) -> Json:
         flags += ("--warm-up", runner.settings.warm_up, "--seconds", runner.settings.seconds)
-        flags += ("--compact-interval", runner.settings.compact_interval, "--device-of", runner.work)
+        interval = runner.settings.compact_interval if self.compacts else 0
+        flags += ("--compact-interval", interval, "--device-of", runner.work)
         run = self.load(runner, cluster, "objects", *flags, follower=follower)
         self.verify(runner, cluster)
         return run

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 from .figures import Json
 from .machine import ROOT, Failure
 from .network import ISOLATED
-from .release import ladder, plan, publish, report, steps
+from .release import ladder, plan, publish, report, saturation, steps
 from .release.publish import update_perf
 from .test_support import InDirectory
 
@@ -46,7 +46,7 @@ def model_round(value: float) -> Json:
     run: Json = {}
     for figure in (figure for groups in report.GROUPS.values() for group in groups for figure in group.figures):
         parent, _, field = figure.path.rpartition(".")
-        (run.setdefault(parent, {}) if parent else run)[field] = value
+        (run.setdefault(parent, {}) if parent else run)[field] = 0.5 if figure.unit == "%" else value
     return run
 
 
@@ -63,6 +63,7 @@ def model_results() -> Json:
         "references": [ETCD],
         "commands": ["scripts/bench release"],
         "steps": {step.name: trials if step in plan.LARGE else rounds for step in plan.STEPS},
+        "loads": {"reads": "one member", "everyday": "50 updates/s"},
         "finished": [step.name for step in plan.STEPS],
         "failures": [],
     }
@@ -117,6 +118,69 @@ class Running(InDirectory):
         self.assertIn("error: reads on ringd", report.machine_list(results))
 
 
+class Saturation(InDirectory):
+    def run_paced(self, etcd_busy: Callable[[int], float]) -> tuple[Json, list[int]]:
+        """Returns the results, and the rate of each round."""
+        rates = []
+
+        def measure(_: object, step: plan.Short, name: str) -> Json:
+            rate = step.workloads[""].rate
+            rates.append(rate)
+            return {"p50_us": rate, "server_busy": etcd_busy(rate) * (name == ETCD)}
+
+        results = model_results() | {"steps": {}, "finished": []}
+        with mock.patch.object(steps, "measure_round", measure):
+            chosen = [step for step in plan.STEPS if step.name == "everyday"]
+            steps.Steps(replace(self.runner(), results=results), argparse.Namespace()).run(chosen)
+        return results, rates
+
+    def test_both_servers_get_the_highest_rate_that_saturates_neither(self) -> None:
+        results, rates = self.run_paced(lambda rate: rate / 60)
+        self.assertEqual(rates, [100] * 2 + [50] * 2 + [25] * 6)
+        self.assertIn("25 updates/s | 0.025 ms | 0.025 ms |", report.headline_table(results))
+        self.assertIn("| CPU | 0 % (0–0) | 41.7 % (41.7–41.7) |", report.perf_regions(results)["load"])
+        self.assertNotIn("saturated", report.machine_list(results))
+
+    def test_latency_of_a_saturated_server_is_named_and_is_no_headline(self) -> None:
+        results, _ = self.run_paced(lambda _: 0.95)
+        self.assertIn("latencies of a saturated server: everyday", report.machine_list(results))
+        self.assertNotIn("p50", report.headline_table(results) + report.headline_image(results))
+
+    def test_results_without_the_check_have_no_such_headline(self) -> None:
+        results = model_results()
+        del results["loads"]
+        self.assertEqual(report.saturated_steps(results), ["reads", "everyday"])
+
+    def test_backlog_or_any_busy_workload_saturates(self) -> None:
+        idle = {"server_busy": 0.1, "is_behind": False}
+        runs = (idle, idle | {"is_behind": True}, {"get": idle, "many": idle | {"server_busy": 0.8}})
+        self.assertEqual(list(map(saturation.is_saturated, runs)), [False, True, True])
+
+    def test_server_that_completes_too_few_updates_is_behind(self) -> None:
+        paced, reads = plan.paced(100).workloads[""], plan.reads(3, "").workloads["get"]
+        runner, cluster = self.runner(), mock.Mock(members=[])
+        for share, is_behind in ((0.98, False), (0.5, True)):
+            updates = share * plan.APISERVER_RATE * runner.settings.seconds
+            with (
+                mock.patch.object(plan.Paced, "update", return_value={"rate": 100 * share}),
+                mock.patch.object(plan.apiserver, "measure", return_value={"reads": 1, "updates": updates}),
+            ):
+                for workload in (paced, reads):
+                    self.assertEqual(workload.measure(runner, cluster)["is_behind"], is_behind)
+
+    def test_cpu_use_is_that_of_the_members_together(self) -> None:
+        now = 0.0
+
+        def load() -> Json:
+            nonlocal now
+            now = 4.0
+            return {"reads": 1}
+
+        members = [mock.Mock(cpu_seconds=lambda: now / 8)] * 3
+        with mock.patch.object(saturation, "time", mock.Mock(monotonic=lambda: now)):
+            self.assertEqual(saturation.with_server_busy(members, 5, load), {"reads": 1, "server_busy": 0.375})
+
+
 class Publishing(InDirectory):
     def setUp(self) -> None:
         super().setUp()
@@ -134,11 +198,16 @@ class Publishing(InDirectory):
         for path, before in ((self.perf, self.original), (self.readme, README)):
             self.assertEqual(region.sub("", path.read_text()), region.sub("", before))
 
+    def test_headline_on_nodes_has_their_pods_and_the_largest_probes(self) -> None:
+        table = report.headline_table(model_results())
+        self.assertRegex(table, r"nodes of four pods .* ten minutes \| 2 200 \| 670 \|")
+        self.assertIn("probe passed | 3 400 | 670 |", table)
+
     def test_bars_are_proportional_to_their_figures(self) -> None:
         publish.write(model_results(), self.folder)
         panels = ElementTree.parse(self.folder / publish.CHART).findall("{*}g")
         self.assertEqual(len(panels), len(report.HEADLINES))
-        ours, theirs = (float(bar.attrib["width"]) for bar in panels[1].findall("{*}rect"))
+        ours, theirs = (float(bar.attrib["width"]) for bar in panels[2].findall("{*}rect"))
         self.assertEqual(ours / theirs, 4)
 
     def test_unfinished_step_is_named_and_loses_its_earlier_figures(self) -> None:
@@ -147,7 +216,7 @@ class Publishing(InDirectory):
         results["finished"].remove("pods")
         publish.write(results, self.folder)
         self.assertIn("unfinished steps: pods", self.perf.read_text())
-        self.assertNotIn("full load |", self.perf.read_text() + self.readme.read_text())
+        self.assertNotRegex(self.perf.read_text() + self.readme.read_text(), r"pods.*full load \|")
 
     def test_refusal_changes_no_document(self) -> None:
         self.readme.write_text("# ringd\n")

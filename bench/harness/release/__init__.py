@@ -3,6 +3,7 @@
 Each module uses only those before it:
 
   ladder     which size of a large cluster to try next, and what the trials prove
+  saturation whether a load saturates a server
   plan       the steps, with their workloads, sizes, durations and time budgets
   trials     the control plane's load at one size
   steps      the order of rounds and trials, the deadline, and results.json

@@ -4,6 +4,9 @@ A complete run is written into PERF.md, README.md and docs/images/headlines.svg.
 saved after each round, tables.md and headlines.svg in target/release-figures/<time>/. A round that ends in an error is
 repeated once, and PERF.md names it; if it fails again, the other steps still run.
 
+A step that measures latencies starts again with a lighter load if a server uses over 70 % of its core or falls behind.
+If the lightest load saturates a server too, PERF.md says so, and the step has no headline.
+
 Exits with 1 after such an error, or if a step is unfinished. A size that is not sustained is no error.
 """
 

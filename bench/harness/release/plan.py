@@ -3,18 +3,29 @@
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
+from functools import partial, reduce
 from typing import Any
 
 from .. import apiserver, grpc, neighbours, objects
+from ..cluster import Cluster, endpoints
 from ..figures import Json
 from ..leader_faults import Client, Fault, freeze, kill_and_restart, restart_all
+from ..object_runs import Updates
 from ..runner import Runner
 from ..runs import verify
 from ..scenarios import SHALLOW, VALUE_BYTES
 from ..server import Server
 from ..workloads import Workload
+from .saturation import with_server_busy
 
 PODS, EVERYDAY_PODS, FLOOD_PODS, STORED_PODS = 5_000, 2_000, 2_000, 40_000
+FEW_PODS, WATCHES = 1_000, 30
+# Updates a second, of which latencies take the first that saturates neither server.
+PACED_RATES = (100, 50, 25, 10)
+# The updates a second of tests/k8s/bench.
+APISERVER_RATE = 300
+# A server is behind if it completes less of the offered rate. The Go client also skips updates when it is late itself.
+SERVED_MIN, APISERVER_SERVED_MIN = 0.9, 0.67
 PROBE_SECONDS = 15
 # How long a killed leader stays down.
 DOWN_SECONDS = 3
@@ -33,6 +44,9 @@ class Short:
     has_epoll: bool = False
     # Whether a run is complete without it.
     is_optional: bool = False
+    # Only a step that must not saturate a server names its load. If it does saturate one, `lighter` replaces it.
+    load: str = ""
+    lighter: "Short | None" = None
 
 
 @dataclass(frozen=True)
@@ -62,19 +76,65 @@ class SinglePuts(Workload[Server]):
         return run
 
 
+class Reads(apiserver.Reads):
+    def measure(self, runner: Runner, cluster: Cluster) -> Json:
+        seconds = runner.settings.seconds
+        run = with_server_busy(cluster.members, seconds, partial(super().measure, runner, cluster))
+        return run | {"is_behind": run["updates"] < APISERVER_SERVED_MIN * APISERVER_RATE * seconds}
+
+
+class QuietClient(neighbours.Case):
+    def measure(self, runner: Runner, store: neighbours.Store) -> Json:
+        return with_server_busy(store.members, runner.settings.seconds, partial(super().measure, runner, store))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Paced(Updates):
+    rate: int
+
+    def measure(self, runner: Runner, cluster: Cluster) -> Json:
+        run = self.update(runner, cluster, "--endpoints", endpoints(cluster.members), "--rate", self.rate)
+        return run | {"is_behind": run["rate"] < SERVED_MIN * self.rate}
+
+
+def reads(members: int, load: str) -> Short:
+    case = partial(Reads, title="", shown=(), at_follower=False, family="reads", members=members, tls=True)
+    return Short("reads", 125, {name: case(name, case=name) for name in ("get", "many")}, load=load)
+
+
+def paced(rate: int) -> Short:
+    updates = Paced("everyday", "", (), NO_HEARTBEATS, compacts=False, members=3, tls=True, rate=rate)
+    return Short("everyday", 65, {"": updates}, FEW_PODS, load=f"{rate} updates/s")
+
+
+def first_unsaturated(*steps: Short) -> Short:
+    return reduce(lambda lighter, step: replace(step, lighter=lighter), reversed(steps))
+
+
 def clients(fault: Fault) -> dict[str, Client]:
     return {client: Client(client, "", (), fault, client, family="fault") for client in fault.clients}
 
 
-FLOODS = {calls: replace(neighbours.ONE[calls], may_die=False) for calls in ("none", "writes")}
+FLOODS = {
+    "none": QuietClient("alone", "", (), neighbours.NO_FLOOD, may_die=False, family=neighbours.ONE["writes"].family),
+    "writes": replace(neighbours.ONE["writes"], may_die=False),
+}
+NO_HEARTBEATS = ("--heartbeat-rate", 0)
+MIXED = replace(objects.CLUSTER, name="mixed", flags=("--gets-per-update", 1))
+# A compaction would cancel a watch that lags. Few updates are in flight, so that they do not leave the watches behind.
+WATCHED = replace(
+    objects.CLUSTER, name="watches", flags=("--watchers", WATCHES, "--streams", 16, *NO_HEARTBEATS), compacts=False
+)
 INCOMPRESSIBLE = replace(objects.CLUSTER, flags=objects.INCOMPRESSIBLE)
-THREE = Large("three", 1560, "Three members, mutual TLS, ten minutes", 3, 600, 120, (20_000, 1_500))
-SINGLE = Large("single", 540, "One member, two minutes", 1, 120, 40, (60_000, 3_000))
+THREE = Large("three", 1510, "Three members, mutual TLS, ten minutes", 3, 600, 120, (50_000, 1_500))
+SINGLE = Large("single", 465, "One member, two minutes", 1, 120, 40, (130_000, 4_500))
 LARGE = (THREE, SINGLE)
 STEPS: tuple[Short | Large, ...] = (
-    Short("reads", 100, {case: apiserver.THREE[case] for case in ("get", "many")}),
+    first_unsaturated(reads(3, "three members"), reads(1, "one member")),
     Short("pods", 200, {"": objects.CLUSTER}, PODS, seconds=8, has_epoll=True),
-    Short("everyday", 80, {"": objects.everyday(100)}, EVERYDAY_PODS),
+    Short("mixed", 65, {"": MIXED}, FEW_PODS, seconds=4),
+    Short("watches", 50, {"": WATCHED}, FEW_PODS, seconds=4),
+    first_unsaturated(*map(paced, PACED_RATES)),
     Short("killed", 60, clients(Fault(kill_and_restart, ("follower", "own"))), seconds=DOWN_SECONDS + 1),
     Short("frozen", 55, clients(Fault(freeze))),
     Short("rolling", 80, clients(Fault(restart_all, ("all",))), seconds=7),

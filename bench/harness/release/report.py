@@ -7,11 +7,12 @@ from .. import charts, figures, tables
 from ..figures import OURS, OURS_ON_EPOLL, SCALES, Figure, Json, digits, markdown_table
 from ..large_cluster.search import is_sustained
 from . import ladder, plan
+from .saturation import is_saturated
 
 
 @dataclass(frozen=True)
 class Group:
-    """The rows of one workload."""
+    """The rows of one workload. In the title, `{load}` stands for the load that the step has chosen."""
 
     step: str
     title: str
@@ -21,12 +22,13 @@ class Group:
 
 @dataclass(frozen=True)
 class Headline:
-    """A row of the README and a panel of the chart."""
+    """A row of the README and a panel of the chart. The condition may have `{load}`, like a group's title."""
 
     step: str
     figure: Figure
     condition: str
     is_higher_better: bool = False
+    is_of_probe: bool = False
 
 
 def fault_figures(client: str) -> tuple[Figure, ...]:
@@ -37,17 +39,23 @@ def percentiles(prefix: str = "") -> tuple[Figure, ...]:
     return tuple(Figure(name, f"{prefix}{name}_us", "ms") for name in ("p50", "p99"))
 
 
+def read_figures(case: str) -> tuple[Figure, ...]:
+    return Figure("p50", f"{case}.read_p50_us", "ms"), Figure("CPU", f"{case}.server_busy", "%")
+
+
 RATE = Figure("updates", "rate", "/s")
 STORED = f"{digits(plan.STORED_PODS)} pods"
 # By the name of their region in PERF.md.
 GROUPS = {
     "load": (
-        Group("reads", "Consistent GET, one quiet resource", (Figure("p50", "get.read_p50_us", "ms"),)),
-        Group("reads", "With 50 resources, three apiservers", (Figure("p50", "many.read_p50_us", "ms"),)),
-        Group("pods", f"{digits(plan.PODS)} pods, full load", (RATE, Figure("p99", "p99_us", "ms"))),
+        Group("reads", "Consistent GET, one quiet resource, {load}", read_figures("get")),
+        Group("reads", "With 50 resources, three apiservers", read_figures("many")),
+        Group("pods", f"{digits(plan.PODS)} pods, full load", (RATE,)),
         Group("pods", "With ringd on epoll", (RATE,), OURS_ON_EPOLL),
         Group("incompressible", "With incompressible pods", (RATE,)),
-        Group("everyday", "100 pod updates/s", (*percentiles(), Figure("CPU", "server_busy", "%"))),
+        Group("mixed", "One get per update, full load", (RATE, Figure("gets", "get_rate", "/s"))),
+        Group("watches", f"{plan.WATCHES} watches, full load", (Figure("events", "event_rate", "/s"),)),
+        Group("everyday", "Pods at {load}", (*percentiles(), Figure("CPU", "server_busy", "%"))),
     ),
     "faults": (
         Group("killed", "Leader killed, a follower's client", fault_figures("follower")),
@@ -57,7 +65,9 @@ GROUPS = {
     ),
     "member": (
         Group("put", "One 256-byte put at a time", percentiles()[:1]),
-        Group("flood", "Quiet client's updates, alone", percentiles("none.")),
+        Group(
+            "flood", "Quiet client's updates, alone", (*percentiles("none."), Figure("CPU", "none.server_busy", "%"))
+        ),
         Group("flood", "Beside a flood of writes", percentiles("writes.")),
         Group(
             "store",
@@ -80,11 +90,13 @@ LARGE_FIGURES = (
     Figure("peak disk", "data_bytes", "MiB"),
 )
 WITH_TLS = "three members, mutual TLS"
+NODES = Figure("Simulated nodes of four pods", "node_count", "")
 HEADLINES = (
-    Headline("three", Figure("Simulated nodes sustained", "node_count", ""), f"{WITH_TLS}, one ten-minute run", True),
+    Headline("three", NODES, f"{WITH_TLS}, ten minutes", True),
+    Headline("three", NODES, f"largest {plan.PROBE_SECONDS}-second probe passed", True, is_of_probe=True),
     Headline("pods", Figure("Updates of 10 KB pods", "rate", "/s"), f"{WITH_TLS}, full load", True),
-    Headline("everyday", Figure("Pod update, p50", "p50_us", "ms"), f"{WITH_TLS}, 100 updates/s"),
-    Headline("reads", Figure("Consistent GET, p50", "many.read_p50_us", "ms"), "three apiservers, 50 resources"),
+    Headline("everyday", Figure("Pod update, p50", "p50_us", "ms"), WITH_TLS + ", {load}"),
+    Headline("reads", Figure("Consistent GET, p50", "many.read_p50_us", "ms"), "{load}, 50 resources"),
     Headline("killed", Figure("Slowest call, leader killed", "follower.slowest_us", "ms"), "a follower's client"),
     Headline("put", Figure("Small put, p50", "p50_us", "ms"), "one member, one put at a time"),
     Headline("store", Figure("Resident memory", "rss_bytes", "MiB"), f"one member, {STORED}, restarted and read"),
@@ -105,13 +117,41 @@ def counted_runs(results: Json, step: str, server: str) -> list[Json]:
     return runs if step in results["finished"] else []
 
 
+def largest_probe(trials: list[Json]) -> list[Json]:
+    """The largest that passed, if any did."""
+    passed = [trial for trial in trials if not trial["is_long"] and is_sustained(trial)]
+    return sorted(passed, key=lambda trial: trial["node_count"])[-1:]
+
+
+def with_load(results: Json, step: str, text: str) -> str:
+    return text.format(load=results.get("loads", {}).get(step, "unknown load"))
+
+
+def saturated_steps(results: Json) -> list[str]:
+    """The finished steps whose latencies are not known to be those of unsaturated servers."""
+    names = [step.name for step in plan.STEPS if isinstance(step, plan.Short) and step.load]
+    return [
+        name
+        for name in names
+        if (runs := [run for server in servers(results) for run in counted_runs(results, name, server)])
+        and (name not in results.get("loads", {}) or any(map(is_saturated, runs)))
+    ]
+
+
+def headline_runs(results: Json, headline: Headline, server: str) -> list[Json]:
+    if headline.is_of_probe:
+        return largest_probe(results["steps"].get(headline.step, {}).get(server, []))
+    return [] if headline.step in saturated_steps(results) else counted_runs(results, headline.step, server)
+
+
 def medians(results: Json) -> dict[Headline, list[float]]:
     """Each server's median in the figure's unit, for the headlines that both servers have."""
     found = {}
     for each in HEADLINES:
-        values = [figures.values(counted_runs(results, each.step, name), each.figure.path) for name in servers(results)]
+        values = [figures.values(headline_runs(results, each, name), each.figure.path) for name in servers(results)]
         if all(values):
-            found[each] = [statistics.median(rounds) * SCALES.get(each.figure.unit, 1) for rounds in values]
+            filled = replace(each, condition=with_load(results, each.step, each.condition))
+            found[filled] = [statistics.median(rounds) * SCALES.get(each.figure.unit, 1) for rounds in values]
     return found
 
 
@@ -133,7 +173,10 @@ def headline_image(results: Json) -> str:
         ]
         panels.append(replace(charts.bars(headline.figure.title, "", {about: drawn}, width=420), legend={}))
     title = f"{' and '.join(servers(results))} on one machine with {results['machine']['cores']} cores"
-    about = "Medians of three rounds unless stated. Each panel has its own linear scale from zero."
+    about = (
+        "Node counts are single runs on two cores, the rest medians of three rounds. Members share one core, except "
+    )
+    about += "at the first start. Scales begin at zero."
     return charts.image(title, about, panels, columns=2)
 
 
@@ -141,8 +184,9 @@ def group_table(results: Json, groups: tuple[Group, ...]) -> str:
     rows = []
     for group in groups:
         runs = [counted_runs(results, group.step, name) for name in (group.ours, servers(results)[-1])]
+        title = with_load(results, group.step, group.title)
         for figure in group.figures if all(runs) else ():
-            rows.append([group.title, figure.title, *(figures.cell(each, figure) for each in runs)])
+            rows.append([title, figure.title, *(figures.cell(each, figure) for each in runs)])
     return markdown_table(["workload", "figure", *servers(results)], rows)
 
 
@@ -155,8 +199,7 @@ def failure_cell(trials: list[Json]) -> str:
 
 
 def probe_cell(trials: list[Json]) -> str:
-    passed = [trial["node_count"] for trial in trials if not trial["is_long"] and is_sustained(trial)]
-    return digits(max(passed)) if passed else "none"
+    return next((digits(trial["node_count"]) for trial in largest_probe(trials)), "none")
 
 
 def large_table(results: Json, step: plan.Large) -> str:
@@ -176,8 +219,9 @@ def large_table(results: Json, step: plan.Large) -> str:
 def machine_list(results: Json) -> str:
     machine = results["machine"]
     run = f"{machine['time'][:10]}, {results['version']}, {tables.commit_of(results)}"
-    run += f"; {machine['load_at_start']:.1f} cores busy beforehand"
-    lines = [*tables.hardware_lines(results)[:2], run + ("; resumed" if len(results["commands"]) > 1 else "")]
+    lines = [*tables.hardware_lines(results)[:2], run]
+    if saturated := saturated_steps(results):
+        lines.append(f"latencies of a saturated server: {', '.join(saturated)}")
     if unfinished := [step.name for step in plan.STEPS if step.name not in results["finished"]]:
         lines.append(f"unfinished steps: {', '.join(unfinished)}")
     if results["failures"]:

@@ -15,6 +15,7 @@ from ..runs import clock
 from ..workloads import Round
 from . import ladder
 from .plan import Large, Short
+from .saturation import is_saturated
 from .trials import Trials
 
 ATTEMPTS = 2
@@ -71,7 +72,7 @@ class Steps:
             signal.alarm(0)
 
     def run_short(self, step: Short) -> bool:
-        """Returns whether all rounds were measured. Those of an unfinished earlier attempt are replaced."""
+        """Returns whether all rounds were measured. Those of an unfinished attempt or a heavier load are replaced."""
         if not self.has_time(step.name, step.budget):
             return False
         settings = self.runner.settings
@@ -80,6 +81,8 @@ class Steps:
         names = [OURS, self.etcd, *([OURS_ON_EPOLL] if step.has_epoll else [])]
         runs: Json = {name: [] for name in names}
         self.results["steps"][step.name] = runs
+        if step.load:
+            self.results.setdefault("loads", {})[step.name] = step.load
         with replace(self.runner, settings=settings).scope() as runner:
             for name in names * settings.rounds:
                 title = f"{step.name} on {name}"
@@ -88,6 +91,9 @@ class Steps:
                         break
                 else:
                     return False
+                if step.lighter and is_saturated(run) and not settings.quick:
+                    self.log(f"{title}: saturated with {step.load}; starting again with {step.lighter.load}")
+                    return self.run_short(step.lighter)
                 runs[name].append(run)
                 self.log(f"{title}: round {len(runs[name])} of {settings.rounds}")
                 self.runner.save()
