@@ -173,10 +173,8 @@ def headline_image(results: Json) -> str:
         ]
         panels.append(replace(charts.bars(headline.figure.title, "", {about: drawn}, width=420), legend={}))
     title = f"{' and '.join(servers(results))} on one machine with {results['machine']['cores']} cores"
-    about = (
-        "Node counts are single runs on two cores, the rest medians of three rounds. Members share one core, except "
-    )
-    about += "at the first start. Scales begin at zero."
+    about = "Node counts are single runs, the rest medians of three. "
+    about += "Members share one core, or two for the nodes and the first start."
     return charts.image(title, about, panels, columns=2)
 
 
