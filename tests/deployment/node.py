@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import tempfile
+import traceback
 import unittest
 from pathlib import Path
 
@@ -67,8 +68,10 @@ class Node:
     def __enter__(self) -> "Node":
         return self
 
-    def __exit__(self, kind: type | None, *_: object) -> None:
+    def __exit__(self, kind: type | None, error: BaseException | None, _: object) -> None:
         if kind not in (None, unittest.SkipTest):
+            # Before the logs, which may be too long to be shown whole.
+            print("".join(traceback.format_exception(error)), flush=True)
             for log in self.logs:
                 print(f"\n----- {log.parent.name}\n{log.read_text()[-LOG_TAIL_BYTES:]}", flush=True)
         for pod in list(self.pods.values()):

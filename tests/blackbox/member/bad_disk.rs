@@ -127,8 +127,8 @@ fn full_disk_rejects_writes_until_space_is_freed() {
         server.kill_and_restart();
         let channel = server.channel().await;
         assert_eq!(get(&channel, "last").await, Ok(Some(b"write".to_vec())));
-        // Checkpoints may not have deleted the compacted records yet. Then the disk is still full, and the member starts
-        // by refusing writes until they have.
+        // Checkpoints may not have deleted the compacted records yet. Then the disk is still full, and the member
+        // starts by refusing writes until they have.
         assert_eq!(wait_for_space(&channel, b"").await, revision + 1);
     });
 }
