@@ -16,8 +16,9 @@ import threading
 import unittest
 from pathlib import Path
 
-import system
 from test_packages import PLATFORM, TARGET, have_own_network_and_mounts, run, running, wait_until
+
+import system
 
 sys.path.append(str(TARGET / "python-clients"))
 
@@ -50,7 +51,7 @@ LOOKUPS = (
 FOREIGN_MODULE = "__attribute__((constructor)) static void load(void) { __builtin_trap(); }"
 
 
-def serve_dns(server):
+def serve_dns(server: socket.socket) -> None:
     while True:
         packet, sender = server.recvfrom(4096)
         response = dns.message.make_response(dns.message.from_wire(packet), recursion_available=True)
@@ -62,33 +63,33 @@ def serve_dns(server):
         server.sendto(response.to_wire(), sender)
 
 
-def setUpModule():
+def setUpModule() -> None:
     have_own_network_and_mounts()
     server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     server.bind(("127.0.0.1", 53))
     threading.Thread(target=serve_dns, args=(server,), daemon=True).start()
 
 
-def inside(root, *command):
+def inside(root: Path, *command: str) -> list[object]:
     # etcd's releases have only Go's own resolver.
     return [shutil.which("env"), "-i", "GODEBUG=netdns=go", shutil.which("chroot"), root, *command]
 
 
-def succeeds(command):
+def succeeds(command: list[object]) -> bool:
     return subprocess.run([str(word) for word in command], capture_output=True).returncode == 0
 
 
 class Static(unittest.TestCase):
-    def directory(self):
+    def directory(self) -> Path:
         return Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def root_of_ringd(self):
+    def root_of_ringd(self) -> Path:
         root = self.directory()
         [tarball] = PACKAGES.glob(f"etcd-v*-linux-{PLATFORM}.tar.gz")
         run("tar", "xf", tarball, "-C", root, "--strip-components=1", "--wildcards", "*/etcd", "*/etcdctl", "*/ringctl")
         return root
 
-    def root_of_etcd(self):
+    def root_of_etcd(self) -> Path:
         root = self.directory()
         for name, content in system.of_this_machine(list(ETCD.values())).items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
@@ -98,7 +99,7 @@ class Static(unittest.TestCase):
             shutil.copy(program, root / name)
         return root
 
-    def test_no_program_of_any_architecture_needs_a_library(self):
+    def test_no_program_of_any_architecture_needs_a_library(self) -> None:
         tarballs = list(PACKAGES.glob("*-linux-*.tar.gz"))
         self.assertTrue(tarballs)
         for tarball in tarballs:
@@ -110,13 +111,13 @@ class Static(unittest.TestCase):
                     file.write_bytes(archive.extractfile(member).read())
                     self.assertNotRegex(run("readelf", "--segments", "--dynamic", file), "INTERP|NEEDED", member.name)
 
-    def test_notices_have_the_licence_of_glibc(self):
+    def test_notices_have_the_licence_of_glibc(self) -> None:
         [tarball] = PACKAGES.glob(f"ringd-*-linux-{platform.machine()}.tar.gz")
         notices = run("tar", "xOf", tarball, "--wildcards", "*/THIRD-PARTY-NOTICES")
         self.assertIn("GNU C Library", notices)
         self.assertIn("GNU LESSER GENERAL PUBLIC LICENSE", notices)
 
-    def test_programs_work_in_an_empty_root(self):
+    def test_programs_work_in_an_empty_root(self) -> None:
         root = self.root_of_ringd()
         with running(*inside(root, "/etcd", "--log-level=error")) as server:
             wait_until(lambda: succeeds(inside(root, "/etcdctl", "put", "key", "value")), server)
@@ -128,7 +129,7 @@ class Static(unittest.TestCase):
         self.assertEqual(server.returncode, 0)
         self.assertEqual(run(*inside(root, "/ringctl", "get", "key", "--from=/saved.db")), "key\nvalue\n")
 
-    def test_clients_resolve_names_as_etcdctl_does(self):
+    def test_clients_resolve_names_as_etcdctl_does(self) -> None:
         roots = {"etcd": self.root_of_etcd(), "ringd": self.root_of_ringd()}
         urls = [f"--{kind}-client-urls=http://{MEMBER}:2379" for kind in ("listen", "advertise")]
         with running(*inside(roots["ringd"], "/etcd", "--log-level=error", *urls)) as server:
@@ -140,7 +141,7 @@ class Static(unittest.TestCase):
                         flags = (f"--endpoints={name}:2379", f"--command-timeout={30 if is_found else 2}s")
                         self.assertEqual(succeeds(inside(root, "/etcdctl", *flags, "get", "key")), is_found)
 
-    def test_members_find_each_other_by_name(self):
+    def test_members_find_each_other_by_name(self) -> None:
         for root in (self.root_of_etcd(), self.root_of_ringd()):
             self.configure(root, "foreign files dns")
             peers = {"a": "http://pod.service:1380", "b": "http://in-hosts:2380"}
@@ -162,7 +163,7 @@ class Static(unittest.TestCase):
             with running(*first), running(*second) as server:
                 wait_until(lambda: succeeds([ETCD["etcdctl"], "put", "key", "value"]), server)
 
-    def configure(self, root, sources):
+    def configure(self, root: Path, sources: str | None) -> None:
         for name in ("etc", "usr/lib"):
             (root / name).mkdir(parents=True, exist_ok=True)
         (root / "etc/hosts").write_text(HOSTS)
