@@ -113,7 +113,8 @@ class Operations(InNamespace):
 
         self.sh("kubectl delete pvc/data-ringd-{0,1} pod/ringd-{0,1}")
         self.wait("the log advises a recovery", lambda: "ringctl recover" in self.sh("kubectl logs ringd-2"))
-        self.wait("it is accepted", lambda: self.sh(f"kubectl exec ringd-2 -- {documented('ringctl recover')} 2>&1"))
+        recover = manual.find("docs/runbooks/lost-quorum.md", "kubectl exec").replace("POD", "ringd-2")
+        self.wait("it is accepted", lambda: self.sh(f"{recover} 2>&1"))
         self.await_cluster(3)
         self.sh(documented("snapshot save"))
         self.sh("ringctl snapshot restore backup.db --data-dir restored")
