@@ -437,7 +437,8 @@ class Builds(unittest.TestCase):
             with mock.patch("subprocess.run", return_value=mock.Mock(returncode=0)) as started:
                 built = package["build"](architecture, package["Toolchain"]("2.36", {}), pgo)
             commands = [call.args[0] for call in started.call_args_list]
-            self.assertEqual([ROOT / "scripts/optimize", "--static"] in commands, is_optimized)
+            optimize = [ROOT / "scripts/optimize", f"--rustflags={package['toolchain'].RUSTFLAGS}"]
+            self.assertEqual(optimize in commands, is_optimized)
             self.assertIn("+crt-static", started.call_args.kwargs["env"]["RUSTFLAGS"])
             self.assertEqual(built["ringd"] == TARGET / "optimized/ringd", is_optimized)
             self.assertEqual("ringd" in commands[-1], not is_optimized)

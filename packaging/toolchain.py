@@ -19,7 +19,8 @@ import system
 GLIBC_MIN = "2.34"
 GCC = "15.2.0"
 PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
-RUSTFLAG = "-Ctarget-feature=+crt-static"
+# Otherwise the crate getrandom looks for its system call with dlsym, fails, and needs /dev/random.
+RUSTFLAGS = '-Ctarget-feature=+crt-static --cfg=getrandom_backend="linux_getrandom"'
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ from functools import partial
 from . import scenarios
 from .figures import OURS
 from .machine import ROOT, TARGET, Failure, say
-from .options import Option, exclusive
+from .options import Option
 from .runner import Runner, Settings
 
 OPTIMIZED = TARGET / "optimized"
@@ -23,7 +23,7 @@ CONTROL_PLANE_NODES = 30_000
 # Values that share pages, and that have pages of their own; the stages' own lie in leaves.
 LONG_VALUES = (4096, 65_536)
 OPTIONS = (
-    Option("--static", False, "for packages: link statically, and strip"),
+    Option("--rustflags", "", "for packages: build ringd with these flags too, and strip"),
     Option("--glibc", None, "link for it with cargo-zigbuild, and strip", metavar="VERSION"),
 )
 
@@ -110,16 +110,15 @@ def train(program, loader=TARGET / "release/ringd-bench"):
 
 
 def run(arguments):
-    exclusive(arguments, "static", "glibc")
     merger, counts, profile = profdata(), OPTIMIZED / "counts", OPTIMIZED / "ringd.profdata"
-    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "ringd", "-p", "ringd-bench"], cwd=ROOT, check=True)
+    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "ringd-bench", "--bin", "ringd-bench"], cwd=ROOT, check=True)
     shutil.rmtree(counts, ignore_errors=True)
     # The profile identifies functions by symbol name, which depends on cargo's packages and settings but not on the
     # linker. So the two builds differ only in the linker: zig cannot link an instrumented binary.
-    strip = arguments.static or arguments.glibc is not None
-    linking = ["-Ctarget-feature=+crt-static"] if arguments.static else []
-    train(build("counting", [*linking, f"-Cprofile-generate={counts}"], strip=strip))
+    strip = bool(arguments.rustflags or arguments.glibc)
+    flags = arguments.rustflags.split()
+    train(build("counting", [*flags, f"-Cprofile-generate={counts}"], strip=strip))
     subprocess.run([merger, "merge", "--output", profile, counts], check=True)
-    shutil.copy(build("guided", [*linking, f"-Cprofile-use={profile}"], arguments.glibc, strip), OPTIMIZED / "ringd")
+    shutil.copy(build("guided", [*flags, f"-Cprofile-use={profile}"], arguments.glibc, strip), OPTIMIZED / "ringd")
     print(OPTIMIZED / "ringd")
     return 0

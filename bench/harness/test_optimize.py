@@ -11,7 +11,7 @@ from . import optimize
 HOST = "x86_64-unknown-linux-gnu"
 
 
-def builds(glibc: str | None, static: bool = False) -> list[tuple[list[str], dict[str, str]]]:
+def builds(glibc: str | None, rustflags: str = "") -> list[tuple[list[str], dict[str, str]]]:
     """The command and environment of the instrumented and of the optimized build."""
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -26,7 +26,7 @@ def builds(glibc: str | None, static: bool = False) -> list[tuple[list[str], dic
         mock.patch("builtins.print"),
         mock.patch("subprocess.run") as run,
     ):
-        optimize.run(argparse.Namespace(glibc=glibc, static=static))
+        optimize.run(argparse.Namespace(glibc=glibc, rustflags=rustflags))
     return [(call.args[0], call.kwargs["env"]) for call in run.call_args_list if "env" in call.kwargs]
 
 
@@ -38,7 +38,7 @@ class Builds(unittest.TestCase):
         self.assertIn("-Cprofile-use=", second["CARGO_ENCODED_RUSTFLAGS"])
 
     def test_both_static_builds_link_statically(self) -> None:
-        (instrumented, first), (optimized, second) = builds(None, static=True)
+        (instrumented, first), (optimized, second) = builds(None, rustflags="-Ctarget-feature=+crt-static")
         self.assertEqual(instrumented, optimized)
         for environment in (first, second):
             self.assertIn("+crt-static", environment["CARGO_ENCODED_RUSTFLAGS"])

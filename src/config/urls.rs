@@ -245,10 +245,10 @@ pub fn bind_address(host: &str, port: u16) -> Result<SocketAddr, String> {
     if let Some(address) = listed.into_iter().find(SocketAddr::is_ipv4) {
         return Ok(SocketAddr::new(address.ip(), port));
     }
-    let found = (host, port).to_socket_addrs();
-    let found = found.map_err(|error| format!("localhost: {error}"))?;
+    // An empty root has no resolver, and the default URLs must work there too.
+    let found = (host, port).to_socket_addrs().into_iter().flatten();
     let first = found.min_by_key(SocketAddr::is_ipv6);
-    first.ok_or_else(|| "localhost has no address".to_string())
+    Ok(first.unwrap_or((Ipv4Addr::LOCALHOST, port).into()))
 }
 
 /// The addresses to dial for a host that is an IP address or empty; `None` for a DNS name.

@@ -127,7 +127,9 @@ impl Scrape {
     }
 
     pub fn uptime(&self) -> Option<f64> {
-        self.age("process_start_time_seconds")
+        const START: &str = "process_start_time_seconds";
+        // A member without /proc reports 0.
+        self.age(START).filter(|_| self.value(START) != Some(0.0))
     }
 
     /// The observations since an earlier scrape, or else since the member's startup.
