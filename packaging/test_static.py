@@ -151,6 +151,7 @@ class Static(unittest.TestCase):
                     root,
                     "/etcd",
                     f"--name={name}",
+                    f"--data-dir=/{name}",
                     "--log-level=error",
                     f"--initial-cluster={cluster}",
                     f"--initial-advertise-peer-urls={peers[name]}",
