@@ -86,7 +86,7 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
         assert!(response.contains("is_secret") && !response.contains("\"text") && !response.contains("aHVu"));
     }
     browser.click("main", "Show them");
-    browser.expect("main", &["-  key: b2xk", "+  key: aHVudGVyMg=="]);
+    browser.expect("main:focus", &["-  key: b2xk", "+  key: aHVudGVyMg=="]);
     browser.click(".tabs", "Value");
     browser.expect(".code.yaml", &["kind: Secret"]);
     browser.click("main", "JSON");
@@ -126,10 +126,12 @@ fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
     browser.click(":is(.space, .stored)", "/many/");
     browser.expect(".keys table", &["099"]);
     for last in ["199", "249"] {
-        browser.click("main", "Show more");
+        browser.expect("main footer", &["Show more"]);
+        browser.evaluate("document.querySelector('main footer button').focus()");
+        browser.press("Enter");
         browser.expect(".keys table", &[last]);
     }
-    browser.expect("main footer", &["250 keys"]);
+    browser.expect("main footer:focus", &["250 keys"]);
     browser.click("#tree", "Show more");
     browser.expect("#tree [title='/many/199']", &["199"]);
     browser.open(&format!("{}#/keys?prefix=/nothing/", ui.url));
@@ -351,6 +353,16 @@ fn requests_need_the_token_the_own_host_and_the_own_origin() {
             "{request}"
         );
     }
+}
+
+#[test]
+fn truncated_secret_stays_hidden_under_any_key() {
+    let server = Server::subject(&[]);
+    let value = b"k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x40hunter2";
+    call(&server, PutRequest::new("/copy", value));
+    let response = Ui::start(command(&server, "ui")).api("value?key=/copy&format=hex");
+    assert_eq!(response["is_secret"], true);
+    assert!(!response.to_string().contains("hunter2"), "{response}");
 }
 
 #[test]

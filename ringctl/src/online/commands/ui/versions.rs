@@ -15,6 +15,8 @@ use serde_json::{Value, json};
 
 /// A value that is not an object of Kubernetes counts as a secret if its key has one of these words.
 const SECRET_WORDS: [&str; 5] = ["secret", "password", "passwd", "token", "credential"];
+/// The beginning of a Secret in protobuf, which tells its kind even if the rest does not decode.
+const SECRET_ENVELOPE: &[u8] = b"k8s\0\n\x0c\n\x02v1\x12\x06Secret";
 
 fn is_secret(pair: &KeyValue) -> bool {
     let key = String::from_utf8_lossy(&pair.key).to_lowercase();
@@ -25,7 +27,7 @@ fn is_secret(pair: &KeyValue) -> bool {
             Some(object) => {
                 object["kind"] == "Secret" || key.contains("/secrets/") || has_private_key(&object.to_string())
             }
-            None => SECRET_WORDS.iter().any(|word| key.contains(word)),
+            None => pair.value.starts_with(SECRET_ENVELOPE) || SECRET_WORDS.iter().any(|word| key.contains(word)),
         }
 }
 

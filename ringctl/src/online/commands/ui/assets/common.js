@@ -104,7 +104,10 @@ export async function loading(place, signal, load, text = 'Loading') {
   } catch (cause) {
     if (!signal.aborted) fill(place, failure(cause, () => loading(place, signal, load, text)));
   }
-  if (hadFocus) place.querySelector('button')?.focus({ preventScroll: true });
+  if (!hadFocus) return;
+  // The last page has no button, and the next Tab must not start from the top.
+  place.tabIndex = -1;
+  (place.querySelector('button') ?? place).focus({ preventScroll: true });
 }
 
 export function copyButton(text, label = 'Copy') {

@@ -145,6 +145,7 @@ export function history(root, { key }, signal) {
   const reveal = () => {
     revealed = key;
     history(root, { key }, signal);
+    document.querySelector('main').focus();
   };
   const card = (version) => h('article.version', {},
     h('h2', {},
