@@ -111,6 +111,19 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
     browser.expect("main", &["As of revision 16", "last words"]);
 }
 
+fn page_through_keys(browser: &mut Browser) {
+    browser.expect(".keys table", &["099"]);
+    for last in ["199", "249"] {
+        browser.expect("main footer", &["Show more"]);
+        browser.evaluate("document.querySelector('main footer button').focus()");
+        browser.press("Enter");
+        browser.expect(".keys table", &[last]);
+    }
+    browser.expect("main footer:focus", &["250 keys"]);
+    browser.click("#tree", "Show more");
+    browser.expect("#tree [title='/many/199']", &["199"]);
+}
+
 /// Goes through every view that all sources have, and runs the command that restores the odd key.
 fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
     browser.open(&ui.url);
@@ -124,16 +137,7 @@ fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
     });
     browser.expect("main", &["Space by prefix", &format!("/odd/{MARKUP}/")]);
     browser.click(":is(.space, .stored)", "/many/");
-    browser.expect(".keys table", &["099"]);
-    for last in ["199", "249"] {
-        browser.expect("main footer", &["Show more"]);
-        browser.evaluate("document.querySelector('main footer button').focus()");
-        browser.press("Enter");
-        browser.expect(".keys table", &[last]);
-    }
-    browser.expect("main footer:focus", &["250 keys"]);
-    browser.click("#tree", "Show more");
-    browser.expect("#tree [title='/many/199']", &["199"]);
+    page_through_keys(browser);
     browser.open(&format!("{}#/keys?prefix=/nothing/", ui.url));
     browser.expect("main", &["This prefix is empty"]);
 
