@@ -295,15 +295,17 @@ impl DurabilityModel {
 
     /// Drops the files that have no durable or pending directory entry, unless `in_use` returns true for them.
     pub fn forget(&mut self, in_use: impl Fn(InodeId) -> bool) {
-        let mut named = BTreeSet::new();
-        for directory in self.directories.values() {
-            named.extend(directory.durable.values().copied());
-            named.extend(directory.pending.iter().filter_map(|pending| match &pending.change {
-                SimulatedDirectoryOp::Insert { inode, .. } | SimulatedDirectoryOp::Rename { inode, .. } => Some(*inode),
-                SimulatedDirectoryOp::Remove { .. } => None,
-            }));
-        }
-        self.files.retain(|inode, _| named.contains(inode) || in_use(*inode));
+        let is_named = |inode: &InodeId, directory: &DirectoryDurability| {
+            let is_pending = directory.pending.iter().any(|pending| match &pending.change {
+                SimulatedDirectoryOp::Insert { inode: named, .. }
+                | SimulatedDirectoryOp::Rename { inode: named, .. } => named == inode,
+                SimulatedDirectoryOp::Remove { .. } => false,
+            });
+            is_pending || directory.durable.values().any(|named| named == inode)
+        };
+        let directories = &self.directories;
+        (self.files)
+            .retain(|inode, _| in_use(*inode) || directories.values().any(|directory| is_named(inode, directory)));
     }
 
     /// The durable contents of a file, for assertions.

@@ -471,19 +471,22 @@ impl InMemoryFileSystem {
 
     /// Drops inodes that are neither linked nor open.
     fn drop_unreachable(&mut self) {
-        let mut reachable: std::collections::BTreeSet<InodeId> =
-            self.handles.values().map(|handle| handle.inode).collect();
-        let mut directories = vec![ROOT];
-        reachable.insert(ROOT);
-        while let Some(directory) = directories.pop() {
-            let Some(Inode::Directory(entries)) = self.inodes.get(&directory) else {
-                continue;
-            };
-            for inode in entries.values().filter(|inode| reachable.insert(**inode)) {
-                directories.push(*inode);
+        // A simulation calls this for each of thousands of WAL segments, so a set would take a fifth of its time.
+        let mut reachable = vec![false; self.next_inode as usize];
+        let mut unvisited = Vec::from_iter(self.handles.values().map(|handle| handle.inode).chain([ROOT]));
+        let directories = BTreeMap::from_iter(self.inodes.iter().filter_map(|(id, inode)| match inode {
+            Inode::Directory(entries) => Some((*id, entries)),
+            Inode::File(_) => None,
+        }));
+        while let Some(inode) = unvisited.pop() {
+            if reachable
+                .get_mut(inode as usize)
+                .is_some_and(|seen| !std::mem::replace(seen, true))
+            {
+                unvisited.extend(directories.get(&inode).into_iter().flat_map(|entries| entries.values()));
             }
         }
-        self.inodes.retain(|inode, _| reachable.contains(inode));
+        self.inodes.retain(|inode, _| reachable[*inode as usize]);
     }
 }
 
