@@ -92,6 +92,8 @@ pub struct Member {
     pub is_disk_failing: bool,
     /// Whether the member's files may be corrupt, or it is being repaired.
     pub is_tainted: bool,
+    /// Whether a file was corrupted before it became a WAL segment. Only a startup reads past a segment's last record.
+    pub has_corrupt_spare: bool,
     /// Whether the member has another value for a key than the others.
     pub is_diverged: bool,
     /// Whether it has recorded that the members' data differs.
@@ -252,6 +254,7 @@ impl Member {
             decision: None,
             is_disk_failing: false,
             is_tainted: false,
+            has_corrupt_spare: false,
             is_diverged: false,
             has_warning: false,
             replaced_wals: 0,
@@ -411,7 +414,7 @@ impl Member {
     /// Exits the process, and prepares the directory for the repair that its next startup continues.
     pub fn exit_for_repair(&mut self, restart: RepairRestart) -> Result<(), BootError> {
         self.exit_cleanly();
-        self.disk.set_sync_delay_us(0);
+        self.speed_up_disk(self.disk.now());
         let metadata = Metadata {
             node_id: self.id,
             cluster_id: CLUSTER_ID,
@@ -436,6 +439,7 @@ impl Member {
     /// Crashes the member with a power cut or a process kill.
     pub fn crash(&mut self, seed: u64, is_power_cut: bool) {
         self.clear_volatile_state();
+        self.is_tainted |= self.has_corrupt_spare;
         if is_power_cut {
             self.disk.power_cut(seed);
         } else {

@@ -232,6 +232,7 @@ impl SimulatedCluster {
         member
             .disk
             .tamper(path, |file| file.write(at, &bytes.unwrap_or_default()));
+        member.has_corrupt_spare |= path.extension().is_some_and(|extension| extension == "tmp");
         member.is_tainted = true;
         self.report.corruptions += 1;
     }
@@ -254,13 +255,15 @@ impl SimulatedCluster {
             let ScrubPass {
                 findings,
                 segments: read,
-                ..
+                live,
             } = scrub(&member.disk, &targets)?;
             let is_recovering = core.is_repairing() || core.node().lost_term().is_some();
             // The scrubber reads no snapshot that is arriving, and no segment that is being removed or recycled.
             // Under load some always are, and they matter only while the member may crash.
             let has_unread_segments = self.now_us < self.nemesis.ends_us && segments(member).len() > read.len();
-            let has_unread_files = member.is_receiving || has_unread_segments;
+            // It reads the meta pages again after a failure, and gives up while a checkpoint is running.
+            let has_retried = live.iter().filter(|range| range.start == 0).count() > 1;
+            let has_unread_files = member.is_receiving || has_unread_segments || has_retried;
             member.is_tainted = !findings.is_empty() || is_recovering || has_unread_files || member.is_diverged;
             self.report.scrubber_findings += findings.len() as u64;
             member.requests.extend(findings);
