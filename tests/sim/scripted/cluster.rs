@@ -62,6 +62,14 @@ fn write_that_fails_although_its_member_is_in_contact_is_detected() {
 }
 
 #[test]
+fn message_of_the_leaders_earlier_term_fails_no_write() {
+    assert_passes(&[], &[
+        Delay(1, 3, 3_000), Run(150), Heal, Lead(2), Lead(1), Run(2_200),
+        Crash(1), Put(3, 1), Run(3_000),
+    ]);
+}
+
+#[test]
 fn election_on_one_members_word_is_detected() {
     assert_detected(Server(SkipsPreVote), "caused an election", &[], &[Failover(Fault::FalseReports)]);
 }

@@ -175,9 +175,11 @@ impl LogCore {
                 }
                 self.requests.enforce_conditions(cx, &mut message);
                 self.membership.on_message(&message, now);
-                let heard = (message.get_msg_type(), message.from);
+                // The leader may have led an earlier term too.
+                let is_current = message.term >= cx.replica.node_ref().term();
+                let heard = is_current.then(|| (message.get_msg_type(), message.from));
                 self.health.step(cx, *message, now);
-                self.requests.check_contact(cx, Some(heard), now);
+                self.requests.check_contact(cx, heard, now);
             }
             TransportEvent::ProgressHints { from, message } => {
                 self.membership.relay_hints(cx, HintEndpoint::Peer(from), message, now)
