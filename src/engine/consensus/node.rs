@@ -292,6 +292,7 @@ impl Node {
             MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgTimeoutNow => self.step_timeout_now(message),
             MessageType::MsgRequestPreVote if self.uses_failover => self.step_pre_vote(message),
+            MessageType::MsgRequestVote => self.step_vote(message),
             _ if stalled_disk::is_receipt(&message) => self.on_receipt(message),
             MessageType::MsgReadIndex if self.is_leader() => self.step_read_request(message),
             MessageType::MsgHeartbeatResponse if !message.context.is_empty() => self.step_read_acknowledgement(message),

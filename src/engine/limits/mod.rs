@@ -212,7 +212,8 @@ pub const LEADER_LOSS_TURN: Duration = Duration::from_millis(10);
 /// How long such a voter grants pre-votes before it follows that leader again, and how long any member may be without a
 /// leader before it refuses the calls that require one.
 pub const LEADER_LOSS_WINDOW: Duration = Duration::from_millis(200);
-/// The most election timeouts that a member adds to its own while it waits for votes from slow disks.
+/// The most election timeouts that a member adds to its own while it waits for votes from slow disks. It adds as
+/// many again for a better candidate.
 pub const VOTE_GRACE_ELECTIONS_MAX: usize = 3;
 /// The syncs in a row that a change of leader takes: the candidate's vote, the voters', and the new leader's entry.
 pub const HANDOVER_SYNCS: u32 = 3;

@@ -86,18 +86,25 @@ impl Node {
         self.reset_election_timeout();
     }
 
+    /// Whether the sender of a request for votes has a newer log than this member, or the same log and a lower ID.
+    pub(super) fn is_better_candidate(&self, request: &Message) -> bool {
+        let log = &self.raw.raft.raft_log;
+        (request.log_term, request.index, self.id()) > (log.last_term(), log.last_index(), request.from)
+    }
+
     /// Answers a pre-vote, and avoids the two outcomes that would cost further ticks. Of two pre-candidates whose
     /// requests cross, one withdraws, or both would vote for themselves. A follower that must refuse because its log is
     /// longer asks for pre-votes at once, if it has lost the leader too.
     pub(super) fn step_pre_vote(&mut self, request: Message) {
         let (log, rival_log) = (&self.raw.raft.raft_log, (request.log_term, request.index));
         let own_log = (log.last_term(), log.last_index());
-        let (rival, is_for_next_term) = (request.from, request.term.checked_sub(1) == Some(self.term()));
+        let is_better = self.is_better_candidate(&request);
+        let is_for_next_term = request.term.checked_sub(1) == Some(self.term());
         let _ = self.raw.step(request);
         let has_lost_leader = self.leader() == 0 || self.raw.raft.election_elapsed >= self.election_ticks;
         match self.role() {
             _ if !is_for_next_term || !self.raw.raft.pre_vote => {}
-            StateRole::PreCandidate if (rival_log, self.id()) > (own_log, rival) => self.step_back(0),
+            StateRole::PreCandidate if is_better => self.step_back(0),
             StateRole::Follower if own_log > rival_log && has_lost_leader && self.may_campaign() => {
                 let _ = self.campaign();
             }

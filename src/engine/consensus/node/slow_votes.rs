@@ -4,13 +4,16 @@
 //! be abandoned just before its votes arrive. So while a member knows no leader:
 //!
 //! * Its clock stops during its own vote's sync. etcd's does too, since one goroutine syncs and ticks.
-//! * It waits that long again before it campaigns, since the others' disks are probably like its own.
+//! * If it has voted, it waits that long again before it campaigns, since the others' disks are probably like its own.
 //! * It waits an election timeout longer for each earlier vote that brought no leader, in case they are slower.
+//! * It doubles these waits for a better candidate. Without pre-votes, all whose timeouts end within one sync campaign
+//!   in the same term, and raft's random timeouts cannot separate them by more than an election timeout.
 //!
 //! This only delays campaigns, and a first election on fast disks not at all.
 
 use super::Node;
 use crate::limits::VOTE_GRACE_ELECTIONS_MAX;
+use raft::eraftpb::Message;
 use ringd_base::injected_bug::is_injected;
 
 /// The extension of a member's election timeout.
@@ -19,16 +22,25 @@ pub(super) struct VoteGrace {
     ticks: usize,
     /// The votes that this member has cast since it last knew a leader.
     votes: usize,
+    /// Whether a better candidate has asked for its vote since its last timeout.
+    yields: bool,
 }
 
 impl Node {
     /// Call this when the term or the vote has changed.
     pub(super) fn on_vote_changed(&mut self) {
+        let grace = &mut self.vote_grace;
+        // A member that refuses a candidate may be the only one that can win.
+        grace.ticks = 0;
         if self.raw.raft.vote != 0 {
-            let grace = &mut self.vote_grace;
             grace.ticks = grace.votes.min(VOTE_GRACE_ELECTIONS_MAX) * self.election_ticks;
             grace.votes += 1;
         }
+    }
+
+    pub(super) fn step_vote(&mut self, request: Message) {
+        self.vote_grace.yields |= self.is_better_candidate(&request);
+        let _ = self.raw.step(request);
     }
 
     /// Takes a tick, and returns whether raft must not see it. `would_campaign` is whether it ends the timeout.
@@ -38,8 +50,12 @@ impl Node {
             return false;
         }
         let is_syncing = (self.unpersisted.front()).is_some_and(|oldest| oldest.number <= self.voted_in);
-        let ticks = &mut self.vote_grace.ticks;
+        let VoteGrace { ticks, yields, .. } = &mut self.vote_grace;
+        if !is_syncing && would_campaign && std::mem::take(yields) {
+            *ticks *= 2;
+        }
         *ticks = match (is_syncing, would_campaign) {
+            (true, _) if self.raw.raft.vote == 0 => 0,
             (true, _) => (*ticks + 1).min(VOTE_GRACE_ELECTIONS_MAX * self.election_ticks),
             (false, true) if *ticks > 0 => *ticks - 1,
             (false, _) => return false,

@@ -1,6 +1,7 @@
 //! Tests of the node without a WAL: its persistence guarantees and its handling of raft-rs's messages.
 
 mod reads;
+mod slow_votes;
 
 use crate::consensus::node::{Node, Options, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
