@@ -31,11 +31,15 @@ PACKAGES = Path(os.environ.get("RINGD_PACKAGES", TARGET / "packages"))
 ETCD = {"etcd": TARGET / "reference/reference", "etcdctl": TARGET / "reference/etcdctl"}
 MEMBER, NOBODY = "127.0.0.2", "127.0.0.3"
 ZONE = {"in-dns.test": MEMBER, "pod.service.search.test": MEMBER, "short.search.test": MEMBER, "both.test": NOBODY}
-HOSTS = f"{MEMBER} in-hosts both.test\n"
+HOSTS = f"{MEMBER} in-hosts both.test dotted.test.\n{NOBODY} twice\n{MEMBER} twice\n  {MEMBER} unterminated"
 RESOLV_CONF = "nameserver 127.0.0.1\nsearch other.test search.test\n"
 # The sources in nsswitch.conf, a name, and whether it leads to the member.
 LOOKUPS = (
     (None, "in-hosts", True),
+    (None, "twice", True),
+    (None, "unterminated", True),
+    (None, "dotted.test", True),
+    (None, "both.test.", True),
     (None, "in-dns.test", True),
     (None, "short", True),
     # The search list applies to a name with dots too, once the name alone is not found.

@@ -81,7 +81,7 @@ pub use kv::prefix_end;
 pub use maintenance::Maintenance;
 pub use stream::{RequestSender, ResponseStream};
 pub use tonic::{Code, Status};
-pub use transport::Preference;
 #[cfg(feature = "tls")]
 pub use transport::TlsOptions;
+pub use transport::{Lookup, Preference};
 pub use watch::Watcher;

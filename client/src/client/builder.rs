@@ -2,7 +2,7 @@
 
 use crate::call::{Authenticator, Channel, Credentials, SharedChannelState};
 use crate::task::{deadline_after, until};
-use crate::transport::{Balancer, DialOptions, Dialer, Preference};
+use crate::transport::{Balancer, DialOptions, Dialer, Lookup, Preference};
 use crate::{Client, Error, Result, Status};
 use std::{sync::Arc, time::Duration};
 
@@ -43,6 +43,7 @@ impl ClientBuilder {
                 timeout: Duration::from_secs(5),
                 keep_alive: Some((Duration::from_secs(10), Duration::from_secs(5))),
                 tls: None,
+                resolver: None,
             },
             timeout: Some(Duration::from_secs(10)),
             max_send_bytes: 2 << 20,
@@ -56,6 +57,12 @@ impl ClientBuilder {
     /// Limits each attempt to connect to an endpoint, and the wait in [`connect`](Self::connect). The default is 5 s.
     pub fn dial_timeout(mut self, timeout: Duration) -> Self {
         self.dial.timeout = timeout;
+        self
+    }
+
+    /// Replaces the C library's lookup of an endpoint's host and port. The addresses are dialed in order.
+    pub fn resolver(mut self, resolve: fn(&str, u16) -> Lookup) -> Self {
+        self.dial.resolver = Some(resolve);
         self
     }
 

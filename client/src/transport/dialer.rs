@@ -12,6 +12,8 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -26,7 +28,13 @@ pub(crate) struct DialOptions {
     /// The ping interval and timeout.
     pub keep_alive: Option<(Duration, Duration)>,
     pub tls: Option<TlsOptions>,
+    pub resolver: Option<Resolver>,
 }
+
+/// The lookup of a host's addresses, for [`ClientBuilder::resolver`](crate::ClientBuilder::resolver).
+pub type Lookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
+
+pub(crate) type Resolver = fn(&str, u16) -> Lookup;
 
 /// A validated endpoint with everything that is needed to dial it.
 pub(super) struct DialTarget {
@@ -76,7 +84,10 @@ impl Dialer {
     pub(super) async fn dial(&self, target: &DialTarget) -> io::Result<(Connection, JoinHandle<()>)> {
         match &target.endpoint.address {
             Address::Tcp { host, port } => {
-                let socket = TcpStream::connect((host.as_str(), *port)).await?;
+                let socket = match self.options.resolver {
+                    Some(resolve) => TcpStream::connect(&*resolve(host, *port).await?).await?,
+                    None => TcpStream::connect((host.as_str(), *port)).await?,
+                };
                 socket.set_nodelay(true)?;
                 self.secure(socket, target).await
             }

@@ -15,6 +15,7 @@ mod slot;
 mod tls;
 
 pub(crate) use balancer::Balancer;
+pub use dialer::Lookup;
 pub(crate) use dialer::{DialOptions, Dialer};
 pub(crate) use exchange::{AttemptFailure, Exchange, ResponseMessages, decode, encode};
 pub(crate) use monitor::{EMPTY_REQUEST, HEALTH_CHECK};

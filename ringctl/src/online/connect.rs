@@ -6,7 +6,7 @@ use super::{go, terminal};
 use clap::ArgAction;
 use ringd_client::{Client, ClientBuilder, Error, TlsOptions};
 use ringd_config::input;
-use ringd_runtime::reactor::lookup::dns::Resolver;
+use ringd_runtime::reactor::lookup::{self, dns::Resolver};
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -117,7 +117,9 @@ impl Connector {
 
     fn builder(&self) -> Result<ClientBuilder> {
         let globals = &self.globals;
-        let mut builder = Client::builder(self.endpoints.clone()).dial_timeout(CONNECT_TIMEOUT);
+        let mut builder = Client::builder(self.endpoints.clone())
+            .dial_timeout(CONNECT_TIMEOUT)
+            .resolver(|host, port| Box::pin(lookup::addresses(host.to_string(), port)));
         if let Some(tls) = self.tls.load()? {
             builder = builder.tls(tls);
         }

@@ -5,6 +5,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::header::{DATE, HOST};
 use hyper::{Request, client::conn::http1};
 use hyper_util::rt::TokioIo;
+use ringd_runtime::reactor::lookup;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
@@ -86,7 +87,8 @@ impl Origin {
         if let Some(path) = &self.unix_path {
             return Ok(Box::new(UnixStream::connect(path).await?));
         }
-        let socket = TcpStream::connect((self.dialed_host(), self.port)).await?;
+        let addresses = lookup::addresses(self.dialed_host().to_string(), self.port).await?;
+        let socket = TcpStream::connect(&*addresses).await?;
         socket.set_nodelay(true)?;
         Ok(Box::new(socket))
     }
