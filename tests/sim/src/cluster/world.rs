@@ -296,6 +296,7 @@ impl SimulatedCluster {
     /// Starts a member, sometimes after interrupted startups.
     fn start_log_core(&mut self, id: u64) -> Result<(), String> {
         self.switch_deltas(id);
+        self.nemesis.forget_connections_of(id);
         while !self.is_scripted && self.one_in(if self.plan.is_standalone { 4 } else { 5 }) {
             let interruption = self.draw_interruption();
             self.report.interrupted_starts += 1;

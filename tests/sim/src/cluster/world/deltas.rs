@@ -14,7 +14,6 @@ impl SimulatedCluster {
         if self.plan.switches_deltas && may_switch && id != self.plan.older_member {
             let member = self.members.get_mut(&id).expect("the member exists");
             member.draw_delta_flag(&mut self.random);
-            self.nemesis.forget_connections_to(id);
         }
     }
 

@@ -93,12 +93,7 @@ impl FaultSchedule {
         (self.next_us, self.ends_us) = (u64::MAX, u64::MAX);
     }
 
-    /// Makes the next report of connectivity include member `id`, which has restarted.
-    pub fn forget_connections_to(&mut self, id: u64) {
-        self.connected.retain(|(_, peer), _| *peer != id);
-    }
-
-    /// The same, and makes it tell that member of all others.
+    /// Makes the next report of connectivity tell member `id`, which has restarted, and the others of each other.
     pub fn forget_connections_of(&mut self, id: u64) {
         self.connected.retain(|(own, peer), _| *own != id && *peer != id);
     }

@@ -199,7 +199,6 @@ impl SimulatedCluster {
     fn start_member_of_pod(&mut self, id: u64) -> Result<(), String> {
         self.member(id).is_gone = false;
         self.set.dismissed.remove(&id);
-        self.nemesis.forget_connections_of(id);
         self.start_log_core(id)?;
         let member = self.member(id);
         if member.core.is_some() {
