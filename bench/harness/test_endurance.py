@@ -22,7 +22,8 @@ BEGIN, END = "<!-- endurance: written by scripts/bench endurance -->", "<!-- end
 
 def healthy_run(seconds: int = 3600) -> Results:
     """Its resources rise during the warm-up, and then follow a sawtooth."""
-    records: list[Record] = [{"kind": "start", "time": 0, "nodes": 1000, "machine": {"cores": 2}}]
+    machine = {"cores": 2, "load_at_start": 0.0}
+    records: list[Record] = [{"kind": "start", "time": 0, "nodes": 1000, "machine": machine}]
     for at in range(10, seconds + 1, 10):
         size = (min(at, 600) // 10 + at % 70) * MIB
         processes = {name: {"pid": 1, "memory": size, "disk": size, "descriptors": 40} for name in PROCESSES}
@@ -136,6 +137,12 @@ class Endurance(InDirectory):
         self.assertEqual(document.read_text(), f"before\n{BEGIN}\n\n{passage(results)}\n\n{END}\nafter\n")
         self.assertLessEqual(len(passage(results).split()), 150)
         self.assertEqual(len(ElementTree.parse(self.folder / PLOT_PATH).findall("*/{*}polyline")), 3 * len(PROCESSES))
+
+    def test_passage_admits_a_busy_machine(self) -> None:
+        results = healthy_run()
+        self.assertNotIn("Other", passage(results))
+        results.start["machine"]["load_at_start"] = 2.0
+        self.assertIn("Other work shared the cores", " ".join(passage(results).split()))
 
     def test_short_or_failed_run_is_not_published(self) -> None:
         for results in (healthy_run(300), Results(healthy_run().records[:-1])):

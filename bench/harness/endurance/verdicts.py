@@ -187,5 +187,7 @@ def passage(results: Results) -> str:
         f"The p99 was {results.p99(False)} between faults, and {results.p99(True)} including them. "
         f"{results.slow_windows()}"
     )
+    if results.start["machine"]["load_at_start"] > 0.5:
+        text += " Other work shared the cores, so the remaining latencies show only a trend."
     wrapped = textwrap.fill(text, 120).replace("\N{NO-BREAK SPACE}", " ")
     return f"{wrapped}\n\n![Memory, disk, file descriptors and p99 over time]({PLOT_PATH})"
