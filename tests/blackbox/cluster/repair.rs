@@ -314,6 +314,26 @@ fn member_that_is_repaired_too_often_stays_out_of_service_and_blames_its_disk() 
 }
 
 #[test]
+fn write_whose_entry_halts_apply_does_not_wait_for_the_repair() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &["--self-repair-limit=1"]).await;
+        cluster.members[1].stop();
+        overwrite(&cluster.members[1].page_file(), 0, &[0xaa; 8192]);
+        cluster.members[1].restart();
+        expect_repaired(&mut cluster, 1, 1).await;
+        let member = &cluster.members[1];
+        fill(member).await;
+        flip_bit(member, KEY_ON_DISK).await;
+        let (channel, txn) = (member.channel().await, compare_value(KEY_ON_DISK));
+        // The second repair never begins, and the call has no deadline.
+        let response = tokio::time::timeout(wait::LIMIT, channel.call::<()>(etcd::TXN, &txn)).await;
+        let status = response.expect("a response").expect_err("the value is unreadable");
+        assert_eq!(status.message, "etcdserver: request timed out");
+        assert!(readiness(member).contains("disk is probably failing"));
+    });
+}
+
+#[test]
 fn members_without_a_healthy_peer_raise_the_alarm() {
     block_on(async {
         let cluster = start(&[RINGD; 2], &["--scrub-interval=0"]).await;

@@ -69,9 +69,9 @@ impl EntryApplier {
         self.current.is_none()
     }
 
-    /// Abandons the partly applied entry and returns its waiter.
+    /// Takes the waiter of the partly applied entry.
     pub fn take_waiter(&mut self) -> Option<Waiter> {
-        self.current.take()?.entry.waiter
+        self.current.as_mut()?.entry.waiter.take()
     }
 
     /// Whether the next entry may be applied. A membership change waits until its commit index is durable in the WAL: a

@@ -90,7 +90,7 @@ impl ApplyBatchOutcomes {
         self.holds.lowest()
     }
 
-    /// Fails the queued outcomes when the log core stops: their writes are not visible to readers, and may never be.
+    /// Fails the queued outcomes when apply stops: their writes are not visible to readers, and may never be.
     pub fn abort(&mut self, replies: &mut Replies) {
         let waiting = self.outcomes.drain(..).map(|(waiter, _)| waiter);
         replies.fail_all(waiting, RequestDropReason::TimedOut);
