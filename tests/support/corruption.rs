@@ -16,7 +16,8 @@ pub const SMALL_BUDGET: &str = "--memory-budget=64MiB";
 pub const KEYS: usize = 240;
 /// A key whose value is neither among the oldest nor among the newest.
 pub const KEY_ON_DISK: usize = KEYS / 4;
-const VALUE_BYTES: usize = 100_000;
+/// The length of their values.
+pub const VALUE_BYTES: usize = 100_000;
 
 /// Writes the keys `0`, `1` and so on.
 pub async fn fill(server: &Server) {

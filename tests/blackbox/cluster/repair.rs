@@ -8,9 +8,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use support::cluster::{Cluster, STEADY};
-use support::corruption::{KEY_ON_DISK, SMALL_BUDGET, alarmed, compare_value, fill, flip_bit};
+use support::corruption::{KEY_ON_DISK, KEYS, SMALL_BUDGET, VALUE_BYTES, alarmed, compare_value, fill, flip_bit};
 use support::server::{Program, Server};
-use support::{block_on, etcd, wait};
+use support::{block_on, etcd, incompressible, wait};
 
 const RINGD: Program = Program::Ringd;
 const ETCD: Program = Program::Reference;
@@ -322,9 +322,11 @@ fn write_whose_entry_halts_apply_does_not_wait_for_the_repair() {
         cluster.members[1].restart();
         expect_repaired(&mut cluster, 1, 1).await;
         let member = &cluster.members[1];
+        let (channel, txn) = (member.channel().await, compare_value(KEYS));
+        // The preload has filled the resident set, so later writes leave this new value only on disk.
+        channel.put(KEYS.to_string(), incompressible(KEYS, VALUE_BYTES)).await;
         fill(member).await;
-        flip_bit(member, KEY_ON_DISK).await;
-        let (channel, txn) = (member.channel().await, compare_value(KEY_ON_DISK));
+        flip_bit(member, KEYS).await;
         // The second repair never begins, and the call has no deadline.
         let response = tokio::time::timeout(wait::LIMIT, channel.call::<()>(etcd::TXN, &txn)).await;
         let status = response.expect("a response").expect_err("the value is unreadable");
