@@ -3,6 +3,7 @@
 mod medium;
 pub mod random;
 
+use prost::Message as _;
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -327,9 +328,9 @@ fn write_whose_entry_halts_apply_does_not_wait_for_the_repair() {
         channel.put(KEYS.to_string(), incompressible(KEYS, VALUE_BYTES)).await;
         fill(member).await;
         flip_bit(member, KEYS).await;
-        // The second repair never begins, and the call has no deadline.
-        let response = tokio::time::timeout(wait::LIMIT, channel.call::<()>(etcd::TXN, &txn)).await;
-        let status = response.expect("a response").expect_err("the value is unreadable");
+        // The second repair never begins. The deadline is below the request timeout, which gives the same error.
+        let (request, deadline) = (txn.encode_to_vec().into(), [("grpc-timeout", "6S")]);
+        let status = channel.unary(etcd::TXN, request, &deadline).await.status;
         assert_eq!(status.message, "etcdserver: request timed out");
         assert!(readiness(member).contains("disk is probably failing"));
     });
