@@ -5,7 +5,7 @@
 
 use super::{ServerError, discovery};
 use crate::limits::client::JOIN_TIMEOUT;
-use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT};
+use crate::limits::{MEMBER_LIST_BYTES_MAX, MEMBER_LIST_TIMEOUT, VERSION_MONITOR_POLL_INTERVAL};
 use crate::server::blocking::get::get;
 use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
@@ -16,7 +16,7 @@ use ringd_runtime::reactor::lookup::retry_unresolved;
 use ringd_runtime::tls::TlsContext;
 use ringd_state_machine::state::identity::{cluster_id, member_id};
 use ringd_state_machine::state::members::{Member, initial_members};
-use ringd_state_machine::state::version;
+use ringd_state_machine::state::version::{self, MinorVersion};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -200,6 +200,26 @@ fn find_identity(config: &Config, url: &str, list: &MemberList, resolve: Resolve
 
 /// Fails if the cluster version is incompatible. Members that are down are skipped; one response is enough.
 fn check_version(list: &MemberList, security: &Arc<TlsContext>, own: Identity) -> Result<(), ServerError> {
+    // A new cluster takes requests before its leader has decided the version.
+    let is_undecided = |versions: &[String]| {
+        !versions.is_empty() && versions.iter().all(|version| MinorVersion::parse(version).is_none())
+    };
+    let (mut versions, mut is_downgrading) = fetch_versions(list, security, own);
+    if is_undecided(&versions) {
+        tracing::info!("waiting for the cluster to decide its version");
+    }
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    while is_undecided(&versions) && Instant::now() < deadline {
+        std::thread::sleep(VERSION_MONITOR_POLL_INTERVAL);
+        (versions, is_downgrading) = fetch_versions(list, security, own);
+    }
+    version::check_join(&versions, is_downgrading).map_err(|problem| ServerError::Join {
+        problem: format!("incompatible with current running cluster: {problem}"),
+    })
+}
+
+/// The cluster versions that the other members report, and whether a downgrade is in progress.
+fn fetch_versions(list: &MemberList, security: &Arc<TlsContext>, own: Identity) -> (Vec<String>, bool) {
     #[derive(serde::Deserialize)]
     struct Version {
         etcdcluster: String,
@@ -225,10 +245,7 @@ fn check_version(list: &MemberList, security: &Arc<TlsContext>, own: Identity) -
     let (versions, is_downgrading): (Vec<_>, Vec<_>) =
         responses.into_iter().filter_map(|(_, response)| response).unzip();
     // One response from any member is enough to know whether a downgrade is in progress.
-    let is_downgrading = is_downgrading.into_iter().flatten().next();
-    version::check_join(&versions, is_downgrading.unwrap_or(false)).map_err(|problem| ServerError::Join {
-        problem: format!("incompatible with current running cluster: {problem}"),
-    })
+    (versions, is_downgrading.into_iter().flatten().next().unwrap_or(false))
 }
 
 /// Runs `query` concurrently for all targets and returns the results in input order. After `MEMBER_LIST_TIMEOUT`, slow

@@ -143,7 +143,7 @@ impl Cluster {
         self.members[new].spawn().expect("a member starts");
     }
 
-    /// Waits until every started member is healthy and has a cluster version. No member can join before that, and the
+    /// Waits until every started member is healthy and has a cluster version. etcd cannot join before that, and the
     /// leader proposes it by itself.
     pub fn wait(&mut self) {
         for member in self.members.iter_mut().filter(|member| member.is_started()) {

@@ -1,6 +1,8 @@
 //! Members that restart with different flags, or without their data directory.
 
 use ringd::proto::etcdserverpb::MemberUpdateRequest;
+use std::net::TcpListener;
+use std::time::Duration;
 use support::{block_on, cluster::Cluster, etcd::MEMBER_UPDATE, server::Program, wait};
 
 /// Waits until the output of `member list` contains `expected`.
@@ -31,6 +33,31 @@ fn member_with_data_ignores_initial_cluster_flags() {
         );
     }
     block_on(cluster.settle());
+}
+
+/// The leader decides the version only once every member has responded or timed out.
+#[test]
+fn member_that_joins_a_new_cluster_waits_for_its_version() {
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &["--log-level=info"]);
+    cluster.configure_initial_cluster();
+    let silent = TcpListener::bind(cluster.members[2].peer_address()).expect("the peer port is free");
+    (cluster.members[..2].iter_mut()).for_each(|member| member.spawn().expect("a process"));
+    (cluster.members[..2].iter_mut()).for_each(|member| member.wait_until_healthy().expect("a quorum"));
+    // By then the leader has requested the third member's version.
+    std::thread::sleep(Duration::from_millis(500));
+    silent.set_nonblocking(true).expect("a listener");
+    let unanswered: Vec<_> = silent.incoming().map_while(Result::ok).collect();
+    drop(silent);
+    cluster.join(2, "three", &[0, 1]);
+    cluster.members[2].spawn().expect("a process");
+    wait::until("the member waits, unless the leader's request has timed out", || {
+        let is_decided = (cluster.members[0].http_body("/version")).is_ok_and(|body| !body.contains("not_decided"));
+        let member = &mut cluster.members[2];
+        assert!(member.is_running(), "{}", member.log());
+        is_decided || member.log().contains("waiting for the cluster to decide its version")
+    });
+    drop(unanswered);
+    cluster.members[2].wait_until_healthy().expect("the member joins");
 }
 
 /// Starts the third member without data as a joining member, and expects it to exit with an explanation.
