@@ -315,9 +315,14 @@ fn member_that_is_repaired_too_often_stays_out_of_service_and_blames_its_disk() 
 }
 
 #[test]
-fn write_whose_entry_halts_apply_does_not_wait_for_the_repair() {
+fn requests_that_wait_for_halted_apply_do_not_wait_for_the_repair() {
     block_on(async {
-        let mut cluster = start(&[RINGD; 3], &["--self-repair-limit=1"]).await;
+        let slow_compaction = ["--compaction-batch-limit=1", "--compaction-sleep-interval=1h"];
+        let mut cluster = start(
+            &[RINGD; 3],
+            &[&["--self-repair-limit=1"][..], &slow_compaction].concat(),
+        )
+        .await;
         cluster.members[1].stop();
         overwrite(&cluster.members[1].page_file(), 0, &[0xaa; 8192]);
         cluster.members[1].restart();
@@ -328,10 +333,25 @@ fn write_whose_entry_halts_apply_does_not_wait_for_the_repair() {
         channel.put(KEYS.to_string(), incompressible(KEYS, VALUE_BYTES)).await;
         fill(member).await;
         flip_bit(member, KEYS).await;
-        // The second repair never begins. The deadline is below the request timeout, which gives the same error.
-        let (request, deadline) = (txn.encode_to_vec().into(), [("grpc-timeout", "6S")]);
-        let status = channel.unary(etcd::TXN, request, &deadline).await.status;
-        assert_eq!(status.message, "etcdserver: request timed out");
+        let revision = channel.status().await.header.expect("a header").revision;
+        let compaction = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
+        let compaction = channel.unary(
+            etcd::COMPACT,
+            compaction.encode_to_vec().into(),
+            &[("grpc-timeout", "60S")],
+        );
+        let write = async {
+            let is_compacting = || metric(member, "etcd_debugging_mvcc_compact_revision") == Some(revision as u64);
+            wait::until_async("the compaction has begun", async || is_compacting()).await;
+            // The second repair never begins. The deadline is below the request timeout, which gives the same error.
+            (channel.unary(etcd::TXN, txn.encode_to_vec().into(), &[("grpc-timeout", "6S")])).await
+        };
+        let (compaction, write) = tokio::join!(compaction, write);
+        assert_eq!(write.status.message, "etcdserver: request timed out");
+        assert_eq!(compaction.status.message, "etcdserver: request timed out");
         assert!(readiness(member).contains("disk is probably failing"));
     });
 }

@@ -158,7 +158,8 @@ impl LogCore {
             if self.health.poll_repair(cx, self.requests.pending(), now) {
                 // Nothing is applied until the repair ends, so these clients are better off at another member.
                 self.requests.fail_writes_and_reads(cx, RequestDropReason::TimedOut);
-                self.storage.fail_unfinished_batch(&mut cx.replies);
+                self.requests.fail_changes(cx, RequestDropReason::TimedOut);
+                self.storage.fail_waiters(&mut cx.replies);
             }
             self.health.poll_divergence(cx, self.membership.connected(), now);
             self.membership

@@ -76,17 +76,18 @@ impl Storage {
         }
     }
 
-    /// Fails the request of a partly applied entry, and those of its batch, whose replies wait for that entry.
-    pub fn fail_unfinished_batch(&mut self, replies: &mut Replies) {
+    /// Fails the requests that wait for apply, a compaction or a checkpoint. The replies of a batch wait for its last
+    /// entry, so a partly applied entry takes them along.
+    pub fn fail_waiters(&mut self, replies: &mut Replies) {
         replies.fail_all(self.applier.take_waiter(), RequestDropReason::TimedOut);
         self.outcomes.abort(replies);
+        replies.fail_all(self.compaction.take_waiters(), RequestDropReason::TimedOut);
+        replies.fail_all(self.checkpoints.take_waiters(), RequestDropReason::TimedOut);
     }
 
     /// Fails the requests that wait for the state which a snapshot replaces.
     pub fn into_handoff(mut self, replies: &mut Replies) -> StorageHandoff {
-        self.fail_unfinished_batch(replies);
-        replies.fail_all(self.compaction.take_waiters(), RequestDropReason::TimedOut);
-        replies.fail_all(self.checkpoints.take_waiters(), RequestDropReason::TimedOut);
+        self.fail_waiters(replies);
         StorageHandoff(self.compaction, self.space)
     }
 
