@@ -92,8 +92,9 @@ pub struct Member {
     pub is_disk_failing: bool,
     /// Whether the member's files may be corrupt, or it is being repaired.
     pub is_tainted: bool,
-    /// Whether a file was corrupted before it became a WAL segment. Only a startup reads past a segment's last record.
-    pub has_corrupt_spare: bool,
+    /// The offsets and contents of the sectors that were corrupted before their file became a WAL segment. Only a
+    /// startup reads past a segment's last record.
+    pub corrupt_spare_sectors: Vec<(u64, Vec<u8>)>,
     /// Whether the member has another value for a key than the others.
     pub is_diverged: bool,
     /// Whether it has recorded that the members' data differs.
@@ -254,7 +255,7 @@ impl Member {
             decision: None,
             is_disk_failing: false,
             is_tainted: false,
-            has_corrupt_spare: false,
+            corrupt_spare_sectors: Vec::new(),
             is_diverged: false,
             has_warning: false,
             replaced_wals: 0,
@@ -439,7 +440,7 @@ impl Member {
     /// Crashes the member with a power cut or a process kill.
     pub fn crash(&mut self, seed: u64, is_power_cut: bool) {
         self.clear_volatile_state();
-        self.is_tainted |= self.has_corrupt_spare;
+        self.is_tainted |= self.has_corrupt_spare();
         if is_power_cut {
             self.disk.power_cut(seed);
         } else {

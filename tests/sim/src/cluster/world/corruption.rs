@@ -97,6 +97,16 @@ fn scrub(disk: &FaultyDisk, targets: &ScrubTargets) -> Result<ScrubPass, String>
     }
 }
 
+impl Member {
+    /// Whether a file of the WAL still has a sector that was corrupted while the file was a spare.
+    pub(in crate::cluster) fn has_corrupt_spare(&self) -> bool {
+        self.corrupt_spare_sectors.iter().any(|(at, bytes)| {
+            let has_sector = |path: &PathBuf| read(&self.disk, path, *at..at + SECTOR).is_ok_and(|now| now == *bytes);
+            files_in(&self.disk, self.wal_directory()).iter().any(has_sector)
+        })
+    }
+}
+
 impl SimulatedCluster {
     /// Injects a fault of this file's kinds.
     pub(super) fn inject_corruption(&mut self) -> Result<(), String> {
@@ -232,7 +242,13 @@ impl SimulatedCluster {
         member
             .disk
             .tamper(path, |file| file.write(at, &bytes.unwrap_or_default()));
-        member.has_corrupt_spare |= path.extension().is_some_and(|extension| extension == "tmp");
+        if path.extension().is_some_and(|extension| extension == "tmp") {
+            for start in (at / SECTOR * SECTOR..at + unit).step_by(SECTOR as usize) {
+                let sector = read(&member.disk, path, start..start + SECTOR).ok();
+                let sector = sector.filter(|bytes| bytes.iter().any(|byte| *byte != 0));
+                member.corrupt_spare_sectors.extend(sector.map(|bytes| (start, bytes)));
+            }
+        }
         member.is_tainted = true;
         self.report.corruptions += 1;
     }
