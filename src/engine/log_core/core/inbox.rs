@@ -2,7 +2,7 @@
 
 use super::LogCore;
 use crate::log_core::mailbox::leases::{LeaseCheck, run_checks};
-use crate::log_core::mailbox::messages::{Reply, Request};
+use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
 use crate::log_core::replication::progress_hints::HintEndpoint;
@@ -38,6 +38,10 @@ impl LogCore {
             Request::MoveLeader { token, to } => self.membership.move_leader(cx, to, waiter(token), now),
             Request::Checkpoint { token } => self.storage.checkpoint_for(waiter(token)),
             Request::NewestCheckpoint { token } => self.reply_with_checkpoint(core, token),
+            // It would wait for a compaction that only the end of a repair resumes.
+            Request::Defragment { token } if !self.health.may(cx, Operation::Compact) => {
+                cx.replies.fail(waiter(token), RequestDropReason::TimedOut)
+            }
             Request::Defragment { token } => self.storage.defragment_for(waiter(token)),
             Request::LeaseBatch { token, operation, ids } => {
                 self.confirm(ReadWaiter::Leases(waiter(token), operation, ids), now)

@@ -58,7 +58,7 @@ impl LogCore {
             is_leader: node.is_leader(),
             is_established_leader: self.membership.leadership().is_established_leader(),
             is_learner: node.conf_state().learners.contains(&node.id()),
-            is_compacting: self.cx.state.compaction_target().is_some(),
+            is_compacting: self.cx.state.compaction_target().is_some() && self.may(Operation::Compact),
             commit_index: node.commit_index(),
             term: node.term(),
             applied_index: self.cx.state.applied_index(),

@@ -467,7 +467,7 @@ pub struct Status {
     pub size: u64,
     /// `size` without the free pages.
     pub size_in_use: u64,
-    /// Whether a compaction has yet to remove its records from the index.
+    /// Whether a compaction is removing its records from the index.
     pub is_compacting: bool,
     /// The alarms raised.
     pub alarms: Vec<AlarmMember>,
