@@ -28,9 +28,11 @@ pub const JSON_BUFFER_WAIT: Duration = Duration::from_secs(5);
 /// Such messages may keep this part (1/N) of the memory for reads while their clients are stalled. One may take more.
 pub const JSON_STALLED_BUFFERS_PART: usize = 2;
 
-/// How often the leader fetches all members' versions (same as etcd), and how often the monitor polls for leadership.
+/// How often the leader fetches all members' versions (same as etcd), and how often others poll the result.
 pub const VERSION_MONITOR_INTERVAL: Duration = Duration::from_secs(4);
 pub const VERSION_MONITOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a new leader checks whether it is established. etcd cannot join a new cluster until then.
+pub const VERSION_MONITOR_LEADER_POLL: Duration = Duration::from_millis(2);
 /// Concurrent hash computations for peers, per serve core.
 pub const PEER_HASHES_MAX: usize = 4;
 

@@ -200,18 +200,16 @@ fn find_identity(config: &Config, url: &str, list: &MemberList, resolve: Resolve
 
 /// Fails if the cluster version is incompatible. Members that are down are skipped; one response is enough.
 fn check_version(list: &MemberList, security: &Arc<TlsContext>, own: Identity) -> Result<(), ServerError> {
-    // A new cluster takes requests before its leader has decided the version.
-    let is_undecided = |versions: &[String]| {
-        !versions.is_empty() && versions.iter().all(|version| MinorVersion::parse(version).is_none())
-    };
+    let is_decided = |versions: &[String]| versions.iter().any(|version| MinorVersion::parse(version).is_some());
     let (mut versions, mut is_downgrading) = fetch_versions(list, security, own);
-    if is_undecided(&versions) {
+    // A new cluster takes requests before its leader has decided the version.
+    if !versions.is_empty() && !is_decided(&versions) {
         tracing::info!("waiting for the cluster to decide its version");
-    }
-    let deadline = Instant::now() + JOIN_TIMEOUT;
-    while is_undecided(&versions) && Instant::now() < deadline {
-        std::thread::sleep(VERSION_MONITOR_POLL_INTERVAL);
-        (versions, is_downgrading) = fetch_versions(list, security, own);
+        let deadline = Instant::now() + JOIN_TIMEOUT;
+        while !is_decided(&versions) && Instant::now() < deadline {
+            std::thread::sleep(VERSION_MONITOR_POLL_INTERVAL);
+            (versions, is_downgrading) = fetch_versions(list, security, own);
+        }
     }
     version::check_join(&versions, is_downgrading).map_err(|problem| ServerError::Join {
         problem: format!("incompatible with current running cluster: {problem}"),

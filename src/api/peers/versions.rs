@@ -3,7 +3,7 @@
 
 use crate::api::core::ApiCore;
 use crate::api::peers::task_context::{PeerTaskContext, VersionResponse};
-use crate::limits::{MEMBER_PROBE_TIMEOUT, VERSION_MONITOR_INTERVAL, VERSION_MONITOR_POLL_INTERVAL};
+use crate::limits::{MEMBER_PROBE_TIMEOUT, VERSION_MONITOR_INTERVAL, VERSION_MONITOR_LEADER_POLL};
 use ringd_config::ETCD_VERSION;
 use ringd_engine::log_core::mailbox::messages::{Request, Status as MemberStatus};
 use ringd_runtime::net::Connections;
@@ -21,7 +21,7 @@ pub async fn monitor(connections: Connections<ApiCore>, leader_changed: Rc<serve
         if !is_due {
             serve::timeout(VERSION_MONITOR_INTERVAL, leader_changed.notified()).await;
         }
-        serve::sleep(VERSION_MONITOR_POLL_INTERVAL).await;
+        serve::sleep(VERSION_MONITOR_LEADER_POLL).await;
         if cx.is_stopping() {
             return;
         }
@@ -142,7 +142,7 @@ async fn fetch(cx: &PeerTaskContext, status: &MemberStatus, member: &Member) -> 
     Some(response)
 }
 
-const _: () = assert!(VERSION_MONITOR_POLL_INTERVAL.as_nanos() < VERSION_MONITOR_INTERVAL.as_nanos());
+const _: () = assert!(VERSION_MONITOR_LEADER_POLL.as_nanos() < VERSION_MONITOR_INTERVAL.as_nanos());
 
 #[cfg(test)]
 mod tests {
