@@ -160,6 +160,8 @@ fn clients_hardly_notice_a_single_fault() {
         let features = Vec::from_iter(seed.is_multiple_of(3).then_some(FiveMembers));
         run_script(seed, InjectedBug::None, &features, &steps)
     };
+    // In this seed, the leader's disk stalls between two segments.
+    run(160).expect("the leader keeps serving");
     SUITE.run(3, run).covers(counters! { acknowledged survived reads });
 }
 

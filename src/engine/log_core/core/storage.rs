@@ -298,7 +298,9 @@ impl Storage {
     /// limit, and on a full disk, where apply would not pause for checkpoints, and the WAL may need one to continue.
     pub fn should_pass_stalled_wal(&self, cx: &LogContext, now: Duration) -> bool {
         let is_full = self.checkpoints.is_out_of_space() || cx.replica.wal_ref().no_space();
-        if cx.replica.writing_for(now) < cx.ticker.interval() || is_full {
+        // No write is in flight while the WAL switches to its next segment.
+        let waited = cx.replica.writing_for(now).max(cx.replica.stalled_for(now));
+        if waited < cx.ticker.interval() || is_full {
             return false;
         }
         let (entries, bytes) = cx.replica.node_ref().unpersisted_entries();
