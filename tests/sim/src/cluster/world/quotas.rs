@@ -59,7 +59,9 @@ impl SimulatedCluster {
         let (quotas, applied) = (core.state().quotas(), core.state().applied_index());
         if id == self.plan.older_member {
             self.report.checks_after_quotas += u64::from(self.ledger.ended_quotas_at().is_some_and(|at| at <= applied));
-            return match quotas.is_empty() && quotas.ended_at() == 0 {
+            // The first quota may follow its removal in one append. It is no member by then.
+            let is_removed = core.state().members().is_removed(id);
+            return match is_removed || quotas.is_empty() && quotas.ended_at() == 0 {
                 true => Ok(()),
                 false => Err(format!("member {id} was sent quotas, which it cannot enforce")),
             };
