@@ -51,6 +51,9 @@ pub async fn flip_bit(server: &Server, key: usize) {
 
 /// An offset within the value of `key` in the page file, once a checkpoint has written it.
 pub async fn offset_of_value(server: &Server, key: usize) -> u64 {
+    if key == KEY_ON_DISK && server.is_started() {
+        wait::until_async("the value has left the event window", async || has_left_window(server)).await;
+    }
     let path = server.page_file();
     let value = incompressible(key, VALUE_BYTES);
     let mut offset = None;
@@ -62,6 +65,18 @@ pub async fn offset_of_value(server: &Server, key: usize) -> u64 {
     })
     .await;
     offset.expect("it was found") as u64
+}
+
+/// Whether the event window no longer has `KEY_ON_DISK`. A follower may still be applying the writes of `fill`.
+fn has_left_window(server: &Server) -> bool {
+    let metrics = server.metrics();
+    let gauge = |name: &str| {
+        let value = |line: &str| line.strip_prefix(name)?.trim_start().parse::<f64>().ok();
+        metrics.lines().find_map(value).expect("a gauge") as usize
+    };
+    let newer_bytes = (KEYS - KEY_ON_DISK - 1) * VALUE_BYTES;
+    gauge("etcd_debugging_mvcc_keys_total") >= KEYS
+        && gauge(r#"ringd_memory_used_bytes{core="log",share="window"}"#) < newer_bytes
 }
 
 /// Flips one bit of a file.

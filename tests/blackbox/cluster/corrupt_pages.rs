@@ -79,11 +79,7 @@ fn each_corrupt_member_gets_its_own_alarm_and_the_intact_one_leads() {
         for member in [0, 1] {
             flip_bit(&cluster.members[member], KEY_ON_DISK).await;
             let channel = Channel::connect(&cluster.members[member].address()).await;
-            let channel = channel.expect("a connection");
-            // The value stays in memory until the checkpoint that has written it commits.
-            let is_read = async || etcd::hash_at(&channel, 0).await.is_err();
-            wait::until_async("the member reads the corrupt page", is_read).await;
-            let hash = etcd::hash_at(&channel, 0).await;
+            let hash = etcd::hash_at(&channel.expect("a connection"), 0).await;
             assert_eq!(hash.unwrap_err().message, "etcdserver: corrupt cluster");
             corrupt.push(cluster.id(member).await);
             corrupt.sort_unstable();
