@@ -63,6 +63,9 @@ impl Endpoint {
         if full.contains([',', '@']) {
             return Err(EXPECTED);
         }
+        if !full.is_ascii() {
+            return Err("the host must be ASCII, and an internationalized name needs its xn-- form");
+        }
         let authority: Authority = full.parse().map_err(|_| EXPECTED)?;
         let port = match authority.port_u16() {
             Some(port) => port,
@@ -116,6 +119,14 @@ mod tests {
         ] {
             let error = Endpoint::parse(text, false).unwrap_err();
             assert!(error.to_string().contains(&format!("{text:?}")), "{error}");
+        }
+    }
+
+    #[test]
+    fn host_that_is_not_ascii_is_named_as_the_cause() {
+        for text in ["bü:1", "https://bü", "\u{feff}a:1"] {
+            let error = Endpoint::parse(text, false).unwrap_err();
+            assert!(error.to_string().contains("must be ASCII"), "{error}");
         }
     }
 }
