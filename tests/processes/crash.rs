@@ -282,13 +282,16 @@ async fn check_compaction(channel: &Channel, ledger: &ExpectedStoreState) {
     if ledger.compacted == 0 {
         return;
     }
-    let before = etcd::get_at("w0/0", ledger.compacted - 1);
-    let refused = channel.call::<pb::RangeResponse>(etcd::RANGE, &before).await;
-    assert!(
-        matches!(&refused, Err(status) if status.code == 11),
-        "compacted at {}: {refused:?}",
-        ledger.compacted
-    );
+    // No read can precede revision 1, because 0 means the current one.
+    if ledger.compacted > 1 {
+        let before = etcd::get_at("w0/0", ledger.compacted - 1);
+        let refused = channel.call::<pb::RangeResponse>(etcd::RANGE, &before).await;
+        assert!(
+            matches!(&refused, Err(status) if status.code == 11),
+            "compacted at {}: {refused:?}",
+            ledger.compacted
+        );
+    }
     if ledger.compaction_sent == ledger.compacted {
         let at = etcd::get_at("w0/0", ledger.compacted);
         channel
