@@ -1,6 +1,7 @@
 //! Takes a full backup and adds it to the current backup timeline.
 
 use super::progress::{StepProgress, logged};
+use super::reader::while_connected;
 use super::session::{BackupUploadSession, BackupUploadState, BaseFullBackup, SealedPosition};
 use super::snapshot::Snapshot;
 use crate::format::FullBackupMetadata;
@@ -16,7 +17,7 @@ pub async fn take(session: &BackupUploadSession<'_>, link: u64) -> Result<BaseFu
     // The position is read before the snapshot is requested, so that the snapshot is at least as new.
     let sealed = session.state().sealed.clone().unwrap_or_default().position;
     let member = context.connect()?;
-    let download = member.snapshot().await?;
+    let download = while_connected(&*member, member.snapshot()).await??;
     let (taken, runtime) = (context.clock.read(), context.clock.runtime());
     let (database, ()) = tokio::try_join!(download, confirm(session, link, taken.instant))?;
     drop(member);

@@ -5,7 +5,7 @@
 
 use super::backlog::Backlog;
 use super::failure_log::FailureLog;
-use super::reader::poll;
+use super::reader::{poll, while_connected};
 use super::session::BackupContext;
 use super::{proof, scheduler};
 use crate::catalog::{self, newest_position};
@@ -88,7 +88,8 @@ async fn compare_member(context: &BackupContext, end: &BackupPosition) -> Result
     }
     let backlog = Backlog::after(end.revision);
     let read = proof::read_keys(&*member, &backlog, &context.options.recipients, &[]);
-    let keys = backlog.collect_during(&*member, read).await?.value();
+    let read = while_connected(&*member, backlog.collect_during(&*member, read));
+    let keys = read.await??.value();
     if end.keys.as_ref().is_some_and(|stored| *stored != keys) {
         return Ok(Cluster::Diverged);
     }

@@ -67,6 +67,16 @@ pub async fn poll(member: &dyn Member, compact_revision: i64) -> Result<Poll> {
     })
 }
 
+/// Runs `work`, but fails as soon as the member is gone. A call would go on reconnecting until its timeout.
+pub async fn while_connected<T>(member: &dyn Member, work: impl Future<Output = T>) -> Result<T> {
+    let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
+    tokio::select! {
+        biased;
+        error = closed(&mut *idle) => Err(error),
+        result = work => Ok(result),
+    }
+}
+
 /// Waits until a watch ends.
 pub async fn closed(watch: &mut dyn Watch) -> Error {
     loop {

@@ -9,7 +9,7 @@ use crate::run::connection::Connection;
 use crate::run::journal::{Interruption, check_poll};
 use crate::run::progress::{StepProgress, logged};
 use crate::run::proof::{check_history, compare_keys};
-use crate::run::reader::poll;
+use crate::run::reader::{poll, while_connected};
 use crate::standby::clusters::identify;
 use crate::standby::copy::{SnapshotHistory, SnapshotMetadata};
 use crate::{Error, Result};
@@ -45,7 +45,7 @@ impl<C: Connection> Replicator<'_, C> {
         let standby = destination.to_member(&self.clusters.spool_directory);
         let backlog = Backlog::after(position.revision);
         let compared = compare_keys(member, &standby, &backlog, &self.initial.prefixes);
-        backlog.collect_during(member, compared).await?;
+        while_connected(&standby, backlog.collect_during(member, compared)).await??;
         // A compaction may have removed these revisions from the source by now.
         (backlog.into_revisions()).try_for_each(|(revision, changes)| self.push_revision(revision, changes))?;
         Ok(None)

@@ -124,3 +124,34 @@ fn slow_initial_copy_and_full_backup_log_their_progress() {
     replicator.wait_for_present();
     backup.wait_for_log("stored a full backup");
 }
+
+/// A page has two minutes, which the client would spend reconnecting instead of trying another member.
+#[test]
+fn member_that_dies_while_its_keys_are_read_is_given_up_at_once() {
+    for is_backup in [true, false] {
+        let (mut source, mut destination) = pair(Program::Ringd);
+        for number in 0..20 {
+            put(&source, &number.to_string(), incompressible(number, 500_000));
+        }
+        let is_slow = Arc::new(AtomicBool::new(true));
+        let kill_during_read = |member: &mut Server, log: &dyn Fn() -> String| {
+            wait::until("the keys are being read", || log().contains("reading the keys"));
+            member.kill();
+            is_slow.store(false, Relaxed);
+            wait::within(Duration::from_secs(60), "the warning", || {
+                log().contains("failed to follow")
+            });
+        };
+        if is_backup {
+            let mut backup = BackupFixture::of(&source, &[]);
+            backup.kill();
+            std::fs::remove_file(backup.path("log")).unwrap();
+            backup.start(&relay(&source, &is_slow), &[]);
+            kill_during_read(&mut source, &|| backup.log());
+        } else {
+            drop(Replicator::synced(&source, &destination, ""));
+            let replicator = Replicator::between(&source.address(), &relay(&destination, &is_slow), "");
+            kill_during_read(&mut destination, &|| replicator.log());
+        }
+    }
+}
