@@ -6,12 +6,11 @@ use super::failure_log::FailureLog;
 use super::journal::{Interruption, Journal, Poll, check_poll};
 use super::leases::LeasePoller;
 use super::proof;
-use super::reader::{RevisionReader, closed, poll};
+use super::reader::{RevisionReader, poll, while_connected};
 use super::session::BackupUploadSession;
 use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY, STALL_TIMEOUT};
 use crate::{Error, Result};
-use ringd_client::proto::WatchCreateRequest;
 use std::cell::{OnceCell, RefCell};
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep, timeout};
@@ -71,9 +70,6 @@ impl<'a> Follower<'a> {
 
     async fn follow_member(&self, leases: &mut LeasePoller) -> Result<Infallible, Interruption> {
         let member = self.session.context.connect()?;
-        // Calls reconnect unnoticed, but a stream ends with its connection. While this idle watch is open, every
-        // response therefore comes from the process that gave the proof.
-        let mut idle = member.watch(WatchCreateRequest::key([0])).await?;
         let follow = async {
             self.session
                 .context
@@ -88,11 +84,9 @@ impl<'a> Follower<'a> {
                 result = self.receive(journal, &*member) => result,
             }
         };
-        tokio::select! {
-            biased;
-            error = closed(&mut *idle) => Err(error.into()),
-            result = follow => result,
-        }
+        // Calls reconnect unnoticed, but a stream ends with its connection. So every response comes from the process
+        // that gave the proof.
+        while_connected(&*member, follow).await?
     }
 
     /// Starts the timeline at the member's revision, or proves that the member continues it.
