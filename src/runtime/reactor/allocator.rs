@@ -18,6 +18,10 @@ pub use mimalloc::MiMalloc;
 const PURGE_DELAY_MS: std::ffi::c_long = 24 * 60 * 60 * 1000;
 /// The `purge_delay` with a small memory budget: long enough to reuse the buffers of one batch for the next.
 const SMALL_BUDGET_PURGE_DELAY_MS: std::ffi::c_long = 1;
+/// mimalloc's `generic_collect`, at its default: a thread purges only after this many allocations on the slow path.
+const PURGE_INTERVAL_ALLOCATIONS: std::ffi::c_long = 10_000;
+/// The same with a small memory budget, since large writes make few allocations. Lower values act like this one.
+const SMALL_BUDGET_PURGE_INTERVAL_ALLOCATIONS: std::ffi::c_long = 1000;
 
 static TRIM_THREAD: OnceLock<Thread> = OnceLock::new();
 static IS_TRIM_REQUESTED: AtomicBool = AtomicBool::new(false);
@@ -26,20 +30,21 @@ static IS_TRIM_REQUESTED: AtomicBool = AtomicBool::new(false);
 /// That thread polls `memory_budget`, which may block.
 pub fn start(memory_budget: impl Fn() -> u64 + Send + 'static) -> std::io::Result<()> {
     let budget = memory_budget();
-    set_purge_delay(budget);
+    configure_purging(budget);
     let trimmer = thread::Builder::new().name("trim".to_string());
     let trimmer = trimmer.spawn(move || run_trimmer(budget, memory_budget))?;
     TRIM_THREAD.get_or_init(|| trimmer.thread().clone());
     Ok(())
 }
 
-fn set_purge_delay(budget: u64) {
-    let delay = if budget < RETAIN_FREE_MEMORY_BUDGET_MIN {
-        SMALL_BUDGET_PURGE_DELAY_MS
+fn configure_purging(budget: u64) {
+    let (delay, interval) = if budget < RETAIN_FREE_MEMORY_BUDGET_MIN {
+        (SMALL_BUDGET_PURGE_DELAY_MS, SMALL_BUDGET_PURGE_INTERVAL_ALLOCATIONS)
     } else {
-        PURGE_DELAY_MS
+        (PURGE_DELAY_MS, PURGE_INTERVAL_ALLOCATIONS)
     };
     mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, delay);
+    mimalloc::option_set(mimalloc::sys::mi_option_generic_collect, interval);
 }
 
 fn run_trimmer(mut budget: u64, memory_budget: impl Fn() -> u64) {
@@ -50,7 +55,7 @@ fn run_trimmer(mut budget: u64, memory_budget: impl Fn() -> u64) {
         thread::park_timeout(TRIM_INTERVAL);
         let previous = std::mem::replace(&mut budget, memory_budget());
         if budget != previous {
-            set_purge_delay(budget);
+            configure_purging(budget);
         }
         let is_idle = process_cpu_time() < before + TRIM_IDLE_CPU_TIME;
         if IS_TRIM_REQUESTED.swap(false, Ordering::AcqRel) || is_idle || is_near(budget) {
@@ -141,6 +146,8 @@ impl WorkBurstEndDetector {
 mod tests {
     use super::*;
     use crate::limits::BURST_BYTES;
+    use std::alloc::{GlobalAlloc, Layout};
+    use std::sync::Mutex;
 
     #[test]
     fn end_of_a_burst_is_reported_once() {
@@ -158,29 +165,54 @@ mod tests {
         assert!(poll(0));
     }
 
-    /// The global allocator of the unit tests is not the server's, so this calls mimalloc directly.
-    #[test]
-    fn stress_trim_returns_free_memory_to_the_os() {
-        use std::alloc::{GlobalAlloc, Layout};
-        let layout = Layout::from_size_align(1 << 20, 4096).unwrap();
-        let resident_blocks = |blocks: &[*mut u8]| {
-            let is_resident = |block: &&*mut u8| {
-                let mut state = 0u8;
-                // SAFETY: `mincore` writes one byte for one page, and does not access the page.
-                assert_eq!(unsafe { libc::mincore(block.cast(), 1, &raw mut state) }, 0);
-                state & 1 == 1
-            };
-            blocks.iter().filter(is_resident).count()
+    /// The allocator's options are global.
+    static OPTIONS: Mutex<()> = Mutex::new(());
+    const BLOCK: Layout = match Layout::from_size_align(1 << 20, 4096) {
+        Ok(layout) => layout,
+        Err(_) => unreachable!(),
+    };
+
+    fn resident_blocks(blocks: &[*mut u8]) -> usize {
+        let is_resident = |block: &&*mut u8| {
+            let mut state = 0u8;
+            // SAFETY: `mincore` writes one byte for one page, and does not access the page.
+            assert_eq!(unsafe { libc::mincore(block.cast(), 1, &raw mut state) }, 0);
+            state & 1 == 1
         };
-        start(|| u64::MAX).unwrap();
+        blocks.iter().filter(is_resident).count()
+    }
+
+    /// The global allocator of the unit tests is not the server's, so this calls mimalloc directly.
+    fn freed_blocks() -> Vec<*mut u8> {
         // SAFETY: the layout is not empty, and each block is written within it and then freed once.
-        let blocks = unsafe {
-            let blocks: Vec<_> = (0..64).map(|_| MiMalloc.alloc(layout)).collect();
+        unsafe {
+            let blocks: Vec<_> = (0..64).map(|_| MiMalloc.alloc(BLOCK)).collect();
             blocks.iter().for_each(|block| block.write(1));
             assert_eq!(resident_blocks(&blocks), blocks.len());
-            blocks.iter().for_each(|block| MiMalloc.dealloc(*block, layout));
+            blocks.iter().for_each(|block| MiMalloc.dealloc(*block, BLOCK));
             blocks
-        };
+        }
+    }
+
+    #[test]
+    fn small_budget_returns_free_memory_within_few_allocations() {
+        let _options = OPTIONS.lock();
+        configure_purging(64 << 20);
+        let blocks = freed_blocks();
+        for _ in 0..3 {
+            thread::sleep(Duration::from_millis(20));
+            // SAFETY: the layout is not empty, and each block is freed once.
+            (0..1000).for_each(|_| unsafe { MiMalloc.dealloc(MiMalloc.alloc(BLOCK), BLOCK) });
+        }
+        let resident = resident_blocks(&blocks);
+        assert!(resident <= 4, "{resident}");
+    }
+
+    #[test]
+    fn stress_trim_returns_free_memory_to_the_os() {
+        let _options = OPTIONS.lock();
+        start(|| u64::MAX).unwrap();
+        let blocks = freed_blocks();
         trim();
         let deadline = std::time::Instant::now() + Duration::from_secs(20);
         while resident_blocks(&blocks) > 4 {
