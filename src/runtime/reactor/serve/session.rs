@@ -137,7 +137,11 @@ impl TlsSession {
     fn decrypt(&mut self, mut ciphertext: &[u8], mut drain: impl FnMut(&mut TlsSession) -> usize) -> io::Result<usize> {
         let mut length = drain(self);
         while !ciphertext.is_empty() {
-            self.connection.read_tls(&mut ciphertext)?;
+            // After close_notify, rustls consumes nothing. TLS requires that whatever follows it is ignored.
+            if self.connection.read_tls(&mut ciphertext)? == 0 {
+                self.is_eof = true;
+                break;
+            }
             let processed = self.connection.process_new_packets();
             processed.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
             length += drain(self);
