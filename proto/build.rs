@@ -20,9 +20,6 @@ const BOXED: [&str; 10] = [
     "standby",
 ];
 
-/// The field number with which `proto::depth` overwrites fields of the wrong wire type. No message may use it.
-const UNUSED_FIELD: i32 = 15;
-
 fn main() -> Result<(), Box<dyn Error>> {
     let files = [
         "rpc.proto",
@@ -129,7 +126,6 @@ fn message_table(
     let (mut fields, mut infos) = (String::new(), String::new());
     for field in declared {
         let number = field.number();
-        assert_ne!(number, UNUSED_FIELD, "{name} has field {UNUSED_FIELD}");
         let kind = field.r#type().as_str_name();
         let wire_type = wire_type(kind);
         let is_list = field.label().as_str_name() == "LABEL_REPEATED";

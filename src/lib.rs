@@ -4,6 +4,7 @@
 //! of them has a stable API: they are public only for this repository's tools and tests. `ARCHITECTURE.md` describes
 //! the crates. A comment that cites "rule 5" refers to that rule in `docs/internals/safety.md`.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 

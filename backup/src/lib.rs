@@ -5,6 +5,7 @@
 //! earlier state of a prefix back to a cluster. `docs/internals/backup-format.md` describes the stored format.
 //! [`standby`] follows a cluster in the same way, and keeps a second one equal to it.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![deny(unsafe_code, clippy::unwrap_used)]
 
 pub mod catalog;

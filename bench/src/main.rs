@@ -1,6 +1,8 @@
 //! `ringd-bench`: generates load on one etcd server and prints the results as one JSON object. `scripts/bench` uses
 //! it to compare servers.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod audit;
 mod client;
 mod control_plane;

@@ -50,6 +50,7 @@
 //!
 //! `tls` (default) adds TLS and mTLS with rustls, and needs a C compiler.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![deny(missing_docs, unsafe_code, clippy::unwrap_used)]
 
 mod auth;

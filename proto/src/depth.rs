@@ -1,41 +1,51 @@
-//! Decodes requests with bounded recursion depth.
+//! Decodes requests and log entries, with bounds on their depth and width.
 //!
-//! prost decodes nested messages, and nested groups in unknown fields, recursively. Its recursion limit is disabled
-//! because valid nested transactions may exceed it. So an untrusted message is first scanned iteratively, unless
-//! `proto::plain` can decode it. etcd responds to a deeply nested transaction according to its validation rules, up to
-//! the 10 000 levels at which Go's protobuf fails. Those rules never look below the level at which the operation budget
-//! runs out. A transaction below that level is therefore overwritten with an unknown field of the same length before
-//! prost sees it, which gives the same response on a bounded stack.
-//!
-//! Go's protobuf treats a known field with the wrong wire type as an unknown field, whereas prost fails. ringd must
-//! accept whatever etcd accepts from a client or a peer, so such fields are renumbered to an unknown field.
+//! A message that `proto::plain` cannot decode is first checked and counted by `proto::normalize`. prost then decodes
+//! everything but the levels of a transaction, which may nest deeper than prost allows. Each of those levels is
+//! counted before it is allocated, so a transaction with too many operations is refused without being built.
 
-use crate::etcdserverpb::TxnRequest;
-use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
+use crate::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest, request_op::Request};
+use crate::limits::{ELEMENT_BYTES_MIN, ELEMENTS_OF_ANY_SIZE, MAX_TXN_LEVELS};
+pub use crate::normalize::{DecodeError, INVALID_UTF8};
+use crate::normalize::{Grammar, measure, normalize};
 use crate::plain::{self, FastDecodableMessage};
-use crate::schema::{Field, HasSchema, Schema};
-use bytes::{Bytes, BytesMut};
+use crate::schema::HasSchema;
+use bytes::Bytes;
 use prost::Message;
-use ringd_base::varint::take_varint;
-use std::ops::Range;
+use ringd_base::bounded;
+use ringd_base::protobuf::{Value, take_field};
 
-/// Why a message cannot be decoded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    #[error("message is nested more than {limit} levels deep; send a flatter one")]
-    NestedTooDeep { limit: usize },
-    #[error("malformed protobuf message at byte {offset}: {reason}")]
-    Malformed { offset: usize, reason: &'static str },
-    /// A transaction is nested too deeply to decode, although `--max-txn-ops` allows its depth.
-    #[error("etcdserver: too many operations in txn request")]
-    TooManyOperations,
+/// Field numbers of `TxnRequest`.
+const COMPARE: u64 = 1;
+const SUCCESS: u64 = 2;
+const FAILURE: u64 = 3;
+/// The field numbers of the transaction in a `RequestOp`, and in an `InternalRaftRequest`.
+const OPERATION_TXN: u64 = 4;
+const ENTRY_TXN: u64 = 6;
+
+/// The bytes from which a request was decoded. Only this module makes them, and only they can be proposed.
+#[derive(Debug)]
+pub struct NormalForm {
+    bytes: Bytes,
+    unknown_bytes: usize,
 }
 
-/// Decodes a message. Its bytes fields share `bytes`, unless a field with the wrong wire type had to be renumbered.
+impl NormalForm {
+    #[inline]
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// The length that counts against `--max-request-bytes`. etcd keeps unknown fields, so it includes them.
+    #[inline]
+    pub fn request_length(&self) -> usize {
+        self.bytes.len() + self.unknown_bytes
+    }
+}
+
+/// Decodes a message. Its bytes fields share `bytes`, if those are in normal form.
 pub fn decode<M: Message + Default + HasSchema>(bytes: Bytes) -> Result<M, DecodeError> {
-    let mut message = M::default();
-    merge(bytes, &mut message)?;
-    Ok(message)
+    Ok(decode_normalized(bytes)?.0)
 }
 
 /// Like [`decode`], but tries the `proto::plain` fast path first.
@@ -44,310 +54,269 @@ pub fn decode_hot<M: Message + HasSchema + FastDecodableMessage>(bytes: &Bytes) 
     plain::decode(bytes).map_or_else(|| decode(bytes.clone()), Ok)
 }
 
-/// Like [`decode`], but into `message`.
-pub fn merge<M: Message + HasSchema>(bytes: Bytes, message: &mut M) -> Result<(), DecodeError> {
-    let scanned = scan(M::SCHEMA, &bytes, usize::MAX)?;
-    if scanned.txns > MAX_TXN_LEVELS {
-        return Err(DecodeError::NestedTooDeep { limit: MAX_TXN_LEVELS });
-    }
-    merge_scanned(bytes, &scanned, message)
-}
-
-/// Decodes a `TxnRequest` from a client, for `validate::check_txn` with the same `max_txn_ops`.
-///
-/// Levels that the check never reaches may be missing from the result, in which case the check fails.
-pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, DecodeError> {
-    decode_txn_reusing(&bytes, max_txn_ops, TxnRequest::default())
-}
-
-/// Like [`decode_txn`], but uses the allocations of an `empty` request.
+/// Like [`decode_hot`], for a request that is to be proposed.
 #[inline]
-pub fn decode_txn_reusing(bytes: &Bytes, max_txn_ops: usize, mut empty: TxnRequest) -> Result<TxnRequest, DecodeError> {
-    match plain::fill(&mut empty, bytes) {
-        Some(()) => Ok(empty),
-        None => decode_any_txn(bytes.clone(), max_txn_ops),
+pub fn decode_write<M>(bytes: Bytes) -> Result<(M, NormalForm), DecodeError>
+where
+    M: Message + HasSchema + FastDecodableMessage,
+{
+    match plain::decode(&bytes) {
+        Some(request) => Ok((
+            request,
+            NormalForm {
+                bytes,
+                unknown_bytes: 0,
+            },
+        )),
+        None => decode_normalized(bytes),
     }
 }
 
-fn decode_any_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, DecodeError> {
-    let reached = max_txn_ops.saturating_add(1);
-    let scanned = scan(TxnRequest::SCHEMA, &bytes, reached.saturating_add(1))?;
-    if reached.min(scanned.txns) > MAX_TXN_LEVELS {
-        return Err(DecodeError::TooManyOperations);
+fn decode_normalized<M: Message + Default + HasSchema>(bytes: Bytes) -> Result<(M, NormalForm), DecodeError> {
+    let (bytes, shape) = normalize(M::SCHEMA, bytes, Grammar::Request)?;
+    let limit = elements_max(&bytes);
+    if shape.elements > limit {
+        return Err(DecodeError::TooManyElements { limit });
     }
+    let mut message = M::default();
+    merge(&bytes, &bytes, &mut message)?;
+    let unknown_bytes = shape.unknown_bytes;
+    Ok((message, NormalForm { bytes, unknown_bytes }))
+}
+
+fn elements_max(message: &[u8]) -> usize {
+    ELEMENTS_OF_ANY_SIZE.max(message.len() / ELEMENT_BYTES_MIN)
+}
+
+/// Decodes a client's transaction. It remains to be validated with the same `max_txn_ops`.
+pub fn decode_txn(bytes: Bytes, max_txn_ops: usize) -> Result<TxnRequest, DecodeError> {
     let mut request = TxnRequest::default();
-    merge_scanned(bytes, &scanned, &mut request)?;
+    decode_txn_into(bytes, max_txn_ops, &mut request)?;
     Ok(request)
 }
 
-fn merge_scanned(
-    mut bytes: Bytes,
-    scanned: &MessageNestingDepths,
-    message: &mut impl Message,
-) -> Result<(), DecodeError> {
-    if !scanned.mistyped.is_empty() || !scanned.unreached.is_empty() {
-        let mut copy = BytesMut::from(&bytes[..]);
-        for key in &scanned.mistyped {
-            renumber(&mut copy[key.clone()]);
-        }
-        for body in &scanned.unreached {
-            blank(&mut copy[body.clone()]);
-        }
-        bytes = copy.freeze();
+/// Like [`decode_txn`], with the allocations of an `empty` request. After [`DecodeError::TooManyOperations`], that
+/// holds the part which etcd validates before it finds the excess.
+#[inline]
+pub fn decode_txn_into(bytes: Bytes, max_txn_ops: usize, empty: &mut TxnRequest) -> Result<NormalForm, DecodeError> {
+    match plain::fill(empty, &bytes) {
+        Some(()) => Ok(NormalForm {
+            bytes,
+            unknown_bytes: 0,
+        }),
+        None => decode_any_txn(bytes, max_txn_ops, empty),
     }
-    let offset = bytes.len();
-    message.merge(bytes).map_err(|_| DecodeError::Malformed {
-        offset,
+}
+
+fn decode_any_txn(bytes: Bytes, max_txn_ops: usize, request: &mut TxnRequest) -> Result<NormalForm, DecodeError> {
+    *request = TxnRequest::default();
+    let (bytes, shape) = normalize(TxnRequest::SCHEMA, bytes, Grammar::Request)?;
+    let mut decoder = TxnDecoder {
+        whole: &bytes,
+        // The flag always allows a flat transaction with three full lists.
+        elements_left: elements_max(&bytes).max(max_txn_ops.saturating_mul(3)),
+        levels_left: MAX_TXN_LEVELS,
+    };
+    decoder.level(&[&bytes], max_txn_ops, request)?;
+    let unknown_bytes = shape.unknown_bytes;
+    Ok(NormalForm { bytes, unknown_bytes })
+}
+
+/// Decodes the request of a log entry into an `empty` one. No flag limits it, because its proposer may have had others.
+/// Transactions can nest half as deep as [`MAX_MESSAGE_LEVELS`](crate::limits::MAX_MESSAGE_LEVELS).
+#[inline]
+pub fn decode_proposal(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<(), DecodeError> {
+    plain::fill(empty, bytes).map_or_else(|| decode_any_proposal(bytes, empty), Ok)
+}
+
+/// Fails if [`decode_proposal`] would, without building the request.
+pub fn check_proposal(bytes: &[u8]) -> Result<(), DecodeError> {
+    measure(InternalRaftRequest::SCHEMA, bytes, Grammar::Entry).map(drop)
+}
+
+fn decode_any_proposal(bytes: &Bytes, request: &mut InternalRaftRequest) -> Result<(), DecodeError> {
+    request.clear();
+    let (whole, _) = &normalize(InternalRaftRequest::SCHEMA, bytes.clone(), Grammar::Entry)?;
+    let mut rest = &whole[..];
+    let mut start = rest;
+    while let Some((number, _)) = take_field(&mut rest) {
+        if number != ENTRY_TXN {
+            merge(whole, &start[..start.len() - rest.len()], request)?;
+        }
+        start = rest;
+    }
+    let parts = Vec::from_iter(occurrences(&[whole], ENTRY_TXN));
+    if parts.is_empty() {
+        return Ok(());
+    }
+    let mut decoder = TxnDecoder {
+        whole,
+        elements_left: usize::MAX,
+        levels_left: usize::MAX,
+    };
+    decoder.level(&parts, usize::MAX, request.txn.insert(TxnRequest::default()))
+}
+
+/// Decodes `part`, which is a slice of `whole`, with prost.
+#[inline(never)]
+fn merge(whole: &Bytes, part: &[u8], message: &mut impl Message) -> Result<(), DecodeError> {
+    bounded::merge(whole.slice_ref(part), message).map_err(|_| DecodeError::Malformed {
+        offset: whole.len(),
         reason: "a field does not match its declared type",
     })
 }
 
-/// A field number that none of the messages uses.
-const UNKNOWN_FIELD: u8 = 15;
-
-/// Overwrites a field's key with [`UNKNOWN_FIELD`], keeping its wire type and encoded length.
-fn renumber(key: &mut [u8]) {
-    let wire_type = key[0] & 7;
-    key.fill(0x80);
-    key[0] |= UNKNOWN_FIELD << 3 | wire_type;
-    let last = key.len() - 1;
-    key[last] &= 0x7f;
-}
-
-/// Overwrites a protobuf message's body with varint fields numbered [`UNKNOWN_FIELD`], which decoding skips.
-fn blank(body: &mut [u8]) {
-    const KEY: u8 = UNKNOWN_FIELD << 3 | VARINT;
-    debug_assert!(body.len() != 1, "the scan rejects one-byte bodies");
-    body.fill(0);
-    let mut rest = &mut body[..];
-    if rest.len() % 2 == 1 && rest.len() >= 3 {
-        rest[..2].copy_from_slice(&[KEY, 0x80]);
-        rest = &mut rest[3..];
-    }
-    for pair in rest.chunks_exact_mut(2) {
-        pair[0] = KEY;
-    }
-}
-
-struct MessageNestingDepths {
-    /// Nesting depth of transactions: 1 for a flat transaction, 0 for a message without one.
-    txns: usize,
-    /// The byte ranges of the protobuf tags of known fields that have the wrong wire type.
-    mistyped: Vec<Range<usize>>,
-    /// The byte ranges of non-empty transactions nested so deep (`unreached_level`) that validation never reads them.
-    unreached: Vec<Range<usize>>,
-}
-
-#[derive(Clone, Copy)]
-struct ProtobufNestingLevel {
-    /// The schema of the message; `None` inside a group, where every field is unknown.
-    schema: Option<&'static Schema>,
-    end: usize,
-    group: Option<ProtobufGroup>,
-}
-
-/// A protobuf group. No message declares one, so all of its content is unknown.
-#[derive(Clone, Copy)]
-struct ProtobufGroup {
-    field: u64,
-    /// Whether the group uses the number of a known field, which has another wire type.
-    is_mistyped: bool,
-}
-
-impl ProtobufNestingLevel {
-    fn is_txn(&self) -> bool {
-        self.schema.is_some_and(|schema| schema.is(TxnRequest::SCHEMA))
-    }
-}
-
-/// The next item found while scanning a protobuf message.
-enum ProtobufWireItem {
-    /// A protobuf field value that needs no further scanning and is skipped.
-    Value,
-    /// A value with the wrong wire type for its field, which is skipped.
-    Mistyped,
-    /// A nested protobuf message or group begins.
-    Begin(ProtobufNestingLevel),
-    /// The protobuf group with this field number ends.
-    GroupEnd(u64),
-}
-
-/// Scans the message without recursion. Fails on malformed input and on nesting beyond the limits.
-fn scan(schema: &'static Schema, bytes: &[u8], unreached_level: usize) -> Result<MessageNestingDepths, DecodeError> {
-    let mut frame = ProtobufNestingLevel {
-        schema: Some(schema),
-        end: bytes.len(),
-        group: None,
-    };
-    let mut scanned = MessageNestingDepths {
-        txns: usize::from(frame.is_txn()),
-        mistyped: Vec::new(),
-        unreached: Vec::new(),
-    };
-    let (mut txns, mut groups) = (scanned.txns, 0);
-    let mut parents: Vec<ProtobufNestingLevel> = Vec::new();
-    let mut input = ProtobufWireReader {
-        bytes,
-        at: 0,
-        key: 0..0,
-    };
-    loop {
-        if input.at == frame.end && frame.group.is_none() {
-            let Some(parent) = parents.pop() else {
-                return Ok(scanned);
-            };
-            txns -= usize::from(frame.is_txn());
-            frame = parent;
-            continue;
-        }
-        match input.item(&frame)? {
-            ProtobufWireItem::Value => {}
-            ProtobufWireItem::Mistyped => scanned.mistyped.push(input.key.clone()),
-            ProtobufWireItem::GroupEnd(field) => {
-                let group = frame.group.filter(|group| group.field == field);
-                let (Some(group), Some(parent)) = (group, parents.pop()) else {
-                    return input.malformed("end-group tag without a matching start-group tag");
-                };
-                scanned.mistyped.extend(group.is_mistyped.then(|| input.key.clone()));
-                groups -= 1;
-                frame = parent;
+/// The contents of a length-delimited field, wherever it occurs in the parts of a message in normal form.
+fn occurrences<'a>(parts: &[&'a [u8]], number: u64) -> impl Iterator<Item = &'a [u8]> {
+    let mut parts = parts.iter();
+    let mut rest: &[u8] = &[];
+    std::iter::from_fn(move || {
+        loop {
+            match take_field(&mut rest) {
+                Some((found, Value::Bytes(content))) if found == number => return Some(content),
+                Some(_) => {}
+                None => rest = parts.next()?,
             }
-            ProtobufWireItem::Begin(child) => {
-                scanned
-                    .mistyped
-                    .extend(child.group.filter(|group| group.is_mistyped).map(|_| input.key.clone()));
-                groups += usize::from(child.group.is_some());
-                parents.push(frame);
-                if groups > MAX_GROUP_LEVELS {
-                    return input.malformed("groups are nested too deeply");
+        }
+    })
+}
+
+/// Decodes a transaction in normal form, in the order in which etcd validates it.
+struct TxnDecoder<'a> {
+    whole: &'a Bytes,
+    elements_left: usize,
+    levels_left: usize,
+}
+
+impl TxnDecoder<'_> {
+    /// Decodes one transaction, which has several `parts` if its field was repeated.
+    fn level(&mut self, parts: &[&[u8]], width_max: usize, txn: &mut TxnRequest) -> Result<(), DecodeError> {
+        let width = self.allocate(parts, width_max, txn)?;
+        self.levels_left -= 1;
+        for compare in occurrences(parts, COMPARE) {
+            merge(self.whole, compare, txn.compare.push_mut(Default::default()))?;
+        }
+        for (number, branch) in [(SUCCESS, &mut txn.success), (FAILURE, &mut txn.failure)] {
+            for bytes in occurrences(parts, number) {
+                let operation = branch.push_mut(RequestOp::default());
+                let nested_parts = Vec::from_iter(occurrences(&[bytes], OPERATION_TXN));
+                if nested_parts.is_empty() {
+                    merge(self.whole, bytes, operation)?;
+                    continue;
                 }
-                if parents.len() >= MAX_MESSAGE_LEVELS {
-                    return Err(DecodeError::NestedTooDeep {
-                        limit: MAX_MESSAGE_LEVELS,
-                    });
-                }
-                frame = child;
-                if child.is_txn() {
-                    txns += 1;
-                    scanned.txns = scanned.txns.max(txns);
-                    if txns == unreached_level && input.at < child.end {
-                        scanned.unreached.push(input.at..child.end);
-                    }
-                }
+                let mut nested = TxnRequest::default();
+                let result = self.level(&nested_parts, width_max - width, &mut nested);
+                operation.request = Some(Request::RequestTxn(nested));
+                result?;
             }
         }
-    }
-}
-
-// protobuf's wire types.
-const VARINT: u8 = 0;
-const FIXED_64: u8 = 1;
-const DELIMITED: u8 = 2;
-const GROUP_START: u8 = 3;
-const GROUP_END: u8 = 4;
-const FIXED_32: u8 = 5;
-
-struct ProtobufWireReader<'a> {
-    bytes: &'a [u8],
-    at: usize,
-    /// The byte range of the last protobuf tag read.
-    key: Range<usize>,
-}
-
-impl ProtobufWireReader<'_> {
-    fn malformed<T>(&self, reason: &'static str) -> Result<T, DecodeError> {
-        Err(DecodeError::Malformed {
-            offset: self.at,
-            reason,
-        })
+        self.levels_left += 1;
+        Ok(())
     }
 
-    /// Consumes the next protobuf tag, and also its value unless that is a nested message or group.
-    fn item(&mut self, frame: &ProtobufNestingLevel) -> Result<ProtobufWireItem, DecodeError> {
-        let (number, wire_type) = self.key(frame.end)?;
-        let field = frame.schema.and_then(|schema| schema.field(number));
-        let is_mistyped = field.is_some_and(|field| !field.accepts(wire_type));
-        let length = match wire_type {
-            VARINT => {
-                self.varint(frame.end)?;
-                0
-            }
-            FIXED_64 => 8,
-            FIXED_32 => 4,
-            DELIMITED => usize::try_from(self.varint(frame.end)?).unwrap_or(usize::MAX),
-            GROUP_START => {
-                let field = number;
-                return Ok(ProtobufWireItem::Begin(ProtobufNestingLevel {
-                    schema: None,
-                    end: frame.end,
-                    group: Some(ProtobufGroup { field, is_mistyped }),
-                }));
-            }
-            GROUP_END => return Ok(ProtobufWireItem::GroupEnd(number)),
-            _ => return self.malformed("unknown wire type"),
-        };
-        let end = self.end_of(length, frame.end)?;
-        if let Some(schema) = field.and_then(Field::child).filter(|_| !is_mistyped) {
-            return Ok(ProtobufWireItem::Begin(ProtobufNestingLevel {
-                schema: Some(schema),
-                end,
-                group: None,
-            }));
+    /// Allocates the lists of a transaction if they are within the limits, and returns the length of the longest.
+    #[inline(never)]
+    fn allocate(&mut self, parts: &[&[u8]], width_max: usize, txn: &mut TxnRequest) -> Result<usize, DecodeError> {
+        let [compare, success, failure] = [COMPARE, SUCCESS, FAILURE].map(|list| occurrences(parts, list).count());
+        let width = compare.max(success).max(failure);
+        let elements = compare + success + failure;
+        if width > width_max || elements > self.elements_left || self.levels_left == 0 {
+            return Err(DecodeError::TooManyOperations);
         }
-        self.at = end;
-        Ok(if is_mistyped {
-            ProtobufWireItem::Mistyped
-        } else {
-            ProtobufWireItem::Value
-        })
-    }
-
-    /// Reads a protobuf tag: field number and wire type.
-    fn key(&mut self, end: usize) -> Result<(u64, u8), DecodeError> {
-        let start = self.at;
-        let key = self.varint(end)?;
-        if key >> 3 == 0 || key > u64::from(u32::MAX) {
-            return self.malformed("field number out of range");
-        }
-        self.key = start..self.at;
-        Ok((key >> 3, (key & 7) as u8))
-    }
-
-    fn varint(&mut self, end: usize) -> Result<u64, DecodeError> {
-        let mut rest = &self.bytes[self.at..end];
-        let before = rest.len();
-        match take_varint(&mut rest) {
-            Some(value) => {
-                self.at += before - rest.len();
-                Ok(value)
-            }
-            None => self.malformed("truncated or overlong varint"),
-        }
-    }
-
-    fn end_of(&self, length: usize, end: usize) -> Result<usize, DecodeError> {
-        match self.at.checked_add(length) {
-            Some(at) if at <= end => Ok(at),
-            _ => self.malformed("field extends past the end of its message"),
-        }
+        self.elements_left -= elements;
+        txn.compare.reserve_exact(compare);
+        txn.success.reserve_exact(success);
+        txn.failure.reserve_exact(failure);
+        Ok(width)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::etcdserverpb::{MemberAddRequest, PutRequest, WatchRequest};
+    use crate::plain::tests::random_encoding;
     use proptest::prelude::*;
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    /// Fields in any order and number, with one bit flipped in every other message.
+    fn random_messages<M: HasSchema>() -> impl Iterator<Item = Bytes> {
+        let mut rng = StdRng::seed_from_u64(1);
+        (0..20_000).map(move |round| {
+            let mut bytes = random_encoding(&mut rng, M::SCHEMA, 8);
+            if round % 2 == 1 && !bytes.is_empty() {
+                let at = rng.random_range(0..bytes.len());
+                bytes[at] ^= 1 << rng.random_range(0..8);
+            }
+            bytes.into()
+        })
+    }
+
+    #[test]
+    fn transaction_and_its_normal_form_decode_as_with_prost() {
+        let mut rewritten = 0;
+        for bytes in random_messages::<TxnRequest>() {
+            let expected = bounded::decode::<TxnRequest>(bytes.clone());
+            let mut request = TxnRequest::default();
+            let Ok(normal) = decode_txn_into(bytes.clone(), 128, &mut request) else {
+                assert!(expected.is_err(), "{bytes:?}");
+                continue;
+            };
+            assert!(expected.is_err() || expected.as_ref() == Ok(&request), "{bytes:?}");
+            assert_eq!(bounded::decode(normal.bytes.clone()), Ok(request), "{bytes:?}");
+            rewritten += usize::from(normal.bytes != bytes);
+        }
+        assert!(rewritten > 1000, "{rewritten}");
+    }
+
+    #[test]
+    fn entry_decodes_as_with_prost_exactly_if_its_check_passes() {
+        for bytes in random_messages::<InternalRaftRequest>() {
+            let mut request = InternalRaftRequest::default();
+            let result = decode_proposal(&bytes, &mut request);
+            assert_eq!(result, check_proposal(&bytes), "{bytes:?}");
+            if let Ok(expected) = bounded::decode(bytes.clone()) {
+                assert_eq!(result.map(|()| request), Ok(expected), "{bytes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_oneofs_decode_as_with_prost() {
+        for bytes in random_messages::<WatchRequest>() {
+            if let Ok(expected) = bounded::decode::<WatchRequest>(bytes.clone()) {
+                assert_eq!(decode(bytes), Ok(expected));
+            }
+        }
+    }
+
+    #[test]
+    fn unknown_fields_are_removed_but_count_for_the_length() {
+        let (_, normal) = decode_write::<PutRequest>(Bytes::from_static(b"\x7b\x7c\x0a\x01k\x10\x01")).unwrap();
+        assert_eq!((&normal.bytes[..], normal.request_length()), (&b"\x0a\x01k"[..], 7));
+    }
+
+    #[test]
+    fn only_many_tiny_elements_are_refused() {
+        let urls = |url: &[u8], count| decode::<MemberAddRequest>(url.repeat(count).into()).map(drop);
+        let limit = ELEMENTS_OF_ANY_SIZE;
+        assert_eq!(urls(b"\x0a\x00", limit), Ok(()));
+        assert_eq!(
+            urls(b"\x0a\x00", limit + 1),
+            Err(DecodeError::TooManyElements { limit })
+        );
+        assert_eq!(urls(b"\x0a\x0ahttp://a:1", limit + 1), Ok(()));
+    }
 
     proptest! {
-        /// prost rejects whatever the scan rejects. Whatever the scan accepts decodes, since there are no string
-        /// fields.
+        /// prost rejects whatever the scan rejects, and whatever the scan accepts decodes.
         #[test]
         fn scan_and_prost_agree(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
-            let decoded = TxnRequest::decode(&bytes[..]);
+            let decoded = bounded::decode::<TxnRequest>(&bytes[..]);
             let ours = decode::<TxnRequest>(Bytes::copy_from_slice(&bytes));
             prop_assert!(decoded.is_err() || ours == Ok(decoded.unwrap()));
-            let scanned = scan(TxnRequest::SCHEMA, &bytes, usize::MAX);
-            prop_assert_eq!(scanned.is_ok(), ours.is_ok());
+            prop_assert_eq!(measure(TxnRequest::SCHEMA, &bytes, Grammar::Request).is_ok(), ours.is_ok());
         }
     }
 }

@@ -1,9 +1,10 @@
 //! The generated protobuf types: the API's, the log's and the peers'.
 //!
 //! The sources in `proto/` are ringd's own, with the packages, names and numbers of etcd's API. Every `bytes` field is
-//! a [`bytes::Bytes`], so a message decoded from a `Bytes` shares its memory. prost is built without its recursion
-//! limit, so requests must be decoded through `proto::depth`, which bounds their depth.
+//! a [`bytes::Bytes`], so a message decoded from a `Bytes` shares its memory. Requests and log entries must be decoded
+//! through `proto::depth`, which bounds their depth and width.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 #![allow(missing_docs, clippy::doc_lazy_continuation, clippy::large_enum_variant)]
@@ -15,6 +16,7 @@ pub mod interval;
 pub mod json;
 pub mod keys;
 pub mod limits;
+mod normalize;
 pub mod otlp;
 pub mod plain;
 pub mod schema;

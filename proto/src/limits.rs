@@ -8,10 +8,22 @@ pub const DELTA_EXPANDED_BYTES_MAX: usize = 3 << 19;
 
 /// Maximum message nesting depth of a request. Same as Go's protobuf.
 pub const MAX_MESSAGE_LEVELS: usize = 10_000;
-/// Maximum nesting depth of unknown groups in a request.
-pub const MAX_GROUP_LEVELS: usize = 100;
-/// Maximum nesting depth of transactions. Bounds stack use, and applies whatever `--max-txn-ops` allows.
+/// Maximum nesting depth of unknown groups in a request. Same as Go's protobuf.
+pub const MAX_GROUP_LEVELS: usize = 10_001;
+/// Maximum nesting depth of a client's transaction, whatever `--max-txn-ops` allows. Versions up to 0.4 cannot apply
+/// a deeper one.
 pub const MAX_TXN_LEVELS: usize = 256;
+/// The stack of a thread that applies entries. It recurses into transactions, which etcd can nest 5 000 deep.
+pub const APPLY_STACK_BYTES: usize = 16 << 20;
+
+// Limits on the width of requests. A repeated element of two bytes can take over a hundred once it is decoded.
+
+/// The repeated elements, such as compares and operations, that a request of any size may have.
+pub const ELEMENTS_OF_ANY_SIZE: usize = 1 << 17;
+/// A request with more elements needs this many bytes for each.
+pub const ELEMENT_BYTES_MIN: usize = 12;
+/// The longest list that `proto::plain` decodes. It does not count before it allocates.
+pub const PLAIN_LIST_MAX: usize = 256;
 
 // Limits of JSON requests and responses (`proto::json`).
 

@@ -1,14 +1,15 @@
 //! A single-pass fast path for decoding typical ranges, puts, deletes and flat transactions.
 //!
 //! A message is *plain* if all its fields are known and have the right wire type, no singular message field is
-//! repeated, and no transaction is nested. For a plain message the result equals prost's. Anything else returns `None`
-//! and is left to `proto::depth` to decode or reject. Nothing here recurses.
+//! repeated, no list is long, and no transaction is nested. For a plain message the result equals prost's. Anything
+//! else returns `None` and is left to `proto::depth` to decode or reject. Nothing here recurses.
 
 use super::etcdserverpb::compare::TargetUnion;
 use super::etcdserverpb::request_op::Request;
 use super::etcdserverpb::{
     Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
 };
+use crate::limits::PLAIN_LIST_MAX;
 use bytes::Bytes;
 use ringd_base::protobuf::Value::{self, Bytes as Delimited, Number};
 use ringd_base::protobuf::take_field;
@@ -53,6 +54,9 @@ fn once<M: FastDecodableMessage>(field: &mut Option<M>, bytes: &[u8], whole: &By
 /// Decodes one element of a repeated message field in place, because the messages are too large to move cheaply.
 #[inline]
 fn append<M: FastDecodableMessage>(field: &mut Vec<M>, bytes: &[u8], whole: &Bytes) -> Option<()> {
+    if field.len() == PLAIN_LIST_MAX {
+        return None;
+    }
     merge_all(field.push_mut(M::default()), bytes, whole)
 }
 
@@ -183,7 +187,7 @@ impl FastDecodableMessage for InternalRaftRequest {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::schema::{HasSchema, Kind, Schema};
     use prost::Message;
@@ -195,7 +199,7 @@ mod tests {
     use std::fmt::Debug;
 
     /// Encodes a random selection of a message's fields, in any order and possibly repeated.
-    fn random_encoding(rng: &mut StdRng, schema: &'static Schema, depth: usize) -> Vec<u8> {
+    pub fn random_encoding(rng: &mut StdRng, schema: &'static Schema, depth: usize) -> Vec<u8> {
         let mut out = Vec::new();
         for _ in 0..rng.random_range(0..4usize).min(depth) {
             let early = schema.fields().take(if rng.random() { 6 } else { usize::MAX });

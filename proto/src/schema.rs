@@ -6,7 +6,7 @@
 pub struct Schema {
     /// The message's fields, in the order of their numbers.
     fields: &'static [Field],
-    /// The names and types of `fields`, in the same order. Stored separately because scans do not need them.
+    /// The names and types of `fields`, in the same order.
     infos: &'static [FieldInfo],
 }
 
@@ -57,15 +57,21 @@ pub trait HasSchema {
 }
 
 impl Schema {
-    /// The field with this field number.
-    pub fn field(&self, number: u64) -> Option<&'static Field> {
+    /// The field with this number, and its names and type.
+    pub(crate) fn field_with_info(&self, number: u64) -> Option<(&'static Field, &'static FieldInfo)> {
         // Most protobuf messages number their fields without a gap, so try the direct index first.
-        let likely = self.fields.get((number as usize).wrapping_sub(1));
-        if let Some(field) = likely.filter(|field| u64::from(field.number) == number) {
-            return Some(field);
+        let mut index = (number as usize).wrapping_sub(1);
+        if self
+            .fields
+            .get(index)
+            .is_none_or(|field| u64::from(field.number) != number)
+        {
+            index = self
+                .fields
+                .binary_search_by_key(&number, |field| field.number.into())
+                .ok()?;
         }
-        let index = self.fields.binary_search_by_key(&number, |field| field.number.into());
-        index.ok().map(|index| &self.fields[index])
+        Some((&self.fields[index], &self.infos[index]))
     }
 
     /// Every field with its names and type.

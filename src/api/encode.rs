@@ -3,6 +3,7 @@
 use super::read::records::Records;
 use bytes::Bytes;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_base::varint::{put_varint, varint_length};
 use ringd_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
@@ -196,7 +197,7 @@ pub fn txn_length(resolved: &TxnWithKeyValues, records: &Records<'_>) -> usize {
 }
 
 fn key_value(records: &Records<'_>, revision: Revision) -> Option<KeyValue> {
-    KeyValue::decode(records.bytes(revision)?).ok()
+    bounded::decode::<KeyValue>(records.bytes(revision)?).ok()
 }
 
 /// The response to a put; `None` if the previous value has to be fetched first.
@@ -239,7 +240,7 @@ pub fn range_message(
     let mut buffer = Vec::new();
     let mut kvs = Vec::with_capacity(rows.rows.len());
     for row in &rows.rows {
-        kvs.push(KeyValue::decode(row_bytes(row, rows.projection, records, &mut buffer)?).ok()?);
+        kvs.push(bounded::decode::<KeyValue>(row_bytes(row, rows.projection, records, &mut buffer)?).ok()?);
     }
     Some(RangeResponse {
         header,

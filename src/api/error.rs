@@ -3,7 +3,7 @@
 //! clientv3 recognises errors by their text, so texts are etcd's to the byte.
 
 use ringd_engine::log_core::mailbox::messages::RequestDropReason;
-use ringd_proto::depth::DecodeError;
+use ringd_proto::depth::{DecodeError, INVALID_UTF8};
 use ringd_rpc::grpc::{Code, Status};
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::state::StateError;
@@ -58,6 +58,7 @@ pub fn status(error: &StateError) -> Status {
         StateError::Access(error) => access_code(*error),
         StateError::LeaseNotFound => Code::NotFound,
         StateError::LeaseExists => Code::FailedPrecondition,
+        StateError::Decode(DecodeError::TooManyElements { .. }) => Code::InvalidArgument,
         StateError::Decode(_) => {
             return Status::unreadable_request(decode_error_text(error).unwrap_or_default());
         }
@@ -107,6 +108,9 @@ pub fn stream_status(error: &StateError) -> Status {
 fn decode_error_text(error: &StateError) -> Option<&'static str> {
     match error {
         StateError::Decode(DecodeError::NestedTooDeep { .. }) => Some("proto: exceeded maximum recursion depth"),
+        StateError::Decode(DecodeError::Malformed {
+            reason: INVALID_UTF8, ..
+        }) => Some("string field contains invalid UTF-8"),
         StateError::Decode(DecodeError::Malformed { .. }) => Some("proto: cannot parse invalid wire-format data"),
         _ => None,
     }

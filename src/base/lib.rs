@@ -3,6 +3,7 @@
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 
+pub mod bounded;
 pub mod cgroup;
 pub mod injected_bug;
 pub mod io;

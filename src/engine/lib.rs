@@ -1,6 +1,7 @@
 //! The log core and what it is made of, without I/O of its own: raft, the peer protocol, apply and checkpoints, and the
 //! import and export of data directories.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 // Instead of `unwrap`, return a typed error, or use `expect` and state the invariant.
 #![deny(unsafe_code, clippy::unwrap_used)]
 

@@ -427,6 +427,7 @@ impl Server<'_> {
         let (started_sender, started) = mpsc::channel();
         let log = std::thread::Builder::new()
             .name(self.roles.log.name.clone())
+            .stack_size(ringd_proto::limits::APPLY_STACK_BYTES)
             .spawn(move || {
                 let result = thread.run(&started_sender, &ports_receiver);
                 drop(started_sender);

@@ -1,6 +1,8 @@
 //! ringd's main job, on real processes. These tests are in the quick tier: they need no other program, and no root.
 //! `RINGD_TEST_SUBJECT=reference` checks their expectations against etcd.
 
+#![allow(clippy::disallowed_methods)]
+
 mod auto_compaction;
 mod cluster;
 mod crash;

@@ -3,6 +3,8 @@
 //! The tests use a server only through its command line and its ports. The environment variable `RINGD_TEST_SUBJECT`
 //! selects the program under test (see [`server::Program::subject`]).
 
+#![allow(clippy::disallowed_methods)]
+
 pub mod bump;
 mod calls;
 pub mod certificates;

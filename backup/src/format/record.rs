@@ -22,6 +22,7 @@ use super::encryption::{Identities, Recipients};
 use crate::{Error, Result};
 use bytes::Bytes;
 use prost::Message;
+use ringd_base::bounded;
 use zstd::zstd_safe::{self, CParameter};
 
 const COMPRESSION_LEVEL: i32 = 3;
@@ -150,8 +151,8 @@ pub fn decode_block(object: &str, payload: Bytes, identities: Option<&Identities
     let mut rest = Bytes::from(plain);
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let envelope =
-            BackupRecordEnvelope::decode_length_delimited(&mut rest).map_err(|error| Error::corrupt(object, error))?;
+        let envelope = bounded::decode_length_delimited::<BackupRecordEnvelope>(&mut rest)
+            .map_err(|error| Error::corrupt(object, error))?;
         records.push(
             envelope
                 .record

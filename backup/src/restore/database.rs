@@ -12,6 +12,7 @@ use crate::limits::UNKNOWN_LEASE_TTL;
 use crate::{Error, Result};
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::backend::names;
 use ringd_storage::bbolt::{FileLayout, FileSizingPass, WriteError, Writer};
@@ -128,7 +129,7 @@ impl Survey {
         match &row.bucket[..] {
             // Alarms are not restored: they concern the old cluster's members, and would block writes.
             names::ALARM => {}
-            names::LEASE => Lease::decode(&row.value[..])
+            names::LEASE => bounded::decode::<Lease>(&row.value[..])
                 .into_iter()
                 .for_each(|lease| self.leases.grant(lease)),
             bucket => self.insert(bucket, &row.key, row.value.to_vec()),

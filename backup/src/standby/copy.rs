@@ -8,6 +8,7 @@ use crate::run::progress::StepProgress;
 use crate::run::snapshot::invalid;
 use crate::{Result, blocking};
 use bytes::Bytes;
+use ringd_base::bounded;
 use ringd_client::proto::admin_latest::{AccountSet, ReplicatedChanges, ReplicatedRecord};
 use ringd_proto::depth::decode;
 use ringd_proto::schema::HasSchema;
@@ -80,7 +81,7 @@ impl SnapshotMetadata {
             }
         }
         // The server's types bound the nesting of what they decode; the client's are the same messages.
-        let accounts = prost::Message::decode(&prost::Message::encode_to_vec(&accounts)[..]).map_err(invalid)?;
+        let accounts = bounded::decode(&prost::Message::encode_to_vec(&accounts)[..]).map_err(invalid)?;
         Ok(SnapshotMetadata {
             accounts,
             leases,

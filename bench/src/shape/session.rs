@@ -7,6 +7,7 @@ use crate::client::{ClientSettings, ConnectionPool, RpcMethod, ScannedResponse, 
 use crate::noise::SeededRng;
 use prost::Message;
 use prost::bytes::Bytes;
+use ringd_base::bounded;
 use ringd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use std::collections::VecDeque;
 use std::io;
@@ -120,7 +121,7 @@ impl Session {
     pub fn receive<R: Message + Default>(&mut self, inbox: Inbox) -> io::Result<(usize, R)> {
         loop {
             if let Some((number, message)) = self.inboxes[inbox as usize].pop_front() {
-                return Ok((number, R::decode(message).map_err(io::Error::other)?));
+                return Ok((number, bounded::decode::<R>(message).map_err(io::Error::other)?));
             }
             self.pool
                 .poll(TIMEOUT, &mut |(inbox, number), response: &mut ScannedResponse, _| {

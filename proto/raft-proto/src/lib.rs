@@ -6,6 +6,8 @@
 //! from etcd's `raftpb` in places (`ConfChangeType`, fields 13 to 16 of `Message`): bytes for disk and wire are made
 //! and read by ringd's own translation, never by encoding these types.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod accessors;
 mod confchange;
 pub mod eraftpb;

@@ -48,7 +48,7 @@ fn describe(entry: &Entry) -> String {
     }
     let described = match entry.kind {
         0 if entry.is_delta() => describe_delta(&entry.data),
-        0 => describe_v2_request(&entry.data).or_else(|| describe_request(&depth::decode(entry.data.clone()).ok()?)),
+        0 => describe_v2_request(&entry.data).or_else(|| describe_request(&request_of(&entry.data)?)),
         1 => ConfChange::decode(entry.data.clone())
             .ok()
             .map(|change| describe_conf_change(&change)),
@@ -57,10 +57,15 @@ fn describe(entry: &Entry) -> String {
     described.unwrap_or_else(|| format!("kind {}: {}", entry.kind, entry.data.escape_ascii()))
 }
 
+fn request_of(data: &bytes::Bytes) -> Option<InternalRaftRequest> {
+    let mut request = InternalRaftRequest::default();
+    depth::decode_proposal(data, &mut request).ok().map(|()| request)
+}
+
 /// The request, and the sizes. A value with a base is left out, because the base may be compacted.
 fn describe_delta(data: &[u8]) -> Option<String> {
     let delta = DeltaEntry::parse(data)?;
-    let mut request: InternalRaftRequest = depth::decode(DeltaDecoder::default().expand(&delta, None).ok()?).ok()?;
+    let mut request = request_of(&DeltaDecoder::default().expand(&delta, None).ok()?)?;
     let mut note = format!(
         "delta: a value of {} bytes in {}",
         delta.value_length,

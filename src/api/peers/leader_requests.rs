@@ -13,6 +13,7 @@ use prost::Message;
 use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use ringd_engine::log_core::mailbox::rpc;
+use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
@@ -78,17 +79,19 @@ fn parse(request: &http1::Request, body: &[u8]) -> Option<Result<LeaderRequest, 
     };
     let parsed = match path {
         BATCH_PATH => LeaseQuestion::decode(body).map(LeaderRequest::LeaseBatch),
-        "/leases" => LeaseKeepAliveRequest::decode(body).ok().map(|decoded| {
-            let auth_revision = request.query().strip_prefix(AUTH_REVISION_PARAMETER);
-            let auth_revision = auth_revision.and_then(|text| text.parse().ok());
-            single(LeaseOperation::Renew, decoded.id, auth_revision)
-        }),
-        _ => LeaseInternalRequest::decode(body).ok().map(|decoded| {
-            match decoded.lease_time_to_live_request.unwrap_or_default() {
+        "/leases" => decode::<LeaseKeepAliveRequest>(body.to_vec().into())
+            .ok()
+            .map(|decoded| {
+                let auth_revision = request.query().strip_prefix(AUTH_REVISION_PARAMETER);
+                let auth_revision = auth_revision.and_then(|text| text.parse().ok());
+                single(LeaseOperation::Renew, decoded.id, auth_revision)
+            }),
+        _ => decode::<LeaseInternalRequest>(body.to_vec().into())
+            .ok()
+            .map(|decoded| match decoded.lease_time_to_live_request.unwrap_or_default() {
                 query if query.keys => single(LeaseOperation::TimeToLiveWithKeys, query.id, None),
                 query => single(LeaseOperation::TimeToLive, query.id, None),
-            }
-        }),
+            }),
     };
     Some(parsed.ok_or_else(|| Response::error(400, "error unmarshalling request")))
 }

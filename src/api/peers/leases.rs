@@ -7,6 +7,7 @@ use crate::api::core::{ApiCore, query};
 use crate::limits::leases::BATCH_LEASES;
 use crate::peers::transport::{PeerRequest, PeerResponse};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
@@ -103,7 +104,7 @@ pub(in crate::api) struct LeaseQuestion {
 impl LeaseQuestion {
     /// Decodes the body of a request for [`BATCH_PATH`].
     pub(super) fn decode(body: &[u8]) -> Option<LeaseQuestion> {
-        let request = BatchRequest::decode(body).ok()?;
+        let request = bounded::decode::<BatchRequest>(body).ok()?;
         Some(LeaseQuestion {
             operation: *LeaseOperation::ALL.get(request.operation as usize)?,
             ids: Some(request.ids).filter(|ids| ids.len() <= BATCH_LEASES)?,
@@ -196,7 +197,10 @@ impl LeaseQuestion {
     }
 
     fn decode_answers(&self, body: &[u8]) -> Vec<LeaseAnswer> {
-        let answers = BatchResponse::decode(body).unwrap_or_default().answers.into_iter();
+        let answers = bounded::decode::<BatchResponse>(body)
+            .unwrap_or_default()
+            .answers
+            .into_iter();
         let answers = answers.map(|answer| match answer.exists {
             None => LeaseAnswer::Retry,
             Some(false) => LeaseAnswer::NotFound,
@@ -212,11 +216,11 @@ impl LeaseQuestion {
             // A proxy's 404 must not make a client give up its lease.
             404 if response.body.starts_with(NOT_FOUND.as_bytes()) => Some(LeaseAnswer::NotFound),
             200 if self.operation == LeaseOperation::Renew => {
-                let lease = LeaseKeepAliveResponse::decode(&response.body[..]).ok()?;
+                let lease = bounded::decode::<LeaseKeepAliveResponse>(&response.body[..]).ok()?;
                 (lease.id == id).then(|| renewed(lease.ttl))
             }
             200 => {
-                let response = LeaseInternalResponse::decode(&response.body[..]).ok()?;
+                let response = bounded::decode::<LeaseInternalResponse>(&response.body[..]).ok()?;
                 let lease = response.lease_time_to_live_response.filter(|lease| lease.id == id)?;
                 Some(remaining(lease.ttl, lease.granted_ttl, lease.keys))
             }

@@ -10,7 +10,7 @@ use crate::api::read::{point, streamed};
 use crate::limits::SPARE_TXN_OPERATIONS_MAX;
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
-use ringd_proto::depth::{decode_hot, decode_txn, decode_txn_reusing};
+use ringd_proto::depth::{decode_hot, decode_txn, decode_write};
 use ringd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
@@ -43,8 +43,9 @@ pub(super) fn range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: 
 }
 
 pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: PutRequest = decode_hot(&message).map_err(|error| error::status(&error.into()))?;
-    core.admit_keyed(net, caller, KeyedRequest::Put(&request), message.len())?;
+    let length = message.len();
+    let (request, message) = decode_write::<PutRequest>(message).map_err(|error| error::status(&error.into()))?;
+    core.admit_keyed(net, caller, KeyedRequest::Put(&request), length)?;
     validate::check_put(&request).map_err(|error| error::status(&error))?;
     let proposal = Proposal {
         field: PUT,
@@ -57,8 +58,10 @@ pub(super) fn put(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
 }
 
 pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
-    let request: DeleteRangeRequest = decode_hot(&message).map_err(|error| error::status(&error.into()))?;
-    core.admit_keyed(net, caller, KeyedRequest::Delete(&request), message.len())?;
+    let length = message.len();
+    let (request, message) =
+        decode_write::<DeleteRangeRequest>(message).map_err(|error| error::status(&error.into()))?;
+    core.admit_keyed(net, caller, KeyedRequest::Delete(&request), length)?;
     validate::check_delete(&request).map_err(|error| error::status(&error))?;
     let proposal = Proposal {
         field: DELETE_RANGE,
@@ -72,9 +75,10 @@ pub(super) fn delete_range(core: &mut ApiCore, net: &mut Net, caller: Caller, me
 
 pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let max = core.settings.max_txn_operations;
-    let spare = std::mem::take(&mut core.spare_txn);
-    let mut request = decode_txn_reusing(&message, max, spare).map_err(|error| error::status(&error.into()))?;
-    core.admit_keyed(net, caller, KeyedRequest::Txn(&request), message.len())?;
+    let length = message.len();
+    let mut request = std::mem::take(&mut core.spare_txn);
+    let message = validate::decode_txn(message, max, &mut request).map_err(|error| error::status(&error))?;
+    core.admit_keyed(net, caller, KeyedRequest::Txn(&request), length)?;
     validate::check_txn(&request, max).map_err(|error| error::status(&error))?;
     if validate::is_read_only(&request) {
         if !validate::is_serializable(&request) && core.reads.is_multi_voter() {
@@ -97,7 +101,7 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         quota_bytes: quota::txn_bytes(&request),
         denial: core.find_denial(caller, |user| authz::check_txn_keys(user, &request)),
         guarded_put: match core.settings.raft_status.uses_deltas() {
-            true => GuardedPut::find_compressible(&request, &message),
+            true => GuardedPut::find_compressible(&request, message.bytes()),
             false => None,
         },
     };

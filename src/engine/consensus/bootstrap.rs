@@ -6,6 +6,7 @@ use super::position::EntryIndexAndTerm;
 use super::start::{AppliedState, Identity, InitialMember, ReplicaError, ReplicaOptions, make_durable};
 use super::storage::LogStorage;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState};
+use ringd_base::bounded;
 use ringd_base::io::disk::Disk;
 use ringd_storage::wal;
 use std::path::Path;
@@ -26,7 +27,7 @@ pub(super) fn initial_conf_state(entries: &[wal::Entry]) -> ConfState {
 /// The ID of the voter that `entry` adds, if any.
 pub(super) fn added_by(entry: &wal::Entry) -> Option<u64> {
     let change = (entry.kind == EntryType::EntryConfChange as u64)
-        .then(|| <ConfChange as prost::Message>::decode(entry.data.clone()).ok())??;
+        .then(|| bounded::decode::<ConfChange>(entry.data.clone()).ok())??;
     (change.change_type == ConfChangeType::AddNode as i32).then_some(change.node_id)
 }
 

@@ -5,6 +5,7 @@ use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use crate::limits::conversion::SNAPSHOT_FILE_BYTES_MAX;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_state_machine::state::legacy::{self, V2Store};
 use ringd_state_machine::state::members::Members;
 use ringd_storage::wal::{ConfState, Snapshot};
@@ -62,11 +63,11 @@ pub(super) fn read(directories: &SnapAndWalDirs, snapshot: &Snapshot) -> Result<
         return Err(v2_data());
     }
     let corrupt = |reason: &dyn std::fmt::Display| invalid(&path, format!("corrupt snapshot file: {reason}"));
-    let envelope = SnapshotFileEnvelope::decode(&bytes[..]).map_err(|error| corrupt(&error))?;
+    let envelope = bounded::decode::<SnapshotFileEnvelope>(&bytes[..]).map_err(|error| corrupt(&error))?;
     if envelope.crc != Some(crc32c::crc32c(&envelope.data)) {
         return Err(corrupt(&"crc mismatch"));
     }
-    let found = RaftSnapshot::decode(&envelope.data[..]).map_err(|error| corrupt(&error))?;
+    let found = bounded::decode::<RaftSnapshot>(&envelope.data[..]).map_err(|error| corrupt(&error))?;
     let conf_state = ConfState::decode(&found.metadata.conf_state).map_err(|error| corrupt(&error))?;
     let store = V2Store::decode(&found.data).map_err(|error| corrupt(&error))?;
     match store.has_keys {

@@ -7,6 +7,7 @@ use super::local::InProcessGrpcCall;
 use super::local_calls::InProcessResponsePart;
 use bytes::Bytes;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_rpc::grpc::Status;
 use ringd_rpc::http::HeaderList;
 use std::marker::PhantomData;
@@ -99,6 +100,8 @@ impl<H: RequestHandler, A: Message + Default> InProcessGrpcStream<H, A> {
             [whole] => whole.clone(),
             parts => parts.concat().into(),
         };
-        A::decode(message).map(Some).map_err(Status::unreadable_message)
+        bounded::decode::<A>(message)
+            .map(Some)
+            .map_err(Status::unreadable_message)
     }
 }

@@ -6,6 +6,7 @@
 use super::connection::Connection;
 use crate::limits::client::{UNARY_HEADER_BYTES_MAX, UNARY_REQUEST_BYTES_MAX, UNARY_RESPONSE_BYTES_MAX};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_config::values::NetAddress;
 use ringd_rpc::http::HeaderList;
 use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
@@ -119,7 +120,7 @@ pub fn call<R: Message + Default>(
         None => Err(protocol_error("response has no grpc-status".to_string())),
         Some(0) => {
             let message = call.body.get(5..).unwrap_or_default();
-            R::decode(message).map_err(|error| protocol_error(error.to_string()))
+            bounded::decode::<R>(message).map_err(|error| protocol_error(error.to_string()))
         }
         Some(code) => Err(CallError::Status {
             address: address.to_string(),

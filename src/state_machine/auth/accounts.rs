@@ -13,6 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_config::limits::SIMPLE_TOKEN_TTL;
 use ringd_proto::authpb::{self, Permission, Role};
 use ringd_proto::etcdserverpb::{
@@ -153,7 +154,7 @@ impl Accounts {
 
     /// Restores a stored user at startup.
     pub fn restore_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let user = authpb::User::decode(value).map_err(|_| "user is not a valid authpb.User")?;
+        let user = bounded::decode::<authpb::User>(value).map_err(|_| "user is not a valid authpb.User")?;
         let name = stored_name(key, &user.name).ok_or("user name does not match its key")?;
         self.users.insert(name, user);
         Ok(())
@@ -161,7 +162,7 @@ impl Accounts {
 
     /// Restores a stored role at startup.
     pub fn restore_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let role = Role::decode(value).map_err(|_| "role is not a valid authpb.Role")?;
+        let role = bounded::decode::<Role>(value).map_err(|_| "role is not a valid authpb.Role")?;
         let name = stored_name(key, &role.name).ok_or("role name does not match its key")?;
         self.roles.insert(name, role);
         Ok(())

@@ -4,6 +4,7 @@
 //! byte that no UTF-8 contains, and the name's digest. The value always has the whole name.
 
 use prost::Message;
+use ringd_base::bounded;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use sha1::{Digest, Sha1};
 
@@ -29,7 +30,9 @@ pub fn stored_key(name: &[u8]) -> Vec<u8> {
 
 /// The name of a stored user or role, which is its key in etcd.
 pub fn full_name(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let named = Named::decode(value).ok().filter(|named| stored_key(&named.name) == key);
+    let named = bounded::decode::<Named>(value)
+        .ok()
+        .filter(|named| stored_key(&named.name) == key);
     named.map_or_else(|| key.to_vec(), |named| named.name)
 }
 

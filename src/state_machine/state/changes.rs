@@ -25,6 +25,7 @@ use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::read::for_each;
 use crate::state::standby::StandbyTracker;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_base::io::corruption::REMEDY;
 use ringd_proto::etcdserverpb::AlarmMember;
 use ringd_proto::leasepb;
@@ -197,7 +198,7 @@ impl StateRestorer {
         let result = match tree {
             TreeId::Leases => self.lease(key, value),
             TreeId::Members => self.members.restore_member(key, value),
-            TreeId::Alarms => AlarmMember::decode(key)
+            TreeId::Alarms => bounded::decode::<AlarmMember>(key)
                 .map(|alarm| self.alarms.restore(&alarm))
                 .map_err(|_| "an invalid AlarmMember"),
             TreeId::Meta => self.meta(key, value),
@@ -213,7 +214,7 @@ impl StateRestorer {
     }
 
     fn lease(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let lease = leasepb::Lease::decode(value).map_err(|_| "an invalid leasepb.Lease")?;
+        let lease = bounded::decode::<leasepb::Lease>(value).map_err(|_| "an invalid leasepb.Lease")?;
         if key != lease.id.to_be_bytes() || lease.id == 0 {
             return Err("a lease with a zero or mismatched ID");
         }

@@ -2,10 +2,8 @@
 
 use crate::state::legacy::V2Request;
 use bytes::Bytes;
-use prost::Message;
 use ringd_proto::depth::{self, DecodeError};
 use ringd_proto::etcdserverpb::InternalRaftRequest;
-use ringd_proto::plain;
 
 /// Decodes in place, because the type is too large to move cheaply. Also accepts the v2 API requests that etcd 3.5
 /// members write. One that concerns only the v2 store leaves the request empty, so that applying it changes nothing.
@@ -14,9 +12,10 @@ pub fn decode_entry(bytes: &Bytes, empty: &mut InternalRaftRequest) -> Result<()
         *empty = request.translate().unwrap_or_default();
         return Ok(());
     }
-    if plain::fill(empty, bytes).is_some() {
-        return Ok(());
-    }
-    empty.clear();
-    depth::merge(bytes.clone(), empty)
+    depth::decode_proposal(bytes, empty)
+}
+
+/// Fails if [`decode_entry`] would, without building the request.
+pub fn check_entry(bytes: &[u8]) -> Result<(), DecodeError> {
+    V2Request::decode(bytes).map_or_else(|| depth::check_proposal(bytes), |_| Ok(()))
 }

@@ -4,6 +4,8 @@
 
 use crate::state::error::StateError;
 use crate::state::intervals::check_duplicate_keys;
+use bytes::Bytes;
+use ringd_proto::depth::{self, DecodeError, NormalForm};
 use ringd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, range_request::SortOrder,
     range_request::SortTarget, request_op::Request,
@@ -47,6 +49,18 @@ pub fn check_put(request: &PutRequest) -> Result<(), StateError> {
 /// Checks a `DeleteRange`, alone or in a transaction.
 pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), StateError> {
     check_key(&request.key)
+}
+
+/// Decodes a `Txn` into an `empty` request, for [`check_txn`]. As in etcd, an invalid operation takes precedence over
+/// an excess of operations that follows it.
+#[inline]
+pub fn decode_txn(bytes: Bytes, max_txn_ops: usize, empty: &mut TxnRequest) -> Result<NormalForm, StateError> {
+    depth::decode_txn_into(bytes, max_txn_ops, empty).or_else(|error| {
+        if error == DecodeError::TooManyOperations {
+            check_level(empty, max_txn_ops)?;
+        }
+        Err(error.into())
+    })
 }
 
 /// Checks a `Txn`, which may have `max_txn_ops` compares or operations per branch, less those of enclosing levels.
@@ -122,7 +136,6 @@ fn operations(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use ringd_proto::etcdserverpb::Compare;
 
     fn range(key: &'static str) -> RangeRequest {

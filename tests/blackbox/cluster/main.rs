@@ -1,6 +1,8 @@
 //! Multi-process cluster tests: clusters respond as etcd's do, and lose no acknowledged write while members are killed,
 //! paused, partitioned, replaced, restarted or sent snapshots.
 
+#![allow(clippy::disallowed_methods)]
+
 mod alerts;
 mod assembly;
 mod autopilot;

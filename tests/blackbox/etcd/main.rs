@@ -1,5 +1,7 @@
 //! Compatibility tests against etcd: the same requests, tools and file formats.
 
+#![allow(clippy::disallowed_methods)]
+
 mod backups;
 mod bbolt_etcd;
 mod certificates;

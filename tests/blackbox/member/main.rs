@@ -1,6 +1,8 @@
 //! Black-box tests of a single member: responses, logs and stored data; startup, shutdown and failures; memory and disk
 //! usage.
 
+#![allow(clippy::disallowed_methods)]
+
 mod bad_disk;
 mod check_config;
 mod compression;

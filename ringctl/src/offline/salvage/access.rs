@@ -4,6 +4,7 @@ use super::checkpoint::Rows;
 use super::report::{Loss, LossKind};
 use crate::offline::ringd_buckets::use_full_names;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_proto::authpb::User;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::auth::ROOT;
@@ -139,7 +140,7 @@ impl AccessDoubts {
 /// Whether the user exists that authentication cannot be turned on without.
 pub fn has_root(rows: &Rows) -> bool {
     let root = rows[&TreeId::Users].get(ROOT.as_bytes());
-    let root = root.and_then(|root| User::decode(&root[..]).ok());
+    let root = root.and_then(|root| bounded::decode::<User>(&root[..]).ok());
     root.is_some_and(|root| root.roles.iter().any(|role| role == ROOT))
 }
 

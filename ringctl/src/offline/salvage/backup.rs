@@ -6,6 +6,7 @@ use crate::offline::database::PairVisitor;
 use crate::offline::ringd_buckets::tree;
 use crate::offline::{fences, snapshot_file};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use ringd_proto::ringdpb::Fence;
 use ringd_state_machine::limits::RESTORE_REVISION_MAX;
@@ -35,7 +36,7 @@ impl<'f> Backup<'f> {
     pub fn new(replay: Replay<'f>, mut rows: Rows, is_bumped: bool) -> Result<Backup<'f>, Box<dyn Error>> {
         // The alarm was about the files that this backup replaces, and would block all writes.
         let corrupt = |key: &[u8]| {
-            AlarmMember::decode(key)
+            bounded::decode::<AlarmMember>(key)
                 .ok()
                 .filter(|of| of.alarm == AlarmType::Corrupt as i32)
         };

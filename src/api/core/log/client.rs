@@ -14,6 +14,7 @@ use ringd_base::varint::{put_varint, varint_length};
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_flow::limits::API_WAITING_BYTES;
 use ringd_flow::{BacklogShare, WatchPressure, WriteBacklog};
+use ringd_proto::depth::NormalForm;
 use ringd_proto::etcdserverpb::RequestHeader;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::ConnectionKey;
@@ -34,8 +35,7 @@ const HEADER_FIELD: u32 = 100;
 pub(in crate::api) struct Proposal<'a> {
     /// The request's protobuf field number in `InternalRaftRequest`.
     pub field: u32,
-    /// The encoded request.
-    pub message: &'a [u8],
+    pub message: &'a NormalForm,
     /// The cost against the backend quota; 0 if the quota does not apply.
     pub quota_bytes: usize,
     /// The position in `message` of a put to make a delta entry for.
@@ -122,12 +122,13 @@ impl LogClient {
     ) -> Result<Bytes, Status> {
         let Proposal { field, message, .. } = *proposal;
         let header_length = header.encoded_len();
-        let length = field_length(HEADER_FIELD, header_length) + field_length(field, message.len());
+        let length = field_length(HEADER_FIELD, header_length) + field_length(field, message.request_length());
         if length > self.max_request_bytes {
             return Err(error::too_large());
         }
+        let message = message.bytes();
         let entry = &mut self.entry_buffer;
-        entry.reserve(length);
+        entry.reserve(length - (proposal.message.request_length() - message.len()));
         put_varint(entry, u64::from(HEADER_FIELD) << 3 | 2);
         put_varint(entry, header_length as u64);
         header.encode_raw(entry);

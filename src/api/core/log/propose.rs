@@ -112,7 +112,7 @@ impl ApiCore {
         let id = self.log.next_request_id();
         let header = self.auth(caller).request_header(id)?;
         let entry = self.log.encode_entry(&header, proposal)?;
-        let start = entry.len() - proposal.message.len();
+        let start = entry.len() - proposal.message.bytes().len();
         let payload = payload(&entry, start..entry.len());
         let mut request = Propose {
             id,

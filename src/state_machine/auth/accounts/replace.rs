@@ -4,6 +4,7 @@ use super::{Accounts, UserOrRoleName};
 use crate::auth::ROOT;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use prost::Message;
+use ringd_base::bounded;
 use ringd_proto::authpb::{Role, User};
 use ringd_proto::ringdpb::AccountSet;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
@@ -29,7 +30,7 @@ pub fn validate_set(set: &AccountSet) -> Result<(), &'static str> {
 
 /// Copies users or roles, whose bytes would otherwise keep their whole log entry alive.
 fn by_name<M: Message + Default>(all: &[M], name: impl Fn(&M) -> &[u8]) -> BTreeMap<String, M> {
-    let copy = |one: &M| M::decode(&one.encode_to_vec()[..]).expect("it was just encoded");
+    let copy = |one: &M| bounded::decode::<M>(&one.encode_to_vec()[..]).expect("it was just encoded");
     let named = |one: &M| (String::from_utf8_lossy(name(one)).into_owned(), copy(one));
     all.iter().map(named).collect()
 }

@@ -5,6 +5,7 @@ use crate::limits::RESTORE_REVISION_MAX;
 use crate::mvcc::revision::Revision;
 use crate::state::members::{DowngradeInfo, Member, json, parse_version};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_proto::etcdserverpb::AlarmMember;
 use ringd_proto::{authpb, leasepb};
 use serde::{Deserialize, Serialize};
@@ -133,7 +134,7 @@ impl ConfState {
 }
 
 fn message<M: Message + Default>(bytes: &[u8], reason: &'static str) -> Result<M, &'static str> {
-    M::decode(bytes).map_err(|_| reason)
+    bounded::decode::<M>(bytes).map_err(|_| reason)
 }
 
 fn lease(key: &[u8], value: &[u8]) -> Result<Row, &'static str> {

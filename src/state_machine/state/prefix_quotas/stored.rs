@@ -12,12 +12,13 @@ use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use crate::state::backend::names::{QUOTA_GROWTH, QUOTAS, QUOTAS_ENDED};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_proto::etcdserverpb::StoredQuotas;
 use ringd_proto::ringdpb::Quota;
 
 /// Decodes and validates the value of [`QUOTAS`].
 pub fn decode_quotas(value: &[u8]) -> Result<Vec<Quota>, &'static str> {
-    let quotas = StoredQuotas::decode(value).map_err(|_| "an invalid list of quotas")?;
+    let quotas = bounded::decode::<StoredQuotas>(value).map_err(|_| "an invalid list of quotas")?;
     let is_valid = |quota: &Quota| Pattern::parse(&quota.prefix).is_ok();
     match (1..=QUOTAS_MAX).contains(&quotas.quotas.len()) && quotas.quotas.iter().all(is_valid) {
         true => Ok(quotas.quotas),

@@ -1,13 +1,13 @@
 //! Decoding with bounded depth, together with the validation that follows it.
 
-use crate::state::{StateError, entry::decode_entry, validate::check_txn};
+use crate::state::{StateError, entry::decode_entry, validate};
 use bytes::Bytes;
 use prost::Message;
 use ringd_proto::depth::*;
 use ringd_proto::etcdserverpb::{
     self as pb, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
-use ringd_proto::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
+use ringd_proto::limits::{ELEMENTS_OF_ANY_SIZE, MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS, MAX_TXN_LEVELS};
 
 fn request_of(entry: Bytes) -> Result<InternalRaftRequest, DecodeError> {
     let mut request = InternalRaftRequest::default();
@@ -30,7 +30,16 @@ fn nested(levels: usize) -> Bytes {
 }
 
 fn decode_and_check(bytes: Bytes, max_txn_ops: usize) -> Result<(), StateError> {
-    check_txn(&decode_txn(bytes, max_txn_ops)?, max_txn_ops)
+    let mut request = TxnRequest::default();
+    validate::decode_txn(bytes, max_txn_ops, &mut request)?;
+    validate::check_txn(&request, max_txn_ops)
+}
+
+/// Encodes a length-delimited field.
+fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
+    bytes
 }
 
 #[test]
@@ -67,8 +76,8 @@ fn deep_txns_get_the_validation_result() {
         decode_and_check(nested(LARGEST + 2), 1 << 40),
         Err(StateError::TooManyOperations)
     );
-    assert!(decode::<TxnRequest>(nested(MAX_TXN_LEVELS)).is_ok());
-    assert!(decode::<TxnRequest>(nested(MAX_TXN_LEVELS + 1)).is_err());
+    assert!(decode_txn(nested(MAX_TXN_LEVELS), usize::MAX).is_ok());
+    assert!(decode_txn(nested(MAX_TXN_LEVELS + 1), usize::MAX).is_err());
 }
 
 /// An error that comes earlier in the request takes precedence over the depth error.
@@ -182,4 +191,68 @@ fn fields_with_wrong_wire_type_are_skipped() {
         let watch: pb::WatchCreateRequest = decode(Bytes::copy_from_slice(filters)).unwrap();
         assert_eq!(watch.filters, [0, 1]);
     }
+}
+
+#[test]
+fn replaced_operation_is_neither_proposed_nor_applied() {
+    for replaced in [nested(300), nested(4999), field(2, b"").repeat(500_000).into()] {
+        let bytes = field(2, &[field(4, &replaced), field(1, b""), field(4, b"")].concat());
+        let mut request = TxnRequest::default();
+        let proposed = validate::decode_txn(bytes.clone().into(), 128, &mut request).unwrap();
+        assert_eq!(request.encode_to_vec(), nested(2));
+        assert!(proposed.bytes().len() <= 6, "{proposed:?}");
+        // Versions up to 0.4 proposed the client's bytes.
+        for txn in [&proposed.bytes()[..], &bytes] {
+            assert_eq!(request_of(field(6, txn).into()).unwrap().txn.as_ref(), Some(&request));
+        }
+    }
+}
+
+#[test]
+fn operations_are_counted_before_they_are_allocated() {
+    let mut request = TxnRequest::default();
+    let flat = field(2, b"").repeat(1_000_000);
+    let refused = validate::decode_txn(flat.into(), 128, &mut request);
+    assert_eq!(refused.err(), Some(StateError::TooManyOperations));
+    assert_eq!(request.success.capacity(), 0);
+    // The occurrences of a nested transaction are merged, so their widths add up.
+    let merged = |count| field(2, &field(4, &nested(2)).repeat(count));
+    assert_eq!(decode_and_check(merged(127).into(), 128), Ok(()));
+    assert_eq!(decode_txn(merged(128).into(), 128), Err(DecodeError::TooManyOperations));
+    // A binary tree stays far within `--max-txn-ops`.
+    let tree = |levels| (0..levels).fold(Vec::new(), |inner, _| field(2, &field(4, &inner)).repeat(2));
+    let levels = ELEMENTS_OF_ANY_SIZE.ilog2();
+    assert_eq!(decode_and_check(tree(levels - 1).into(), 128), Ok(()));
+    assert_eq!(
+        decode_and_check(tree(levels).into(), 128),
+        Err(StateError::TooManyOperations)
+    );
+    assert!(request_of(field(6, &tree(levels)).into()).is_ok(), "etcd proposes it");
+}
+
+/// The offline tools apply entries on their main thread, which has less stack than the log core.
+#[test]
+fn deepest_entry_is_applied_on_the_stack_of_a_main_thread() {
+    let apply = || {
+        let range_compare = field(1, &[field(3, b"a"), field(64, b"z")].concat());
+        let txn = [&range_compare[..], &nested(MAX_MESSAGE_LEVELS / 2)].concat();
+        let request = request_of(field(6, &txn).into()).unwrap();
+        assert!(super::harness::Member::new().apply_raw(&request).result.is_ok());
+    };
+    let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(apply);
+    thread.unwrap().join().unwrap();
+}
+
+#[test]
+fn entries_that_only_older_etcd_proposes_decode() {
+    let deep = [vec![0x7b; 500_000], vec![0x7c; 500_000]].concat();
+    let overlong = [&[0x78][..], &[0xff; 9], &[0x7f]].concat();
+    for unknown in [&deep[..], b"\x7b\x74", b"\x7b\x00\x00\x7c", &overlong] {
+        let put = [unknown, b"\x0a\x01k"].concat();
+        assert_eq!(request_of(field(4, &put).into()).unwrap().put.unwrap().key, "k");
+        assert!(decode::<PutRequest>(put.into()).is_err());
+    }
+    let user_get = request_of(field(1101, &field(1, b"a\xff")).into()).unwrap();
+    assert_eq!(user_get.auth_user_get.unwrap().name, "a\x1f");
+    assert!(request_of(field(100, &field(2, b"a\xff")).into()).is_err());
 }

@@ -24,6 +24,11 @@ pub fn decode<M: Message + Default + HasSchema>(request: &[u8]) -> Option<M> {
     depth::decode(Bytes::copy_from_slice(request)).ok()
 }
 
+/// Like [`decode`], for a transaction of any depth that a server accepts.
+pub fn decode_txn(request: &[u8]) -> Option<pb::TxnRequest> {
+    depth::decode_txn(Bytes::copy_from_slice(request), usize::MAX).ok()
+}
+
 impl RequestGenerator {
     /// A request with truncated, changed or added bytes.
     pub(super) fn malformed(&mut self) -> GeneratedAction {
@@ -117,7 +122,7 @@ impl RequestGenerator {
 /// revisions that changed a key twice.
 fn is_dangerous(method: &str, request: &[u8], double_write_revisions: &BTreeSet<i64>) -> bool {
     match method {
-        etcd::TXN => decode::<pb::TxnRequest>(request).is_some_and(|txn| deletes(&txn)),
+        etcd::TXN => decode_txn(request).is_some_and(|txn| deletes(&txn)),
         etcd::COMPACT => decode::<pb::CompactionRequest>(request)
             .is_some_and(|request| double_write_revisions.contains(&request.revision)),
         // Server-chosen lease ids differ between the servers.

@@ -7,7 +7,7 @@
 use prost::Message;
 use ringd::proto::{etcdserverpb as pb, mvccpb, v3electionpb, v3lockpb};
 
-use super::malformed::decode;
+use super::malformed::{decode, decode_txn};
 use support::{
     etcd,
     grpc::{Reply, Status},
@@ -45,7 +45,7 @@ pub fn compare(method: &str, request: &[u8], subject: &Reply, reference: &Reply)
         etcd::PUT => same::<pb::PutResponse>(subject, reference, |_| ()),
         etcd::DELETE_RANGE => same::<pb::DeleteRangeResponse>(subject, reference, |_| ()),
         etcd::TXN => {
-            let request = decode::<pb::TxnRequest>(request).unwrap_or_default();
+            let request = decode_txn(request).unwrap_or_default();
             same::<pb::TxnResponse>(subject, reference, |response| {
                 each_range(&request, response, normalize_ties)
             })
@@ -117,6 +117,49 @@ fn compare_auth(method: &str, subject: &Reply, reference: &Reply) -> Result<(), 
 /// A response that begins with the common header.
 pub trait HasResponseHeader: Message + Default + PartialEq {
     fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
+
+    fn decode_whole(message: &[u8]) -> Result<Self, prost::DecodeError> {
+        Self::decode(message)
+    }
+}
+
+/// One level of a `TxnResponse`, which may nest deeper than prost allows.
+#[derive(Message)]
+struct TxnLevel {
+    #[prost(message, optional, tag = "1")]
+    header: Option<pb::ResponseHeader>,
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    responses: Vec<Vec<u8>>,
+}
+
+/// The transaction in a `ResponseOp`.
+#[derive(Message)]
+struct NestedTxn {
+    #[prost(bytes = "vec", optional, tag = "4")]
+    txn: Option<Vec<u8>>,
+}
+
+impl HasResponseHeader for pb::TxnResponse {
+    fn header(&mut self) -> &mut Option<pb::ResponseHeader> {
+        &mut self.header
+    }
+
+    fn decode_whole(message: &[u8]) -> Result<Self, prost::DecodeError> {
+        let level = TxnLevel::decode(message)?;
+        let operation = |bytes: &Vec<u8>| match NestedTxn::decode(&bytes[..])?.txn {
+            None => pb::ResponseOp::decode(&bytes[..]),
+            Some(txn) => Ok(pb::ResponseOp {
+                response: Some(pb::response_op::Response::ResponseTxn(Self::decode_whole(&txn)?)),
+            }),
+        };
+        Ok(pb::TxnResponse {
+            header: level.header,
+            succeeded: level.succeeded,
+            responses: level.responses.iter().map(operation).collect::<Result<_, _>>()?,
+        })
+    }
 }
 
 macro_rules! impl_has_header {
@@ -133,7 +176,6 @@ impl_has_header!(
     RangeResponse,
     PutResponse,
     DeleteRangeResponse,
-    TxnResponse,
     CompactionResponse,
     LeaseGrantResponse,
     LeaseRevokeResponse,
@@ -167,7 +209,7 @@ impl_has_header!(
 
 /// Decodes a message, rejects non-canonical encodings, and masks the raft term.
 pub fn read<R: HasResponseHeader>(message: &[u8]) -> Result<R, String> {
-    let mut response = R::decode(message).map_err(|error| format!("failed to decode a response: {error}"))?;
+    let mut response = R::decode_whole(message).map_err(|error| format!("failed to decode a response: {error}"))?;
     if response.encode_to_vec() != message {
         return Err("a response is not in the canonical encoding".into());
     }

@@ -7,6 +7,7 @@ use super::limits::{BLOCK_BYTES, SORT_BYTES_MAX};
 use super::spool::{self, Spool};
 use crate::online::failure::{Failure, Result};
 use prost::Message;
+use ringd_base::bounded;
 use ringd_client::Bytes;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -190,7 +191,7 @@ impl Index {
             let first = self
                 .spool
                 .read(self.blocks[middle].offset, self.blocks[middle].first_length)?;
-            if precedes(&IndexEntry::decode_length_delimited(&first[..]).map_err(invalid)?) {
+            if precedes(&bounded::decode_length_delimited::<IndexEntry>(&first[..]).map_err(invalid)?) {
                 candidates.start = middle;
             } else {
                 candidates.end = middle;
@@ -227,7 +228,7 @@ impl Iterator for Entries<'_> {
                 Err(failure) => return Some(Err(failure)),
             }
         }
-        Some(IndexEntry::decode_length_delimited(&mut self.unread).map_err(invalid))
+        Some(bounded::decode_length_delimited::<IndexEntry>(&mut self.unread).map_err(invalid))
     }
 }
 
