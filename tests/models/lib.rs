@@ -4,7 +4,7 @@
 //! and this crate depends only on loom. It is empty except in test builds with that flag.
 
 #![cfg(all(loom, test))]
-// Parts of the included files are used only by the index tree, which is not modelled.
+// Parts of the included files are used only by the index tree and the event loops, which are not modelled.
 #![allow(dead_code)]
 
 #[path = "../../src/state_machine/mvcc/revision.rs"]
@@ -30,3 +30,27 @@ mod models;
 mod sync;
 
 use meta::{KeyVersionMetadata, NEWEST};
+
+mod reactor;
+
+/// The smallest chunks that two threads can share, so that a few messages reuse and free them.
+mod limits {
+    pub const MAILBOX_CHUNK_SLOTS: usize = 2;
+    pub const MAILBOX_SPARE_CHUNKS: usize = 1;
+}
+
+// The mailbox takes only a counter from that crate.
+extern crate self as ringd_base;
+
+mod metrics {
+    #[derive(Default)]
+    pub struct Cell;
+
+    impl Cell {
+        pub fn add(&self, _count: u64) {}
+
+        pub fn get(&self) -> u64 {
+            0
+        }
+    }
+}

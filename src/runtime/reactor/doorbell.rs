@@ -7,10 +7,10 @@
 use super::eventfd::EventFd;
 use super::socket_waits::SocketWaits;
 use super::stall;
+use super::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 /// A handle that wakes one thread through an eventfd; clones wake the same thread.
@@ -137,6 +137,7 @@ impl AsRawFd for Doorbell {
 }
 
 #[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use super::*;
     use std::sync::atomic::AtomicUsize;

@@ -9,9 +9,9 @@
 
 use super::doorbell::Doorbell;
 use super::spsc;
+use super::sync::{AtomicBool, Ordering, fence};
 use ringd_base::metrics::Cell;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 /// Why a message could not be sent. Contains the message.
@@ -295,6 +295,7 @@ impl<T, const LANES: usize> Drop for Receiver<T, LANES> {
 }
 
 #[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use super::*;
     use std::thread;

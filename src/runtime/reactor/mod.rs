@@ -8,6 +8,7 @@ mod eventfd;
 mod readers;
 mod ring;
 mod spsc;
+mod sync;
 
 pub mod accept;
 pub mod activity;

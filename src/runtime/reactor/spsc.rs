@@ -7,10 +7,9 @@
 //! The slots are allocated in chunks, and the producer reuses those that the consumer has passed. So memory follows the
 //! queue's length, whereas all of one large array would become resident as the counters go round.
 
+use super::sync::{AtomicUsize, Ordering, UnsafeCell};
 use crate::limits::{MAILBOX_CHUNK_SLOTS, MAILBOX_SPARE_CHUNKS};
-use std::cell::UnsafeCell;
 use std::mem::MaybeUninit;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 /// A counter on its own pair of cache lines, to avoid false sharing.
@@ -96,16 +95,16 @@ pub(super) fn queue<T: Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
 }
 
 impl<T> RingBuffer<T> {
-    fn chunk(&self, counter: usize) -> *mut Chunk<T> {
-        self.chunks[(counter >> self.chunk_slots.trailing_zeros()) & (self.chunks.len() - 1)].get()
+    fn chunk(&self, counter: usize) -> &UnsafeCell<Chunk<T>> {
+        &self.chunks[(counter >> self.chunk_slots.trailing_zeros()) & (self.chunks.len() - 1)]
     }
 
     /// # Safety
     /// The caller must own the slot.
-    unsafe fn slot(&self, counter: usize) -> *mut MaybeUninit<T> {
+    unsafe fn slot(&self, counter: usize) -> &UnsafeCell<MaybeUninit<T>> {
         // SAFETY: the other side does not replace a chunk of which the caller owns a slot.
-        let chunk = unsafe { &*self.chunk(counter) };
-        chunk[counter & (self.chunk_slots - 1)].get()
+        let chunk = self.chunk(counter).with(|chunk| unsafe { &*chunk });
+        &chunk[counter & (self.chunk_slots - 1)]
     }
 }
 
@@ -134,8 +133,9 @@ impl<T> Producer<T> {
         let slots = self.shared.chunk_slots;
         self.head_seen = self.shared.head.0.load(Ordering::Acquire);
         while self.head_seen.wrapping_sub(self.allocated_from) >= slots {
+            let oldest = self.shared.chunk(self.allocated_from);
             // SAFETY: `head`, loaded with acquire order, is past this chunk, so the consumer has finished with it.
-            let passed = std::mem::take(unsafe { &mut *self.shared.chunk(self.allocated_from) });
+            let passed = oldest.with_mut(|chunk| std::mem::take(unsafe { &mut *chunk }));
             self.allocated_from = self.allocated_from.wrapping_add(slots);
             if self.spare.len() < MAILBOX_SPARE_CHUNKS {
                 self.spare.push(passed);
@@ -145,7 +145,7 @@ impl<T> Producer<T> {
         let chunk = self.spare.pop().unwrap_or_else(allocate);
         // SAFETY: the consumer is at most `capacity` behind, so it has left this entry's former chunk, and it does not
         // read the entry again before `tail` is stored.
-        unsafe { *self.shared.chunk(self.tail) = chunk };
+        self.shared.chunk(self.tail).with_mut(|entry| unsafe { *entry = chunk });
     }
 
     /// Appends `value`, or returns it if the queue is full.
@@ -158,7 +158,7 @@ impl<T> Producer<T> {
         }
         // SAFETY: a slot is free, so the consumer has popped its former value (seen with acquire order in `free`) and
         // will not touch it before `tail` is stored.
-        unsafe { (*self.shared.slot(self.tail)).write(value) };
+        unsafe { self.shared.slot(self.tail).with_mut(|slot| (*slot).write(value)) };
         self.tail = self.tail.wrapping_add(1);
         self.shared.tail.0.store(self.tail, Ordering::Release);
         Ok(())
@@ -173,7 +173,7 @@ impl<T> Consumer<T> {
         }
         // SAFETY: `head` < `tail`, and `tail` was loaded with acquire order: the slot holds a value that the producer
         // has finished writing. Storing `head` afterwards gives the slot back, so the value is read once.
-        let value = unsafe { (*self.shared.slot(self.head)).assume_init_read() };
+        let value = unsafe { self.shared.slot(self.head).with(|slot| (*slot).assume_init_read()) };
         self.head = self.head.wrapping_add(1);
         self.shared.head.0.store(self.head, Ordering::Release);
         Some(value)
@@ -190,16 +190,18 @@ impl<T> Consumer<T> {
 
 impl<T> Drop for RingBuffer<T> {
     fn drop(&mut self) {
-        let (mut head, tail) = (*self.head.0.get_mut(), *self.tail.0.get_mut());
+        let mut head = self.head.0.load(Ordering::Relaxed);
+        let tail = self.tail.0.load(Ordering::Relaxed);
         while head != tail {
             // SAFETY: both sides are gone, and the slots from `head` to `tail` hold values that were never popped.
-            unsafe { (*self.slot(head)).assume_init_drop() };
+            unsafe { self.slot(head).with_mut(|slot| (*slot).assume_init_drop()) };
             head = head.wrapping_add(1);
         }
     }
 }
 
 #[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use super::*;
     use std::thread;
@@ -247,6 +249,17 @@ mod tests {
         drop(producer);
         drop(consumer);
         assert_eq!(Arc::strong_count(&value), 1);
+    }
+
+    /// `scripts/soak sanitizer` expects a report, which shows that the sanitizer sees this crate's code and heap.
+    #[test]
+    #[ignore = "reads freed memory"]
+    fn canary_reads_a_dropped_queue() {
+        let (producer, consumer) = queue::<u8>(1);
+        let capacity = &raw const producer.shared.capacity;
+        drop((producer, consumer));
+        // SAFETY: this is unsound on purpose. The sanitizer ends the process before the read.
+        unsafe { capacity.read_volatile() };
     }
 
     /// Spins, and now and then sleeps. On a busy CPU, a yield would give away a whole time slice for each few values.
