@@ -31,6 +31,12 @@ pub fn login_required() -> Status {
     )
 }
 
+/// A transaction asks for more than `limit` of something that only the store's content shows. It had no effect.
+pub fn txn_exceeds(limit: u64, what: &str) -> Status {
+    let message = format!("etcdserver: request is too large: the transaction has more than {limit} {what}; split it");
+    Status::new(Code::ResourceExhausted, message)
+}
+
 /// The client has canceled the call.
 pub fn canceled() -> Status {
     Status::new(Code::Canceled, "context canceled")

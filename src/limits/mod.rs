@@ -141,6 +141,17 @@ pub const API_SORT_PIVOT_BYTES: usize = 4 << 10;
 pub const API_VALUE_COPIES: usize = 3;
 /// Memory per range of a streamed transaction, apart from its keys.
 pub const API_STREAMED_RANGE_BYTES: usize = 1 << 10;
+/// Memory per operation of a transaction's response that returns no records.
+pub const TXN_OPERATION_BYTES: usize = 128;
+/// What the steps of one transaction's response may take even with a small budget: 32 768 ranges.
+pub const TXN_STEPS_BYTES_MIN: usize = 32 << 20;
+/// A transaction whose response needs more memory than this reserves it before it is proposed.
+pub const TXN_UNRESERVED_BYTES: usize = 64 << 10;
+/// The values that a transaction's puts keep with `ignore_value` may take this part of the available memory. Each
+/// member holds up to three copies of them, outside its budget.
+pub const TXN_KEPT_VALUES_PART: u64 = 8;
+/// The ranges over several keys that a transaction's response evaluates without yielding. Each may take a whole slice.
+pub const TXN_INLINE_SCANS: usize = 16;
 /// Responses up to this size are built inline even when response memory is over budget: a waiting call would use about
 /// as much.
 pub const API_DIRECT_BYTES: usize = 4 << 10;

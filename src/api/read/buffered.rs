@@ -7,13 +7,15 @@ use crate::api::core::{ApiCore, Caller, KeyReadingRequest, RaftWaitProgress, Tas
 use crate::api::encode::{self, TxnRangeResolver, encode};
 use crate::api::error;
 use crate::api::read::long_txn;
+use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::records::{PageCacheLookupResult, PageReader, Records};
 use crate::api::read::short_range::{finish_cached, is_small_page};
 use crate::api::read::sorted::SortMemory;
 use crate::api::read::streamed::{StreamedResponse, failure_after_apply};
-use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS};
+use crate::limits::{API_DIRECT_ROWS, API_PART_BYTES, API_SLICE_ROWS, API_SMALL_LOADS, TXN_INLINE_SCANS};
 use bytes::Bytes;
 use ringd_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
+use ringd_proto::interval::RangeEnd;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Net;
 use ringd_state_machine::mvcc::index::{KeyIndexReader, PinnedIndex};
@@ -129,6 +131,7 @@ fn after_load(
 pub(in crate::api) struct AppliedWrite {
     pub payload: WriteRequest,
     pub answer: ApplyResponse,
+    pub memory: Option<Box<ReadMemoryReservation>>,
 }
 
 /// Responds to a write: immediately if the response is small and its records are in memory, otherwise from a task.
@@ -185,11 +188,10 @@ fn respond_to_write_within(
     // Start the time limit for reads, because an earlier compaction may already be waiting for this pinned revision.
     core.start_read_deadline();
     let response = StreamedResponse::of_write(&write.payload, write.answer, core.settings.identity, view.term);
+    let reserved = write.memory;
     core.spawn_task(caller, TaskPriority::Long, reads_at, move |cx| async move {
-        response
-            .send(&cx, SortMemory::new(&cx))
-            .await
-            .map_err(failure_after_apply)
+        let memory = reserved.map_or_else(|| SortMemory::new(&cx), |grant| SortMemory::reserved(&cx, *grant));
+        response.send(&cx, memory).await.map_err(failure_after_apply)
     });
 }
 
@@ -197,12 +199,14 @@ fn respond_to_write_within(
 /// large.
 fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Result<Bytes, PageCacheLookupResult> {
     let pinned = core.reads.index.pin();
-    let rows = match (&write.answer, &write.payload) {
-        (ApplyResponse::Delete(delete), _) => delete.previous.len() as u64,
-        (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => rows_at_most(request, txn, &pinned),
-        _ => 1,
+    let is_short = match (&write.answer, &write.payload) {
+        (ApplyResponse::Delete(delete), _) => delete.previous.len() <= API_SLICE_ROWS,
+        (ApplyResponse::Txn(txn), WriteRequest::Txn(request)) => {
+            rows_left(request, txn, &pinned, API_SLICE_ROWS).is_some()
+        }
+        _ => true,
     };
-    if rows > API_SLICE_ROWS as u64 {
+    if !is_short {
         return Err(PageCacheLookupResult::SlowPath);
     }
     let mut records = Records::resident(view);
@@ -219,25 +223,37 @@ fn encode_small_write(core: &ApiCore, write: &AppliedWrite, view: &View) -> Resu
     }
 }
 
-/// Upper bound on the number of records that the response to an applied transaction returns or sorts.
-fn rows_at_most(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyIndexReader) -> u64 {
+/// Subtracts the records that the response to an applied transaction may return or sort; `None` if they exceed `left`.
+/// Operations and scans count too, because they are work even if they return nothing.
+fn rows_left(request: &TxnRequest, txn: &TxnOutcome, keys: &impl KeyIndexReader, mut left: usize) -> Option<usize> {
     let branch = if txn.succeeded {
         &request.success
     } else {
         &request.failure
     };
-    let rows = |(operation, outcome): (&RequestOp, &TxnOperationOutcome)| match (outcome, &operation.request) {
-        (TxnOperationOutcome::Range(RangeOutcome::Evaluated(run)), _) => run.rows().len() as u64,
-        (TxnOperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }), Some(Request::RequestRange(range)))
-            if !range.range_end.is_empty() =>
-        {
-            RangeEvaluator::rows_at_most(range, keys, *at_main)
-        }
-        (TxnOperationOutcome::Txn(nested), Some(Request::RequestTxn(request))) => rows_at_most(request, nested, keys),
-        (TxnOperationOutcome::Delete(delete), _) => delete.previous.len() as u64,
-        _ => 1,
-    };
-    branch.iter().zip(&txn.operations).map(rows).sum()
+    for (operation, outcome) in branch.iter().zip(&txn.operations) {
+        let rows = match (outcome, &operation.request) {
+            (TxnOperationOutcome::Range(RangeOutcome::Evaluated(run)), _) => run.rows().len(),
+            (
+                TxnOperationOutcome::Range(RangeOutcome::Deferred { at_main, .. }),
+                Some(Request::RequestRange(range)),
+            ) if !range.range_end.is_empty() => {
+                // At an old revision, even a count can take several slices.
+                let (_, None) = keys.count(&range.key, RangeEnd::from_request(&range.range_end), *at_main) else {
+                    return None;
+                };
+                (RangeEvaluator::rows_at_most(range, keys, *at_main) as usize).max(API_SLICE_ROWS / TXN_INLINE_SCANS)
+            }
+            (TxnOperationOutcome::Txn(nested), Some(Request::RequestTxn(request))) => {
+                left = rows_left(request, nested, keys, left)?;
+                0
+            }
+            (TxnOperationOutcome::Delete(delete), _) => delete.previous.len(),
+            _ => 0,
+        };
+        left = left.checked_sub(rows.max(1))?;
+    }
+    Some(left)
 }
 
 /// Encodes the response to a small transaction, or returns the missing page. [`PageCacheLookupResult::SlowPath`] if it
@@ -252,6 +268,10 @@ fn read_small_txn(
 ) -> Result<Result<Bytes, PageCacheLookupResult>, Status> {
     // Even listing the revisions of a range's values takes unbounded time and memory.
     if (request.compare.iter()).any(|compare| needs_values(compare) && !compare.range_end.is_empty()) {
+        return Ok(Err(PageCacheLookupResult::SlowPath));
+    }
+    let is_scan = |operation: &&RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if !range.range_end.is_empty());
+    if request.success.iter().chain(&request.failure).filter(is_scan).count() > TXN_INLINE_SCANS {
         return Ok(Err(PageCacheLookupResult::SlowPath));
     }
     let view = keys.view();

@@ -42,7 +42,7 @@ async fn evaluate_compares(
     request: &TxnRequest,
     at_main: i64,
 ) -> Result<TxnRangeCompareEvaluator, TaskExit> {
-    let mut comparing = TxnRangeCompareEvaluator::new(request);
+    let mut comparing = TxnRangeCompareEvaluator::without_values(request);
     let mut holds = true;
     for compare in request.compare.iter().filter(|compare| compare::needs_values(compare)) {
         // After one compare has failed, the results of the others do not matter.

@@ -158,6 +158,10 @@ impl ReadMemoryBudget {
 }
 
 impl ReadMemoryReservation {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Tries to reserve `bytes` more, without waiting.
     pub fn grow(&mut self, bytes: usize) -> MemoryReserveResult {
         self.reserve(bytes, self.shared.max(), false)

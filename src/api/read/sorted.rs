@@ -7,7 +7,7 @@
 use crate::api::core::{Context, TaskExit};
 use crate::api::read::memory::ReadMemoryReservation;
 use crate::api::read::value_order;
-use crate::api::read::walk::{RangeIterator, row_size, value_memory, with_cached_value, with_value};
+use crate::api::read::walk::{RangeIterator, value_memory, with_cached_value, with_value};
 use crate::limits::{API_SORT_PIVOT_BYTES, API_SORTED_ROW_BYTES, API_VALUE_COPIES, API_WALK_ROWS};
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::range::{RangeEvaluator, RangeResultKey};
@@ -26,6 +26,8 @@ pub(super) struct SortMemory {
     /// Bytes that are reserved for passes.
     pass: usize,
     is_pass_repeated: bool,
+    /// The part of `kept` that was reserved before the proposal, and has not been charged yet.
+    uncharged: usize,
 }
 
 impl SortMemory {
@@ -36,6 +38,17 @@ impl SortMemory {
             kept: 0,
             pass: 0,
             is_pass_repeated: false,
+            uncharged: 0,
+        }
+    }
+
+    /// Continues the reservation that a write has made before its proposal.
+    pub fn reserved(cx: &Context, grant: ReadMemoryReservation) -> SortMemory {
+        SortMemory {
+            kept: grant.bytes(),
+            uncharged: grant.bytes(),
+            grant,
+            ..SortMemory::new(cx)
         }
     }
 
@@ -47,8 +60,12 @@ impl SortMemory {
 
     /// Counts bytes that apply has allocated, so that other reads wait instead of this one.
     pub fn charge(&mut self, bytes: usize) {
-        self.kept += bytes;
-        self.grant.charge(bytes);
+        let reserved = bytes.min(self.uncharged);
+        self.uncharged -= reserved;
+        if bytes > reserved {
+            self.kept += bytes - reserved;
+            self.grant.charge(bytes - reserved);
+        }
     }
 
     async fn reserve_pass(&mut self, cx: &Context, bytes: usize) -> Result<(), TaskExit> {
@@ -255,7 +272,9 @@ impl SortedRange {
 async fn top_rows(cx: &Context, mut run: RangeEvaluator, memory: &mut SortMemory) -> Result<RangeIterator, TaskExit> {
     loop {
         let is_done = run.step(&cx.index().pin());
-        memory.reserve_pass(cx, run.rows().iter().map(row_size).sum()).await?;
+        memory
+            .reserve_pass(cx, run.rows().iter().map(RangeResultKey::size).sum())
+            .await?;
         if is_done {
             return Ok(RangeIterator::of_rows(run.finish(|_| &[])));
         }

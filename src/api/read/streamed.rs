@@ -2,7 +2,7 @@
 //!
 //! The records are measured first and then read under flow control, with the revision pinned against compaction. Only
 //! key-values that were read between two writes have to be held whole. A write that has taken effect must not be
-//! rejected for the size of its response, so [`held_bytes`] bounds them before the proposal.
+//! rejected for the size of its response, so `api::services::txn_cost` bounds them before the proposal.
 
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};
@@ -11,12 +11,11 @@ use crate::api::read::memory::MemoryReserveResult;
 use crate::api::read::output::ResponsePartWriter;
 use crate::api::read::sorted::{SortMemory, SortedRange};
 use crate::api::read::value_order;
-use crate::api::read::walk::{EncodedRangeSize, RangeIterator, fill, measure, row_size, value_memory, with_value};
-use crate::limits::{API_DIRECT_BYTES, API_SLICE_ROWS};
+use crate::api::read::walk::{EncodedRangeSize, RangeIterator, fill, measure, value_memory, with_value};
+use crate::limits::API_DIRECT_BYTES;
 use ringd_base::varint::put_varint;
 use ringd_proto::etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest, request_op::Request};
 use ringd_proto::wire::EncodedResponseHeader;
-use ringd_state_machine::mvcc::index::KeyIndexReader;
 use ringd_state_machine::mvcc::revision::Revision;
 use ringd_state_machine::state::outcome::{
     ApplyResponse, DeleteOutcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome,
@@ -106,7 +105,16 @@ impl StreamedResponse {
             bytes.push(tag);
             put_varint(&mut bytes, number as u64);
         }
-        self.pieces.push(ResponseEncodingStep::Bytes(bytes));
+        self.bytes(bytes);
+    }
+
+    fn bytes(&mut self, bytes: Vec<u8>) {
+        match self.pieces.last_mut() {
+            Some(ResponseEncodingStep::Bytes(last)) if last.len() + bytes.len() <= API_DIRECT_BYTES => {
+                last.extend(bytes)
+            }
+            _ => self.pieces.push(ResponseEncodingStep::Bytes(bytes)),
+        }
     }
 
     fn records(&mut self, tag: u8, revisions: Vec<Revision>) {
@@ -169,7 +177,20 @@ impl StreamedResponse {
     fn nested(&mut self, tag: u8, content: impl FnOnce(&mut StreamedResponse)) {
         self.pieces.push(ResponseEncodingStep::Open { tag, length: 0 });
         content(self);
-        self.pieces.push(ResponseEncodingStep::Close);
+        // A small message without records is encoded at once, because its steps would take far more memory.
+        let [
+            before @ ..,
+            ResponseEncodingStep::Open { .. },
+            ResponseEncodingStep::Bytes(content),
+        ] = &self.pieces[..]
+        else {
+            return self.pieces.push(ResponseEncodingStep::Close);
+        };
+        let mut bytes = Vec::new();
+        encode::put_field_head(&mut bytes, tag, content.len());
+        bytes.extend(content);
+        self.pieces.truncate(before.len());
+        self.bytes(bytes);
     }
 
     /// Sends the response and completes the call.
@@ -312,7 +333,7 @@ async fn measure_range(
     memory: &mut SortMemory,
 ) -> Result<(usize, ResponseEncodingStep), TaskExit> {
     let walk = if !run.rows().is_empty() {
-        memory.charge(run.rows().iter().map(row_size).sum());
+        memory.charge(run.rows().iter().map(RangeResultKey::size).sum());
         let ranks = value_order::ranks(cx, if run.needs_values() { run.rows() } else { &[] }, |row| row).await?;
         RangeIterator::of_rows(run.finish(|at| &ranks[at][..]))
     } else if run.is_in_key_order() {
@@ -359,67 +380,4 @@ pub(super) fn failure_after_apply(ended: TaskExit) -> TaskExit {
         "failed to send the response to an applied write; reporting a timeout"
     );
     TaskExit::Failed(error::timed_out())
-}
-
-/// Estimates the memory for the key-values that a transaction's response has to hold, were it applied at `revision`.
-/// Both branches count, as if one followed the other. Counting may stop above `limit`.
-pub(in crate::api) fn held_bytes(
-    request: &TxnRequest,
-    keys: &impl KeyIndexReader,
-    revision: i64,
-    limit: usize,
-) -> usize {
-    let mut ranges = TxnRangeBufferPlanner::default();
-    ranges.visit(request);
-    let mut bytes = 0usize;
-    for range in ranges.held {
-        let at_main = if (1..revision).contains(&range.revision) {
-            range.revision
-        } else {
-            revision
-        };
-        let mut run = RangeEvaluator::resolved(range, revision, at_main);
-        if run.projection() != ResponseFieldSelection::FromIndex {
-            let rows = usize::try_from(RangeEvaluator::rows_at_most(range, keys, at_main)).unwrap_or(usize::MAX);
-            let rows = rows.min(run.top_rows().unwrap_or(usize::MAX));
-            bytes = bytes.saturating_add(rows.saturating_mul(size_of::<RangeResultKey>()));
-            continue;
-        }
-        // Key-values built from the key index alone hold their keys in memory, so the key lengths count too.
-        let mut done = false;
-        while !done && bytes <= limit {
-            let before = run.rows().len();
-            done = run.step_within(keys, API_SLICE_ROWS / 8);
-            bytes += run.rows()[before..].iter().map(row_size).sum::<usize>();
-        }
-    }
-    bytes
-}
-
-/// Finds the ranges of a transaction whose key-values have to be held in memory.
-#[derive(Default)]
-struct TxnRangeBufferPlanner<'a> {
-    held: Vec<&'a RangeRequest>,
-    has_written: bool,
-    /// Ranges since the transaction's last write. Their key-values must be held in memory if another write follows.
-    after_write: Vec<&'a RangeRequest>,
-}
-
-impl<'a> TxnRangeBufferPlanner<'a> {
-    /// Recursion is as deep as the request, which decoding has bounded.
-    fn visit(&mut self, request: &'a TxnRequest) {
-        for operation in request.success.iter().chain(&request.failure) {
-            match &operation.request {
-                Some(Request::RequestRange(range)) if self.has_written && !range.range_end.is_empty() => {
-                    self.after_write.push(range);
-                }
-                Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => {
-                    self.has_written = true;
-                    self.held.append(&mut self.after_write);
-                }
-                Some(Request::RequestTxn(nested)) => self.visit(nested),
-                Some(Request::RequestRange(_)) | None => {}
-            }
-        }
-    }
 }

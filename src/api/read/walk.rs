@@ -68,11 +68,6 @@ impl SortedKeyValues {
     }
 }
 
-/// The memory that a key-value occupies, including its key.
-pub(super) fn row_size(row: &RangeResultKey) -> usize {
-    size_of::<RangeResultKey>() + row.key.as_ref().map_or(0, |key| key.len())
-}
-
 /// The encoded size of a range's key-values, or of one chunk of them.
 pub(super) struct EncodedRangeSize {
     pub rows: usize,
@@ -125,7 +120,7 @@ impl RangeIterator {
         match &self.source {
             KeyValueSource::Index { .. } => 0,
             KeyValueSource::SortedRows { held, .. } => {
-                held.rows.iter().map(row_size).sum::<usize>() + size_of_val(&held.revisions[..])
+                held.rows.iter().map(RangeResultKey::size).sum::<usize>() + size_of_val(&held.revisions[..])
             }
         }
     }

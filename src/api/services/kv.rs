@@ -1,16 +1,17 @@
 //! The KV service: validates requests, passes reads to `read`, proposes writes and responds with their results.
 
+use super::txn_cost::{self, ResponseCost};
 use crate::api::core::keyed::KeyedRequest;
-use crate::api::core::{ApiCore, Caller, Context, PendingRead, Proposal, WriteRequest};
+use crate::api::core::{ApiCore, Caller, Context, PendingRead, Proposal, TaskExit, TaskPriority, WriteRequest};
 use crate::api::encode::SinglePutTxnResponse;
 use crate::api::error;
 use crate::api::read::buffered::{self, AppliedWrite};
+use crate::api::read::point;
 use crate::api::read::short_range::serve_range;
-use crate::api::read::{point, streamed};
 use crate::limits::SPARE_TXN_OPERATIONS_MAX;
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
-use ringd_proto::depth::{decode_hot, decode_txn, decode_write};
+use ringd_proto::depth::{NormalForm, decode_hot, decode_txn, decode_write};
 use ringd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
@@ -87,13 +88,13 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         }
         return buffered::read_txn(core, net, caller, request);
     }
-    let index = core.reads.index.clone();
-    let pinned = index.pin();
-    let most = core.settings.read_memory.max();
-    if streamed::held_bytes(&request, &pinned, pinned.view().revision, most) > most {
-        return Err(error::exceeds_read_memory(most));
+    // A request that will be denied must neither cost a look at the keys, nor learn anything about them.
+    if !txn_cost::is_trivial(&request) && core.is_permitted(caller, KeyedRequest::Txn(&request)) {
+        let cost = ResponseCost::of(&request, &core.reads.index.pin(), &core.settings)?;
+        if let Some(cost) = cost {
+            return propose_with_memory(core, net, caller, message, quota::txn_bytes(&request), cost);
+        }
     }
-    drop(pinned);
     // The backend quota does not apply to a transaction without puts: only that kind has a quota cost of 0.
     let proposal = Proposal {
         field: TXN,
@@ -110,8 +111,40 @@ pub(super) fn txn(core: &mut ApiCore, net: &mut Net, caller: Caller, message: By
         core.spare_txn = request;
     }
     core.propose(net, caller, &proposal, |entry, request| {
-        WriteRequest::EncodedTxn(entry.slice(request))
+        WriteRequest::EncodedTxn(entry.slice(request), None)
     })
+}
+
+/// Proposes a transaction once the memory for its response is reserved. Meanwhile it counts as a write in flight.
+fn propose_with_memory(
+    core: &mut ApiCore,
+    net: &mut Net,
+    caller: Caller,
+    message: NormalForm,
+    quota_bytes: usize,
+    cost: ResponseCost,
+) -> Result<(), Status> {
+    core.connections().ok_or_else(error::stopped)?;
+    let share = core.hold_write(net, caller, message.bytes().len() + cost.size())?;
+    core.spawn_task(caller, TaskPriority::Long, None, move |cx| async move {
+        let memory = cost.reserve(&cx).await;
+        cx.connections.with(|core, net| {
+            core.release_write(share);
+            let memory = Some(Box::new(memory?));
+            let proposal = Proposal {
+                field: TXN,
+                message: &message,
+                quota_bytes,
+                denial: None,
+                guarded_put: None,
+            };
+            core.propose(net, caller, &proposal, |entry, request| {
+                WriteRequest::EncodedTxn(entry.slice(request), memory)
+            })?;
+            Err(TaskExit::HandedOver)
+        })
+    });
+    Ok(())
 }
 
 pub(super) async fn compact(cx: &Context, request: CompactionRequest) -> Result<CompactionResponse, Status> {
@@ -153,8 +186,12 @@ pub(super) fn applied(
     {
         return core.reply(net, caller, response.length(), |out| response.encode(out));
     }
-    let payload = match payload {
-        WriteRequest::EncodedTxn(message) => {
+    if matches!(&answer, ApplyResponse::Txn(txn) if !txn.is_complete()) {
+        tracing::warn!("failed to hold the ranges between the writes of an applied transaction; reporting a timeout");
+        return core.fail(net, caller, &error::timed_out());
+    }
+    let (payload, memory) = match payload {
+        WriteRequest::EncodedTxn(message, memory) => {
             let request = decode_txn(message, core.settings.max_txn_operations);
             let request = request.expect("it was decoded before it was proposed");
             // Without a failure branch, the client must get the key's value elsewhere, such as from its watch.
@@ -163,9 +200,14 @@ pub(super) fn applied(
             {
                 core.hint_conflict(caller, &compare.key, txn.revision, net.now());
             }
-            WriteRequest::Txn(Box::new(request))
+            (WriteRequest::Txn(Box::new(request)), memory)
         }
-        payload => payload,
+        payload => (payload, None),
     };
-    buffered::respond_to_write(core, net, caller, AppliedWrite { payload, answer }, &view, hold);
+    let write = AppliedWrite {
+        payload,
+        answer,
+        memory,
+    };
+    buffered::respond_to_write(core, net, caller, write, &view, hold);
 }

@@ -17,6 +17,7 @@ mod maintenance;
 mod quotas;
 mod reflection;
 mod standby;
+mod txn_cost;
 mod wait_queue;
 mod watch;
 mod watch_access;

@@ -179,6 +179,8 @@ pub const LOADER_AHEAD_RECORDS: usize = 256;
 pub const APPLY_SLICE_BYTES: u64 = 4 << 20;
 /// Maximum raft entries applied before their changes are made visible to readers.
 pub const APPLY_BATCH_ENTRIES: usize = 1024;
+/// The work after which a batch ends, in units of about a microsecond. Small entries can ask for much of it.
+pub const APPLY_BATCH_WORK: usize = 10_000;
 /// Records visited in one incremental step of an MVCC compaction.
 pub const COMPACTION_SLICE_RECORDS: usize = 1000;
 /// Entry capacity that the in-memory raft log retains when it shrinks, at about 100 bytes per entry.

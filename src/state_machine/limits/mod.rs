@@ -83,6 +83,8 @@ pub const COMPACTION_BITMAP_REVISIONS_MAX: i64 = 1 << 28;
 
 // Limits of applying raft entries to the state machine (`state::apply`).
 
+/// The keys that a transaction's ranges between two writes may visit in all. No other entry is applied meanwhile.
+pub const TXN_VISITED_KEYS_MAX: usize = 1 << 25;
 /// Keys that a range deletion collects per step before it deletes them.
 pub const APPLY_SLICE_KEYS: usize = 1024;
 /// The length of their copies at which it collects no more.

@@ -6,11 +6,11 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
 use crate::state::State;
 use crate::state::authz;
-use crate::state::compare::TxnRangeCompareEvaluator;
+use crate::state::compare::{TxnRangeCompareEvaluator, has_sliced};
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, Outcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::placeholder::PlaceholderKeyValues;
-use crate::state::plan::{TxnPlanner, needed_by_put, needed_by_txn};
+use crate::state::plan::{TxnPlanner, needed_by_put, needed_by_txn, reads_values};
 use crate::state::quota;
 use crate::state::read::Records;
 use crate::state::run::txn::{PendingTxn, TxnCompareKeyValues};
@@ -75,10 +75,12 @@ impl<R: Records> Records for CachedOrFetchedKeyValues<'_, R> {
 impl State {
     /// The revisions whose key-values must be read from disk before `request` can be applied as the next entry.
     pub fn required_records(&self, request: &InternalRaftRequest) -> Vec<Revision> {
+        // A request that will be refused reads nothing.
+        let is_admitted = || self.check_alarms(request).is_ok() && self.check_permission(request).is_ok();
         let mut needed = match (&request.put, &request.txn) {
-            (Some(put), _) => needed_by_put(put, self.keys()).into_iter().collect(),
-            (None, Some(txn)) => needed_by_txn(txn, self.keys(), self.revision),
-            (None, None) => return Vec::new(),
+            (Some(put), _) if put.ignore_value && is_admitted() => Vec::from_iter(needed_by_put(put, self.keys())),
+            (None, Some(txn)) if reads_values(txn) && is_admitted() => needed_by_txn(txn, self.keys(), self.revision),
+            _ => return Vec::new(),
         };
         if !needed.is_empty() {
             let window = self.window.view();
@@ -124,6 +126,16 @@ impl State {
     pub fn resume(&mut self, budget: usize) -> ApplyProgress {
         let running = self.running.take().expect("an entry to resume");
         self.run_slice(running, budget)
+    }
+
+    /// The work that entries other than single puts have taken since startup, in the units of the budget.
+    pub fn spent_work(&self) -> usize {
+        self.spent_work
+    }
+
+    /// Limits the memory of the key-values that a transaction reads between its writes. Only responses depend on it.
+    pub fn set_held_bytes_max(&mut self, bytes: usize) {
+        self.held_bytes_max = bytes;
     }
 
     fn run_slice(&mut self, running: Box<PartlyAppliedEntry>, budget: usize) -> ApplyProgress {
@@ -272,8 +284,8 @@ impl State {
             window: &window,
             fetched,
         };
-        let comparing = TxnRangeCompareEvaluator::new(txn);
-        if comparing.is_done() {
+        if !has_sliced(txn) {
+            let comparing = TxnRangeCompareEvaluator::default();
             if let Some(put) = self.planner(&records, &comparing, |planner| planner.guarded_put(txn))? {
                 let inherited = self.planner(&records, &comparing, |planner| planner.check_put(put))?;
                 self.admit_put(put, inherited.as_ref())?;
@@ -292,6 +304,7 @@ impl State {
         }
         let mut records = HashMap::new();
         for revision in needed_by_txn(txn, self.keys(), self.revision) {
+            self.spent_work += 1;
             if window.get(revision).is_none() {
                 let record = fetched
                     .owned_record(revision)

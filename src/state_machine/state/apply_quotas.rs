@@ -64,7 +64,7 @@ pub(super) fn planned_writes(steps: &[TxnStep]) -> impl Iterator<Item = PlannedW
     steps.iter().filter_map(|step| match step {
         TxnStep::Put { request, inherited } => Some(PlannedWrite::Put {
             key: &request.key,
-            value: value_of(request, inherited.as_ref()),
+            value: value_of(request, inherited.as_deref()),
         }),
         TxnStep::Delete(request) => Some(PlannedWrite::Delete {
             key: &request.key,

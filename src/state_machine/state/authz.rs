@@ -7,6 +7,7 @@ use crate::state::lease::Lessor;
 use ringd_proto::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
+use std::collections::BTreeSet;
 
 type AuthzResult = Result<(), AuthError>;
 
@@ -19,7 +20,15 @@ pub(super) fn check_entry(principal: Principal<'_>, request: &InternalRaftReques
     } else if let Some(delete) = &request.delete_range {
         check_delete(principal, delete)
     } else if let Some(txn) = &request.txn {
-        check_txn(principal, txn, &|put| check_put(principal, put, lessor))
+        // A lease may have many keys, so it is checked once however many puts name it.
+        let mut leases = BTreeSet::new();
+        check_txn(principal, txn, &mut |put| {
+            if put.lease != 0 && leases.insert(put.lease) {
+                check_put(principal, put, lessor)
+            } else {
+                check_put_key(principal, put)
+            }
+        })
     } else if let Some(revoke) = &request.lease_revoke {
         may_write_lease(principal, revoke.id, lessor)
     } else {
@@ -34,7 +43,7 @@ pub fn check_range(principal: Principal<'_>, range: &RangeRequest) -> AuthzResul
 
 /// Checks the principal's permissions for the keys of a transaction. For a read-only one, that is all.
 pub fn check_txn_keys(principal: Principal<'_>, txn: &TxnRequest) -> AuthzResult {
-    check_txn(principal, txn, &|put| check_put_key(principal, put))
+    check_txn(principal, txn, &mut |put| check_put_key(principal, put))
 }
 
 fn check_put(principal: Principal<'_>, put: &PutRequest, lessor: &Lessor) -> AuthzResult {
@@ -65,7 +74,7 @@ pub fn check_delete(principal: Principal<'_>, delete: &DeleteRangeRequest) -> Au
 fn check_txn(
     principal: Principal<'_>,
     txn: &TxnRequest,
-    check_put: &dyn Fn(&PutRequest) -> AuthzResult,
+    check_put: &mut dyn FnMut(&PutRequest) -> AuthzResult,
 ) -> AuthzResult {
     for compare in &txn.compare {
         principal.may_read(&compare.key, &compare.range_end)?;

@@ -304,6 +304,8 @@ impl StateRestorer {
             quotas: self.quotas,
             standby: self.standby,
             running: None,
+            spent_work: 0,
+            held_bytes_max: usize::MAX,
         }
     }
 }

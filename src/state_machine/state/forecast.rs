@@ -5,7 +5,7 @@
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
 use crate::state::apply_quotas::planned_writes;
-use crate::state::compare::TxnRangeCompareEvaluator;
+use crate::state::compare::{TxnRangeCompareEvaluator, has_sliced};
 use crate::state::error::StateError;
 use crate::state::lease::MAX_TTL_S;
 use crate::state::plan::{TxnStep, value_of};
@@ -81,8 +81,8 @@ impl State {
     }
 
     fn forecast_txn(&self, txn: &TxnRequest) -> Result<Option<usize>, StateError> {
-        let (records, comparing) = (RecentRecords(self.window.view()), TxnRangeCompareEvaluator::new(txn));
-        if !comparing.is_done() {
+        let (records, comparing) = (RecentRecords(self.window.view()), TxnRangeCompareEvaluator::default());
+        if has_sliced(txn) {
             return Ok(None);
         }
         let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;

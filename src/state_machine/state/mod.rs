@@ -93,6 +93,10 @@ pub struct State {
     standby: StandbyTracker,
     /// The log entry that is partly applied because the work budget of the apply call ran out.
     running: Option<Box<PartlyAppliedEntry>>,
+    /// See [`State::spent_work`].
+    spent_work: usize,
+    /// See [`State::set_held_bytes_max`].
+    held_bytes_max: usize,
 }
 
 impl State {

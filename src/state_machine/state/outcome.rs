@@ -53,6 +53,15 @@ impl DeleteOutcome {
 }
 
 impl TxnOutcome {
+    /// Whether a response can be built from it, which needs the results of all ranges.
+    pub fn is_complete(&self) -> bool {
+        self.operations.iter().all(|operation| match operation {
+            TxnOperationOutcome::Range(RangeOutcome::Skipped) => false,
+            TxnOperationOutcome::Txn(nested) => nested.is_complete(),
+            _ => true,
+        })
+    }
+
     fn reads_at(&self) -> Option<i64> {
         let of_operation = |operation: &TxnOperationOutcome| match operation {
             TxnOperationOutcome::Range(range) => range.reads_at(),
@@ -175,6 +184,6 @@ pub enum RangeOutcome {
     /// The range request lies between two writes of its transaction, so apply had to evaluate it. All key-values are
     /// collected; the caller sorts and limits them with `finish`.
     Evaluated(Box<RangeEvaluator>),
-    /// The range was not evaluated, because no client of this member is waiting for the response.
+    /// The range was not evaluated, because no client of this member is waiting, or the response has grown too large.
     Skipped,
 }

@@ -18,7 +18,8 @@ use ringd_proto::etcdserverpb::{
 use ringd_proto::interval::RangeEnd;
 use std::ops::ControlFlow;
 
-/// One step of a transaction whose compares are decided and whose branches are chosen.
+/// One step of a transaction whose compares are decided and whose branches are chosen. The requests are boxed, because
+/// a nested transaction of four bytes takes two steps.
 pub(crate) enum TxnStep {
     /// Begins a (nested) transaction; its operations follow, up to the matching `Leave` step.
     Enter {
@@ -26,15 +27,15 @@ pub(crate) enum TxnStep {
     },
     Leave,
     Range {
-        request: RangeRequest,
+        request: Box<RangeRequest>,
         /// Whether a later step of the transaction may write.
         writes_follow: bool,
     },
     Put {
-        request: PutRequest,
-        inherited: Option<InheritedPutFields>,
+        request: Box<PutRequest>,
+        inherited: Option<Box<InheritedPutFields>>,
     },
-    Delete(DeleteRangeRequest),
+    Delete(Box<DeleteRangeRequest>),
     Empty,
 }
 
@@ -119,15 +120,15 @@ impl<K: KeyIndexReader, R: Records> TxnPlanner<'_, K, R> {
             Some(Request::RequestRange(range)) => {
                 self.check_range(range)?;
                 TxnStep::Range {
-                    request: range.clone(),
+                    request: Box::new(range.clone()),
                     writes_follow: false,
                 }
             }
             Some(Request::RequestPut(put)) => TxnStep::Put {
-                inherited: self.check_put(put)?,
-                request: put.clone(),
+                inherited: self.check_put(put)?.map(Box::new),
+                request: Box::new(put.clone()),
             },
-            Some(Request::RequestDeleteRange(delete)) => TxnStep::Delete(delete.clone()),
+            Some(Request::RequestDeleteRange(delete)) => TxnStep::Delete(Box::new(delete.clone())),
             Some(Request::RequestTxn(nested)) => return self.plan_level(nested, steps),
             None => TxnStep::Empty,
         };
@@ -165,6 +166,36 @@ impl<K: KeyIndexReader, R: Records> TxnPlanner<'_, K, R> {
         };
         Ok(Some(InheritedPutFields { meta, value }))
     }
+}
+
+/// Whether any branch of the transaction compares or keeps a stored value.
+pub(crate) fn reads_values(request: &TxnRequest) -> bool {
+    let reads = |operation: &RequestOp| match &operation.request {
+        Some(Request::RequestPut(put)) => put.ignore_value,
+        Some(Request::RequestTxn(nested)) => reads_values(nested),
+        _ => false,
+    };
+    request.compare.iter().any(compare::needs_values) || request.success.iter().chain(&request.failure).any(reads)
+}
+
+/// The operations of the branches that the transaction may take, as far as lookups of single keys in the index tell.
+pub fn possible_operations<'a, K: KeyIndexReader>(
+    request: &'a TxnRequest,
+    keys: &K,
+    at_main: i64,
+) -> impl Iterator<Item = &'a Request> + use<'a, K> {
+    let mut may_succeed = true;
+    let mut may_fail = false;
+    for compare in &request.compare {
+        let holds = (!compare::is_sliced(compare)).then(|| compare::holds(compare, keys, at_main, &NoPrefetchedValues));
+        may_succeed &= holds != Some(Ok(false));
+        may_fail |= holds != Some(Ok(true));
+    }
+    let success = request.success.iter().filter(move |_| may_succeed);
+    let failure = request.failure.iter().filter(move |_| may_fail);
+    success
+        .chain(failure)
+        .filter_map(|operation| operation.request.as_ref())
 }
 
 /// The revisions whose values the transaction may need, without duplicates: a superset of those that
@@ -217,34 +248,19 @@ fn collect_needed<'a>(
     at_main: i64,
     needed: &mut KeyValuesNeededByTxn<'a>,
 ) {
-    let (mut may_succeed, mut may_fail) = (true, false);
-    for compare in &request.compare {
-        if compare::needs_values(compare) {
-            let mut first = None;
-            for_each(keys, &compare.key, &compare.range_end, at_main, |_, meta| {
-                first = Some(meta.revision);
-                ControlFlow::Break(())
-            });
-            match RangeEnd::from_request(&compare.range_end) {
-                RangeEnd::Single => needed.revisions.extend(first),
-                end => needed.intervals.extend(first.map(|_| (&compare.key[..], end))),
-            }
-            // A value compare on a missing key is always false.
-            may_succeed &= first.is_some();
-            may_fail = true;
-        } else if compare::is_sliced(compare) {
-            may_fail = true;
-        } else if compare::holds(compare, keys, at_main, &NoPrefetchedValues) != Ok(true) {
-            may_succeed = false;
+    for compare in request.compare.iter().filter(|compare| compare::needs_values(compare)) {
+        match RangeEnd::from_request(&compare.range_end) {
+            RangeEnd::Single => needed
+                .revisions
+                .extend(keys.get(&compare.key, at_main).map(|meta| meta.revision)),
+            RangeEnd::Before(end) if end <= &compare.key[..] => {}
+            end => needed.intervals.push((&compare.key, end)),
         }
     }
-    may_fail |= !may_succeed;
-    let success = request.success.iter().filter(|_| may_succeed);
-    let failure = request.failure.iter().filter(|_| may_fail);
-    for operation in success.chain(failure) {
-        match &operation.request {
-            Some(Request::RequestPut(put)) => needed.revisions.extend(needed_by_put(put, keys)),
-            Some(Request::RequestTxn(nested)) => collect_needed(nested, keys, at_main, needed),
+    for operation in possible_operations(request, keys, at_main) {
+        match operation {
+            Request::RequestPut(put) => needed.revisions.extend(needed_by_put(put, keys)),
+            Request::RequestTxn(nested) => collect_needed(nested, keys, at_main, needed),
             _ => {}
         }
     }

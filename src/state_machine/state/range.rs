@@ -54,6 +54,13 @@ pub struct RangeResultKey {
     pub key: Option<Box<[u8]>>,
 }
 
+impl RangeResultKey {
+    /// The memory that it occupies, including its key.
+    pub fn size(&self) -> usize {
+        size_of::<RangeResultKey>() + self.key.as_ref().map_or(0, |key| key.len())
+    }
+}
+
 /// Which fields of a key-value the response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseFieldSelection {
@@ -292,6 +299,15 @@ impl RangeEvaluator {
     /// Keys counted so far.
     pub fn counted(&self) -> usize {
         self.result.count as usize
+    }
+
+    /// The keys that were looked at one by one, unlike those that the index has only counted.
+    pub fn visited(&self) -> usize {
+        match &self.counted_from {
+            _ if self.request.count_only => 0,
+            Some((_, before)) => *before as usize,
+            None => self.counted(),
+        }
     }
 
     /// The number of key-values found so far, including those that were taken or dropped.

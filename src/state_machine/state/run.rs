@@ -116,6 +116,7 @@ impl State {
         mut running: Box<PartlyAppliedEntry>,
         mut budget: usize,
     ) -> Result<Result<ApplyResponse, StateError>, Box<PartlyAppliedEntry>> {
+        let granted = budget;
         let PartlyAppliedEntry { work, writing } = &mut *running;
         let response = match work {
             PendingApplyWork::Delete(deletion) => self
@@ -133,8 +134,9 @@ impl State {
                 writing.begin = revision?;
                 Ok(self.standby_response())
             }),
-            PendingApplyWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, budget).map(Ok),
+            PendingApplyWork::Revoke { id, keys } => self.run_revoke(writing, *id, keys, &mut budget).map(Ok),
         };
+        self.spent_work += granted - budget;
         if response.is_some() {
             self.revision = writing.revision();
         } else {
@@ -276,9 +278,10 @@ impl State {
         writing: &mut WriteRevisionTracker,
         id: i64,
         keys: &mut dyn Iterator<Item = Box<[u8]>>,
-        budget: usize,
+        budget: &mut usize,
     ) -> Option<ApplyResponse> {
-        for _ in 0..budget {
+        while *budget > 0 {
+            *budget -= 1;
             let Some(key) = keys.next() else {
                 self.lessor.revoke(id);
                 let deleted = writing.changes as usize;

@@ -41,6 +41,15 @@ impl ApiCore {
         self.check_rate(net, caller, request, bytes)
     }
 
+    /// Whether this member's users and roles permit a request.
+    pub(in crate::api) fn is_permitted(&self, caller: Caller, request: KeyedRequest<'_>) -> bool {
+        let pinned = self.reads.index.pin();
+        pinned.view().permissions.as_ref().is_none_or(|permissions| {
+            let user = self.auth(caller).principal(permissions);
+            user.is_ok_and(|user| request.is_permitted(user))
+        })
+    }
+
     /// Counts a classified request of `bytes` against the rate limits, and fails if it exceeds one.
     pub(in crate::api) fn check_rate(
         &self,

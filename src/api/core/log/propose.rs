@@ -88,13 +88,11 @@ pub(in crate::api::core) async fn confirm_holding(
         if bytes as u64 <= URGENT_FLOW_BYTES || !core.reads.is_multi_voter() {
             return Ok(None);
         }
-        let share = core.admit(net, caller, core.flow_of(caller), bytes)?.share;
-        core.log.writes.add(share, net.now());
-        Ok::<_, Status>(Some(share))
+        core.hold_write(net, caller, bytes).map(Some)
     })?;
     let confirmed = confirm_permission(connections, caller).await;
     if let Some(share) = share {
-        connections.with(|core, _| core.log.writes.release(share));
+        connections.with(|core, _| core.release_write(share));
     }
     confirmed
 }
@@ -130,6 +128,22 @@ impl ApiCore {
             request.delta = self.encode_delta(caller, &request.payload, &put.shifted(start));
         }
         self.submit_write(net, caller, request, payload)
+    }
+
+    /// Applies backpressure to a request of `bytes` that waits to be proposed, until [`Self::release_write`].
+    pub(in crate::api) fn hold_write(
+        &mut self,
+        net: &mut Net,
+        caller: Caller,
+        bytes: usize,
+    ) -> Result<BacklogShare, Status> {
+        let share = self.admit(net, caller, self.flow_of(caller), bytes)?.share;
+        self.log.writes.add(share, net.now());
+        Ok(share)
+    }
+
+    pub(in crate::api) fn release_write(&mut self, share: BacklogShare) {
+        self.log.writes.release(share);
     }
 
     fn submit_write(

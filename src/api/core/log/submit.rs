@@ -65,7 +65,7 @@ impl ApiCore {
 
     /// Queues a linearizable read for the next ReadIndex round.
     pub(in crate::api) fn enqueue_read(&mut self, net: &mut Net, read: PendingRead) {
-        let bytes = read.bytes();
+        let bytes = read.bytes(|caller| self.calls.get(caller).map_or(0, |state| state.request_length));
         if !self.log.read_index.has_capacity(bytes) {
             return self.fail_read(net, read, &error::dropped(RequestDropReason::TooManyRequests));
         }

@@ -1,8 +1,8 @@
 //! The recipients of the log core's replies. Hot-path calls have their own `Waiter` variants and need no async task.
 
 use crate::api::core::call::caller::Caller;
+use crate::api::read::memory::ReadMemoryReservation;
 use bytes::Bytes;
-use prost::Message;
 use ringd_engine::log_core::mailbox::messages::Reply;
 use ringd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use ringd_rpc::grpc::Status;
@@ -90,11 +90,14 @@ pub(in crate::api) enum PendingRead {
 }
 
 impl PendingRead {
-    /// Approximate memory use.
-    pub(in crate::api::core) fn bytes(&self) -> usize {
+    /// Approximate memory use. A request keeps its whole message alive, however little of that it has decoded.
+    pub(in crate::api::core) fn bytes(&self, message_length: impl Fn(Caller) -> usize) -> usize {
         let request = match self {
-            PendingRead::Range { request, .. } | PendingRead::RangeStream { request, .. } => request.encoded_len(),
-            PendingRead::Txn { request, .. } => request.encoded_len(),
+            PendingRead::Range { caller, .. } | PendingRead::RangeStream { caller, .. } => message_length(*caller),
+            PendingRead::Txn { caller, request } => {
+                let operations = size_of_val(&request.success[..]) + size_of_val(&request.failure[..]);
+                message_length(*caller) + size_of_val(&request.compare[..]) + operations
+            }
             PendingRead::Task { .. } => 0,
         };
         request + size_of::<PendingRead>()
@@ -106,8 +109,8 @@ pub(in crate::api) enum WriteRequest {
     Put,
     Delete,
     /// A transaction in flight. Most responses do not need the request, so its decoded form is freed at once, while
-    /// that memory is still in the CPU cache.
-    EncodedTxn(Bytes),
+    /// that memory is still in the CPU cache. A large response has its memory reserved.
+    EncodedTxn(Bytes, Option<Box<ReadMemoryReservation>>),
     Txn(Box<TxnRequest>),
 }
 

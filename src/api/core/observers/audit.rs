@@ -95,7 +95,8 @@ struct PendingAuditRecord {
     /// Whether the request has reached its handler, with a user if authentication is enabled.
     is_admitted: bool,
     /// The request of a transaction. Its writes are added to the audit record once the executed branch is known.
-    txn: Option<Box<TxnRequest>>,
+    /// Until then it stays encoded, which takes far less memory.
+    txn: Option<Bytes>,
     /// A transaction's first audited key range. If none of its writes is listed, only a denial is logged, with this.
     audited_range: Option<AuditFields>,
     /// When the client canceled the call.
@@ -121,6 +122,11 @@ impl PendingAuditRecord {
     }
 }
 
+/// Decodes a transaction that has passed the limits before.
+fn decode_again(txn: Option<Bytes>) -> Option<TxnRequest> {
+    decode_txn(txn?, usize::MAX).ok()
+}
+
 /// Builds the audit records of one serve core's calls, and sends them to the audit log's writer.
 pub struct Auditor {
     records: Sender<Box<AuditRecord>, 1>,
@@ -144,8 +150,8 @@ impl Auditor {
     pub(in crate::api::core) fn received(&mut self, state: &CallState, user: &str, message: &Bytes, max_txn: usize) {
         let (mut fields, mut txn, mut audited_range) = (AuditFields::new(), None, None);
         if state.method == Method::Txn {
-            txn = decode_txn(message.clone(), max_txn).ok().map(Box::new);
-            audited_range = txn.as_deref().and_then(|txn| self.filter.first_range_of(txn));
+            txn = decode_txn(message.clone(), max_txn).ok();
+            audited_range = txn.as_ref().and_then(|txn| self.filter.first_range_of(txn));
             if txn.take_if(|txn| validate::is_read_only(txn)).is_some() && audited_range.is_none() {
                 return;
             }
@@ -162,7 +168,7 @@ impl Auditor {
             record: new_record(state.method, state.address, user, fields),
             certificate: state.certificate.as_deref().map(Box::from),
             is_admitted: false,
-            txn,
+            txn: txn.map(|_| message.clone()),
             audited_range,
             canceled_at: None,
         };
@@ -199,7 +205,7 @@ impl Auditor {
                 fields.push(("deleted", AuditLogFieldValue::Number(*deleted as i64)))
             }
             ApplyResponse::Txn(outcome) => {
-                if let Some(txn) = pending.txn.take() {
+                if let Some(txn) = decode_again(pending.txn.take()) {
                     let passes = |key: &[u8], end: &[u8]| self.filter.passes(key, end);
                     let writes = TxnWrites::of(&txn, Some(outcome), AUDIT_OPERATIONS_MAX, &passes);
                     if writes.is_empty() {
@@ -280,7 +286,7 @@ impl Auditor {
             ..pending.record
         };
         is_omitted |= matches!(record.fields.first(), Some(("action", AuditLogFieldValue::Word("GET"))));
-        if let Some(txn) = pending.txn {
+        if let Some(txn) = decode_again(pending.txn) {
             let listed_max = if is_refusal {
                 AUDIT_REFUSAL_OPERATIONS_MAX
             } else {

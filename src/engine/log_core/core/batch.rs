@@ -3,7 +3,7 @@
 use super::storage::CommittedEntry;
 use super::{FatalError, LogCore};
 use crate::consensus::position::EntryIndexAndTerm;
-use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_SLICE_BYTES};
+use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_BATCH_WORK, APPLY_SLICE_BYTES};
 use crate::log_core::apply::entry::DecodedEntry;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::messages::RequestDropReason;
@@ -24,16 +24,18 @@ impl LogCore {
         if !self.may(Operation::Apply) {
             return Ok(false);
         }
-        self.storage.begin_batch(&self.cx, now);
+        self.storage.begin_batch(&mut self.cx, now);
         let mut changed = false;
         let written = self.cx.state.window().appended_bytes();
         let saved = self.cx.counters.delta_saved_bytes;
+        let spent = self.cx.state.spent_work();
+        let mut decoded = 0;
         for number in 0..APPLY_BATCH_ENTRIES {
-            if self.storage.is_up_to_date(&self.cx) {
+            if self.storage.is_up_to_date(&self.cx) || self.cx.state.spent_work() - spent > APPLY_BATCH_WORK {
                 break;
             }
-            // Expanding a delta entry is work even if it writes nothing.
-            let expanded = self.cx.counters.delta_saved_bytes - saved;
+            // Decoding or expanding an entry is work even if it writes nothing.
+            let expanded = (self.cx.counters.delta_saved_bytes - saved).max(decoded);
             if expanded.max(self.cx.state.window().appended_bytes() - written) > APPLY_SLICE_BYTES {
                 break;
             }
@@ -46,6 +48,7 @@ impl LogCore {
                 let Some(entry) = next.or_else(|error| self.apply_failed(error, now).map(|()| None))? else {
                     break;
                 };
+                decoded += entry.entry.data.len() as u64;
                 if !self.begin_entry(entry, now)? {
                     changed = true;
                     continue;

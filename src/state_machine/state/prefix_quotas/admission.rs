@@ -177,6 +177,9 @@ fn for_each_deleted(
 ) {
     let (mut seen, mut continues) = (BTreeSet::new(), true);
     for (key, range_end) in deletes {
+        if !continues || *left == 0 {
+            return;
+        }
         let start = prefix.max(key);
         if !start.starts_with(prefix) || !RangeEnd::from_request(range_end).contains(key, start) {
             continue;

@@ -1,6 +1,6 @@
 //! Applies a transaction with bounded work per call: evaluates its range compares, picks the branches, executes them.
 
-use crate::limits::{APPLY_BYTES_PER_COST, APPLY_SLICE_COST};
+use crate::limits::{APPLY_BYTES_PER_COST, APPLY_SLICE_COST, INDEX_SLICE_ENTRIES, TXN_VISITED_KEYS_MAX};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
 use crate::state::State;
@@ -8,7 +8,7 @@ use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
 use crate::state::outcome::{RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::plan::TxnStep;
-use crate::state::range::RangeEvaluator;
+use crate::state::range::{RangeEvaluator, RangeResultKey};
 use crate::state::read::Records;
 use crate::state::run::{RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
@@ -56,6 +56,9 @@ pub(crate) struct TxnExecution {
     /// The (nested) transactions that are not finished, outermost first.
     open: OpenTxns,
     current: Option<RunningTxnOperation>,
+    /// The keys that the ranges between writes have visited, and the memory of those that they have kept.
+    visited_keys: usize,
+    held_bytes: usize,
 }
 
 type OpenTxns = SmallVec<[TxnOutcome; 1]>;
@@ -84,6 +87,8 @@ impl PendingTxn {
             steps: steps.into_iter(),
             open: OpenTxns::new(),
             current: None,
+            visited_keys: 0,
+            held_bytes: 0,
         })
     }
 }
@@ -101,11 +106,12 @@ impl State {
             records,
         } = run
         {
-            while !comparing.step(self.keys(), self.revision, records) {
-                *budget = budget.saturating_sub(comparing.cost());
+            while !comparing.is_done() {
                 if *budget == 0 {
                     return None;
                 }
+                comparing.step(self.keys(), self.revision, records);
+                *budget = budget.saturating_sub(comparing.cost());
             }
             let steps = self.planner(records, comparing, |planner| planner.plan(request));
             match steps.and_then(|steps| self.admit_steps(steps)) {
@@ -134,15 +140,8 @@ impl State {
                     };
                     TxnOperationOutcome::Delete(outcome)
                 }
-                Some(RunningTxnOperation::Range(mut range)) => {
-                    while !range.step(self.keys()) {
-                        *budget = budget.saturating_sub(APPLY_SLICE_COST);
-                        if *budget == 0 {
-                            run.current = Some(RunningTxnOperation::Range(range));
-                            return None;
-                        }
-                    }
-                    TxnOperationOutcome::Range(RangeOutcome::Evaluated(range))
+                Some(RunningTxnOperation::Range(range)) => {
+                    TxnOperationOutcome::Range(self.run_range(writing, run, range, budget)?)
                 }
                 None if *budget == 0 => return None,
                 None => {
@@ -164,6 +163,42 @@ impl State {
             let open = run.open.last_mut().expect("every operation is inside a transaction");
             open.operations.push(outcome);
         }
+    }
+
+    /// Continues a range between two writes. The proposer has checked its cost, but the store may have grown since,
+    /// even by this transaction. Far beyond the limits, the response is given up, and the writes go on.
+    fn run_range(
+        &self,
+        writing: &mut WriteRevisionTracker,
+        run: &mut TxnExecution,
+        mut range: Box<RangeEvaluator>,
+        budget: &mut usize,
+    ) -> Option<RangeOutcome> {
+        while *budget > 0 {
+            let visited_before = range.visited();
+            let rows_before = range.rows().len();
+            let is_done = range.step(self.keys());
+            let visited = if is_done {
+                range.visited() - visited_before
+            } else {
+                INDEX_SLICE_ENTRIES
+            };
+            *budget = budget.saturating_sub(visited * APPLY_SLICE_COST / INDEX_SLICE_ENTRIES);
+            run.visited_keys += range.visited() - visited_before;
+            run.held_bytes += range.rows()[rows_before..]
+                .iter()
+                .map(RangeResultKey::size)
+                .sum::<usize>();
+            if run.visited_keys > 2 * TXN_VISITED_KEYS_MAX || run.held_bytes > self.held_bytes_max {
+                writing.wants_response = false;
+                return Some(RangeOutcome::Skipped);
+            }
+            if is_done {
+                return Some(RangeOutcome::Evaluated(range));
+            }
+        }
+        run.current = Some(RunningTxnOperation::Range(range));
+        None
     }
 
     fn run_step(
@@ -205,7 +240,7 @@ impl State {
             },
             TxnStep::Put { request, inherited } => {
                 let before = self.window.appended_bytes();
-                let outcome = self.run_put(writing, &request, inherited.as_ref());
+                let outcome = self.run_put(writing, &request, inherited.as_deref());
                 let bytes = self.window.appended_bytes() - before;
                 *budget = budget.saturating_sub(bytes as usize / APPLY_BYTES_PER_COST);
                 TxnOperationOutcome::Put(outcome)

@@ -1,6 +1,7 @@
 //! Tests of the state machine as a whole.
 
 mod compaction_hashes;
+mod cost;
 mod depth;
 mod harness;
 mod model;

@@ -11,6 +11,7 @@ use crate::log_core::membership::conf_change::AppliedConfChange;
 use crate::log_core::replication::conditions::is_refusal;
 use raft::eraftpb::Entry;
 use ringd_base::io::disk::Disk;
+use ringd_base::memory::Class;
 use ringd_proto::delta::is_delta_entry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::entry::decode_entry;
@@ -46,8 +47,10 @@ impl Storage {
             .sample(is_applying, &cx.state, &cx.replica, &self.checkpoints, now);
     }
 
-    pub fn begin_batch(&mut self, cx: &LogContext, now: Duration) {
+    pub fn begin_batch(&mut self, cx: &mut LogContext, now: Duration) {
         if !self.is_up_to_date(cx) {
+            let reads = self.space.memory.pool.of(Class::Reads);
+            cx.state.set_held_bytes_max(reads.ceiling);
             self.outcomes.begin(now);
         }
         self.checkpoints.update_overrun(cx.replica.node_ref(), cx.is_replaying);

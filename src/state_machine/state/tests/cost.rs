@@ -1,0 +1,161 @@
+//! The work and memory that a transaction can ask of apply.
+
+use super::harness::Member;
+use super::requests::*;
+use crate::limits::INDEX_SLICE_ENTRIES;
+use crate::mvcc::revision::Revision;
+use crate::state::compare::{self, TxnRangeCompareEvaluator};
+use crate::state::outcome::ApplyResponse;
+use bytes::Bytes;
+use proptest::prelude::*;
+use ringd_proto::etcdserverpb::{
+    Compare, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest, compare::TargetUnion, request_op::Request,
+};
+use std::collections::HashMap;
+
+fn puts(count: usize) -> Vec<Request> {
+    let numbered = |at| PutRequest {
+        key: format!("key{at:06}").into(),
+        ..put("", "v")
+    };
+    (0..count).map(numbered).map(Request::RequestPut).collect()
+}
+
+fn entry(txn: TxnRequest) -> InternalRaftRequest {
+    InternalRaftRequest {
+        txn: Some(txn),
+        ..Default::default()
+    }
+}
+
+/// How often apply yields within a request, with the smallest budget.
+fn slices(member: &mut Member, request: TxnRequest) -> usize {
+    member.budget = 1;
+    let before = member.seen.get()[2];
+    member.apply_raw(&entry(request)).result.unwrap();
+    member.seen.get()[2] - before
+}
+
+#[test]
+fn range_compares_of_both_branches_share_one_pass() {
+    let mut member = Member::new();
+    member.txn(txn(puts(3 * INDEX_SLICE_ENTRIES))).unwrap();
+    let holding = |at: i64| Compare {
+        result: 3,
+        target: 2,
+        key: format!("key{at:06}").into(),
+        range_end: "kez".into(),
+        target_union: Some(TargetUnion::ModRevision(100 + at)),
+    };
+    let request = |count| {
+        let inner = TxnRequest {
+            compare: (0..count).map(holding).collect(),
+            ..Default::default()
+        };
+        let branch = operations(vec![nested(inner)]);
+        TxnRequest {
+            compare: vec![],
+            success: branch.clone(),
+            failure: branch,
+        }
+    };
+    assert_eq!(slices(&mut member, request(1000)), slices(&mut member, request(1)));
+}
+
+#[test]
+fn short_ranges_between_writes_use_up_the_budget() {
+    let mut member = Member::new();
+    member.txn(txn(puts(INDEX_SLICE_ENTRIES - 1))).unwrap();
+    let filtered = Request::RequestRange(RangeRequest {
+        min_mod_revision: 100,
+        ..range("key", "kez")
+    });
+    let request = [puts(1), vec![filtered; 100], vec![Request::RequestPut(put("x", ""))]].concat();
+    let before = member.state.spent_work();
+    member.txn(txn(request)).unwrap();
+    assert!(member.state.spent_work() - before > 100 * 100);
+}
+
+/// No estimate from the store can see the keys that the transaction itself creates.
+#[test]
+fn ranges_over_a_transactions_own_puts_give_up_the_response_but_not_the_writes() {
+    for (ranges, is_complete) in [(10, true), (1000, false)] {
+        let mut member = Member::new();
+        member.state.set_held_bytes_max(1 << 20);
+        let reads = vec![Request::RequestRange(range("key", "kez")); ranges];
+        let request = [puts(1000), reads, vec![Request::RequestPut(put("last", "1"))]].concat();
+        let Ok(ApplyResponse::Txn(outcome)) = member.apply_raw(&entry(txn(request))).result else {
+            panic!()
+        };
+        assert_eq!(outcome.is_complete(), is_complete);
+        assert_eq!(member.value("last").unwrap(), "1");
+    }
+}
+
+#[test]
+fn refused_transaction_reads_no_values() {
+    let mut member = Member::new();
+    member.txn(txn(puts(10))).unwrap();
+    member.checkpoint();
+    member.restart();
+    let compare = vec![Compare {
+        target: 3,
+        key: "key".into(),
+        range_end: "kez".into(),
+        ..Default::default()
+    }];
+    let request = entry(TxnRequest {
+        compare,
+        ..txn(puts(1))
+    });
+    assert_eq!(member.state.required_records(&request).len(), 10);
+    member.alarm(1, 1, 1);
+    assert_eq!(member.state.required_records(&request), []);
+}
+
+fn letter(number: u8) -> Bytes {
+    vec![number].into()
+}
+
+/// Any target and operator, also unknown ones, over empty, reversed and unbounded ranges too.
+fn any_compare() -> impl Strategy<Value = Compare> {
+    (0..6, 0..7, 0..14u8, 0..14u8, 0..8i64, 0..10).prop_map(|(result, target, key, end, wanted, mismatch)| {
+        let target_union = Some(match target + i32::from(mismatch == 0) {
+            0 => TargetUnion::Version(wanted),
+            1 => TargetUnion::CreateRevision(wanted),
+            2 => TargetUnion::ModRevision(wanted),
+            3 => TargetUnion::Value(letter(wanted as u8)),
+            _ => TargetUnion::Lease(wanted - 1),
+        });
+        Compare {
+            result,
+            target,
+            key: letter(key),
+            range_end: letter(end),
+            target_union,
+        }
+    })
+}
+
+proptest! {
+    #[test]
+    fn shared_pass_gives_each_compare_its_own_result(
+        writes in prop::collection::vec((1..12u8, 0..5u8), 0..12),
+        compare in prop_oneof![prop::collection::vec(any_compare(), 1..5), prop::collection::vec(any_compare(), 400)],
+    ) {
+        let mut member = Member::new();
+        for (key, value) in writes {
+            member.put(PutRequest { key: letter(key), value: letter(value), ..Default::default() }).unwrap();
+        }
+        let (keys, at_main, window) = (member.state.keys(), member.state.revision, member.state.window().view());
+        let revisions = (2..=at_main).map(|main| Revision::new(main, 0));
+        let records: HashMap<_, _> = revisions.map(|at| (at, window.stored_bytes(at).unwrap())).collect();
+        let request = TxnRequest { compare, ..Default::default() };
+        let mut comparing = TxnRangeCompareEvaluator::new(&request);
+        while !comparing.step(keys, at_main, &records) {}
+        for compare in &request.compare {
+            let alone = compare::holds(compare, keys, at_main, &records).unwrap();
+            prop_assert_eq!(comparing.decided(compare), Some(alone), "{:?}", compare);
+        }
+    }
+}
