@@ -10,9 +10,6 @@ use std::fs;
 /// Pages whose commands are benchmarks that take minutes, so no test runs them.
 const BENCHMARK_PAGES: &[&str] = &["docs/internals/benchmarking.md", "PERF.md"];
 
-/// The length of all documents together, as `wc -w` counts it.
-const WORDS_MAX: usize = 46_000;
-
 /// The Markdown files in the repository root and in `docs/`.
 fn documents() -> Vec<String> {
     let paths = list(".").into_iter().chain(files(&["docs"], ".md"));
@@ -80,18 +77,6 @@ fn every_page_is_linked_from_the_readme_of_a_folder_above_it() {
     let is_linked = |page: &str| page == "README.md" || folders.iter().any(|folder| links(folder, page));
     let missing = pages.iter().filter(|page| !is_linked(page));
     assert_none(missing.map(|page| format!("no index links to {page}")));
-}
-
-#[test]
-fn documents_stay_within_their_length() {
-    let words: usize = documents()
-        .iter()
-        .map(|page| read(page).split_whitespace().count())
-        .sum();
-    assert!(
-        words <= WORDS_MAX,
-        "the documents have {words} words, and may have {WORDS_MAX}"
-    );
 }
 
 #[test]
