@@ -13,6 +13,14 @@ pub const HTTP_HEADER_LIST_BYTES: usize = 65_536;
 pub const HTTP_HEADER_BLOCK_BYTES: usize = 1 << 20;
 /// Size of the HPACK dynamic tables for decoding and encoding, in bytes.
 pub const HTTP_HEADER_TABLE_BYTES: usize = 4_096;
+/// The part of a request's header list that counts as the stream's own memory. It has room for a JWT.
+pub const HTTP_ORDINARY_HEADER_BYTES: usize = 2_048;
+/// The bytes beyond that of all open streams of a connection. Calls keep headers, and 16 bytes can encode a full list.
+pub const HTTP_EXCESS_HEADER_BYTES: u32 = 32 << 20;
+/// Bytes of field names that a header block may copy from the HPACK table, for each of its own bytes.
+pub const HTTP_COPIED_NAME_BYTES: usize = 64;
+/// With more streams than this waiting for capacity, they are checked after all buffered frames instead of after each.
+pub const HTTP_EAGER_WAITERS: usize = 256;
 /// Maximum CONTINUATION frames per header block.
 pub const HTTP_CONTINUATION_FRAMES: u32 = 80;
 /// Receive window of a stream, in bytes.

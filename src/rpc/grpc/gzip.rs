@@ -121,6 +121,14 @@ mod tests {
         assert_eq!(decompress(&twice, 100, 100).unwrap(), "a messagea message");
     }
 
+    /// An inflater that built its tables for each of these 32 million blocks would take minutes.
+    #[test]
+    fn empty_blocks_are_skipped() {
+        let blocks = [2, 8, 32, 128, 0].repeat(8_000_000);
+        let compressed = [&HEADER[..], &blocks, &[3, 0], &[0; 8]].concat();
+        assert_eq!(decompress(&compressed, 9, 9).unwrap(), "");
+    }
+
     proptest! {
         #[test]
         fn compression_round_trips(message in proptest::collection::vec(any::<u8>(), 0..5000)) {

@@ -139,6 +139,11 @@ impl HeaderList {
         self.size > self.limit
     }
 
+    /// The size of the list, as SETTINGS_MAX_HEADER_LIST_SIZE counts it.
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
     /// The first rule of RFC 9113 §8 that the header list violates.
     pub fn malformed(&self) -> Option<&'static str> {
         self.malformed

@@ -92,6 +92,8 @@ pub(crate) struct Stream {
     pub receive: ReceiveWindow,
     /// Bytes that must still arrive before the consumer can pass on what it has buffered.
     pub missing: u32,
+    /// The size of the request's header list beyond `HTTP_ORDINARY_HEADER_BYTES`.
+    pub excess_header_bytes: u32,
     /// Bytes that remain of the declared content-length.
     pub content_left: Option<u64>,
     queue: VecDeque<Bytes>,
@@ -113,6 +115,7 @@ impl Stream {
             send,
             receive,
             missing: 0,
+            excess_header_bytes: 0,
             content_left: None,
             queue: VecDeque::new(),
             queued: 0,
@@ -195,9 +198,15 @@ impl Hasher for StreamIdHasher {
 pub(crate) struct OpenStreamTable {
     slots: OrderedSlab<Stream>,
     by_id: HashMap<u32, u32, BuildHasherDefault<StreamIdHasher>>,
+    excess_header_bytes: u32,
 }
 
 impl OpenStreamTable {
+    /// The sum over the open streams.
+    pub fn excess_header_bytes(&self) -> u32 {
+        self.excess_header_bytes
+    }
+
     pub fn len(&self) -> usize {
         self.slots.len()
     }
@@ -208,6 +217,7 @@ impl OpenStreamTable {
 
     pub fn insert(&mut self, stream: Stream) -> StreamKey {
         let id = stream.id;
+        self.excess_header_bytes += stream.excess_header_bytes;
         let slot = self.slots.insert(stream) as u32;
         self.by_id.insert(id, slot);
         StreamKey { id, slot }
@@ -229,7 +239,7 @@ impl OpenStreamTable {
     }
 
     pub fn remove(&mut self, key: StreamKey) -> Option<Stream> {
-        self.get(key)?;
+        self.excess_header_bytes -= self.get(key)?.excess_header_bytes;
         self.by_id.remove(&key.id);
         let stream = self.slots.remove(key.slot());
         if self.slots.is_empty() {

@@ -547,6 +547,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         let connection = self.net.connections.remove(slot);
         self.net.memory.change(connection.counted, ClientBufferUsage::default());
         connection.resume.notify();
+        // A reader that waits for the socket would take the new owner's input, and keep it from detaching the socket.
+        connection.moves.interrupt.notify();
         if let ConnectionProtocol::Http1(http1) = connection.protocol {
             self.handler.take_over(connection.stream, http1.connection, request);
         }

@@ -5,16 +5,18 @@ use bytes::Bytes;
 use ringd_rpc::grpc::CallId;
 use ringd_rpc::http::http1::{Request, ResponseError};
 use ringd_rpc::http::{Connection, ErrorCode, Event, HeaderField, SendError};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The plain HTTP/2 (not gRPC) requests of one connection whose responses are not complete.
 #[derive(Default)]
 pub(super) struct NonGrpcHttp2Requests {
-    open: Vec<PendingHttpRequest>,
+    open: BTreeMap<CallId, PendingHttpRequest>,
+    /// The sum of their `unfinished_bytes`, which every read and every response of the connection needs.
+    unfinished_bytes: usize,
 }
 
 struct PendingHttpRequest {
-    id: CallId,
     /// The request's method, target and headers, kept until its body is complete.
     request: Option<Request>,
     body: Vec<u8>,
@@ -22,6 +24,12 @@ struct PendingHttpRequest {
     is_head: bool,
     /// Set if the handler reads the body as it arrives.
     reader: Option<BodyReader>,
+}
+
+impl PendingHttpRequest {
+    fn unfinished_bytes(&self) -> usize {
+        self.body.len() + self.reader.as_ref().map_or(0, |reader| reader.unfinished)
+    }
 }
 
 /// The handler's progress in a body that it reads as it arrives.
@@ -58,17 +66,17 @@ impl NonGrpcHttp2Requests {
             Event::Request { stream, end } => {
                 let request = Request::of_http2(http.request());
                 let is_streamed = !end && request.get("content-length").is_none() && streams_body(&request);
-                self.open.push(PendingHttpRequest {
-                    id: stream,
+                let pending = PendingHttpRequest {
                     is_head: request.method == "HEAD",
                     request: Some(request),
                     body: Vec::new(),
                     reader: is_streamed.then(BodyReader::default),
-                });
+                };
+                self.open.insert(stream, pending);
                 (end || is_streamed).then(|| self.complete(stream)).flatten()
             }
             Event::Data { stream, data, end } => {
-                let open = self.find(stream);
+                let open = self.open.get_mut(&stream);
                 if let Some(PendingHttpRequest {
                     body,
                     reader: Some(reader),
@@ -77,6 +85,7 @@ impl NonGrpcHttp2Requests {
                 {
                     // The flow control window reopens only when the handler takes the bytes.
                     body.extend_from_slice(&data);
+                    self.unfinished_bytes += data.len();
                     reader.has_ended = end;
                     reader.readable.notify();
                     return None;
@@ -100,6 +109,7 @@ impl NonGrpcHttp2Requests {
                     return None;
                 }
                 open.body.extend_from_slice(&data);
+                self.unfinished_bytes += data.len();
                 end.then(|| self.complete(stream)).flatten()
             }
             Event::Trailers { stream } => {
@@ -119,7 +129,7 @@ impl NonGrpcHttp2Requests {
     }
 
     fn find(&mut self, id: CallId) -> Option<&mut PendingHttpRequest> {
-        self.open.iter_mut().find(|open| open.id == id)
+        self.open.get_mut(&id)
     }
 
     /// The handle that is notified when more of the body arrives; `None` if the body came with the request.
@@ -134,16 +144,18 @@ impl NonGrpcHttp2Requests {
         id: CallId,
         unfinished: usize,
     ) -> Option<(Vec<u8>, bool)> {
-        let open = self.find(id)?;
+        let open = self.open.get_mut(&id)?;
         let reader = open.reader.as_mut()?;
+        self.unfinished_bytes = self.unfinished_bytes - open.body.len() - reader.unfinished + unfinished;
         reader.unfinished = unfinished;
         http.release(id, open.body.len());
         Some((std::mem::take(&mut open.body), reader.has_ended))
     }
 
     fn complete(&mut self, id: CallId) -> Option<NonGrpcRequestEvent> {
-        let open = self.find(id)?;
+        let open = self.open.get_mut(&id)?;
         let request = open.request.take()?;
+        self.unfinished_bytes -= open.body.len();
         Some(NonGrpcRequestEvent::Request(
             id,
             request,
@@ -152,14 +164,15 @@ impl NonGrpcHttp2Requests {
     }
 
     fn remove(&mut self, id: CallId) -> Option<PendingHttpRequest> {
-        let at = self.open.iter().position(|open| open.id == id)?;
-        Some(self.open.swap_remove(at))
+        let open = self.open.remove(&id)?;
+        self.unfinished_bytes -= open.unfinished_bytes();
+        debug_assert!(!self.open.is_empty() || self.unfinished_bytes == 0);
+        Some(open)
     }
 
     /// Total bytes of partially received bodies.
     pub(super) fn unfinished_bytes(&self) -> usize {
-        let taken = |open: &PendingHttpRequest| open.reader.as_ref().map_or(0, |reader| reader.unfinished);
-        self.open.iter().map(|open| open.body.len() + taken(open)).sum()
+        self.unfinished_bytes
     }
 
     /// Sends a complete response.
@@ -214,7 +227,7 @@ impl NonGrpcHttp2Requests {
     }
 
     pub(super) fn has(&self, id: CallId) -> Result<(), ResponseError> {
-        let is_open = self.open.iter().any(|open| open.id == id);
+        let is_open = self.open.contains_key(&id);
         is_open.then_some(()).ok_or(ResponseError::NoRequest)
     }
 }

@@ -34,8 +34,8 @@ use super::output::ZeroCopyPayloads;
 use super::rate_limits::RateLimits;
 use super::stream::{OpenStreamTable, StreamKey};
 use crate::limits::{
-    HTTP_CONNECTION_QUEUE_BYTES, HTTP_CONTROL_BYTES, HTTP_FRAME_BYTES, HTTP_HEADER_BLOCK_BYTES, HTTP_HEADER_LIST_BYTES,
-    HTTP_HEADER_TABLE_BYTES, HTTP_OUTPUT_BYTES,
+    HTTP_CONNECTION_QUEUE_BYTES, HTTP_CONTROL_BYTES, HTTP_EAGER_WAITERS, HTTP_FRAME_BYTES, HTTP_HEADER_BLOCK_BYTES,
+    HTTP_HEADER_LIST_BYTES, HTTP_HEADER_TABLE_BYTES, HTTP_OUTPUT_BYTES,
 };
 
 pub use send::SendError;
@@ -287,23 +287,24 @@ impl Connection {
     #[inline]
     pub fn next_event(&mut self) -> Option<Event> {
         loop {
-            if let Some(event) = self.next_pending() {
+            if let Some(event) = self.next_pending(HTTP_EAGER_WAITERS) {
                 return Some(event);
             }
             if self.closed.is_some() || !self.wants_read() {
-                return None;
+                return self.next_pending(usize::MAX);
             }
             match self.advance() {
                 Ok(FrameParseResult::Event(event)) => return Some(event),
                 Ok(FrameParseResult::Again) => {}
-                Ok(FrameParseResult::NeedBytes) => return None,
+                Ok(FrameParseResult::NeedBytes) => return self.next_pending(usize::MAX),
                 Err(fault) => self.fail(fault),
             }
         }
     }
 
-    fn next_pending(&mut self) -> Option<Event> {
-        if self.recheck_waiting {
+    /// The next queued event. The streams that wait for capacity are checked first, unless they exceed `waiters_max`.
+    fn next_pending(&mut self, waiters_max: usize) -> Option<Event> {
+        if self.recheck_waiting && self.waiting.len() <= waiters_max {
             self.wake_producers();
         }
         self.pending.pop_front()

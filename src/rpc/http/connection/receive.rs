@@ -9,8 +9,9 @@ use crate::http::flow::{MAX_WINDOW, ReceiveWindow, SendWindow};
 use crate::http::frame::{self, ErrorCode, FrameHeader, flag, kind, read_u32, setting};
 use crate::http::stream::{Stream, StreamKey};
 use crate::limits::{
-    HTTP_CONTINUATION_FRAMES, HTTP_FRAME_BYTES, HTTP_IDLE_FRAMES_PER_RESET, HTTP_RAPID_RESET_TIME, HTTP_STREAMS,
-    HTTP_UNSENT_RESPONSES, HTTP_WINDOW_UPDATES_PER_STREAM,
+    HTTP_CONTINUATION_FRAMES, HTTP_EXCESS_HEADER_BYTES, HTTP_FRAME_BYTES, HTTP_IDLE_FRAMES_PER_RESET,
+    HTTP_ORDINARY_HEADER_BYTES, HTTP_RAPID_RESET_TIME, HTTP_STREAMS, HTTP_UNSENT_RESPONSES,
+    HTTP_WINDOW_UPDATES_PER_STREAM,
 };
 
 impl Connection {
@@ -186,7 +187,9 @@ impl Connection {
         // Only complete responses pile up with each new stream, so only they justify refusing one. Streaming responses
         // wait for send capacity, however much they queue.
         let is_backed_up = self.queued > self.queue_max as usize && self.ended >= HTTP_UNSENT_RESPONSES;
-        if self.streams.len() >= limit || is_backed_up {
+        let excess_header_bytes = self.headers.size().saturating_sub(HTTP_ORDINARY_HEADER_BYTES) as u32;
+        let has_room = self.streams.excess_header_bytes() + excess_header_bytes <= HTTP_EXCESS_HEADER_BYTES;
+        if self.streams.len() >= limit || is_backed_up || !has_room {
             return Err(StreamOrConnError::stream(id, ErrorCode::REFUSED_STREAM));
         }
         let content_length = self.headers.content_length();
@@ -198,6 +201,7 @@ impl Connection {
         stream.progressed = self.now;
         stream.remote_open = !end;
         stream.content_left = content_length;
+        stream.excess_header_bytes = excess_header_bytes;
         let stream = self.streams.insert(stream);
         self.rate_limits.window_updates.credit(HTTP_WINDOW_UPDATES_PER_STREAM);
         Ok(Some(Event::Request { stream, end }))
@@ -381,8 +385,19 @@ impl Connection {
         if is_ack {
             return Ok(());
         }
+        let (mut last_window, mut largest_window) = (None, None);
         for entry in payload.chunks_exact(6) {
-            self.on_setting(u16::from_be_bytes([entry[0], entry[1]]), read_u32(&entry[2..]))?;
+            let (id, value) = (u16::from_be_bytes([entry[0], entry[1]]), read_u32(&entry[2..]));
+            if id == setting::INITIAL_WINDOW_SIZE {
+                last_window = Some(value);
+                largest_window = largest_window.max(last_window);
+            } else {
+                self.on_setting(id, value)?;
+            }
+        }
+        // Each initial window visits every stream, and a frame can hold thousands. Only the largest can overflow.
+        for window in [largest_window, last_window].into_iter().flatten() {
+            self.on_setting(setting::INITIAL_WINDOW_SIZE, window)?;
         }
         frame::write_settings_ack(self.output());
         self.count_control(frame::HEADER_LENGTH);

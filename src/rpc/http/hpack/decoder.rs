@@ -3,6 +3,7 @@
 use super::table::Table;
 use super::{STATIC_TABLE, huffman, read_integer};
 use crate::http::headers::{HeaderList, HeaderNameClass, is_valid_field};
+use crate::limits::HTTP_COPIED_NAME_BYTES;
 
 /// An HPACK decoding error. It invalidates the dynamic table, so the connection must close (COMPRESSION_ERROR).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +18,8 @@ pub enum HpackError {
     SizeAboveSetting(usize),
     #[error("HTTP/2 header table size update after a field")]
     LateSizeUpdate,
+    #[error("HTTP/2 header block repeats long field names too often")]
+    RepeatedNames,
 }
 
 /// A header block up to this length is cached, so that decoding it again costs only a comparison.
@@ -75,13 +78,16 @@ impl Decoder {
     fn decode_fields(&mut self, block: &[u8], list: &mut HeaderList) -> Result<(), HpackError> {
         let mut position = 0;
         let mut fields = 0usize;
+        // A literal of two bytes can make this copy and check a name that fills the table, even once the list is full.
+        let names_max = self.allowed + HTTP_COPIED_NAME_BYTES * block.len();
+        let mut names = 0;
         while let Some(first) = block.get(position) {
             match first {
                 0x80.. => {
                     let index = read_integer(block, &mut position, 7).ok_or(HpackError::Truncated)?;
                     self.indexed(index, list)?;
                 }
-                0x40..=0x7f => self.literal(block, &mut position, 6, true, list)?,
+                0x40..=0x7f => names += self.literal(block, &mut position, 6, true, list)?,
                 0x20..=0x3f => {
                     if fields > 0 {
                         return Err(HpackError::LateSizeUpdate);
@@ -93,7 +99,10 @@ impl Decoder {
                     self.table.resize(size);
                     continue;
                 }
-                _ => self.literal(block, &mut position, 4, false, list)?,
+                _ => names += self.literal(block, &mut position, 4, false, list)?,
+            }
+            if names > names_max {
+                return Err(HpackError::RepeatedNames);
             }
             fields += 1;
         }
@@ -125,7 +134,7 @@ impl Decoder {
     }
 
     /// Decodes a literal header field, whose name is a table index or a string and whose value is a string. Both are
-    /// decoded into the header list's buffer, from which the dynamic table copies them.
+    /// decoded into the header list's buffer, from which the dynamic table copies them. Returns the name's length.
     fn literal(
         &mut self,
         block: &[u8],
@@ -133,7 +142,7 @@ impl Decoder {
         prefix: u32,
         insert: bool,
         list: &mut HeaderList,
-    ) -> Result<(), HpackError> {
+    ) -> Result<usize, HpackError> {
         let index = read_integer(block, position, prefix).ok_or(HpackError::Truncated)?;
         let start = list.buffer().len();
         let known = if index == 0 {
@@ -153,7 +162,7 @@ impl Decoder {
             self.table.insert(&list.buffer()[start..], name_length, class, valid);
         }
         list.admit_and_commit(class, valid, start, name_length);
-        Ok(())
+        Ok(name_length)
     }
 }
 

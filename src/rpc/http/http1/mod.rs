@@ -159,7 +159,8 @@ impl Connection {
         if self.body.is_some() {
             return self.next_piece();
         }
-        if self.response != ResponseState::Idle {
+        // One read can hold thousands of pipelined requests, whose responses must not pile up.
+        if self.response != ResponseState::Idle || self.output.len() >= HTTP_OUTPUT_BYTES {
             return None;
         }
         while self.input.starts_with(b"\r\n") {

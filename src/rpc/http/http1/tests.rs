@@ -312,3 +312,16 @@ fn reading_resumes_during_a_slow_request_with_a_bounded_pipeline() {
         assert_eq!(events(&mut connection, b"").len(), if overflows { 0 } else { 2 });
     }
 }
+
+#[test]
+fn pipelined_request_waits_while_the_output_is_full() {
+    let mut connection = Connection::new(0, Duration::ZERO);
+    connection.receive(&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".repeat(2), Duration::ZERO);
+    while connection.next_event().is_some() {}
+    connection
+        .respond(200, &[], &vec![0; crate::limits::HTTP_OUTPUT_BYTES])
+        .unwrap();
+    assert!(connection.next_event().is_none());
+    connection.take_output(Vec::new(), Duration::ZERO);
+    assert!(matches!(connection.next_event(), Some(Event::Request(_))));
+}

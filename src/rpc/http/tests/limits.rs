@@ -442,3 +442,66 @@ fn thousands_of_streams_at_once_are_served() {
     }
     assert_eq!(client.server.stream_count(), 0);
 }
+
+/// A request that adds a field to the HPACK table, with a name of 3 967 bytes and no value.
+fn request_with_long_name() -> Vec<u8> {
+    [&POST[..], &[0x40, 0x7f, 0x80, 30][..], &[b'a'; 3_967], &[0]].concat()
+}
+
+#[test]
+fn header_block_that_repeats_a_long_name_closes_the_connection() {
+    let mut client = Client::new();
+    let block = [request_with_long_name(), [0x7e, 0].repeat(1_000)].concat();
+    client.frame(kind::HEADERS, flag::END_HEADERS, 1, &block).events();
+    client.assert_goaway(ErrorCode::COMPRESSION_ERROR);
+}
+
+#[test]
+fn streams_with_long_headers_are_refused_until_others_end() {
+    let mut client = Client::new();
+    let mut opens = |id, block: &[u8]| {
+        !client
+            .frame(kind::HEADERS, flag::END_HEADERS, id, block)
+            .events()
+            .is_empty()
+    };
+    assert!(opens(1, &request_with_long_name()));
+    let block = [&POST[..], &[0xbe; 16][..]].concat();
+    let refused = (3..1_200).step_by(2).find(|id| !opens(*id, &block)).unwrap();
+    assert!(refused > 1_000, "{refused}");
+    client.assert_reset(refused, ErrorCode::REFUSED_STREAM);
+    client.open(refused + 2, false);
+    client.frame(kind::RST_STREAM, 0, 3, &[0, 0, 0, 8]).events();
+    let event = client
+        .frame(kind::HEADERS, flag::END_HEADERS, refused + 4, &block)
+        .event();
+    assert!(matches!(event, Event::Request { .. }));
+}
+
+/// With a pass over the streams for each entry, this input would take 18 billion steps.
+#[test]
+fn last_initial_window_of_a_frame_holds_and_the_largest_can_overflow() {
+    let mut client = Client::new();
+    let streams = Vec::from_iter((0..limits::HTTP_STREAMS as u32).map(|number| client.open(2 * number + 1, false)));
+    let windows = Vec::from_iter((7..2_737).rev().map(|window| (setting::INITIAL_WINDOW_SIZE, window)));
+    for _ in 0..100 {
+        client.settings(&windows).events();
+    }
+    assert!(streams.iter().all(|stream| client.server.capacity(*stream) == 7));
+    client.read();
+    let overflowing = [0, 0x7fff_ffff, 0].map(|window| (setting::INITIAL_WINDOW_SIZE, window));
+    client.window_update(1, 1).settings(&overflowing).events();
+    client.assert_goaway(ErrorCode::FLOW_CONTROL_ERROR);
+}
+
+#[test]
+fn many_waiting_streams_are_checked_after_the_buffered_frames() {
+    let mut client = Client::new();
+    client.settings(&[(setting::INITIAL_WINDOW_SIZE, 0)]).events();
+    for number in 0..=limits::HTTP_EAGER_WAITERS as u32 {
+        let stream = client.open(2 * number + 1, false);
+        client.server.notify_writable(stream);
+    }
+    let events = client.window_update(1, 1).data(3, b"a", false).events();
+    assert!(matches!(events[..], [Event::Data { .. }, Event::Writable { stream }] if stream.id() == 1));
+}

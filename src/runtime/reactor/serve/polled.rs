@@ -61,8 +61,8 @@ impl PolledSocket {
             Some(session) => session.read_records(&self.socket, buffer, consume),
             None => receive_from(&self.socket, buffer).inspect(|length| consume(&buffer[..*length])),
         })?;
-        let has_early = self.session.as_ref().is_some_and(TlsSession::has_early);
-        if received.is_none_or(|length| length < RECEIVE_BYTES_MIN) && !has_early {
+        let has_buffered = self.session.as_ref().is_some_and(TlsSession::has_buffered);
+        if received.is_none_or(|length| length < RECEIVE_BYTES_MIN) && !has_buffered {
             self.input.clear();
         }
         Ok(received)

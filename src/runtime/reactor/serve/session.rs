@@ -69,9 +69,10 @@ impl TlsSession {
         revocations.contains_any(self.serials.get_or_init(|| serial_numbers(self.certificates())))
     }
 
-    /// Whether data received with the TLS handshake may still be buffered, which polling the socket would not report.
-    pub fn has_early(&self) -> bool {
-        self.early.is_some()
+    /// Whether a read may return what polling the socket would not report: data that came with the handshake, or a
+    /// close_notify that came with the last data.
+    pub fn has_buffered(&self) -> bool {
+        self.early.is_some() || self.is_eof
     }
 
     /// Receives and decrypts into `buffer`, which must be larger than a TLS record. Returns the plaintext length, 0 at
@@ -118,6 +119,9 @@ impl TlsSession {
         ciphertext: &mut [u8],
         drain: impl FnMut(&mut TlsSession) -> usize,
     ) -> io::Result<usize> {
+        if self.is_eof {
+            return Ok(0);
+        }
         if let Some(mut early) = self.early.take() {
             let part = early.split_to(early.len().min(ciphertext.len()));
             self.early = (!early.is_empty()).then_some(early);
@@ -183,6 +187,10 @@ impl TlsSession {
             }
             IoSlice::advance_slices(&mut parts, sent);
             self.encrypted = self.connection.writer().write_vectored(parts)?;
+            // rustls takes nothing once its keys are used up.
+            if self.encrypted == 0 && !self.connection.wants_write() {
+                return Err(ErrorKind::WriteZero.into());
+            }
         }
     }
 

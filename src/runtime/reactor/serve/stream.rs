@@ -146,13 +146,13 @@ impl SocketStream {
     /// Waits for data and returns at most `limits::RECEIVE_BYTES`. Returns no bytes at end of stream.
     pub async fn receive(&self) -> io::Result<Bytes> {
         loop {
-            let has_early = self
+            let has_buffered = self
                 .session
                 .as_ref()
-                .is_some_and(|session| session.borrow().has_early());
+                .is_some_and(|session| session.borrow().has_buffered());
             if self.has_more.take() {
                 yield_now().await;
-            } else if !has_early {
+            } else if !has_buffered {
                 ready(&self.socket, libc::POLLIN).await?;
             }
             let received = RECEIVE.with_borrow_mut(|buffer| self.take_received(buffer));
