@@ -81,6 +81,8 @@ pub const PEER_CLIENT_CONNECTIONS: usize = 16;
 pub const PIPELINE_PADDING_BYTES: usize = 4096;
 /// Maximum body of a lease request from a peer. Same as etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
+/// The body of a peer's request for a hash, which names one revision. Parsed JSON can take a hundred times its size.
+pub const HASH_REQUEST_BYTES_MAX: usize = 4 << 10;
 /// How often the leader is checked while requests are forwarded, and the delay before their second attempt.
 pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest delay between attempts to forward a request to the leader. Same as etcd.

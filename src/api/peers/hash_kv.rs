@@ -4,6 +4,7 @@ use crate::api::core::{ApiCore, TaskExit, all_readable};
 use crate::api::error;
 use crate::api::hash::{KvHistoryReader, StoreReader, source};
 use crate::api::http::response::{Response, respond};
+use crate::limits::transport::HASH_REQUEST_BYTES_MAX;
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
 use ringd_engine::limits::PIN_AGE_MAX;
 use ringd_rpc::http::http1;
@@ -130,6 +131,9 @@ pub(in crate::api) fn handle(
     let their_cluster_id = request.get(&field::CLUSTER_ID.to_ascii_lowercase()).unwrap_or_default();
     if !their_cluster_id.is_empty() && their_cluster_id != format!("{cluster_id:x}").as_bytes() {
         return reject(net, Response::error(412, CLUSTER_ID_MISMATCH));
+    }
+    if body.len() > HASH_REQUEST_BYTES_MAX {
+        return reject(net, Response::error(413, "request body too large"));
     }
     let Some(revision) = revision_of(body) else {
         return reject(net, Response::error(400, "error unmarshalling request"));

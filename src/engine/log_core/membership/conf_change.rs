@@ -148,6 +148,12 @@ pub struct AppliedConfChange {
     pub result: Result<Vec<Member>, MemberChangeError>,
 }
 
+/// Fails if the entry is so malformed that [`apply`] would fail.
+pub fn check(entry: &Entry) -> Result<(), String> {
+    let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
+    validate(&change, &Members::default(), 0).map(drop)
+}
+
 /// Applies a committed membership change. Fails if the entry is not a valid etcd `ConfChange`.
 pub fn apply(
     entry: &Entry,

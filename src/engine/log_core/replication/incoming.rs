@@ -8,10 +8,14 @@ use super::log_loss::LogLossDetector;
 use crate::consensus::node::Node;
 use crate::limits::RAFT_REFUSAL_REPORT;
 use crate::log_core::fatal::RaftLogLossError;
+use crate::log_core::membership::conf_change;
 use crate::peer_protocol::validate::{self, InvalidMessage, RaftState};
 use raft::StateRole;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use ringd_proto::delta::is_delta_entry;
+use ringd_state_machine::state::entry::check_entry;
 use ringd_state_machine::state::members::Members;
+use std::fmt::Display;
 use std::time::Duration;
 
 /// Validates incoming raft messages, counts the rejected ones and checks them for evidence of log loss.
@@ -74,6 +78,32 @@ pub fn admit(message: &Message, node: &Node, members: &Members) -> Result<(), In
     validate::against_raft_state(message, &RaftValidationState { node, members })
 }
 
+/// Refuses what raft would accept, but this member would not survive.
+fn check_payload(message: &Message, node: &Node) -> Result<(), InvalidMessage> {
+    match message.get_msg_type() {
+        // raft would discard its log for a snapshot that it lacks. Those are installed outside raft, with their data.
+        MessageType::MsgSnapshot => {
+            let snapshot = message.get_snapshot().get_metadata();
+            let is_known = snapshot.index <= node.commit_index() || node.term_at(snapshot.index) == Some(snapshot.term);
+            is_known
+                .then_some(())
+                .ok_or(InvalidMessage::Snapshot("it came without its database"))
+        }
+        // A committed entry that cannot be decoded stops every member, at each restart too.
+        MessageType::MsgPropose if node.is_leader() => message.entries.iter().try_for_each(check_proposed),
+        _ => Ok(()),
+    }
+}
+
+fn check_proposed(entry: &Entry) -> Result<(), InvalidMessage> {
+    let malformed = |error: &dyn Display| InvalidMessage::Entries(format!("malformed request: {error}"));
+    match entry.get_entry_type() {
+        EntryType::EntryNormal if is_delta_entry(entry) => Ok(()),
+        EntryType::EntryNormal => check_entry(&entry.data).map_err(|error| malformed(&error)),
+        _ => conf_change::check(entry).map_err(|error| malformed(&error)),
+    }
+}
+
 impl RaftMessageValidator {
     /// Creates a handler for incoming messages. A follower drops entries above `unapplied_max` unapplied bytes.
     pub fn new(tick: Duration, unapplied_max: usize) -> RaftMessageValidator {
@@ -94,7 +124,7 @@ impl RaftMessageValidator {
             // Drop the append. The leader gets no response and resends, as after a lost message.
             return;
         }
-        let validation = admit(&message, node, members);
+        let validation = admit(&message, node, members).and_then(|()| check_payload(&message, node));
         self.log_loss.note(&message, &validation, node, now);
         match validation {
             Ok(()) if bound_proposals::is_bound(&message) => self.bound.append(message, node),
