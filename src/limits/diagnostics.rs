@@ -23,6 +23,8 @@ pub const FILE_INSPECTIONS_MAX: usize = 16;
 pub const VOLUME_USAGE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Requests for `/debug/restart` that a serve core serves at once, and the time for each of its checks.
 pub const RESTART_CHECKS_MAX: usize = 4;
+/// Scrapes in flight per serve core. One read of an HTTP/2 connection can hold thousands, each with a long response.
+pub const SCRAPES_MAX: usize = 128;
 pub const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Audit records that wait to be written: their number per serve core, and their size over all threads.

@@ -229,7 +229,7 @@ impl ServeCores {
             };
             let core = ServeCore::start(options, move || init.serve())?;
             let (target, receiver) =
-                ConnectionTargetCore::new(core.clock(), &accept_doorbell, &cores.acceptor_doorbell);
+                ConnectionTargetCore::new(core.activity().1, &accept_doorbell, &cores.acceptor_doorbell);
             let _ = accepted_sender.send((receiver, accept_doorbell));
             cores.serving.push(core);
             cores.targets.push(target);

@@ -170,7 +170,10 @@ impl LogThread {
         // That wait includes the initial corruption check.
         stall::resume();
         loop {
-            match self.serve(&mut core, &mut reactor, &mut ports, began, &activity) {
+            let end = self.serve(&mut core, &mut reactor, &mut ports, began, &activity);
+            // Starting from a snapshot takes as long as its size requires.
+            activity.excuse();
+            match end {
                 Err(FatalError::Installed) => {}
                 Err(FatalError::Restart(restart)) => {
                     let identity = core.identity();
@@ -299,7 +302,7 @@ impl LogThread {
         let (mut busy, mut has_been_ready, mut available) = (true, false, 0);
         loop {
             reactor.begin_iteration();
-            activity.iterations.add(1);
+            activity.begin_iteration();
             let now = began.elapsed();
             let was_stopping = self.shutdown.is_in_progress();
             core.pace_rounds(now, || cpu.is_short(now));
@@ -329,8 +332,7 @@ impl LogThread {
             self.follow_budget(core, &mut available);
             if !has_been_ready && core.is_ready() {
                 has_been_ready = true;
-                self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
-                self.repairs.conclude(&self.boot.wal_directory);
+                self.on_ready(activity);
             }
             if self.shutdown.advance(core, &mut stopping_since, now) {
                 return Ok(());
@@ -355,8 +357,16 @@ impl LogThread {
                     || ports.cores.iter_mut().any(|port| !port.requests.is_empty())
             };
             self.doorbell.set_dozing(core.awaits_round());
+            activity.excuse();
             reactor.wait(Some(until.max(Duration::from_micros(100))), has_work);
         }
+    }
+
+    fn on_ready(&mut self, activity: &ThreadActivity) {
+        self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
+        // Concluding a repair waits for the disk.
+        activity.excuse();
+        self.repairs.conclude(&self.boot.wal_directory);
     }
 
     /// Resizes the log core's shares unless they were derived from the memory that is `available` now.

@@ -26,6 +26,7 @@ mod spans;
 mod startup_peers;
 mod systemd;
 mod thread_stats;
+mod watchdog;
 
 use crate::api::auth::jwt;
 use crate::limits::BOOT_DECODERS_MAX;
@@ -71,6 +72,7 @@ use startup_peers::{EarlyConnections, Listeners};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc;
+use watchdog::Watchdog;
 
 /// Why the server failed to start, or exited without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -161,6 +163,9 @@ pub enum ServerError {
     /// The log core hit a fatal error, or the member was removed.
     #[error(transparent)]
     Fatal(#[from] FatalError),
+    /// A termination signal arrived while the log core was stuck.
+    #[error("the log core is stuck; exiting without a final checkpoint")]
+    LogCoreStuck,
     /// The member has stopped for a repair, and its process must start again.
     #[error("restarting to repair this member")]
     Restart,
@@ -388,19 +393,29 @@ impl Server<'_> {
         watching.map_err(system("spawn the thread that watches the peers"))
     }
 
+    fn watchdog(&self, member: &LogCoreHandles, cores: &ServeCores) -> Watchdog {
+        let stats = thread_stats::collect(&cores.serving, &member.activity, &cores.ports, &cores.targets);
+        Watchdog::new(stats, member.raft_status.clone(), self.config.election_timeout)
+    }
+
     /// Returns the first event that ends the member's service.
-    fn await_end(&self, cores: usize) -> Result<MainThreadEvent, mpsc::RecvError> {
+    fn await_end(&self, mut watchdog: Watchdog) -> Result<MainThreadEvent, mpsc::RecvError> {
         tracing::info!("now serving peer/client/metrics");
-        let event = self.event_receiver.recv();
-        if !matches!(event, Ok(MainThreadEvent::Ready)) {
-            return event;
+        loop {
+            match watchdog.watch_until(&self.event_receiver)? {
+                MainThreadEvent::Ready => {}
+                // An orderly shutdown would wait for the log core without end.
+                MainThreadEvent::Signal if watchdog.is_log_core_stuck() => {
+                    return Ok(MainThreadEvent::Log(Err(ServerError::LogCoreStuck)));
+                }
+                event => return Ok(event),
+            }
+            if let Some(assembly) = &self.assembly {
+                assembly.status.picture().stays_out = true;
+            }
+            log_ready(self.config, self.roles.serve.len());
+            systemd::notify(systemd::READY);
         }
-        if let Some(assembly) = &self.assembly {
-            assembly.status.picture().stays_out = true;
-        }
-        log_ready(self.config, cores);
-        systemd::notify(systemd::READY);
-        self.event_receiver.recv()
     }
 
     /// Whether the process goes on after `event`, as a candidate or to wait for its stop.
@@ -440,6 +455,7 @@ impl Server<'_> {
         };
         self.commit_start(&member)?;
         let cores = ServeCores::start(self, &log_doorbell, &readers, &member, check_result)?;
+        let watchdog = self.watchdog(&member, &cores);
         // The braces drop the rest, which holds the first store and every store that a raft snapshot installs later.
         let permissions = { member }.permissions;
         // Members that start together compare with each other, so peers are served during the check.
@@ -459,7 +475,7 @@ impl Server<'_> {
         let _ = ports_sender.send(cores.ports);
         acceptor.open_to_clients();
         root_password::report_mismatch(self.config, permissions);
-        let event = self.await_end(cores.serving.len());
+        let event = self.await_end(watchdog);
         tracing::info!("stopping");
         let restarts = matches!(event, Ok(MainThreadEvent::Log(Err(ServerError::Restart))));
         if !restarts && !event.as_ref().is_ok_and(|event| self.reassembles_after(event)) {

@@ -1,5 +1,8 @@
 //! Members are killed or restarted while clients write and read.
 
+mod connections;
+mod stuck;
+
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,

@@ -28,6 +28,7 @@ pub mod pass_through;
 pub mod ports;
 pub mod proxy;
 pub mod server;
+pub mod stuck;
 pub mod updates;
 pub mod users;
 pub mod wait;

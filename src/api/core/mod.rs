@@ -234,6 +234,8 @@ pub struct ApiCore {
     pub(super) spare_txn: TxnRequest,
     deltas: DeltaEncoder,
     pub(super) peers: PeerLink,
+    /// The requests for `/metrics` that are in flight.
+    pub(super) scrapes: call::slots::InFlightSemaphore,
 }
 
 impl ApiCore {
@@ -275,6 +277,7 @@ impl ApiCore {
             spare_txn: TxnRequest::default(),
             deltas: DeltaEncoder::default(),
             log: LogClient::new(requests, &settings, number),
+            scrapes: Default::default(),
             peers: PeerLink::new(settings.local.clone()),
             metrics,
             settings,

@@ -30,6 +30,8 @@ pub(super) enum HealthCheck {
     /// A health check that etcd lacks. It is listed only when it fails and has no metrics, so a healthy member's output
     /// stays identical to etcd's.
     ApplyProgress,
+    /// Another such check, which fails while a core is stuck. The others are then not run, since they might hang.
+    ThreadProgress,
 }
 
 impl ProbeKind {
@@ -57,7 +59,11 @@ impl ProbeKind {
     /// All health checks of this probe: etcd's and ringd's own.
     pub fn all_checks(self) -> impl Iterator<Item = HealthCheck> {
         let own = (self == ProbeKind::Ready).then_some(HealthCheck::ApplyProgress);
-        self.checks().iter().copied().chain(own)
+        self.checks()
+            .iter()
+            .copied()
+            .chain(own)
+            .chain([HealthCheck::ThreadProgress])
     }
 
     /// Parses a probe's path into its kind and, if it names one, a single check.
@@ -97,13 +103,14 @@ impl HealthCheck {
             HealthCheck::LinearizableRead => "linearizable_read",
             HealthCheck::NonLearner => "non_learner",
             HealthCheck::ApplyProgress => "apply_progress",
+            HealthCheck::ThreadProgress => "thread_progress",
         }
     }
 
     /// Whether the check needs the member's status from the log core. A serializable read does not, so it passes
     /// even if that thread is stalled.
     pub fn needs_status(self) -> bool {
-        self != HealthCheck::SerializableRead
+        !matches!(self, HealthCheck::SerializableRead | HealthCheck::ThreadProgress)
     }
 
     /// Whether etcd implements the check as a range request.
@@ -113,7 +120,7 @@ impl HealthCheck {
 
     /// Runs the health check for the member with id `own`.
     pub fn run(self, own: u64, status: Result<&Status, Failure>) -> Result<(), String> {
-        if self == HealthCheck::SerializableRead {
+        if !self.needs_status() {
             return Ok(());
         }
         let status = status.map_err(str::to_string)?;
@@ -191,7 +198,7 @@ pub(super) fn checks_response(
     for (check, result) in results {
         let name = check.name();
         match result {
-            Ok(()) if *check == HealthCheck::ApplyProgress => {}
+            Ok(()) if !kind.checks().contains(check) => {}
             Ok(()) => reason.push_str(&format!("[+]{name} ok\n")),
             Err(failure) => reason.push_str(&format!("[-]{name} failed: {failure}\n")),
         }

@@ -17,7 +17,7 @@ use super::peers::endpoints;
 use super::peers::join;
 use super::peers::leader_requests;
 use super::peers::profiles::VersionQuery;
-use crate::limits::diagnostics::VOLUME_USAGE_TIMEOUT;
+use crate::limits::diagnostics::{SCRAPES_MAX, VOLUME_USAGE_TIMEOUT};
 use health::{Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 use ringd_engine::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
@@ -25,9 +25,10 @@ use ringd_engine::log_core::mailbox::rpc;
 use ringd_rpc::grpc::{Status, quote};
 use ringd_rpc::http::http1;
 use ringd_runtime::net::{Connections, HttpExchangeId, Net};
+use ringd_runtime::reactor::activity::progress::Progress;
 use ringd_runtime::reactor::serve;
 use ringd_state_machine::state::version::storage_version;
-use ringd_state_machine::state_table::Operation;
+use ringd_state_machine::state_table::{MemberState, Operation};
 
 /// An endpoint whose response depends on the member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +75,24 @@ impl StatusEndpoint {
                 kind: ProbeKind::Live, ..
             } => Response::plain(200, "ok\n".to_string()),
             _ => Response::error(503, &format!("[-]cluster failed: {reason}")),
+        }
+    }
+
+    /// The response of a probe that fails because a core is stuck (safety rule 67).
+    fn while_stuck(&self, core: &ApiCore) -> Option<Response> {
+        let mut threads = core.settings.activities.get()?.threads();
+        let (name, _) = threads.find(|(_, activity)| activity.is(Progress::Stuck))?;
+        let reason = format!("thread {name} is stuck");
+        match self {
+            StatusEndpoint::Health { .. } => {
+                core.metrics.unhealthy.add(1);
+                Some(health::response(Some(reason)))
+            }
+            StatusEndpoint::Checks { kind, checks, .. } if checks.contains(&HealthCheck::ThreadProgress) => {
+                let failed = [(HealthCheck::ThreadProgress, Err(reason))];
+                Some(health::checks_response(*kind, &failed, None, false))
+            }
+            _ => None,
         }
     }
 
@@ -174,7 +193,12 @@ pub(super) fn handle(
     {
         return respond(net, exchange, &allowed_origin, &endpoint.while_waiting(&obstacle));
     }
-    let needs_status = endpoint.needs_status();
+    if let Some(response) = endpoint.while_stuck(core) {
+        return respond(net, exchange, &allowed_origin, &response);
+    }
+    // A scrape that waited for a stuck log core would time out, and so hide that state.
+    let is_stuck = core.settings.raft_status.states().contains(MemberState::LogCoreStuck);
+    let needs_status = endpoint.needs_status() && !(is_stuck && endpoint == StatusEndpoint::Metrics);
     let pending = HttpRequestAwaitingStatus {
         exchange,
         allowed_origin,
@@ -219,7 +243,13 @@ fn misdirected(host: &[u8]) -> Response {
 
 /// Queries the log core for the member's status, then responds to the HTTP request.
 async fn query_and_respond(connections: Connections<ApiCore>, mut pending: HttpRequestAwaitingStatus) {
+    let scrape_slot;
     if matches!(pending.endpoint, StatusEndpoint::Metrics) {
+        scrape_slot = connections.with(|core, _| core.scrapes.take(SCRAPES_MAX));
+        if scrape_slot.is_none() {
+            let response = Response::error(503, "too many scrapes in flight");
+            return connections.with(|_, net| respond(net, pending.exchange, &pending.allowed_origin, &response));
+        }
         let files = connections.with(|core, _| core.settings.files.clone());
         let volumes = files.inspect(VOLUME_USAGE_TIMEOUT, MemberFiles::volumes).await;
         pending.volumes = volumes.unwrap_or_default();

@@ -58,7 +58,11 @@ fn paths_are_routed_like_etcd() {
     };
     assert_eq!(
         endpoint("/livez"),
-        checks(ProbeKind::Live, &[HealthCheck::SerializableRead], false)
+        checks(
+            ProbeKind::Live,
+            &[HealthCheck::SerializableRead, HealthCheck::ThreadProgress],
+            false
+        )
     );
     assert_eq!(
         endpoint("/readyz?verbose&exclude=linearizable_read&exclude=x"),
@@ -68,7 +72,8 @@ fn paths_are_routed_like_etcd() {
                 HealthCheck::DataCorruption,
                 HealthCheck::SerializableRead,
                 HealthCheck::NonLearner,
-                HealthCheck::ApplyProgress
+                HealthCheck::ApplyProgress,
+                HealthCheck::ThreadProgress
             ],
             true
         )

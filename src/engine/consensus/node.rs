@@ -140,6 +140,8 @@ pub struct Node {
     election_ticks: usize,
     /// The members that are passed over when a leader chooses its successor.
     unfit: Vec<u64>,
+    /// If this member leaves elections to the others: the ticks by which it has postponed its campaign.
+    reluctance: Option<usize>,
     /// The last term of which this member may have lost entries.
     lost_term: Option<u64>,
     /// The seed for election timeouts in a simulation.
@@ -188,6 +190,7 @@ impl Node {
             refused_transfer: None,
             election_ticks: options.election_ticks,
             unfit: Vec::new(),
+            reluctance: None,
             lost_term: None,
             timeout_seed: None,
         })
@@ -206,7 +209,10 @@ impl Node {
         let raft = &self.raw.raft;
         let would_campaign =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        if self.waits_for_votes(would_campaign) || would_campaign && !self.is_log_complete() {
+        if self.waits_for_votes(would_campaign)
+            || self.postpones_campaign(would_campaign)
+            || would_campaign && !self.is_log_complete()
+        {
             return;
         }
         let successor = self.successor();
@@ -654,9 +660,11 @@ impl Node {
         self.raw.raft.prs().get(self.raw.raft.id).is_some()
     }
 
-    /// Whether this member may campaign: it is a voter, and has no unpersisted or lost entries.
+    /// Whether this member may campaign: it is a voter, and has no unpersisted or lost entries. A reluctant member
+    /// may only complete the campaign that its timeout has begun.
     pub fn may_campaign(&self) -> bool {
-        self.raw.raft.promotable() && self.is_log_complete()
+        let declines = self.reluctance.is_some() && self.role() == StateRole::Follower;
+        self.raw.raft.promotable() && self.is_log_complete() && !declines
     }
 
     /// The leader's ID; 0 if unknown.

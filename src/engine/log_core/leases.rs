@@ -23,6 +23,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The longest that a late core postpones the expiry of leases. A leader without a successor must release locks too.
+pub(super) const LEASE_HOLD_MAX: Duration = Duration::from_secs(60);
+
 /// The leader's lease work in progress.
 #[derive(Default)]
 pub(super) struct Leases {
@@ -33,6 +36,27 @@ pub(super) struct Leases {
     revocations_due: Duration,
     /// Requests for the list of leases in this loop iteration.
     lists: Vec<Waiter>,
+    pub hold: ExpiryHold,
+}
+
+/// Postpones expiries while a core is late, since a short lease would end before that core is known to be stuck.
+#[derive(Default)]
+pub(super) struct ExpiryHold {
+    late_since: Option<Duration>,
+    is_active: bool,
+    /// Whether a core has been stuck during this hold.
+    was_stuck: bool,
+}
+
+impl ExpiryHold {
+    /// Returns whether all leases are now to get their full TTL, as under a new leader. They do not after a core was
+    /// merely late, or a slow machine would never expire one.
+    pub fn update(&mut self, is_late: bool, is_stuck: bool, now: Duration) -> bool {
+        self.late_since = is_late.then(|| self.late_since.unwrap_or(now));
+        self.is_active = self.late_since.is_some_and(|since| now < since + LEASE_HOLD_MAX);
+        self.was_stuck |= is_stuck && self.is_active;
+        !self.is_active && std::mem::take(&mut self.was_stuck)
+    }
 }
 
 impl Leases {
@@ -86,7 +110,9 @@ impl Leases {
 
     /// The time before which `expire` does nothing, so that a mass expiry leaves space in the log for clients.
     pub fn revocations_resume_at(&self, proposals: &Proposals) -> Duration {
-        if proposals.count() < LEASE_REVOKE_BACKLOG {
+        if self.hold.is_active {
+            Duration::MAX
+        } else if proposals.count() < LEASE_REVOKE_BACKLOG {
             Duration::ZERO
         } else {
             self.revocations_due

@@ -19,6 +19,14 @@ pub const PREFETCH_BYTES: u64 = 128 << 10;
 pub const STALL_REPORT: Duration = Duration::from_millis(100);
 /// Rate limit for stall warnings. Further stalls are only counted.
 pub const STALL_REPORTS_PER_SECOND: u64 = 10;
+/// How often the watchdog samples the cores. It is also the most that one sample counts against a core.
+pub const PROGRESS_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Samples within one loop iteration after which a core is late. The shortest lease has a second left at its renewal.
+pub const PROGRESS_LATE_SAMPLES: u32 = 2;
+/// How long a core may spin or be blocked in one loop iteration, unless the election timeout is longer.
+pub const STUCK_TIME_MIN: Duration = Duration::from_secs(3);
+/// Samples with progress after which a core is no longer stuck. A log core that resumes learns meanwhile that it was.
+pub const PROGRESS_RECOVERY_SAMPLES: u32 = 4;
 /// The most CPU cores used without `--cores` or `--cpus`. The single log core limits the writes.
 pub const CORES_DEFAULT_MAX: usize = 16;
 /// Without those flags, each core needs this much of the memory budget, because its buffers and heap come on top.

@@ -3,7 +3,8 @@
 //! Some file descriptors are reserved. Failing to open the next WAL segment is fatal, so a flood of client connections
 //! must neither cause that nor lock out peers.
 
-use super::activity::ThreadCpuClock;
+use super::activity::ThreadActivity;
+use super::activity::progress::Progress;
 use super::balancer::Balancer;
 use super::mailbox::{self, SendError};
 use super::placement::{PEER_CORE, Planner};
@@ -43,19 +44,19 @@ pub type AcceptedReceiver = mailbox::Receiver<AcceptedConnection, 1>;
 
 /// A serve core to which the acceptor sends connections.
 pub struct ConnectionTargetCore {
-    clock: ThreadCpuClock,
+    activity: ThreadActivity,
     sender: mailbox::Sender<AcceptedConnection, 1>,
 }
 
 impl ConnectionTargetCore {
-    /// Creates the queue of accepted connections for the thread whose CPU time `clock` reads and that `doorbell` wakes.
+    /// Creates the queue of accepted connections for the thread with this `activity`, which `doorbell` wakes.
     pub fn new(
-        clock: ThreadCpuClock,
+        activity: ThreadActivity,
         doorbell: &Doorbell,
         acceptor: &Doorbell,
     ) -> (ConnectionTargetCore, AcceptedReceiver) {
         let (sender, receiver) = mailbox::mailbox([ACCEPTED_QUEUE], doorbell, acceptor);
-        (ConnectionTargetCore { clock, sender }, receiver)
+        (ConnectionTargetCore { activity, sender }, receiver)
     }
 
     /// A gauge of the mailbox's occupancy.
@@ -158,7 +159,7 @@ fn accept_until(
     while !control.stop.load(Ordering::Acquire) {
         let accepts_clients = control.accepts_clients.load(Ordering::Acquire);
         wait(listeners, doorbell, control, accepts_clients, balancer.timeout());
-        balancer.tick(targets.iter().map(|target| target.clock));
+        balancer.tick(targets.iter().map(|target| &target.activity));
         for (index, (listener, placement)) in listeners.iter().enumerate() {
             let planner = match placement {
                 ConnectionPlacement::AnyCore if !accepts_clients => continue,
@@ -243,8 +244,12 @@ fn accept_from(
                     socket,
                     listener: index,
                 };
-                let order = planner.as_deref_mut().map_or_else(|| vec![PEER_CORE], Planner::place);
-                if !hand_over(accepted, targets, &order) {
+                let mut order = planner.as_deref_mut().map_or_else(|| vec![PEER_CORE], Planner::place);
+                // If only stuck cores could take the connection, it is closed. So a probe fails at once, and a client
+                // tries its other endpoints (safety rule 67).
+                order.retain(|core| !targets[*core].activity.is(Progress::Stuck));
+                order.sort_by_key(|core| targets[*core].activity.is(Progress::Late));
+                if !order.is_empty() && !hand_over(accepted, targets, &order) {
                     if warnings.is_due(Instant::now()) {
                         tracing::warn!("rejected a connection: the queues of all serve cores are full");
                     }

@@ -1,8 +1,13 @@
 //! Handles through which any thread can read the activity of a member's threads and the occupancy of their mailboxes.
 
+pub mod progress;
+
 use super::mailbox::MailboxStatsProbe;
+use progress::{Progress, ProgressDetector, ProgressSample};
 use ringd_base::metrics::Cell;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 /// Reads how much CPU time a thread has used, from any thread.
@@ -41,14 +46,88 @@ pub struct ThreadActivity {
     pub clock: ThreadCpuClock,
     /// Iterations of the thread's event loop.
     pub iterations: Arc<Cell>,
+    watched: Arc<WatchedThread>,
+}
+
+/// What a thread shares with the watchdog. It has a cache line of its own, since each loop iteration writes to it.
+#[derive(Debug)]
+#[repr(align(64))]
+struct WatchedThread {
+    is_excused: AtomicBool,
+    /// The watchdog's last [`Progress`].
+    verdict: AtomicU8,
+    /// The file with the thread's scheduler state, if `/proc` is mounted.
+    stat_path: Option<PathBuf>,
 }
 
 impl ThreadActivity {
     /// New counters for the calling thread.
     pub fn of_this_thread() -> ThreadActivity {
+        let task = std::fs::read_link("/proc/thread-self").ok();
         ThreadActivity {
             clock: ThreadCpuClock::of_this_thread(),
             iterations: Arc::default(),
+            watched: Arc::new(WatchedThread {
+                is_excused: AtomicBool::new(true),
+                verdict: AtomicU8::new(Progress::Advancing as u8),
+                stat_path: task.map(|task| Path::new("/proc").join(task).join("stat")),
+            }),
+        }
+    }
+
+    /// Counts a loop iteration, and ends an excuse.
+    #[inline]
+    pub fn begin_iteration(&self) {
+        self.iterations.add(1);
+        self.watched.is_excused.store(false, Ordering::Relaxed);
+        #[cfg(all(feature = "testing", debug_assertions))]
+        stick_if_injected();
+    }
+
+    /// Lets the thread take any time until its next loop iteration, as it may before its first.
+    #[inline]
+    pub fn excuse(&self) {
+        self.watched.is_excused.store(true, Ordering::Relaxed);
+    }
+
+    /// Samples the thread for the watchdog, and publishes the verdict.
+    pub fn judge(&self, detector: &mut ProgressDetector) {
+        let sample = ProgressSample {
+            iterations: self.iterations.get(),
+            cpu_time: self.clock.cpu_time(),
+            is_excused: self.watched.is_excused.load(Ordering::Relaxed),
+        };
+        let verdict = detector.observe(sample, || self.is_asleep());
+        self.watched.verdict.store(verdict as u8, Ordering::Relaxed);
+    }
+
+    /// Whether this is the watchdog's last verdict on the thread.
+    pub fn is(&self, verdict: Progress) -> bool {
+        self.watched.verdict.load(Ordering::Relaxed) == verdict as u8
+    }
+
+    /// Whether the thread is known to sleep interruptibly, which it does not while it waits for a disk.
+    pub fn is_asleep(&self) -> bool {
+        let path = self.watched.stat_path.as_ref();
+        let stat = path
+            .and_then(|path| std::fs::read_to_string(path).ok())
+            .unwrap_or_default();
+        stat.rsplit_once(") ")
+            .is_some_and(|(_, fields)| fields.starts_with('S'))
+    }
+}
+
+/// An injected bug for tests of server processes. The calling thread stays here while the directory in
+/// `RINGD_STUCK_THREADS` has a file of its name. It spins if the file holds `spin`, and sleeps otherwise.
+#[cfg(all(feature = "testing", debug_assertions))]
+fn stick_if_injected() {
+    thread_local! {
+        static TRIGGER: Option<PathBuf> = std::env::var_os("RINGD_STUCK_THREADS")
+            .and_then(|directory| Some(Path::new(&directory).join(std::thread::current().name()?)));
+    }
+    while let Some(mode) = TRIGGER.with(|path| std::fs::read(path.as_ref()?).ok()) {
+        if mode != b"spin" {
+            std::thread::sleep(Duration::from_millis(100));
         }
     }
 }
@@ -73,4 +152,12 @@ pub struct ThreadStats {
     pub log: ThreadActivity,
     /// The message queues between the serve cores and other threads.
     pub mailboxes: Vec<MailboxGauge>,
+}
+
+impl ThreadStats {
+    /// The name and activity of the log core and of each serve core.
+    pub fn threads(&self) -> impl Iterator<Item = (&str, &ThreadActivity)> {
+        let serve = self.serve.iter().map(|(name, activity)| (name.as_str(), activity));
+        std::iter::once(("log", &self.log)).chain(serve)
+    }
 }

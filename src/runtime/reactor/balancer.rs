@@ -1,7 +1,8 @@
 //! Runs the [`Planner`] on the acceptor's thread: samples the serve cores, and sends them its orders.
 
 use super::Doorbell;
-use super::activity::ThreadCpuClock;
+use super::activity::ThreadActivity;
+use super::activity::progress::Progress;
 use super::placement::{CoreSample, PlannedMove, Planner};
 use crate::limits::placement::{LOAD_SAMPLE, MOVE_POLL_INTERVAL, MOVE_SHUTDOWN_TIMEOUT, ROTATION_INTERVAL};
 use ringd_base::metrics::Cell;
@@ -63,13 +64,13 @@ impl Balancer {
     }
 
     /// Samples the cores and orders moves, if that is due.
-    pub(super) fn tick(&mut self, clocks: impl Iterator<Item = ThreadCpuClock>) {
+    pub(super) fn tick<'a>(&mut self, mut threads: impl Iterator<Item = &'a ThreadActivity> + Clone) {
         if self.timeout() != Some(Duration::ZERO) {
             return;
         }
         let elapsed = std::mem::replace(&mut self.sampled, Instant::now()).elapsed();
-        for (number, ((core, cpu_time), clock)) in self.cores.iter_mut().zip(clocks).enumerate() {
-            let before = std::mem::replace(cpu_time, clock.cpu_time());
+        for (number, ((core, cpu_time), thread)) in self.cores.iter_mut().zip(threads.clone()).enumerate() {
+            let before = std::mem::replace(cpu_time, thread.clock.cpu_time());
             let sample = CoreSample {
                 load: cpu_time.saturating_sub(before).div_duration_f64(elapsed).min(1.0),
                 connections: core.counts.open.get() as usize,
@@ -77,7 +78,8 @@ impl Balancer {
             };
             self.planner.record(number, sample);
         }
-        if self.is_moving() {
+        // A blocked core looks idle, and would attract the connections of the others.
+        if self.is_moving() || !threads.all(|thread| thread.is(Progress::Advancing)) {
             return;
         }
         for planned in self.planner.plan() {

@@ -67,6 +67,10 @@ states! {
     Removed 'X' "this member was removed from its cluster; use another member";
     /// Another cluster serves in the place of its own, or it leads alone and has not looked for one yet.
     Contested 'O' "another cluster may have this member's seats; see its /readyz";
+    /// A serve core spins or is blocked (safety rule 67). The others go on serving.
+    ServeCoreStuck 'W' "a serve core of this member is stuck; restart the member";
+    /// The log core spins or is blocked (safety rule 67).
+    LogCoreStuck 'Z' "this member's log core is stuck; restart the member";
 }
 
 /// The states that hold for a member.

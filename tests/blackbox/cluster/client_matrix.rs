@@ -57,6 +57,8 @@ on_ringd! {
     #[ignore = "soak"] cut_off [] cut_off;
     #[ignore = "soak"] cut_off_leader [] cut_off_leader;
     #[ignore = "soak"] frozen [] frozen;
+    #[ignore = "soak"] stuck_serve_core [ServeCoreStuck] frozen;
+    #[ignore = "soak"] stuck_log_core [LogCoreStuck] cut_off;
     #[ignore = "soak"] sent_a_snapshot [Installing] sent_a_snapshot;
     #[ignore = "soak"] joining [Joining] joining;
     #[ignore = "soak"] unconfirmed_users [UnconfirmedUsers] restarted_alone;

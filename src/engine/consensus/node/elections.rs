@@ -12,6 +12,9 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 use ringd_base::injected_bug::is_injected;
 
+/// Election timeouts by which a member with a stuck core postpones each campaign.
+const STUCK_CAMPAIGN_DELAY_ELECTIONS: usize = 5;
+
 /// Ticks between consecutive candidates. Members tick at different moments, which can cost up to one tick; the rest is
 /// time for the earlier candidate's messages to arrive.
 const STAGGER_TICKS: usize = 2;
@@ -50,6 +53,21 @@ impl Node {
             .filter(|id| (1..distance(own)).contains(&distance(**id)))
             .count();
         Some(rank)
+    }
+
+    /// Sets whether this member refuses transfers and leaves elections to the others (safety rule 67). It campaigns in
+    /// the end, because it may have entries without which no other member can win.
+    pub fn set_reluctant(&mut self, is_reluctant: bool) {
+        self.reluctance = is_reluctant.then(|| self.reluctance.unwrap_or(0));
+    }
+
+    /// Takes a tick, and returns whether raft must not see it. `would_campaign` is whether it ends the timeout.
+    pub(super) fn postpones_campaign(&mut self, would_campaign: bool) -> bool {
+        let Some(ticks) = &mut self.reluctance else {
+            return false;
+        };
+        *ticks = if would_campaign { *ticks + 1 } else { 0 };
+        would_campaign && *ticks <= STUCK_CAMPAIGN_DELAY_ELECTIONS * self.election_ticks
     }
 
     /// Makes a follower grant pre-votes at once, like etcd's `ForgetLeader`. Returns false without the pre-vote phase,

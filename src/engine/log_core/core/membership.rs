@@ -16,12 +16,13 @@ use crate::log_core::membership::feature_exclusion::{FeatureExclusion, SupportFa
 use crate::log_core::membership::features::FeatureSupport;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leader_loss::LeaderLossDetector;
-use crate::log_core::replication::leadership::Leadership;
+use crate::log_core::replication::leadership::{LeaderDefect, Leadership};
 use crate::log_core::replication::progress_hints::{HintEndpoint, ProgressHintRelay};
 use raft::eraftpb::Message;
 use ringd_base::io::disk::Disk;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use ringd_state_machine::state::features::ClusterFeature;
+use ringd_state_machine::state_table::MemberState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ impl Membership {
             .set_hint_subscribers(self.hints.has_subscribers());
     }
 
-    /// Gives up the leadership if this member's disk is stalled, full or corrupt.
+    /// Gives up the leadership if this member's disk is stalled, full or corrupt, or a serve core is stuck.
     pub fn transfer_if_unfit(&mut self, cx: &mut LogContext, health: &Health, storage: &mut Storage, now: Duration) {
         self.update_fitness(cx, health, storage);
         self.leadership.transfer_if_wal_stalled(&mut cx.replica, now);
@@ -93,8 +94,19 @@ impl Membership {
         let is_corrupt = health.is_corrupt(cx) || health.divergence().is_outvoted();
         let (node, alarms) = (cx.replica.node(), cx.state.alarms());
         self.leadership.transfer_if_out_of_space(is_full, node, alarms, now);
+        // A stuck log core sends no heartbeats, so its followers replace it by themselves.
+        let is_stuck = self
+            .leadership
+            .raft_status()
+            .states()
+            .contains(MemberState::ServeCoreStuck);
+        node.set_reluctant(is_stuck);
         if is_corrupt {
-            self.leadership.transfer_for_corruption(node, alarms, now);
+            self.leadership
+                .transfer_for_defect(LeaderDefect::Corrupt, node, alarms, now);
+        } else if is_stuck {
+            self.leadership
+                .transfer_for_defect(LeaderDefect::Stuck, node, alarms, now);
         }
     }
 

@@ -151,6 +151,7 @@ impl LogCore {
         if cx.ticker.next() <= now {
             let timeout_reason = self.membership.timeout_reason(cx, now);
             self.requests.tick(cx, timeout_reason, now);
+            self.requests.hold_leases_if_late(cx, self.membership.leadership(), now);
             self.membership.tick(cx, &self.health, &mut self.requests, now);
             self.storage.track_snapshots(cx, now);
             self.membership

@@ -22,6 +22,9 @@ pub struct SharedRaftStatus {
     /// The calls in progress, or completed, that remove this member.
     departures: AtomicU32,
     is_contested: AtomicBool,
+    /// The states that the watchdog imposes. They are apart from `states`, which a stuck log core does not update.
+    stuck: AtomicU32,
+    has_late_core: AtomicBool,
     wants_report: AtomicBool,
     reports: OnceLock<SyncSender<MemberReport>>,
 }
@@ -49,6 +52,7 @@ impl SharedRaftStatus {
 
     /// Adds the states that other threads decide.
     pub(crate) fn with_imposed(&self, states: MemberStates) -> MemberStates {
+        let states = MemberStates::from_bits(states.to_bits() | self.stuck.load(Ordering::Relaxed));
         (states.with_if(MemberState::Departing, self.departures.load(Ordering::Relaxed) > 0))
             .with_if(MemberState::Contested, self.is_contested.load(Ordering::Relaxed))
     }
@@ -56,6 +60,20 @@ impl SharedRaftStatus {
     /// Takes effect with the log core's next loop iteration.
     pub fn set_contested(&self, is_contested: bool) {
         self.is_contested.store(is_contested, Ordering::Relaxed);
+    }
+
+    /// Publishes the watchdog's verdict. A stuck core is also late.
+    pub fn set_progress(&self, stuck: MemberStates, has_late_core: bool) {
+        self.stuck.store(stuck.to_bits(), Ordering::Relaxed);
+        self.has_late_core.store(has_late_core, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_late_core(&self) -> bool {
+        self.has_late_core.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_stuck_core(&self) -> bool {
+        self.stuck.load(Ordering::Relaxed) != 0
     }
 
     pub fn begin_departure(&self) {
@@ -99,7 +117,7 @@ impl SharedRaftStatus {
     /// The member's states, which decide what it serves.
     #[inline]
     pub fn states(&self) -> MemberStates {
-        MemberStates::from_bits(self.states.load(Ordering::Acquire))
+        MemberStates::from_bits(self.states.load(Ordering::Acquire) | self.stuck.load(Ordering::Relaxed))
     }
 
     /// Records the states that hold for the published view.

@@ -10,6 +10,7 @@
 //! * If it has found a corrupt page, or a CORRUPT alarm names it, so that it could not send a good snapshot, or serve
 //!   during its repair, it transfers leadership to a member that has caught up and has no CORRUPT alarm, and tries the
 //!   next one by ID after two election timeouts. It stays leader while there is none.
+//! * If one of its serve cores is stuck, it does the same, with longer pauses (safety rule 67).
 //! * If it has not heard from a quorum, it steps down, and asks a follower, which may still receive its messages, to
 //!   campaign immediately.
 //! * If it is shutting down, it transfers leadership first.
@@ -33,11 +34,23 @@ use ringd_state_machine::state::members::Members;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Election timeouts between the transfers that a leader with a stuck core tries. Each failure pauses writes for one.
+const STUCK_TRANSFER_RETRY_ELECTIONS: u32 = 5;
+
 /// A leadership transfer requested by a client.
 struct LeadershipTransfer {
     waiter: Waiter,
     to: u64,
     until: Duration,
+}
+
+/// A lasting reason why this member must not lead.
+#[derive(Clone, Copy)]
+pub enum LeaderDefect {
+    /// It could not send a snapshot to a lagging follower.
+    Corrupt,
+    /// It may not respond to what its followers forward, such as lease renewals.
+    Stuck,
 }
 
 /// This member's view of leadership.
@@ -58,8 +71,8 @@ pub struct Leadership {
     follower_latency: FollowerLatency,
     /// Since when apply has been waiting for a checkpoint that lacks disk space.
     cannot_apply_since: Option<Duration>,
-    /// The transferee of the last attempt to hand over because of corruption, and when the next attempt may start.
-    corruption_transfer: (u64, Duration),
+    /// The transferee of the last attempt to hand over because of a defect, and when the next attempt may start.
+    defect_transfer: (u64, Duration),
     /// During shutdown, how long to wait for the transferee to take over.
     shutdown_deadline: Option<Duration>,
 }
@@ -80,7 +93,7 @@ impl Leadership {
             transfer: None,
             follower_latency: FollowerLatency::default(),
             cannot_apply_since: None,
-            corruption_transfer: (0, Duration::ZERO),
+            defect_transfer: (0, Duration::ZERO),
             shutdown_deadline: None,
         }
     }
@@ -288,20 +301,26 @@ impl Leadership {
         }
     }
 
-    /// Transfers leadership away from this corrupt member, which could not send a snapshot to a lagging follower. After
-    /// an attempt that fails, the next member by ID is tried.
-    pub fn transfer_for_corruption(&mut self, node: &mut Node, alarms: &Alarms, now: Duration) {
-        let (last_tried, retry_at) = self.corruption_transfer;
+    /// Transfers leadership away from this member. After an attempt that fails, the next member by ID is tried.
+    pub fn transfer_for_defect(&mut self, defect: LeaderDefect, node: &mut Node, alarms: &Alarms, now: Duration) {
+        let (last_tried, retry_at) = self.defect_transfer;
         if now < retry_at || !node.is_leader() || node.transferee().is_some() {
             return;
         }
         if let Some(to) = next_intact_follower(node, alarms, last_tried) {
-            tracing::warn!(
-                to = format_args!("{to:x}"),
-                "transferring leadership: this member's data is corrupt"
-            );
+            let (message, elections) = match defect {
+                LeaderDefect::Corrupt => (
+                    "transferring leadership: this member's data is corrupt",
+                    CORRUPT_ALARM_RETRY_ELECTIONS,
+                ),
+                LeaderDefect::Stuck => (
+                    "transferring leadership: a serve core is stuck",
+                    STUCK_TRANSFER_RETRY_ELECTIONS,
+                ),
+            };
+            tracing::warn!(to = format_args!("{to:x}"), "{message}");
             node.transfer_leader(to);
-            self.corruption_transfer = (to, now + CORRUPT_ALARM_RETRY_ELECTIONS * self.election_timeout);
+            self.defect_transfer = (to, now + elections * self.election_timeout);
         }
     }
 

@@ -64,7 +64,7 @@ pub enum InvalidMessage {
         ours: u64,
     },
     /// The message would start or win an election, but this member is not a voter or has unpersisted raft state.
-    #[error("this member cannot campaign: it is not a voter, or has unpersisted raft state")]
+    #[error("this member cannot campaign: it is not a voter, or has unpersisted raft state or a stuck thread")]
     MayNotLead,
     /// The message is only valid for a leader that is part of its own configuration.
     #[error("this member is not the leader, or is no longer in the cluster")]

@@ -252,7 +252,7 @@ impl EchoServer {
             core.shutdown(grace).await;
         })
         .unwrap();
-        let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
+        let (target, receiver) = ConnectionTargetCore::new(core.activity().1, &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
         let acceptor = AcceptorThread::start(
             vec![(listener, ConnectionPlacement::AnyCore)],

@@ -2,7 +2,7 @@
 
 use super::executor::AsyncTaskExecutor;
 use crate::limits::SERVE_HEARTBEAT;
-use crate::reactor::activity::{ThreadActivity, ThreadCpuClock};
+use crate::reactor::activity::ThreadActivity;
 use crate::reactor::roles::CpuSet;
 use crate::reactor::stall;
 use crate::reactor::start::{IoBackendKind, ReactorStartError};
@@ -53,12 +53,7 @@ impl ServeCore {
 
     /// CPU time that the thread has used so far.
     pub fn cpu_time(&self) -> Duration {
-        self.clock().cpu_time()
-    }
-
-    /// The clock of the thread's CPU time, for `cpu_time` on another thread.
-    pub fn clock(&self) -> ThreadCpuClock {
-        self.activity.clock
+        self.activity.clock.cpu_time()
     }
 
     /// The thread's name and activity counters.

@@ -111,7 +111,7 @@ impl AsyncTaskExecutor {
     }
 
     fn iterate(&self) {
-        self.activity.iterations.add(1);
+        self.activity.begin_iteration();
         self.poll_mailboxes();
         self.deferred.borrow_mut().drain(..).for_each(Waker::wake);
         self.run_due();
@@ -124,6 +124,7 @@ impl AsyncTaskExecutor {
             self.run_due();
             sleep = self.is_idle().then(|| self.time_to_sleep());
         }
+        self.activity.excuse();
         self.operations.enter(sleep);
         if arms {
             self.operations.awake();

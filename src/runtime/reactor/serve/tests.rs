@@ -414,7 +414,7 @@ fn echo_cores(
             }
             count.send(connections).unwrap();
         });
-        let (target, receiver) = ConnectionTargetCore::new(core.clock(), &doorbell, &acceptor_doorbell);
+        let (target, receiver) = ConnectionTargetCore::new(core.activity().1, &doorbell, &acceptor_doorbell);
         pass.send(receiver).unwrap();
         targets.push(target);
         cores.push(core);

@@ -13,6 +13,7 @@ use support::cli::ringctl_path;
 use support::corruption::{KEY_ON_DISK, compare_value, fill, flip_bit};
 use support::exited::ProcessOutput;
 use support::server::Program;
+use support::stuck::StuckCoreBug;
 use support::{block_on, etcd, incompressible, users, wait};
 
 const PEERS: [usize; 2] = [0, 1];
@@ -81,6 +82,25 @@ pub fn frozen(run: &mut Run) {
     run.subject().signal("STOP");
     run.hold();
     run.subject().signal("CONT");
+}
+
+pub fn stuck_serve_core(run: &mut Run) {
+    block_thread(run, "serve-0");
+}
+
+pub fn stuck_log_core(run: &mut Run) {
+    block_thread(run, "log");
+}
+
+fn block_thread(run: &mut Run, thread: &str) {
+    run.bootstrap(&[]).subject().kill();
+    let bug = StuckCoreBug::spawn(run.subject());
+    run.proxies.register_processes(&run.cluster);
+    run.cluster.wait();
+    run.connect(OTHER);
+    bug.stick(run.subject(), thread, "block");
+    run.hold();
+    bug.release(run.subject(), thread);
 }
 
 pub fn sent_a_snapshot(run: &mut Run) {

@@ -19,7 +19,8 @@ impl Membership {
     /// Brings this member's profile up to date, and tells raft which members are unfit to lead.
     pub fn update_fitness(&mut self, cx: &mut LogContext, health: &Health, storage: &mut Storage) {
         let space = storage.space_report(cx);
-        let may_lead = health.may(cx, Operation::Lead) && !health.divergence().is_outvoted();
+        let states = self.leadership.raft_status().with_imposed(health.states(cx));
+        let may_lead = states.allows(Operation::Lead) && !health.divergence().is_outvoted();
         let node = cx.replica.node();
         if node.conf_state().learners.contains(&node.id()) {
             storage.log_as_learner(space.lacks);

@@ -7,6 +7,7 @@ use crate::log_core::leases::times_to_live;
 use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::read_index::{ReadIndexRounds, ReadWaiter};
 use std::time::Duration;
 
@@ -53,6 +54,18 @@ impl Requests {
                 };
                 cx.replies.send(core, Reply::LeaseAnswers { token, answers });
             }
+        }
+    }
+
+    /// Keeps leases from expiring because their renewals wait for one of this member's cores (safety rule 67).
+    pub fn hold_leases_if_late(&mut self, cx: &mut LogContext, leadership: &Leadership, now: Duration) {
+        let status = leadership.raft_status();
+        let owes_ttls = self
+            .leases
+            .hold
+            .update(status.has_late_core(), status.has_stuck_core(), now);
+        if owes_ttls && leadership.is_established_leader() {
+            cx.state.lessor_mut().restart_ttls(now);
         }
     }
 

@@ -13,6 +13,7 @@ mod rewrite;
 mod round_trips;
 mod shutdown;
 mod snapshots;
+mod stuck;
 
 use super::*;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};

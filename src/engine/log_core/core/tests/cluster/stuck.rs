@@ -1,0 +1,123 @@
+//! Members whose watchdog reports a late or stuck serve core.
+
+use super::*;
+use crate::log_core::leases::LEASE_HOLD_MAX;
+use ringd_state_machine::state_table::{MemberState, MemberStates};
+
+const LEASE: i64 = 77;
+const SECOND: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// A cluster that member 1 leads, with a lease of two seconds.
+    fn with_short_lease(ids: &[u64]) -> Cluster {
+        let mut cluster = Cluster::new(ids);
+        assert_eq!(cluster.elect(), 1);
+        cluster.request(1, |token| proposal(token, &grant_entry(LEASE, 2), 0));
+        cluster.settle();
+        cluster
+    }
+
+    fn set_late(&self, id: u64, is_late: bool) {
+        self.up[&id]
+            .core
+            .raft_status()
+            .set_progress(MemberStates::NONE, is_late);
+    }
+
+    fn set_stuck(&self, id: u64) {
+        self.up[&id]
+            .core
+            .raft_status()
+            .set_progress(MemberState::ServeCoreStuck.into(), true);
+    }
+
+    fn tick_for(&mut self, time: Duration) {
+        (0..time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
+    }
+
+    fn has_short_lease(&self) -> bool {
+        self.up[&1].core.state().lessor().ids().contains(&LEASE)
+    }
+
+    fn renews_short_lease(&mut self, leader: u64) -> bool {
+        let token = self.request(leader, |token| renewal_of(token, LEASE));
+        self.settle();
+        renewed_ttls(self.take_reply(token)) == [Some(2)]
+    }
+}
+
+#[test]
+fn rule_67_stuck_leader_hands_over_with_its_leases_and_refuses_a_transfer_until_it_resumes() {
+    let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+    cluster.set_late(1, true);
+    cluster.tick_for(10 * SECOND);
+    assert_eq!(cluster.leaders(), [1]);
+    cluster.set_stuck(1);
+    cluster.wait("member 2 leads", |cluster| cluster.leaders() == [2]);
+    assert!(cluster.renews_short_lease(2));
+    for leader in [2, 1] {
+        let term = cluster.up[&2].core.cx.replica.node_ref().term();
+        cluster.request(2, |token| Request::MoveLeader { token, to: 1 });
+        cluster.tick_for(10 * SECOND);
+        assert_eq!(cluster.leaders(), [leader]);
+        assert_eq!(cluster.up[&2].core.cx.replica.node_ref().term() == term, leader == 2);
+        cluster.set_late(1, false);
+        cluster.tick_for(SECOND);
+    }
+}
+
+#[test]
+fn rule_67_stuck_leader_passes_over_a_stuck_follower() {
+    let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+    cluster.set_stuck(2);
+    cluster.tick();
+    cluster.set_stuck(1);
+    cluster.wait("member 3 leads", |cluster| cluster.leaders() == [3]);
+    assert!(cluster.renews_short_lease(3));
+}
+
+#[test]
+fn rule_67_stuck_follower_votes_and_leaves_the_election_to_another() {
+    for (stuck, other) in [(2, 3), (3, 2)] {
+        let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+        cluster.set_stuck(stuck);
+        cluster.stop(1);
+        assert_eq!(cluster.elect(), other);
+    }
+}
+
+#[test]
+fn rule_67_stuck_follower_with_the_longest_log_passes_it_on() {
+    let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+    cluster.set_stuck(2);
+    cluster.cut.insert((1, 3));
+    cluster.put(1, "a");
+    cluster.stop(1);
+    cluster.wait("member 3 leads", |cluster| cluster.leaders() == [3]);
+    assert!(cluster.up[&3].revision_of("a").is_some());
+}
+
+#[test]
+fn rule_67_leases_get_their_full_ttl_after_a_stuck_core_but_not_after_a_late_one() {
+    for is_stuck in [false, true] {
+        let mut cluster = Cluster::with_short_lease(&[1]);
+        cluster.set_late(1, true);
+        if is_stuck {
+            cluster.set_stuck(1);
+        }
+        cluster.tick_for(10 * SECOND);
+        cluster.set_late(1, false);
+        cluster.tick_for(SECOND);
+        assert_eq!(cluster.renews_short_lease(1), is_stuck);
+        cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
+    }
+}
+
+#[test]
+fn rule_67_stuck_leader_without_a_successor_expires_leases_in_the_end() {
+    let mut cluster = Cluster::with_short_lease(&[1]);
+    cluster.set_stuck(1);
+    cluster.tick_for(LEASE_HOLD_MAX);
+    assert!(cluster.has_short_lease());
+    cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
+}

@@ -1,0 +1,40 @@
+//! An injected bug that makes a core spin or block. Only debug builds with the feature `testing` have it.
+
+use crate::server::{Program, Server};
+use crate::wait;
+use std::fs;
+use tempfile::TempDir;
+
+/// The switch for the bug in one member.
+pub struct StuckCoreBug(TempDir);
+
+impl StuckCoreBug {
+    /// Starts `member` with the bug switched off.
+    pub fn spawn(member: &mut Server) -> StuckCoreBug {
+        let directory = tempfile::tempdir().unwrap();
+        // `RINGD_BINARY` may name a release build.
+        let built = ["CARGO_BIN_EXE_ringd-under-test", "CARGO_BIN_EXE_ringd"];
+        if let Some(binary) = built.iter().find_map(std::env::var_os) {
+            member.set_ringd_binary(binary.as_ref());
+        }
+        let mut command = member.command(Program::Ringd);
+        command.env("RINGD_STUCK_THREADS", directory.path());
+        member.spawn_command(command).unwrap();
+        StuckCoreBug(directory)
+    }
+
+    /// Makes `thread` `spin` or `block`, and waits until the member's log names it.
+    pub fn stick(&self, member: &Server, thread: &str, mode: &str) {
+        fs::write(self.0.path().join(thread), mode).unwrap();
+        let name = format!(r#""thread":"{thread}""#);
+        let names_it = |line: &str| line.contains("a thread is stuck") && line.contains(&name);
+        wait::until("the log names the thread", || member.log().lines().any(names_it));
+    }
+
+    /// Lets `thread` resume, and waits until the member is healthy.
+    pub fn release(&self, member: &mut Server, thread: &str) {
+        fs::remove_file(self.0.path().join(thread)).unwrap();
+        member.wait_until_healthy().unwrap();
+        assert_eq!(member.http_body("/livez").unwrap(), "ok\n");
+    }
+}
