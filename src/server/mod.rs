@@ -427,6 +427,15 @@ impl Server<'_> {
         matches!(event, MainThreadEvent::Stop(_)) || is_removed && self.assembly.is_some()
     }
 
+    /// Waits for the log core to exit after a termination signal, which cancels any restart.
+    fn await_log_core(&self, log: std::thread::JoinHandle<()>) -> Result<(), ServerError> {
+        let mut events = self.event_receiver.iter();
+        let last = events.find(|event| !matches!(event, MainThreadEvent::Ready | MainThreadEvent::Stop(_)));
+        let _ = log.join();
+        let last = last.filter(|last| !matches!(last, MainThreadEvent::Log(Err(ServerError::Restart))));
+        exit_result(last.filter(|last| !self.reassembles_after(last)).ok_or(mpsc::RecvError))
+    }
+
     /// Serves until a termination signal arrives or the member fails.
     fn run(&self, bootstrap: MemberBootstrapPlan, startup_peers: EarlyConnections) -> Result<(), ServerError> {
         // A new member has no data to check.
@@ -490,13 +499,7 @@ impl Server<'_> {
         cores.exporter.stop();
         cores.audit_log.into_iter().for_each(audit_log::AuditLog::stop);
         match event {
-            Ok(MainThreadEvent::Signal) => {
-                let mut events = self.event_receiver.iter();
-                let last = events.find(|event| !matches!(event, MainThreadEvent::Ready | MainThreadEvent::Stop(_)));
-                let _ = log.join();
-                let last = last.filter(|last| !matches!(last, MainThreadEvent::Log(Err(ServerError::Restart))));
-                exit_result(last.filter(|last| !self.reassembles_after(last)).ok_or(mpsc::RecvError))
-            }
+            Ok(MainThreadEvent::Signal) => self.await_log_core(log),
             Ok(MainThreadEvent::Stop(end)) => {
                 let _ = log.join();
                 Err(end)
