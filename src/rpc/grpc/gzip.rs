@@ -16,10 +16,13 @@ pub(super) const NAME: &[u8] = b"gzip";
 /// A gzip header without a file name, timestamp or operating system (RFC 1952 §2.3).
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
+/// The fastest level that fits its Huffman codes to the message.
+const LEVEL: Compression = Compression::new(2);
+
 thread_local! {
     /// The thread's deflate encoder. Reused, because building its tables takes longer than compressing a small message.
     static ENCODER: RefCell<DeflateEncoder<Vec<u8>>> =
-        RefCell::new(DeflateEncoder::new(Vec::new(), Compression::fast()));
+        RefCell::new(DeflateEncoder::new(Vec::new(), LEVEL));
 }
 
 /// Compresses a message.

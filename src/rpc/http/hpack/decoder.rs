@@ -30,7 +30,7 @@ const REPEAT_BYTES: usize = 48;
 pub struct Decoder {
     table: Table,
     /// The table size that our SETTINGS_HEADER_TABLE_SIZE allows.
-    allowed: usize,
+    allowed: u32,
     /// The cached last header block, if it did not modify the HPACK dynamic table. It is valid while the table's
     /// generation is `repeat_generation`.
     repeat: Vec<u8>,
@@ -42,7 +42,7 @@ impl Decoder {
     pub fn new(table_size: usize) -> Self {
         Self {
             table: Table::new(table_size),
-            allowed: table_size,
+            allowed: table_size as u32,
             repeat: Vec::new(),
             repeat_generation: 0,
         }
@@ -79,7 +79,7 @@ impl Decoder {
         let mut position = 0;
         let mut fields = 0usize;
         // A literal of two bytes can make this copy and check a name that fills the table, even once the list is full.
-        let names_max = self.allowed + HTTP_COPIED_NAME_BYTES * block.len();
+        let names_max = self.allowed as usize + HTTP_COPIED_NAME_BYTES * block.len();
         let mut names = 0;
         while let Some(first) = block.get(position) {
             match first {
@@ -93,7 +93,7 @@ impl Decoder {
                         return Err(HpackError::LateSizeUpdate);
                     }
                     let size = read_integer(block, &mut position, 5).ok_or(HpackError::Truncated)?;
-                    if size > self.allowed {
+                    if size > self.allowed as usize {
                         return Err(HpackError::SizeAboveSetting(size));
                     }
                     self.table.resize(size);
