@@ -1,4 +1,6 @@
 //! An injected bug that makes a core spin or block. Only debug builds with the feature `testing` have it.
+//!
+//! `RINGD_STUCK_THREADS` gives the member a directory, in which a file with the name of a thread switches the bug on.
 
 use crate::server::{Program, Server};
 use crate::wait;

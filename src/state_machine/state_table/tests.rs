@@ -8,12 +8,14 @@ fn every_set() -> impl Iterator<Item = MemberStates> {
 
 #[test]
 fn strictest_state_decides_and_is_named() {
-    for states in every_set() {
-        for &operation in Operation::ALL {
-            let cells = states
-                .iter()
-                .map(|state| ROWS[operation as usize].states[state as usize]);
-            let strictest = cells.max().unwrap_or(Permit::Allowed);
+    for &operation in Operation::ALL {
+        // The strictest cell of each set, by its bits. Each state doubles the sets.
+        let mut expected = vec![Permit::Allowed];
+        for cell in ROWS[operation as usize].states {
+            expected.extend(Vec::from_iter(expected.iter().map(|without| cell.max(*without))));
+        }
+        for states in every_set() {
+            let strictest = expected[states.to_bits() as usize];
             assert_eq!(states.permit(operation), strictest, "{states:?} {operation:?}");
             assert_eq!(states.check(operation).is_err(), strictest == Permit::Refused);
         }
