@@ -231,6 +231,11 @@ impl WatchHub {
         self.ticks.first().map(|(tick, _)| *tick)
     }
 
+    /// The number of watches that take memory. It includes those that have ended without their client's cancellation.
+    pub fn held_watches(&self) -> usize {
+        self.watches.len()
+    }
+
     /// The memory of long watch keys, in bytes.
     pub fn key_bytes(&self) -> usize {
         self.key_bytes

@@ -1,7 +1,8 @@
-//! An interval tree of watched key ranges: a treap in which each node stores the largest end in its subtree.
+//! An interval tree of watched key ranges: an AVL tree in which each node stores the largest end in its subtree.
 //!
 //! Watches on the same interval share a node. With n intervals, `insert` and `remove` take O(log n) steps, and `stab`
-//! takes O(log n) plus about one step per interval found.
+//! takes O(log n) plus about one step per interval found. Clients choose the keys and their order, so these bounds,
+//! which also limit the recursion, must hold in the worst case.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -10,28 +11,24 @@ use std::sync::Arc;
 /// The exclusive end of an interval; `None` if unbounded.
 pub(super) type IntervalEnd = Option<Arc<[u8]>>;
 
-/// Index of a node; `NONE` for no node.
-type NodeId = u32;
-const NONE: NodeId = NodeId::MAX;
+type Subtree = Option<Box<IntervalTreeNode>>;
+
+const LEFT: usize = 0;
+const RIGHT: usize = 1;
 
 struct IntervalTreeNode {
     start: Arc<[u8]>,
     end: IntervalEnd,
     /// The largest interval end in this subtree.
     furthest: IntervalEnd,
-    /// Random heap priority, which keeps the tree balanced. A parent's is at least its children's.
-    priority: u64,
-    left: NodeId,
-    right: NodeId,
+    height: u8,
+    children: [Subtree; 2],
     watches: BTreeSet<u32>,
 }
 
 /// Finds the watches whose key range contains a key.
 pub(super) struct IntervalTree {
-    nodes: Vec<IntervalTreeNode>,
-    free: Vec<NodeId>,
-    root: NodeId,
-    random: u64,
+    root: Subtree,
 }
 
 fn compare_ends(one: &IntervalEnd, other: &IntervalEnd) -> Ordering {
@@ -50,191 +47,142 @@ fn reaches(end: &IntervalEnd, key: &[u8]) -> bool {
 
 impl IntervalTree {
     pub fn new() -> IntervalTree {
-        IntervalTree {
-            nodes: Vec::new(),
-            free: Vec::new(),
-            root: NONE,
-            random: 0x9e37_79b9_7f4a_7c15,
-        }
+        IntervalTree { root: None }
     }
 
     /// Adds a watch to the interval `start..end`.
     pub fn insert(&mut self, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) {
-        self.root = self.insert_below(self.root, start, end, watch);
+        insert(&mut self.root, start, end, watch);
     }
 
     /// Removes a watch from the interval `start..end`. Returns whether it was present.
     pub fn remove(&mut self, start: &[u8], end: &IntervalEnd, watch: u32) -> bool {
-        let mut node = self.root;
-        while node != NONE {
-            match self.compare(start, end, node) {
-                Ordering::Less => node = self.node(node).left,
-                Ordering::Greater => node = self.node(node).right,
-                Ordering::Equal => break,
-            }
-        }
-        if node == NONE || !self.node_mut(node).watches.remove(&watch) {
-            return false;
-        }
-        if self.node(node).watches.is_empty() {
-            self.root = self.remove_below(self.root, start, end);
-        }
-        true
+        remove(&mut self.root, start, end, watch)
     }
 
-    /// Calls `found` with every watch on an interval that contains `key`. Returns the number of nodes visited.
+    /// Calls `found` for each watch whose interval contains `key`. Returns the number of nodes visited.
     pub fn stab(&self, key: &[u8], found: &mut impl FnMut(u32)) -> usize {
-        self.stab_below(self.root, key, found)
+        stab(&self.root, key, found)
+    }
+}
+
+impl IntervalTreeNode {
+    /// The child under which an interval belongs; `None` if it is this node's.
+    fn side_of(&self, start: &[u8], end: &IntervalEnd) -> Option<usize> {
+        match start.cmp(&self.start).then_with(|| compare_ends(end, &self.end)) {
+            Ordering::Less => Some(LEFT),
+            Ordering::Equal => None,
+            Ordering::Greater => Some(RIGHT),
+        }
     }
 
-    fn stab_below(&self, id: NodeId, key: &[u8], found: &mut impl FnMut(u32)) -> usize {
-        if id == NONE {
-            return 0;
-        }
-        let node = self.node(id);
-        if !reaches(&node.furthest, key) {
-            return 1;
-        }
-        let mut visited = 1 + self.stab_below(node.left, key, found);
-        if &*node.start <= key {
-            if reaches(&node.end, key) {
-                node.watches.iter().for_each(|watch| found(*watch));
+    fn height_of(&self, side: usize) -> u8 {
+        self.children[side].as_ref().map_or(0, |child| child.height)
+    }
+
+    /// Derives `height` and `furthest` from the children.
+    fn update(&mut self) {
+        self.height = 1 + self.height_of(LEFT).max(self.height_of(RIGHT));
+        let mut furthest = &self.end;
+        for child in self.children.iter().flatten() {
+            if compare_ends(&child.furthest, furthest).is_gt() {
+                furthest = &child.furthest;
             }
-            visited += self.stab_below(node.right, key, found);
         }
-        visited
+        self.furthest = furthest.clone();
     }
 
-    fn node(&self, id: NodeId) -> &IntervalTreeNode {
-        &self.nodes[id as usize]
+    /// Moves the child on `side` into this node's place.
+    fn rotate(&mut self, side: usize) {
+        let Some(mut other) = self.children[side].take() else {
+            return;
+        };
+        self.children[side] = other.children[1 - side].take();
+        self.update();
+        std::mem::swap(self, &mut other);
+        self.children[1 - side] = Some(other);
+        self.update();
     }
 
-    fn node_mut(&mut self, id: NodeId) -> &mut IntervalTreeNode {
-        &mut self.nodes[id as usize]
+    /// Restores the invariants after the height of one child has changed by at most one.
+    fn rebalance(&mut self) {
+        let high = if self.height_of(LEFT) > self.height_of(RIGHT) {
+            LEFT
+        } else {
+            RIGHT
+        };
+        if self.height_of(high) <= self.height_of(1 - high) + 1 {
+            return self.update();
+        }
+        if let Some(child) = &mut self.children[high]
+            && child.height_of(1 - high) > child.height_of(high)
+        {
+            child.rotate(1 - high);
+        }
+        self.rotate(high);
     }
+}
 
-    fn compare(&self, start: &[u8], end: &IntervalEnd, id: NodeId) -> Ordering {
-        let node = self.node(id);
-        start.cmp(&node.start).then_with(|| compare_ends(end, &node.end))
+fn stab(tree: &Subtree, key: &[u8], found: &mut impl FnMut(u32)) -> usize {
+    let Some(node) = tree else { return 0 };
+    if !reaches(&node.furthest, key) {
+        return 1;
     }
-
-    /// The next random priority (xorshift). Deterministic, so the shape of the tree is the same in every run.
-    fn next_random(&mut self) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random
+    let mut visited = 1 + stab(&node.children[LEFT], key, found);
+    if &*node.start <= key {
+        if reaches(&node.end, key) {
+            node.watches.iter().for_each(|watch| found(*watch));
+        }
+        visited += stab(&node.children[RIGHT], key, found);
     }
+    visited
+}
 
-    fn add_node(&mut self, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) -> NodeId {
-        let node = IntervalTreeNode {
+fn insert(tree: &mut Subtree, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) {
+    let node = tree.get_or_insert_with(|| {
+        Box::new(IntervalTreeNode {
             start: start.clone(),
             end: end.clone(),
             furthest: end.clone(),
-            priority: self.next_random(),
-            left: NONE,
-            right: NONE,
-            watches: BTreeSet::from([watch]),
+            height: 1,
+            children: [None, None],
+            watches: BTreeSet::new(),
+        })
+    });
+    match node.side_of(start, end) {
+        Some(side) => insert(&mut node.children[side], start, end, watch),
+        None => _ = node.watches.insert(watch),
+    }
+    node.rebalance();
+}
+
+fn remove(tree: &mut Subtree, start: &[u8], end: &IntervalEnd, watch: u32) -> bool {
+    let Some(node) = tree else { return false };
+    let was_present = match node.side_of(start, end) {
+        Some(side) => remove(&mut node.children[side], start, end, watch),
+        None => node.watches.remove(&watch),
+    };
+    if node.watches.is_empty() {
+        let Some(mut successor) = take_first(&mut node.children[RIGHT]) else {
+            *tree = node.children[LEFT].take();
+            return was_present;
         };
-        match self.free.pop() {
-            Some(id) => {
-                self.nodes[id as usize] = node;
-                id
-            }
-            None => {
-                self.nodes.push(node);
-                (self.nodes.len() - 1) as NodeId
-            }
-        }
+        successor.children = std::mem::take(&mut node.children);
+        *node = successor;
     }
+    node.rebalance();
+    was_present
+}
 
-    /// Inserts into the subtree of `id` and returns its new root.
-    fn insert_below(&mut self, id: NodeId, start: &Arc<[u8]>, end: &IntervalEnd, watch: u32) -> NodeId {
-        if id == NONE {
-            return self.add_node(start, end, watch);
-        }
-        let side = self.compare(start, end, id);
-        if side == Ordering::Equal {
-            self.node_mut(id).watches.insert(watch);
-            return id;
-        }
-        let child = self.insert_below(self.child(id, side), start, end, watch);
-        *self.child_mut(id, side) = child;
-        if self.node(child).priority > self.node(id).priority {
-            return self.rotate(id, side);
-        }
-        self.update_furthest(id);
-        id
-    }
-
-    /// Removes this interval's node, which must exist, and returns the subtree's new root.
-    fn remove_below(&mut self, id: NodeId, start: &[u8], end: &IntervalEnd) -> NodeId {
-        let side = self.compare(start, end, id);
-        if side == Ordering::Equal {
-            let (left, right) = (self.node(id).left, self.node(id).right);
-            self.free.push(id);
-            return self.join(left, right);
-        }
-        let child = self.remove_below(self.child(id, side), start, end);
-        *self.child_mut(id, side) = child;
-        self.update_furthest(id);
-        id
-    }
-
-    /// Joins two trees, where all of `left` sorts before all of `right`.
-    fn join(&mut self, left: NodeId, right: NodeId) -> NodeId {
-        if left == NONE || right == NONE {
-            return if left == NONE { right } else { left };
-        }
-        let root = if self.node(left).priority > self.node(right).priority {
-            let below = self.join(self.node(left).right, right);
-            self.node_mut(left).right = below;
-            left
-        } else {
-            let below = self.join(left, self.node(right).left);
-            self.node_mut(right).left = below;
-            right
-        };
-        self.update_furthest(root);
-        root
-    }
-
-    fn child(&self, id: NodeId, side: Ordering) -> NodeId {
-        match side {
-            Ordering::Less => self.node(id).left,
-            _ => self.node(id).right,
-        }
-    }
-
-    fn child_mut(&mut self, id: NodeId, side: Ordering) -> &mut NodeId {
-        match side {
-            Ordering::Less => &mut self.node_mut(id).left,
-            _ => &mut self.node_mut(id).right,
-        }
-    }
-
-    /// Lifts the child on `side` above its parent; returns the child.
-    fn rotate(&mut self, parent: NodeId, side: Ordering) -> NodeId {
-        let child = self.child(parent, side);
-        let moved = self.child(child, side.reverse());
-        *self.child_mut(parent, side) = moved;
-        *self.child_mut(child, side.reverse()) = parent;
-        self.update_furthest(parent);
-        self.update_furthest(child);
-        child
-    }
-
-    fn update_furthest(&mut self, id: NodeId) {
-        let node = self.node(id);
-        let mut furthest = &node.end;
-        for child in [node.left, node.right] {
-            if child != NONE && compare_ends(&self.node(child).furthest, furthest).is_gt() {
-                furthest = &self.node(child).furthest;
-            }
-        }
-        let furthest = furthest.clone();
-        self.node_mut(id).furthest = furthest;
-    }
+/// Detaches the node of the first interval.
+fn take_first(tree: &mut Subtree) -> Subtree {
+    let node = tree.as_mut()?;
+    let Some(first) = take_first(&mut node.children[LEFT]) else {
+        let rest = node.children[RIGHT].take();
+        return std::mem::replace(tree, rest);
+    };
+    node.rebalance();
+    Some(first)
 }
 
 #[cfg(test)]
@@ -274,6 +222,7 @@ mod tests {
                     tree.insert(&start, &end, number as u32);
                     list.push((start, end, number as u32));
                 }
+                balanced_height(&tree.root);
             }
             for probe in probes {
                 let mut expected: Vec<u32> = list
@@ -287,7 +236,7 @@ mod tests {
             for (start, end, watch) in list {
                 prop_assert!(tree.remove(&start, &end, watch));
             }
-            prop_assert_eq!(tree.root, NONE);
+            prop_assert!(tree.root.is_none());
         }
     }
 
@@ -307,5 +256,40 @@ mod tests {
         });
         assert_eq!(watches, 1);
         assert!(visited <= 100, "{visited} nodes visited");
+    }
+
+    fn balanced_height(tree: &Subtree) -> u8 {
+        let Some(node) = tree else { return 0 };
+        let [left, right] = node.children.each_ref().map(balanced_height);
+        assert!(left.abs_diff(right) <= 1);
+        1 + left.max(right)
+    }
+
+    /// These keys sort like the outputs of a xorshift generator, so a treap with those priorities would become a list.
+    #[test]
+    fn chosen_keys_cannot_unbalance_the_tree() {
+        let mut tree = IntervalTree::new();
+        let mut random = 0x9e37_79b9_7f4a_7c15_u64;
+        for watch in 0..2000 {
+            random ^= random << 13;
+            random ^= random >> 7;
+            random ^= random << 17;
+            tree.insert(&random.to_be_bytes().into(), &None, watch);
+        }
+        let visited = tree.stab(b"", &mut |_| {});
+        assert!(visited <= 16, "{visited} nodes visited");
+    }
+
+    /// The budget counts only the keys of current watches.
+    #[test]
+    fn removed_interval_releases_its_keys() {
+        let mut tree = IntervalTree::new();
+        let keys = Vec::from_iter((0..20u8).map(|byte| Arc::<[u8]>::from([byte])));
+        keys.chunks(2)
+            .for_each(|pair| tree.insert(&pair[0], &Some(pair[1].clone()), 0));
+        for pair in keys.chunks(2).rev() {
+            assert!(tree.remove(&pair[0], &Some(pair[1].clone()), 0));
+            assert!(pair.iter().all(|key| Arc::strong_count(key) == 1));
+        }
     }
 }
