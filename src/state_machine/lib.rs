@@ -5,6 +5,7 @@
 #![deny(unsafe_code, clippy::unwrap_used)]
 
 pub mod auth;
+mod fields;
 pub mod limits;
 pub mod mvcc;
 pub mod state;

@@ -2,8 +2,7 @@
 
 mod replace;
 
-pub use replace::validate_set;
-
+use super::encoded::{EncodedRole, EncodedUser};
 use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::stored_key::stored_key;
@@ -13,9 +12,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use prost::Message;
-use ringd_base::bounded;
 use ringd_config::limits::SIMPLE_TOKEN_TTL;
-use ringd_proto::authpb::{self, Permission, Role};
+use ringd_proto::authpb::{self, Permission};
 use ringd_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
@@ -33,7 +31,9 @@ pub struct Accounts {
     is_enabled: bool,
     revision: u64,
     users: BTreeMap<String, authpb::User>,
-    roles: BTreeMap<String, Role>,
+    roles: BTreeMap<String, EncodedRole>,
+    /// The encoded size of `users` and `roles`.
+    stored_bytes: usize,
     /// Each role with each user that has it.
     grants: BTreeSet<(String, String)>,
     token_queue: SweepQueue,
@@ -101,6 +101,7 @@ impl Default for Accounts {
             revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            stored_bytes: 0,
             grants: BTreeSet::new(),
             token_queue: SweepQueue::new(),
             permissions: Arc::new(permissions),
@@ -154,17 +155,17 @@ impl Accounts {
 
     /// Restores a stored user at startup.
     pub fn restore_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let user = bounded::decode::<authpb::User>(value).map_err(|_| "user is not a valid authpb.User")?;
-        let name = stored_name(key, &user.name).ok_or("user name does not match its key")?;
-        self.users.insert(name, user);
+        let user = EncodedUser::parse(value).map_err(|_| "user is not a valid authpb.User")?;
+        let name = stored_name(key, user.name).ok_or("user name does not match its key")?;
+        self.users.insert(name, user.to_message());
         Ok(())
     }
 
     /// Restores a stored role at startup.
     pub fn restore_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let role = bounded::decode::<Role>(value).map_err(|_| "role is not a valid authpb.Role")?;
+        let role = EncodedRole::parse(Bytes::copy_from_slice(value)).map_err(|_| "role is not a valid authpb.Role")?;
         let name = stored_name(key, &role.name).ok_or("role name does not match its key")?;
-        self.roles.insert(name, role);
+        self.roles.insert(name, role.canonical());
         Ok(())
     }
 
@@ -198,7 +199,7 @@ impl Accounts {
                 AccountChange::User(name, value)
             }
             UserOrRoleName::Role(name) => {
-                let value = self.roles.get(&name).map(Message::encode_to_vec);
+                let value = self.roles.get(&name).map(|role| role.bytes.to_vec());
                 AccountChange::Role(name, value)
             }
         };
@@ -226,7 +227,35 @@ impl Accounts {
             return Some(response);
         }
         let permitted = principal.map_or(Ok(()), |principal| principal.may_administer());
-        Some(permitted.and_then(|()| self.apply_admin(request)))
+        Some(permitted.and_then(|()| {
+            let before = self.target_bytes(request);
+            let response = self.apply_admin(request);
+            self.stored_bytes = self.stored_bytes + self.target_bytes(request) - before;
+            response
+        }))
+    }
+
+    /// The encoded size of all users and roles.
+    pub fn stored_bytes(&self) -> usize {
+        self.stored_bytes
+    }
+
+    /// The encoded size of the user or role that `request` changes, in the order of `apply_admin`.
+    fn target_bytes(&self, request: &InternalRaftRequest) -> usize {
+        let user = (request.auth_user_add.as_ref().map(|add| &add.name))
+            .or(request.auth_user_delete.as_ref().map(|delete| &delete.name))
+            .or(request.auth_user_change_password.as_ref().map(|change| &change.name))
+            .or(request.auth_user_grant_role.as_ref().map(|grant| &grant.user))
+            .or(request.auth_user_revoke_role.as_ref().map(|revoke| &revoke.name));
+        let role = (request.auth_role_add.as_ref().map(|add| &add.name))
+            .or(request.auth_role_delete.as_ref().map(|delete| &delete.role))
+            .or(request.auth_role_grant_permission.as_ref().map(|grant| &grant.name))
+            .or(request.auth_role_revoke_permission.as_ref().map(|revoke| &revoke.role));
+        user.and_then(|name| self.users.get(name))
+            .map_or(0, Message::encoded_len)
+            + role
+                .and_then(|name| self.roles.get(name))
+                .map_or(0, |role| role.bytes.len())
     }
 
     /// Applies the Auth requests that do not always require the root role; returns `None` for all other requests.
@@ -346,7 +375,7 @@ impl Accounts {
                 key: Bytes::new(),
                 range_end: Bytes::from_static(b"\0"),
             }],
-            _ => role.key_permission.clone(),
+            _ => role.permissions().collect(),
         }))
     }
 
@@ -432,11 +461,7 @@ impl Accounts {
         if self.roles.contains_key(name) {
             return Err(AuthError::RoleExists);
         }
-        let role = Role {
-            name: Bytes::copy_from_slice(name.as_bytes()),
-            key_permission: Vec::new(),
-        };
-        self.roles.insert(name.into(), role);
+        self.roles.insert(name.into(), EncodedRole::new(name.as_bytes(), []));
         self.role_changed(name);
         Ok(AuthResponse::Done)
     }
@@ -450,7 +475,9 @@ impl Accounts {
         self.role_changed(name);
         for user in self.users_of(name) {
             if let Some(account) = self.users.get_mut(&user) {
+                let before = account.encoded_len();
                 account.roles.retain(|role| role != name);
+                self.stored_bytes -= before - account.encoded_len();
             }
             self.changed.insert(UserOrRoleName::User(user.clone()));
             self.grants.remove(&(name.into(), user));
@@ -465,7 +492,7 @@ impl Accounts {
             return Err(AuthError::InvalidManagement);
         }
         let role = self.roles.get_mut(&request.name).ok_or(AuthError::RoleNotFound)?;
-        let permissions = &mut role.key_permission;
+        let mut permissions = Vec::from_iter(role.permissions());
         // etcd looks for a duplicate only in the first of the role's permissions with this start key.
         let first = permissions.partition_point(|permission| permission.key < granted.key);
         match permissions.get_mut(first) {
@@ -474,27 +501,23 @@ impl Accounts {
             }
             _ => {
                 let last = permissions.partition_point(|permission| permission.key <= granted.key);
-                // Copy the permission: the log entry's bytes would keep their whole shared allocation alive.
-                let copied = Permission {
-                    key: Bytes::copy_from_slice(&granted.key),
-                    range_end: Bytes::copy_from_slice(&granted.range_end),
-                    ..*granted
-                };
-                permissions.insert(last, copied);
+                permissions.insert(last, granted.clone());
             }
         }
+        *role = EncodedRole::new(&role.name, permissions);
         self.role_changed(&request.name);
         Ok(AuthResponse::Done)
     }
 
     fn revoke_permission(&mut self, request: &AuthRoleRevokePermissionRequest) -> AuthResult {
         let role = self.roles.get_mut(&request.role).ok_or(AuthError::RoleNotFound)?;
-        let before = role.key_permission.len();
-        role.key_permission
-            .retain(|permission| (&permission.key, &permission.range_end) != (&request.key, &request.range_end));
-        if role.key_permission.len() == before {
+        let is_kept =
+            |permission: &Permission| (&permission.key, &permission.range_end) != (&request.key, &request.range_end);
+        let reduced = EncodedRole::new(&role.name, role.permissions().filter(is_kept));
+        if reduced == *role {
             return Err(AuthError::PermissionNotGranted);
         }
+        *role = reduced;
         self.role_changed(&request.role);
         Ok(AuthResponse::Done)
     }
@@ -528,6 +551,8 @@ impl Accounts {
 
     /// Recomputes the grants, and the effective permissions of all users.
     fn recompute_all_permissions(&mut self) {
+        let user_bytes = self.users.values().map(Message::encoded_len);
+        self.stored_bytes = user_bytes.chain(self.roles.values().map(|role| role.bytes.len())).sum();
         let permissions = Arc::make_mut(&mut self.permissions);
         permissions.revision = self.revision;
         // The users that remain pass on their `known_since`.

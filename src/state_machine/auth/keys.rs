@@ -1,19 +1,27 @@
 //! A set of key ranges, such as those that a user may read.
 
-use super::search_tree::KeyIntervalTree;
+use super::search_tree::{KeyIntervalTree, RawInterval};
 use ringd_proto::interval::RangeEnd;
+use std::sync::OnceLock;
 
 /// A set of keys: the union of some key intervals.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct KeySet {
     /// The merged key intervals: sorted, disjoint and not adjacent.
     union: Vec<KeyInterval>,
     /// The key intervals before merging, in their original order, for building a [`KeyIntervalTree`].
     original: Vec<RawInterval>,
+    /// The tree of `original`. It is rarely needed, but then one transaction can search it thousands of times.
+    tree: OnceLock<KeyIntervalTree>,
 }
 
-/// A start key and an end key; an empty end is unbounded.
-type RawInterval = (Box<[u8]>, Box<[u8]>);
+/// Like `OnceLock::get_or_init`, except that a thread builds its own value rather than wait for another's.
+pub(super) fn get_or_build<T>(cell: &OnceLock<T>, build: impl FnOnce() -> T) -> &T {
+    cell.get().unwrap_or_else(|| {
+        let value = build();
+        cell.get_or_init(|| value)
+    })
+}
 
 /// A half-open key interval. An end of `None` is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,9 +40,10 @@ impl KeyInterval {
 impl KeySet {
     /// Builds the union of `(key, range_end)` pairs. A pair with an empty start, or no end after its start, adds no
     /// keys.
-    pub fn new<'a>(intervals: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> KeySet {
+    pub fn new<K: AsRef<[u8]>>(intervals: impl Iterator<Item = (K, K)>) -> KeySet {
         let original = intervals.map(|(start, range_end)| {
-            let end = match RangeEnd::from_request(range_end) {
+            let start = start.as_ref();
+            let end = match RangeEnd::from_request(range_end.as_ref()) {
                 RangeEnd::Single => [start, b"\0"].concat().into(),
                 RangeEnd::Before(end) => end.into(),
                 RangeEnd::Unbounded => Box::default(),
@@ -61,26 +70,43 @@ impl KeySet {
                 _ => union.push(next),
             }
         }
-        KeySet { union, original }
+        KeySet {
+            union,
+            original,
+            tree: OnceLock::new(),
+        }
     }
 
     /// Whether the set contains every key of a request's range. For an empty range, returns etcd's result.
     pub fn contains(&self, start: &[u8], range_end: &[u8]) -> bool {
         if RangeEnd::from_request(range_end).is_empty(start) {
-            let original = self.original.iter().map(|(start, end)| (&start[..], &end[..]));
-            return KeyIntervalTree::new(original).intersects((start, range_end));
+            let tree = get_or_build(&self.tree, || KeyIntervalTree::new(&self.original));
+            return tree.intersects(&self.original, (start, range_end));
         }
-        let next = self.union.partition_point(|interval| &interval.start[..] <= start);
-        let Some(interval) = next.checked_sub(1).map(|at| &self.union[at]) else {
-            return false;
-        };
-        let contains_start = interval.end.as_ref().is_none_or(|end| start < &end[..]);
-        contains_start
-            && match RangeEnd::from_request(range_end) {
+        self.interval_of(start)
+            .is_some_and(|interval| match RangeEnd::from_request(range_end) {
                 RangeEnd::Single => true,
                 RangeEnd::Before(end) => interval.reaches(end),
                 RangeEnd::Unbounded => interval.end.is_none(),
+            })
+    }
+
+    /// Whether the set contains `key`, and all later keys that `first_from` finds.
+    pub fn contains_all<'k>(&self, mut key: &'k [u8], first_from: impl Fn(&[u8]) -> Option<&'k [u8]>) -> bool {
+        while let Some(interval) = self.interval_of(key) {
+            match interval.end.as_deref().and_then(&first_from) {
+                Some(next) => key = next,
+                None => return true,
             }
+        }
+        false
+    }
+
+    fn interval_of(&self, key: &[u8]) -> Option<&KeyInterval> {
+        let next = self.union.partition_point(|interval| &interval.start[..] <= key);
+        self.union[..next]
+            .last()
+            .filter(|interval| interval.end.as_deref().is_none_or(|end| key < end))
     }
 }
 
@@ -129,5 +155,16 @@ mod tests {
         assert!(!set.contains(b"a", b"") && !set.contains(b"b", b""));
         let all = KeySet::new([(&b"\0"[..], &b"\0"[..])].into_iter());
         assert!(all.contains(b"a", b"\0") && !all.contains(b"", b"\0"));
+    }
+
+    #[test]
+    fn empty_ranges_are_searched_in_one_tree() {
+        let set = KeySet::new((1..50u8).map(|number| ([4 * number], [4 * number + 3])));
+        assert!(set.tree.get().is_none());
+        for start in (1..50u8).map(|number| 4 * number) {
+            assert!(set.contains(&[start + 2], &[start + 1]));
+            assert!(!set.contains(&[start + 3], &[start + 1]));
+        }
+        assert!(set.tree.get().is_some());
     }
 }

@@ -5,6 +5,7 @@
 //! one such snapshot.
 
 mod accounts;
+mod encoded;
 mod error;
 mod keys;
 mod permissions;
@@ -12,7 +13,8 @@ mod search_tree;
 mod stored_key;
 mod tokens;
 
-pub use accounts::{AccountChange, Accounts, AuthResponse, check_request, is_change, validate_set};
+pub use accounts::{AccountChange, Accounts, AuthResponse, check_request, is_change};
+pub(crate) use encoded::EncodedAccounts;
 pub use error::AuthError;
 pub use permissions::{Permissions, Principal, User};
 pub use stored_key::{ORDERED_NAME_BYTES, full_name, stored_key};

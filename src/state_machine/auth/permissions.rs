@@ -1,15 +1,16 @@
 //! Authorization checks against an immutable snapshot of users and roles.
 
 use super::ROOT;
+use super::encoded::EncodedRole;
 use super::error::AuthError;
-use super::keys::KeySet;
+use super::keys::{KeySet, get_or_build};
 use super::tokens::Tokens;
 use bytes::Bytes;
-use ringd_proto::authpb;
+use ringd_proto::authpb::{self, permission::Type};
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use rpds::HashTrieMapSync;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// A snapshot of users, effective permissions and simple tokens. It is published while authentication is enabled.
@@ -32,31 +33,40 @@ pub struct User {
     /// change of the password, which a snapshot cannot tell from a new user.
     pub known_since: u64,
     is_root: bool,
-    reads: KeySet,
-    writes: KeySet,
+    roles: Vec<EncodedRole>,
+    /// These are built on first use. Otherwise one entry that changes a role would copy it for each of its users.
+    reads: OnceLock<KeySet>,
+    writes: OnceLock<KeySet>,
 }
 
 impl User {
-    pub(super) fn new(user: &authpb::User, roles: &BTreeMap<String, authpb::Role>) -> User {
-        let permissions = || {
-            let roles = user.roles.iter().filter_map(|role| roles.get(role));
-            roles.flat_map(|role| &role.key_permission)
-        };
-        let keys = |without: authpb::permission::Type| {
-            let permissions = permissions().filter(|permission| {
-                let kind = authpb::permission::Type::try_from(permission.perm_type);
-                kind.is_ok_and(|kind| kind != without)
-            });
-            KeySet::new(permissions.map(|permission| (&permission.key[..], &permission.range_end[..])))
-        };
+    pub(super) fn new(user: &authpb::User, roles: &BTreeMap<String, EncodedRole>) -> User {
+        let mut seen = BTreeSet::new();
+        let distinct = user.roles.iter().filter(|role| seen.insert(*role));
         User {
             password: has_password(user).then(|| user.password.clone()),
             since: user.changed_revision,
             known_since: user.changed_revision,
             is_root: user.roles.iter().any(|role| role == ROOT),
-            reads: keys(authpb::permission::Type::Write),
-            writes: keys(authpb::permission::Type::Read),
+            roles: distinct.filter_map(|role| roles.get(role).cloned()).collect(),
+            reads: OnceLock::new(),
+            writes: OnceLock::new(),
         }
+    }
+
+    /// The keys that the user may write or, without `writes`, read.
+    fn keys(&self, writes: bool) -> &KeySet {
+        let (keys, kind) = if writes {
+            (&self.writes, Type::Write)
+        } else {
+            (&self.reads, Type::Read)
+        };
+        get_or_build(keys, || {
+            let all = self.roles.iter().flat_map(EncodedRole::permissions);
+            let fitting =
+                all.filter(|permission| [kind as i32, Type::Readwrite as i32].contains(&permission.perm_type));
+            KeySet::new(fitting.map(|permission| (permission.key, permission.range_end)))
+        })
     }
 }
 
@@ -160,15 +170,26 @@ impl<'a> Principal<'a> {
 
     /// Fails unless the user may read every key in the range.
     pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        self.may(|user| &user.reads, key, range_end)
+        self.may(|user| user.keys(false).contains(key, range_end))
     }
 
     /// Fails unless the user may write every key in the range.
     pub fn may_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        self.may(|user| &user.writes, key, range_end)
+        self.may(|user| user.keys(true).contains(key, range_end))
     }
 
-    fn may(&self, keys: impl Fn(&User) -> &KeySet, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+    /// Fails unless the user may read (or, if `writes`, write) every key of a sorted set. `first_from` returns the
+    /// set's first key at or after the given one. It is called once for each permitted range, not for each key.
+    pub(crate) fn may_access_all<'k>(
+        &self,
+        writes: bool,
+        first_from: impl Fn(&[u8]) -> Option<&'k [u8]>,
+    ) -> Result<(), AuthError> {
+        let Some(first) = first_from(b"") else { return Ok(()) };
+        self.may(|user| user.keys(writes).contains_all(first, first_from))
+    }
+
+    fn may(&self, is_permitted: impl FnOnce(&User) -> bool) -> Result<(), AuthError> {
         if self.revision == 0 {
             return Err(AuthError::UserEmpty);
         }
@@ -176,7 +197,7 @@ impl<'a> Principal<'a> {
             return Err(AuthError::OldRevision);
         }
         match self.user {
-            Some(user) if user.is_root || keys(user).contains(key, range_end) => Ok(()),
+            Some(user) if user.is_root || is_permitted(user) => Ok(()),
             _ => Err(AuthError::PermissionDenied),
         }
     }

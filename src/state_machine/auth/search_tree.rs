@@ -13,8 +13,14 @@ const NIL: usize = usize::MAX;
 /// A start key and an end key. An empty key sorts after all others.
 type KeyBounds<'a> = (&'a [u8], &'a [u8]);
 
-struct IntervalTreeNode<'a> {
-    interval: KeyBounds<'a>,
+/// A start key and an end key; an empty end is unbounded.
+pub(super) type RawInterval = (Box<[u8]>, Box<[u8]>);
+
+/// A node has the same index as its interval.
+#[derive(Clone, Debug)]
+struct IntervalTreeNode {
+    /// The node of this subtree whose interval ends last.
+    furthest: usize,
     parent: usize,
     /// The indexes of the left and right child nodes.
     children: [usize; 2],
@@ -22,8 +28,9 @@ struct IntervalTreeNode<'a> {
 }
 
 /// A red-black tree of intervals, with the same shape as etcd's.
-pub(super) struct KeyIntervalTree<'a> {
-    nodes: Vec<IntervalTreeNode<'a>>,
+#[derive(Clone, Debug)]
+pub(super) struct KeyIntervalTree {
+    nodes: Vec<IntervalTreeNode>,
     root: usize,
 }
 
@@ -43,28 +50,31 @@ fn compare_intervals(one: KeyBounds<'_>, other: KeyBounds<'_>) -> Ordering {
     }
 }
 
-impl<'a> KeyIntervalTree<'a> {
+impl KeyIntervalTree {
     /// Builds the tree by inserting the intervals in order.
-    pub fn new(intervals: impl Iterator<Item = KeyBounds<'a>>) -> KeyIntervalTree<'a> {
+    pub fn new(intervals: &[RawInterval]) -> KeyIntervalTree {
         let mut tree = KeyIntervalTree {
             nodes: Vec::new(),
             root: NIL,
         };
-        intervals.for_each(|interval| tree.insert(interval));
+        (0..intervals.len()).for_each(|new| tree.insert(intervals, new));
+        if tree.root != NIL {
+            tree.set_furthest(intervals, tree.root);
+        }
         tree
     }
 
-    fn insert(&mut self, interval: KeyBounds<'a>) {
-        let new = self.nodes.len();
+    fn insert(&mut self, intervals: &[RawInterval], new: usize) {
+        let interval = &intervals[new];
         let (mut parent, mut at, mut side) = (NIL, self.root, 0);
         while at != NIL {
-            let (start, end) = self.nodes[at].interval;
-            let order = compare(interval.0, start).then_with(|| compare(interval.1, end));
+            let (start, end) = &intervals[at];
+            let order = compare(&interval.0, start).then_with(|| compare(&interval.1, end));
             side = usize::from(order.is_ge());
             (parent, at) = (at, self.nodes[at].children[side]);
         }
         self.nodes.push(IntervalTreeNode {
-            interval,
+            furthest: new,
             parent,
             children: [NIL; 2],
             is_red: true,
@@ -125,33 +135,36 @@ impl<'a> KeyIntervalTree<'a> {
         self.nodes[node].parent = up;
     }
 
-    /// The greatest end key of the intervals in the subtree of `node`.
-    fn max_end(&self, node: usize) -> &'a [u8] {
-        let IntervalTreeNode { interval, children, .. } = &self.nodes[node];
-        let below = children.iter().filter(|child| **child != NIL);
-        let ends = below.map(|child| self.max_end(*child));
-        ends.fold(
-            interval.1,
-            |last, end| if compare(end, last).is_gt() { end } else { last },
-        )
+    /// Sets `furthest` in the subtree of `node`, and returns that of `node`.
+    fn set_furthest(&mut self, intervals: &[RawInterval], node: usize) -> usize {
+        for child in self.nodes[node].children.into_iter().filter(|child| *child != NIL) {
+            let below = self.set_furthest(intervals, child);
+            if compare(&intervals[below].1, &intervals[self.nodes[node].furthest].1).is_gt() {
+                self.nodes[node].furthest = below;
+            }
+        }
+        self.nodes[node].furthest
     }
 
-    /// Whether etcd's search finds an interval that overlaps the empty range `wanted`.
-    pub fn intersects(&self, wanted: KeyBounds<'_>) -> bool {
-        self.subtree_intersects(self.root, wanted)
+    /// Whether etcd's search finds one of the tree's `intervals` that overlaps the empty range `wanted`.
+    pub fn intersects(&self, intervals: &[RawInterval], wanted: KeyBounds<'_>) -> bool {
+        self.subtree_intersects(intervals, self.root, wanted)
     }
 
-    fn subtree_intersects(&self, node: usize, wanted: KeyBounds<'_>) -> bool {
+    fn subtree_intersects(&self, intervals: &[RawInterval], node: usize, wanted: KeyBounds<'_>) -> bool {
         if node == NIL {
             return false;
         }
-        let IntervalTreeNode { interval, children, .. } = &self.nodes[node];
-        match compare_intervals(wanted, *interval) {
+        let IntervalTreeNode { furthest, children, .. } = self.nodes[node];
+        let (start, end) = &intervals[node];
+        match compare_intervals(wanted, (start, end)) {
             Ordering::Equal => true,
-            Ordering::Less => self.subtree_intersects(children[0], wanted),
+            Ordering::Less => self.subtree_intersects(intervals, children[0], wanted),
             Ordering::Greater => {
-                compare_intervals((interval.0, self.max_end(node)), wanted).is_eq()
-                    && children.iter().any(|child| self.subtree_intersects(*child, wanted))
+                compare_intervals((start, &intervals[furthest].1), wanted).is_eq()
+                    && children
+                        .iter()
+                        .any(|child| self.subtree_intersects(intervals, *child, wanted))
             }
         }
     }

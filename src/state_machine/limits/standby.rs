@@ -15,6 +15,8 @@ pub const STANDBY_PARTS_MAX: usize = 1 << 16;
 pub const STANDBY_NUMBER_MAX: i64 = 1 << 62;
 /// The TTL, in seconds, of a lease that a record names before the replicator has looked the lease up.
 pub const STANDBY_UNKNOWN_LEASE_TTL_S: i64 = 60;
+/// The most records and leases that a full member reads, without yielding, to see whether changes shrink its store.
+pub const STANDBY_FORECAST_FIELDS_MAX: usize = 1 << 19;
 
 const _: () = assert!(STANDBY_NUMBER_MAX < super::RESTORE_REVISION_MAX);
 const _: () = assert!(STANDBY_CHANGES_BYTES_MAX <= VALUE_MAX_BYTES);

@@ -6,12 +6,11 @@ use crate::state::State;
 use crate::state::error::StateError;
 use crate::state::features::StoredFeature;
 use crate::state::run::replicated::PendingChanges;
-use crate::state::standby::{ChangesCheck, StandbyError, covers, normalize_prefixes};
+use crate::state::standby::{StandbyError, covers, normalize_prefixes};
 use crate::state_table::ClusterRole;
-use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest, InternalStandbyRequest};
 use ringd_proto::ringdpb::standby_change_request::Action;
-use ringd_proto::ringdpb::{Fence, ReplicatedChanges, StandbyAppendRequest, StandbyChangeRequest, StandbySource};
+use ringd_proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource};
 use std::time::Duration;
 
 impl State {
@@ -192,9 +191,7 @@ impl State {
                 .for_each(|source| source.sequence += 1);
             return Ok(None);
         }
-        let changes = decode::<ReplicatedChanges>(self.standby.joined_with(&append.changes));
-        let changes = changes.map_err(|_| StandbyError::Invalid("the changes are malformed"))?;
-        let check = ChangesCheck::new(&changes, source, self.marker.is_some())?;
-        Ok(Some(Box::new(PendingChanges::new(changes, check, source.digest, now))))
+        let changes = self.standby.joined_with(&append.changes);
+        Ok(Some(Box::new(PendingChanges::new(changes, source.digest, now))))
     }
 }

@@ -101,12 +101,7 @@ pub(super) fn check_leases(principal: Principal<'_>, id: Option<i64>, writes: bo
     if principal.may_administer().is_ok() {
         return Ok(());
     }
-    let check = |key: &[u8]| match writes {
-        true => principal.may_write(key, b""),
-        false => principal.may_read(key, b""),
-    };
-    match id {
-        Some(id) => lessor.keys(id).try_for_each(check),
-        None => lessor.all_keys().try_for_each(check),
-    }
+    lessor
+        .key_sets(id)
+        .try_for_each(|keys| principal.may_access_all(writes, |start| keys.first_from(start)))
 }

@@ -11,10 +11,9 @@ use crate::state::lease::MAX_TTL_S;
 use crate::state::plan::{TxnStep, value_of};
 use crate::state::prefix_quotas::PlannedWrite;
 use crate::state::read::Records;
+use crate::state::standby::encoded::is_shrinking;
 use crate::state::{State, quota};
-use ringd_proto::depth::decode;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
-use ringd_proto::ringdpb::ReplicatedChanges;
 
 struct RecentRecords(EventWindowSnapshot);
 
@@ -42,13 +41,10 @@ impl State {
     /// Whether `request` is a replicator's batch that a standby cluster needs in order to shrink: it puts nothing, or
     /// it compacts. A part counts as one, because only the last part shows what the changes are.
     pub fn is_shrinking_batch(&self, request: &InternalRaftRequest) -> bool {
-        let shrinks = |changes: ReplicatedChanges| {
-            changes.compact_revision > self.compaction.compact_revision().max(0)
-                || changes.records.iter().all(|record| record.version == 0)
-        };
+        let compacted = self.compaction.compact_revision().max(0);
         let append = request.standby.as_ref().and_then(|standby| standby.append.as_ref());
         append.is_some_and(|append| {
-            append.is_partial || decode(self.standby.joined_with(&append.changes)).is_ok_and(shrinks)
+            append.is_partial || is_shrinking(&self.standby.joined_with(&append.changes), compacted) == Ok(true)
         })
     }
 

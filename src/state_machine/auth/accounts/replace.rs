@@ -1,38 +1,18 @@
 //! Exports all users and roles, and replaces those of a standby cluster with its source's.
 
 use super::{Accounts, UserOrRoleName};
-use crate::auth::ROOT;
-use crate::limits::standby::STANDBY_NUMBER_MAX;
-use prost::Message;
-use ringd_base::bounded;
-use ringd_proto::authpb::{Role, User};
+use crate::auth::encoded::{EncodedAccounts, EncodedRole};
 use ringd_proto::ringdpb::AccountSet;
-use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Fails unless [`Accounts::replace`] can store these accounts, and root can still administer them afterwards.
-pub fn validate_set(set: &AccountSet) -> Result<(), &'static str> {
-    let names = set.users.iter().map(|user| &user.name);
-    let mut names = names.chain(set.roles.iter().map(|role| &role.name));
-    if !names.all(|name| (1..=KEY_MAX_BYTES).contains(&name.len()) && std::str::from_utf8(name).is_ok()) {
-        return Err("the name of a user or role is empty, too long or not UTF-8");
+/// Keeps the last user or role of each name. `collect` would hold the earlier ones too, until it has sorted them.
+fn by_name<M>(all: impl Iterator<Item = M>, name: impl Fn(&M) -> &[u8]) -> BTreeMap<String, M> {
+    let mut named = BTreeMap::new();
+    for one in all {
+        named.insert(String::from_utf8_lossy(name(&one)).into_owned(), one);
     }
-    let root = set.users.iter().rfind(|user| user.name == ROOT);
-    if set.enabled && !root.is_some_and(|root| root.roles.iter().any(|role| role == ROOT)) {
-        return Err("authentication is enabled without a root user");
-    }
-    if set.revision > STANDBY_NUMBER_MAX as u64 {
-        return Err("the auth revision is too large");
-    }
-    Ok(())
-}
-
-/// Copies users or roles, whose bytes would otherwise keep their whole log entry alive.
-fn by_name<M: Message + Default>(all: &[M], name: impl Fn(&M) -> &[u8]) -> BTreeMap<String, M> {
-    let copy = |one: &M| bounded::decode::<M>(&one.encode_to_vec()[..]).expect("it was just encoded");
-    let named = |one: &M| (String::from_utf8_lossy(name(one)).into_owned(), copy(one));
-    all.iter().map(named).collect()
+    named
 }
 
 /// The names whose values differ between two maps.
@@ -47,17 +27,18 @@ impl Accounts {
             enabled: self.is_enabled,
             revision: self.revision,
             users: self.users.values().cloned().collect(),
-            roles: self.roles.values().cloned().collect(),
+            roles: self.roles.values().map(EncodedRole::to_message).collect(),
         }
     }
 
-    /// Replaces all users and roles with a set that has passed [`validate_set`].
+    /// Replaces all users and roles with a set that has passed [`EncodedAccounts::validate`].
     ///
     /// The auth revision is the source's, so that its JWTs are valid here, unless that would not advance it. Tokens
     /// that were issued here stay valid only for users whose passwords stay.
-    pub fn replace(&mut self, set: &AccountSet) {
-        let mut users = by_name(&set.users, |user: &User| &user.name[..]);
-        let roles = by_name(&set.roles, |role: &Role| &role.name[..]);
+    pub(crate) fn replace(&mut self, set: &EncodedAccounts) {
+        let mut users = by_name(set.users().map(|user| user.to_message()), |user| &user.name);
+        let mut roles = by_name(set.roles(), |role| &role.name);
+        roles.values_mut().for_each(|role| *role = role.canonical());
         let next_revision = set.revision.max(self.revision.saturating_add(1));
         for (name, user) in &mut users {
             user.changed_revision = match self.users.get(name) {

@@ -1,6 +1,9 @@
 //! The cost of changes to accounts, and their effect on simple tokens.
 
 use super::*;
+use crate::auth::EncodedAccounts;
+use ringd_proto::etcdserverpb::{AuthRoleAddRequest, AuthRoleDeleteRequest, AuthUserDeleteRequest};
+use std::cell::Cell;
 
 fn add(accounts: &mut Accounts, name: &str) {
     let user = AuthUserAddRequest {
@@ -58,12 +61,78 @@ fn token_ends_for_good_with_its_user_or_password() {
     };
     accounts.change_password(&change).unwrap();
     let mut restored = Accounts::default();
-    restored.replace(&accounts.export());
+    restored.replace(&EncodedAccounts::parse(accounts.export().encode_to_vec().into()).unwrap());
     restored.inherit_tokens(&accounts.permissions);
     for accounts in [accounts, restored] {
         assert_eq!(
             is_valid.each_ref().map(|is_valid| is_valid(&accounts)),
             [false, false, true]
         );
+    }
+}
+
+fn permit(role: &str, key: &'static str, range_end: &'static str) -> AuthRoleGrantPermissionRequest {
+    let permission = Permission {
+        perm_type: authpb::permission::Type::Write as i32,
+        key: key.into(),
+        range_end: range_end.into(),
+    };
+    AuthRoleGrantPermissionRequest {
+        name: role.into(),
+        perm: Some(permission),
+    }
+}
+
+#[test]
+fn check_of_a_set_of_keys_visits_one_key_for_each_permission() {
+    let mut accounts = enabled();
+    add(&mut accounts, "ann");
+    for (key, range_end) in [("a", "b"), ("c", ""), ("d", "\0")] {
+        accounts.grant_permission(&permit("ann", key, range_end)).unwrap();
+    }
+    let denied = Err(AuthError::PermissionDenied);
+    for (extra, expected) in [("c", Ok(())), ("0", denied), ("b", denied), ("c\0", denied)] {
+        let keys = (0..1000).flat_map(|number| [format!("a{number}"), format!("e{number}")]);
+        let keys = BTreeSet::from_iter(keys.chain([extra.into()]).map(String::into_bytes));
+        let lookups = Cell::new(0);
+        let first_from = |start: &[u8]| {
+            lookups.set(lookups.get() + 1);
+            keys.range(start.to_vec()..).next().map(Vec::as_slice)
+        };
+        let ann = accounts.permissions.user("ann");
+        assert_eq!(ann.may_access_all(true, first_from), expected, "{extra:?}");
+        assert!(lookups.get() <= 3);
+        assert_eq!(ann.may_access_all(false, first_from), denied);
+    }
+    assert_eq!(accounts.permissions.anonymous().may_access_all(true, |_| None), Ok(()));
+}
+
+#[test]
+fn stored_bytes_follow_changes() {
+    let mut requests: [InternalRaftRequest; 6] = Default::default();
+    requests[0].auth_user_add = Some(
+        AuthUserAddRequest {
+            name: "ann".into(),
+            ..Default::default()
+        }
+        .into(),
+    );
+    requests[1].auth_role_add = Some(AuthRoleAddRequest { name: "role".into() });
+    requests[2].auth_user_grant_role = Some(
+        AuthUserGrantRoleRequest {
+            user: "ann".into(),
+            role: "role".into(),
+        }
+        .into(),
+    );
+    requests[3].auth_role_grant_permission = Some(permit("role", "a", "b").into());
+    requests[4].auth_role_delete = Some(AuthRoleDeleteRequest { role: "role".into() });
+    requests[5].auth_user_delete = Some(AuthUserDeleteRequest { name: "ann".into() });
+    let mut accounts = Accounts::default();
+    for request in requests {
+        accounts.apply(&request, 0, Duration::ZERO).unwrap().unwrap();
+        let set = accounts.export();
+        let sizes = (set.users.iter().map(Message::encoded_len)).chain(set.roles.iter().map(Message::encoded_len));
+        assert_eq!(accounts.stored_bytes(), sizes.sum::<usize>());
     }
 }

@@ -239,9 +239,11 @@ impl Lessor {
         self.leases.get(&id).into_iter().flat_map(|lease| lease.keys.iter())
     }
 
-    /// The keys of all leases.
-    pub fn all_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.leases.values().flat_map(|lease| lease.keys.iter())
+    /// The keys of the lease `id`, or those of each lease if it is `None`.
+    pub(super) fn key_sets(&self, id: Option<i64>) -> impl Iterator<Item = &AttachedKeys> {
+        let all = id.is_none().then(|| self.leases.values()).into_iter().flatten();
+        all.chain(id.and_then(|id| self.leases.get(&id)))
+            .map(|lease| &lease.keys)
     }
 
     /// Number of leases.

@@ -1,44 +1,47 @@
 //! Executes a replicator's changes with bounded work per call: verifies all records, writes them, and then applies the
-//! leases, the users and the compaction.
+//! leases, the users and the compaction. Each of these passes reads the encoded changes, which are never decoded whole.
 
-use crate::limits::APPLY_BYTES_PER_COST;
 use crate::limits::standby::STANDBY_UNKNOWN_LEASE_TTL_S;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::state::State;
 use crate::state::prefix_quotas::SizedVersion;
 use crate::state::run::WriteRevisionTracker;
+use crate::state::standby::encoded::{ChangesCursor, ChangesSummary, LEASES, RECORDS, parse_lease, parse_record};
 use crate::state::standby::{ChangesCheck, StandbyError, extend_digest};
+use bytes::Bytes;
 use ringd_proto::etcdserverpb::PutRequest;
-use ringd_proto::ringdpb::{ReplicatedChanges, ReplicatedRecord};
 use std::time::Duration;
 
 /// The remaining work of a batch.
+#[derive(Default)]
 pub(crate) struct PendingChanges {
-    changes: ReplicatedChanges,
-    /// `None` once the records are verified, after which the batch cannot fail.
-    check: Option<ChangesCheck>,
-    /// The numbers of records and leases that are applied.
-    records: usize,
-    leases: usize,
+    changes: Bytes,
+    summary: ChangesSummary,
+    stage: Stage,
+    /// How far the records and the leases are applied.
+    records: ChangesCursor,
+    leases: ChangesCursor,
     digest: u32,
     now: Duration,
 }
 
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Reading,
+    Checking(ChangesCheck),
+    /// From here on the batch cannot fail.
+    Writing,
+}
+
 impl PendingChanges {
-    pub(in crate::state) fn new(
-        changes: ReplicatedChanges,
-        check: ChangesCheck,
-        digest: u32,
-        now: Duration,
-    ) -> PendingChanges {
+    pub(in crate::state) fn new(changes: Bytes, digest: u32, now: Duration) -> PendingChanges {
         PendingChanges {
             changes,
-            check: Some(check),
-            records: 0,
-            leases: 0,
             digest,
             now,
+            ..Default::default()
         }
     }
 }
@@ -50,76 +53,96 @@ impl State {
         pending: &mut PendingChanges,
         mut budget: usize,
     ) -> Option<Result<i64, StandbyError>> {
-        if let (Some(check), Some(source)) = (&mut pending.check, &self.standby.state().source) {
-            match check.step(&pending.changes, source, self.index.tree(), &mut budget) {
-                Ok(true) => pending.check = None,
-                Ok(false) => return None,
-                Err(error) => return Some(Err(error)),
-            }
+        let checked = self.check_changes(pending, &mut budget);
+        checked
+            .and_then(|()| self.write_changes(pending, &mut budget))
+            .transpose()
+    }
+
+    fn check_changes(&self, pending: &mut PendingChanges, budget: &mut usize) -> Result<(), StandbyError> {
+        let PendingChanges {
+            changes,
+            summary,
+            stage,
+            ..
+        } = pending;
+        let source = self.standby.state().source.as_ref().ok_or(StandbyError::Epoch)?;
+        if matches!(stage, Stage::Reading) && summary.step(changes, budget)? {
+            *stage = Stage::Checking(ChangesCheck::new(summary, source, self.marker.is_some())?);
         }
-        while let Some(record) = pending.changes.records.get(pending.records) {
-            budget = budget.checked_sub(1)?;
-            budget = budget.saturating_sub(record.value.len() / APPLY_BYTES_PER_COST);
-            let written = self.run_record(record, pending.now);
-            pending.digest = extend_digest(pending.digest, record.sub, &written);
-            pending.records += 1;
+        if let Stage::Checking(check) = stage
+            && check.step(changes, summary, source, self.index.tree(), budget)?
+        {
+            *stage = Stage::Writing;
         }
-        while let Some(lease) = pending.changes.leases.get(pending.leases) {
-            budget = budget.checked_sub(1)?;
+        Ok(())
+    }
+
+    fn write_changes(&mut self, pending: &mut PendingChanges, budget: &mut usize) -> Result<Option<i64>, StandbyError> {
+        if !matches!(pending.stage, Stage::Writing) {
+            return Ok(None);
+        }
+        let changes = &pending.changes;
+        while let Some(record) = pending.records.next_of(RECORDS, changes, budget)? {
+            let (revision, record) = parse_record(record)?;
+            let written = self.run_record(changes, revision, record, pending.now);
+            pending.digest = extend_digest(pending.digest, revision.sub, &written);
+        }
+        // Any budget that is left means that all records are written.
+        while let Some(lease) = pending.leases.next_of(LEASES, changes, budget)? {
+            let lease = parse_lease(lease)?;
             match lease.ttl {
                 // The source has granted the ID again, and the records are ahead of the list of leases.
                 0 if self.lessor.keys(lease.id).next().is_some() => {}
                 0 => self.lessor.revoke(lease.id),
                 ttl_s => self.lessor.set_ttl(lease.id, ttl_s, pending.now),
             }
-            pending.leases += 1;
         }
-        Some(Ok(self.conclude_changes(&pending.changes, pending.digest)))
+        let is_done = pending.leases.is_at_end(changes);
+        Ok(is_done.then(|| self.conclude_changes(&pending.summary, pending.digest)))
     }
 
-    /// Writes a verified record, and returns it as the index has it.
-    fn run_record<'r>(&mut self, record: &'r ReplicatedRecord, now: Duration) -> KeyValueView<'r> {
-        let (key, revision) = (&record.key[..], Revision::new(record.main, record.sub));
-        let mut fields = KeyValueView {
-            key,
-            create_revision: record.create_revision,
-            mod_revision: record.main,
-            version: record.version,
-            value: &record.value,
-            lease: record.lease,
-        };
+    /// Writes a verified record of `changes`, and returns it as the index has it.
+    fn run_record<'r>(
+        &mut self,
+        changes: &Bytes,
+        revision: Revision,
+        mut record: KeyValueView<'r>,
+        now: Duration,
+    ) -> KeyValueView<'r> {
+        let key = record.key;
         if record.lease != 0 && !self.lessor.contains(record.lease) {
             self.lessor.set_ttl(record.lease, STANDBY_UNKNOWN_LEASE_TTL_S, now);
         }
-        let mut writing = WriteRevisionTracker::new(record.main - 1, false);
-        writing.changes = record.sub;
+        let mut writing = WriteRevisionTracker::new(revision.main - 1, false);
+        writing.changes = revision.sub;
         let is_deletion = record.version == 0;
         if record.version != 1 && !self.keys().contains(key) {
             let value_length = record.value.len();
             let new = (!is_deletion).then_some(SizedVersion { revision, value_length });
             self.count_write(key, new, &writing);
-            self.index.adopt(revision, &fields, is_deletion);
-            self.window.append(revision, None, is_deletion, &fields);
+            self.index.adopt(revision, &record, is_deletion);
+            self.window.append(revision, None, is_deletion, &record);
             self.lessor.attach(record.lease, key);
         } else if is_deletion {
             self.run_delete(&mut writing, key);
         } else {
             let put = PutRequest {
-                key: record.key.clone(),
-                value: record.value.clone(),
+                key: changes.slice_ref(key),
+                value: changes.slice_ref(record.value),
                 lease: record.lease,
                 ..Default::default()
             };
             self.run_put(&mut writing, &put, None);
         }
-        let stored = self.keys().get(key, record.main);
-        (fields.create_revision, fields.version) = stored.map_or((0, 0), |meta| (meta.create_revision, meta.version));
-        fields
+        let stored = self.keys().get(key, revision.main);
+        (record.create_revision, record.version) = stored.map_or((0, 0), |meta| (meta.create_revision, meta.version));
+        record
     }
 
-    fn conclude_changes(&mut self, changes: &ReplicatedChanges, digest: u32) -> i64 {
+    fn conclude_changes(&mut self, changes: &ChangesSummary, digest: u32) -> i64 {
         let revision = self.revision.max(changes.revision);
-        if let Some(accounts) = changes.accounts.last() {
+        if let Some(accounts) = &changes.accounts {
             self.accounts.replace(accounts);
         }
         if changes.bump_marker != 0 {

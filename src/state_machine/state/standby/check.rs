@@ -3,27 +3,51 @@
 //! The index derives a key's version from its earlier records, and startup rejects a store in which they disagree. So
 //! every record must be exactly the next one of its key. Only the initial copy may start a key in the middle.
 
+use super::encoded::{ChangesCursor, ChangesSummary, RECORDS, parse_record};
 use super::error::StandbyError;
 use super::fence::covers;
-use crate::auth;
 use crate::limits::standby::STANDBY_NUMBER_MAX;
 use crate::mvcc::index::{KeyIndexTree, NEWEST};
+use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
-use crate::state::lease::MAX_TTL_S;
-use bytes::Bytes;
-use ringd_proto::ringdpb::{ReplicatedChanges, ReplicatedRecord, StandbySource};
-use std::collections::HashMap;
+use hashbrown::HashTable;
+use ringd_proto::ringdpb::StandbySource;
+use std::hash::{BuildHasher, RandomState};
 
 /// The create revision and version of a key; `None` if it is deleted.
 type Generation = Option<(i64, i64)>;
 
 /// A verification in progress.
 pub struct ChangesCheck {
-    /// The number of verified records.
-    next: usize,
+    cursor: ChangesCursor,
     last: Revision,
-    /// The keys as the verified records leave them.
-    written: HashMap<Bytes, Generation>,
+    /// Each key with its last verified record.
+    written: HashTable<(Span, Span)>,
+    hasher: RandomState,
+}
+
+/// A part of the changes, in a quarter of the size of a `Bytes`. A record can be shorter than that.
+#[derive(Clone, Copy)]
+struct Span {
+    start: u32,
+    length: u32,
+}
+
+impl Span {
+    fn new(changes: &[u8], part: &[u8]) -> Span {
+        Span {
+            start: (part.as_ptr().addr() - changes.as_ptr().addr()) as u32,
+            length: part.len() as u32,
+        }
+    }
+
+    fn of(self, changes: &[u8]) -> &[u8] {
+        &changes[self.start as usize..][..self.length as usize]
+    }
+}
+
+fn generation(record: &KeyValueView<'_>) -> Generation {
+    (record.version != 0).then_some((record.create_revision, record.version))
 }
 
 fn require(holds: bool, problem: &'static str) -> Result<(), StandbyError> {
@@ -32,7 +56,7 @@ fn require(holds: bool, problem: &'static str) -> Result<(), StandbyError> {
 
 impl ChangesCheck {
     /// Verifies everything but the records. `has_marker` is whether the store has a bump marker.
-    pub fn new(changes: &ReplicatedChanges, source: &StandbySource, has_marker: bool) -> Result<Self, StandbyError> {
+    pub fn new(changes: &ChangesSummary, source: &StandbySource, has_marker: bool) -> Result<Self, StandbyError> {
         let revision = changes.revision.max(source.revision);
         require(
             changes.revision == 0 || (source.revision..=STANDBY_NUMBER_MAX).contains(&changes.revision),
@@ -52,69 +76,89 @@ impl ChangesCheck {
             changes.bump_marker == 0 || is_new && source.prefixes.is_empty(),
             "the bump marker is out of place",
         )?;
-        let mut leases = changes.leases.iter();
-        require(
-            leases.all(|lease| lease.id != 0 && (0..=MAX_TTL_S).contains(&lease.ttl)),
-            "a lease has no ID, or an invalid TTL",
-        )?;
-        if let Some(accounts) = changes.accounts.last() {
-            auth::validate_set(accounts).map_err(StandbyError::Invalid)?;
+        require(!changes.has_invalid_lease, "a lease has no ID, or an invalid TTL")?;
+        if let Some(accounts) = &changes.accounts {
+            accounts.validate().map_err(StandbyError::Invalid)?;
         }
         Ok(ChangesCheck {
-            next: 0,
+            cursor: ChangesCursor::default(),
             last: Revision::new(source.revision, u32::MAX),
-            written: HashMap::new(),
+            written: HashTable::new(),
+            hasher: RandomState::new(),
         })
     }
 
     /// Verifies up to `budget` records, and subtracts them from it. Returns true when all are verified.
     pub fn step(
         &mut self,
-        changes: &ReplicatedChanges,
+        changes: &[u8],
+        summary: &ChangesSummary,
         source: &StandbySource,
         keys: &KeyIndexTree,
         budget: &mut usize,
     ) -> Result<bool, StandbyError> {
-        for record in changes.records[self.next..].iter().take(*budget) {
-            let revision = Revision::new(record.main, record.sub);
-            let is_in_place = record.main <= changes.revision && record.main != changes.bump_marker;
+        while let Some(encoded) = self.cursor.next_of(RECORDS, changes, budget)? {
+            let (revision, record) = parse_record(encoded)?;
+            let is_in_place = revision.main <= summary.revision && revision.main != summary.bump_marker;
             require(
-                revision > self.last && record.sub < u32::MAX && is_in_place,
+                revision > self.last && revision.sub < u32::MAX && is_in_place,
                 "a record is out of order",
             )?;
             require(
-                !record.key.is_empty() && covers(&source.prefixes, &record.key),
+                !record.key.is_empty() && covers(&source.prefixes, record.key),
                 "a record's key is empty or outside the prefixes",
             )?;
+            let earlier = self
+                .replace_written(changes, record.key, encoded)
+                .map(parse_record)
+                .transpose()?;
             require(
-                self.follows(record, source.is_copying, keys),
+                Self::follows(
+                    &record,
+                    earlier.map(|(_, earlier)| generation(&earlier)),
+                    source.is_copying,
+                    keys,
+                ),
                 "a record does not follow from the previous one of its key",
             )?;
-            (self.last, self.next) = (revision, self.next + 1);
-            *budget -= 1;
+            self.last = revision;
         }
-        Ok(self.next == changes.records.len())
+        Ok(self.cursor.is_at_end(changes))
     }
 
-    fn follows(&mut self, record: &ReplicatedRecord, is_copying: bool, keys: &KeyIndexTree) -> bool {
-        let found = (record.version != 0).then_some((record.create_revision, record.version));
+    /// Notes `record` as the last one of `key`, and returns the one before it. Both are parts of `changes`.
+    fn replace_written<'a>(&mut self, changes: &'a [u8], key: &[u8], record: &[u8]) -> Option<&'a [u8]> {
+        let hash = self.hasher.hash_one(key);
+        let record = Span::new(changes, record);
+        if let Some((_, last)) = self.written.find_mut(hash, |(known, _)| known.of(changes) == key) {
+            return Some(std::mem::replace(last, record).of(changes));
+        }
+        let rehash = |(known, _): &(Span, Span)| self.hasher.hash_one(known.of(changes));
+        self.written
+            .insert_unique(hash, (Span::new(changes, key), record), rehash);
+        None
+    }
+
+    /// `written` is the state in which earlier records of the same changes leave the key.
+    fn follows(record: &KeyValueView<'_>, written: Option<Generation>, is_copying: bool, keys: &KeyIndexTree) -> bool {
+        let found = generation(record);
         if found.is_none() && (record.create_revision != 0 || record.lease != 0 || !record.value.is_empty()) {
             return false;
         }
-        let previous = self.written.insert(record.key.clone(), found).or_else(|| {
-            let newest = keys.get(&record.key, NEWEST);
-            let is_known = newest.is_some() || !is_copying || keys.contains(&record.key);
+        let previous = written.or_else(|| {
+            let newest = keys.get(record.key, NEWEST);
+            let is_known = newest.is_some() || !is_copying || keys.contains(record.key);
             is_known.then(|| newest.map(|meta| (meta.create_revision, meta.version)))
         });
         match (previous, found) {
             // The source has compacted the key's earlier records.
             (None, None) => true,
-            (None, Some((created, 1))) => created == record.main,
+            (None, Some((created, 1))) => created == record.mod_revision,
             (None, Some((created, version))) => {
-                (1..=record.main).contains(&created) && (2..=STANDBY_NUMBER_MAX).contains(&version)
+                (1..=record.mod_revision).contains(&created) && (2..=STANDBY_NUMBER_MAX).contains(&version)
             }
             (Some(previous), None) => previous.is_some(),
-            (Some(None), Some(found)) => found == (record.main, 1),
+            (Some(None), Some(found)) => found == (record.mod_revision, 1),
             (Some(Some((created, version))), Some(found)) => found == (created, version + 1),
         }
     }

@@ -25,6 +25,7 @@
 //!   etcd's database format.
 
 mod check;
+pub(super) mod encoded;
 mod error;
 mod fence;
 mod stored;
