@@ -8,6 +8,7 @@ pub mod diagnostics;
 pub mod flow;
 pub mod leases;
 pub mod repair;
+pub mod services;
 pub mod snapshots;
 pub mod spans;
 pub mod transport;

@@ -10,6 +10,8 @@ mod failures;
 mod hashes;
 mod keys;
 mod leases;
+mod service_limits;
+mod standby_batches;
 mod tls;
 mod users;
 mod waiting_calls;

@@ -3,11 +3,11 @@
 //! bcrypt is deliberately slow. Verified passwords are therefore cached in memory as keyed digests, so that thousands
 //! of clients of one user that reconnect after a restart cost a single hash.
 
-use crate::limits::auth::PASSWORD_CACHE_ENTRIES;
+use crate::limits::auth::{PASSWORD_CACHE_ENTRIES, STORED_HASH_COST_MAX};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bcrypt::Version;
+use bcrypt::{HashParts, Version};
 use ringd_config::limits::PASSWORD_MAX_BYTES;
 use std::collections::HashSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -51,8 +51,22 @@ impl PasswordHasher {
         Ok(hash.format_for_version(Version::TwoA))
     }
 
+    /// The cost of `hash`, if verifying it would keep other logins waiting for too long. This method is fast.
+    pub fn excessive_cost(&self, hash: &[u8]) -> Option<u32> {
+        let parts: HashParts = str::from_utf8(hash).ok()?.parse().ok()?;
+        Some(parts.get_cost()).filter(|cost| *cost > self.cost.max(STORED_HASH_COST_MAX))
+    }
+
     /// Whether `password` matches `hash`. Without a hash the result is false, and takes just as long.
     pub fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
+        let excessive_cost = hash.and_then(|hash| self.excessive_cost(hash));
+        if let Some(cost) = excessive_cost {
+            tracing::warn!(
+                cost,
+                "refused a login whose password hash is too costly; change the password, or raise --bcrypt-cost"
+            );
+        }
+        let hash = hash.filter(|_| excessive_cost.is_none());
         let Some(hash) = hash.and_then(|hash| std::str::from_utf8(hash).ok()) else {
             let hash = self.dummy_hash.get_or_init(|| self.hashed("").unwrap_or_default());
             // Verify and discard the result, so that an unknown user takes as long as a known one.
@@ -102,5 +116,14 @@ mod tests {
         let long = "x".repeat(72);
         assert!(passwords.hash(&long).is_ok());
         assert_eq!(passwords.hash(&(long + "x")), Err(TOO_LONG.to_string()));
+    }
+
+    #[test]
+    fn stored_hash_cannot_choose_an_excessive_cost() {
+        let hash = |cost: u32| format!("$2a${cost}${}", ".".repeat(53)).into_bytes();
+        assert_eq!(PasswordHasher::new(4).excessive_cost(&hash(16)), None);
+        assert_eq!(PasswordHasher::new(4).excessive_cost(&hash(17)), Some(17));
+        assert_eq!(PasswordHasher::new(17).excessive_cost(&hash(17)), None);
+        assert!(!PasswordHasher::new(4).verify("secret", Some(&hash(31))));
     }
 }

@@ -220,6 +220,7 @@ pub struct ApiCore {
     pub(super) renewers: LeaseRenewers,
     pub(super) leases: LeaseQueues,
     pub(super) lease_memory: Account,
+    task_requests: call::task_requests::TaskRequests,
     pub(super) observers: CallObservers,
 
     // Read access to the store.
@@ -269,6 +270,7 @@ impl ApiCore {
             hints: ProgressHintOutbox::default(),
             renewers: LeaseRenewers::default(),
             leases: LeaseQueues::default(),
+            task_requests: Default::default(),
             lease_memory: settings.memory.pool().account(Class::Requests, 0),
             observers: CallObservers::new(settings.max_txn_operations),
             reads: ReadPath::new(store, pages, &settings.read_memory),

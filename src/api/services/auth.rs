@@ -4,6 +4,10 @@ use crate::api::core::{Context, run_password_job};
 use crate::api::error;
 use crate::api::method::Permission;
 use crate::api::peers::versions;
+use crate::limits::auth::ACCOUNT_BYTES_MAX;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::*;
 use ringd_rpc::grpc::{Code, Status};
 use ringd_state_machine::auth::{AuthError, AuthResponse};
@@ -46,12 +50,39 @@ async fn change(
     Ok(header)
 }
 
-/// The hash of a new password. A caller who may not set one takes no worker's time from logins.
-async fn hash(cx: &Context, password: String) -> Result<String, Status> {
+/// Precedes work for a call that only root may make. A refusal rests on current users and roles.
+async fn require_root(cx: &Context) -> Result<(), Status> {
     if cx.authorize(Permission::Root).is_err() {
         cx.confirm_permission().await?;
         cx.authorize(Permission::Root)?;
     }
+    Ok(())
+}
+
+/// Precedes a change that adds to the users or roles. Apply cannot check this, because etcd has no such limit.
+async fn check_space(cx: &Context) -> Result<(), Status> {
+    // The proposal of any other caller is denied.
+    if cx.authorize(Permission::Root).is_err() || cx.query(rpc::Status {}).await?.account_bytes < ACCOUNT_BYTES_MAX {
+        return Ok(());
+    }
+    let text = format!("etcdserver: users and roles exceed the limit of {ACCOUNT_BYTES_MAX} bytes; delete some first");
+    Err(Status::new(Code::ResourceExhausted, text))
+}
+
+/// Rejects a client's own hash if logins would not verify it.
+async fn check_hash(cx: &Context, encoded: &str) -> Result<(), Status> {
+    let passwords = cx.authenticator(|authenticator| authenticator.passwords());
+    if let Some(cost) = passwords.excessive_cost(&STANDARD.decode(encoded).unwrap_or_default()) {
+        require_root(cx).await?;
+        let text = format!("etcdserver: bcrypt cost {cost} of the password hash is too high; see --bcrypt-cost");
+        return Err(Status::new(Code::InvalidArgument, text));
+    }
+    check_space(cx).await
+}
+
+/// The hash of a new password. A caller who may not set one takes no worker's time from logins.
+async fn hash(cx: &Context, password: String) -> Result<String, Status> {
+    require_root(cx).await?;
     let passwords = cx.authenticator(|authenticator| authenticator.passwords());
     let hash = run_password_job(&cx.connections, cx.closed(), move || passwords.hash(&password)).await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
@@ -69,6 +100,7 @@ fn check_name(name: &str) -> Result<(), Status> {
 }
 
 pub(super) async fn enable(cx: &Context, request: AuthEnableRequest) -> Result<AuthEnableResponse, Status> {
+    require_root(cx).await?;
     if let Some(reason) = versions::auth_blocker(&cx.connections).await {
         return Err(Status::new(Code::FailedPrecondition, format!("etcdserver: {reason}")));
     }
@@ -117,7 +149,8 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
         .await?
         {
             let error = "invalid user ID or password";
-            tracing::warn!(user = name, error, "invalid authentication was requested");
+            let user = String::from_iter(name.chars().take(KEY_MAX_BYTES));
+            tracing::warn!(user, error, "invalid authentication was requested");
             return Err(error::auth(AuthError::AuthFailed));
         }
         let signed = cx.authenticator(|authenticator| authenticator.jwt());
@@ -156,6 +189,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
 
 pub(super) async fn user_add(cx: &Context, mut request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Status> {
     check_name(&request.name)?;
+    check_space(cx).await?;
     if !request.options.is_some_and(|options| options.no_password) {
         request.hashed_password = hash(cx, std::mem::take(&mut request.password)).await?;
     }
@@ -200,7 +234,9 @@ pub(super) async fn user_change_password(
     cx: &Context,
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Status> {
-    if !request.password.is_empty() {
+    if request.password.is_empty() {
+        check_hash(cx, &request.hashed_password).await?;
+    } else {
         request.hashed_password = hash(cx, std::mem::take(&mut request.password)).await?;
     }
     let name = request.name.clone();
@@ -214,6 +250,7 @@ pub(super) async fn user_grant_role(
     cx: &Context,
     request: AuthUserGrantRoleRequest,
 ) -> Result<AuthUserGrantRoleResponse, Status> {
+    check_space(cx).await?;
     let (user, role) = (request.user.clone(), request.role.clone());
     let log = |by: &str| {
         info!(
@@ -248,6 +285,7 @@ pub(super) async fn user_revoke_role(
 
 pub(super) async fn role_add(cx: &Context, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
     check_name(&request.name)?;
+    check_space(cx).await?;
     let name = request.name.clone();
     let log = |by: &str| info!(by, "role-name" = name, "created a role");
     let request = entry!(auth_role_add, request);
@@ -284,6 +322,7 @@ pub(super) async fn role_grant_permission(
     cx: &Context,
     request: AuthRoleGrantPermissionRequest,
 ) -> Result<AuthRoleGrantPermissionResponse, Status> {
+    check_space(cx).await?;
     let perm = request.perm.clone().unwrap_or_default();
     let name = request.name.clone();
     // The log message and fields match etcd's, which says "user" although the name is a role's.

@@ -8,6 +8,7 @@ use crate::api::peers::profiles;
 use crate::api::peers::task_context::PeerTaskContext;
 use crate::limits::MEMBER_PROBE_TIMEOUT;
 use crate::limits::assembly::{DEPARTURE_DRAIN, DEPARTURE_DRAINS_MAX};
+use crate::limits::services::{MEMBER_URL_BYTES_MAX, MEMBER_URLS_MAX};
 use ringd_config::urls::strict_url;
 use ringd_engine::log_core::mailbox::messages::{MemberChange, MemberChangeError, MoveLeaderError};
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
@@ -52,6 +53,11 @@ fn messages_of(members: &[Member]) -> Vec<MemberMessage> {
 /// Validates peer URLs and returns their canonical form. An empty list or an invalid URL is rejected. etcd accepts both
 /// in a `MemberUpdate`, and its other members then panic.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
+    if given.len() > MEMBER_URLS_MAX || given.iter().map(String::len).sum::<usize>() > MEMBER_URL_BYTES_MAX {
+        let text =
+            format!("etcdserver: peer URLs exceed the limit of {MEMBER_URLS_MAX}, or {MEMBER_URL_BYTES_MAX} bytes");
+        return Err(Status::new(Code::InvalidArgument, text));
+    }
     let bad = || Status::new(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     let urls = given.iter().map(|text| strict_url(text).map(|url| url.text));
     let urls: Vec<String> = urls.collect::<Result<_, _>>().map_err(|_| bad())?;
@@ -240,6 +246,7 @@ fn member_error_status(error: MemberChangeError) -> Status {
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member",
         ),
+        MemberChangeError::TooManyMembers => (Code::FailedPrecondition, "etcdserver: too many members in cluster"),
         MemberChangeError::TooManyLearners => (
             Code::FailedPrecondition,
             "etcdserver: too many learner members in cluster",

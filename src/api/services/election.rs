@@ -71,8 +71,10 @@ pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<Leade
 }
 
 pub(super) fn observe(core: &mut ApiCore, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
+    let held = core.hold_request(caller, &message)?;
     let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     core.spawn_task(caller, TaskPriority::Foreground, None, |mut cx| async move {
+        let _held = held;
         cx.release_store();
         let Err(ended) = stream_leaders(&cx, &LockWaitQueue::new(&cx, request.name)).await;
         match ended {

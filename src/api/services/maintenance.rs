@@ -3,6 +3,7 @@
 use crate::api::core::{ApiCore, Caller, Context, ViewBasis};
 use crate::api::error;
 use crate::api::method::{Method, Permission};
+use crate::limits::services::ALARMS_MAX;
 use bytes::Bytes;
 use prost::Message;
 use ringd_engine::log_core::mailbox::messages::Status as MemberStatus;
@@ -81,6 +82,11 @@ pub(super) async fn alarm(cx: &Context, request: AlarmRequest) -> Result<AlarmRe
         // Any user may list alarms; changing them requires root.
         if request.action != AlarmAction::Get as i32 {
             cx.authorize(Permission::Root).map_err(|status| basis.refusal(status))?;
+        }
+        if request.action == AlarmAction::Activate as i32 && cx.query(rpc::Status {}).await?.alarms.len() >= ALARMS_MAX
+        {
+            let text = format!("etcdserver: {ALARMS_MAX} alarms are already raised; disarm some first");
+            return Err(basis.refusal(Status::new(Code::ResourceExhausted, text)));
         }
         let request = InternalRaftRequest {
             alarm: Some(request),

@@ -12,6 +12,7 @@ use super::start::{AppliedState, ReplicaError, make_durable};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
+use ringd_base::bounded;
 use ringd_base::io::disk::Disk;
 use ringd_storage::wal::{self, RecoveredWal};
 use std::collections::BTreeSet;
@@ -84,7 +85,7 @@ fn members(recovered: &RecoveredWal, applied: &AppliedState, commit: u64) -> Vot
         .filter(|entry| entry.index > applied.position.index && entry.index <= commit);
     for entry in later.filter(|entry| entry.kind == EntryType::EntryConfChange as u64) {
         // A malformed change fails startup later, when it is applied.
-        let Ok(change) = ConfChange::decode(entry.data.clone()) else {
+        let Ok(change) = bounded::decode::<ConfChange>(entry.data.clone()) else {
             continue;
         };
         let id = change.node_id;
@@ -96,6 +97,8 @@ fn members(recovered: &RecoveredWal, applied: &AppliedState, commit: u64) -> Vot
             kind::ADD_LEARNER => {
                 members.learners.insert(id);
             }
+            // Apply refuses to remove the last voter.
+            kind::REMOVE if members.voters.iter().eq([&id]) => {}
             kind::REMOVE => {
                 members.voters.remove(&id);
                 members.learners.remove(&id);

@@ -23,6 +23,7 @@ mod stalled_disk;
 pub mod status;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use super::position::EntryIndexAndTerm;
 use super::storage::{LogStorage, RetainedEntries};
@@ -36,6 +37,7 @@ use ringd_base::injected_bug::is_injected;
 use rounds::Rounds;
 use slow_votes::VoteGrace;
 use std::collections::VecDeque;
+use warnings::RaftWarnings;
 
 /// The quorum size for `voters` voters.
 pub fn quorum(voters: usize) -> usize {
@@ -106,6 +108,7 @@ struct UnpersistedReady {
 /// One member of the raft group.
 pub struct Node {
     raw: RawNode<LogStorage>,
+    warnings: RaftWarnings,
     /// The `Ready` batches that are not persisted yet, oldest first.
     unpersisted: VecDeque<UnpersistedReady>,
     /// Committed entries that `next_committed` has not returned yet.
@@ -166,11 +169,12 @@ impl Node {
             batch_append: true,
             ..Config::default()
         };
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&config, storage, &logger)?;
+        let warnings = RaftWarnings::default();
+        let raw = RawNode::new(&config, storage, &warnings.logger())?;
         let voted = (raw.raft.term, raw.raft.vote);
         Ok(Node {
             raw,
+            warnings,
             unpersisted: VecDeque::new(),
             committed: VecDeque::new(),
             last_committed: options.applied,
@@ -206,6 +210,7 @@ impl Node {
     /// Advances raft's clock by one tick. A follower's clock stops just short of an election while entries are
     /// unpersisted: otherwise a sole voter would lead with a log that is not durable yet (safety rule 17).
     pub fn tick(&mut self) {
+        self.warnings.tick();
         let raft = &self.raw.raft;
         let would_campaign =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();

@@ -12,8 +12,8 @@
 use super::etcd_database::EtcdDatabaseMetadata;
 use crate::consensus::convert::kind;
 use crate::limits::conversion::MEMBERSHIP_CANDIDATES_MAX;
-use prost::Message;
 use raft::eraftpb::{ConfChange, EntryType};
+use ringd_base::bounded;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_proto::membershippb::ClusterMemberAttrSetRequest;
 use ringd_state_machine::state::entry::decode_entry;
@@ -67,7 +67,7 @@ fn decode(entries: &[Entry]) -> Result<Vec<(u64, MemberEntry)>, String> {
             continue;
         }
         let malformed = |error: String| format!("entry {} is an invalid membership change: {error}", entry.index);
-        let change = ConfChange::decode(entry.data.clone()).map_err(|error| malformed(error.to_string()))?;
+        let change = bounded::decode::<ConfChange>(entry.data.clone()).map_err(|error| malformed(error.to_string()))?;
         let id = change.node_id;
         if id == 0 {
             continue;

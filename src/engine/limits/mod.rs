@@ -65,6 +65,15 @@ pub const RAFT_COMMITTED_BYTES_PER_READY_MAX: u64 = 16 << 20;
 pub const FORWARDED_CHANGES_MAX: usize = 64;
 /// Maximum size of a forwarded membership change that the leader queues.
 pub const FORWARDED_CHANGE_BYTES_MAX: usize = 64 << 10;
+/// The number of members at which additions are refused. Their IDs, and those of the additions that the leader has
+/// queued, must fit a meta page at 21 bytes each, or else no checkpoint could be written.
+pub const MEMBERS_MAX: usize = 120;
+const _: () =
+    assert!(21 * (MEMBERS_MAX + FORWARDED_CHANGES_MAX) + 200 <= ringd_storage::limits::pages::MEMBERSHIP_MAX_BYTES);
+/// The warnings and errors of raft-rs that are logged in each period of `RAFT_WARNING_TICKS`.
+pub const RAFT_WARNINGS_MAX: u64 = 5;
+/// That period: ten seconds with the default heartbeat interval.
+pub const RAFT_WARNING_TICKS: u32 = 100;
 
 /// Bytes of checkpointed entries kept in memory for lagging followers. Older entries are read back from the WAL.
 pub const RAFT_CATCHUP_BYTES_MAX: usize = 64 << 20;

@@ -2,7 +2,7 @@
 //! of long leases.
 
 use super::counters::LogCoreCounters;
-use super::mailbox::leases::LeaseAnswer;
+use super::mailbox::leases::{LeaseAnswer, LeaseCheck, run_checks};
 use super::mailbox::messages::Reply;
 use super::mailbox::replies::{Replies, Waiter};
 use super::replication::proposals::Proposals;
@@ -36,6 +36,8 @@ pub(super) struct Leases {
     revocations_due: Duration,
     /// Requests for the list of leases in this loop iteration.
     lists: Vec<Waiter>,
+    /// The permission checks that precede such lists.
+    list_checks: Vec<(Waiter, LeaseCheck)>,
     pub hold: ExpiryHold,
 }
 
@@ -165,6 +167,40 @@ impl Leases {
     /// Queues a request for the list of leases.
     pub fn list_for(&mut self, waiter: Waiter) {
         self.lists.push(waiter);
+    }
+
+    /// Checks permissions on the keys of leases. The check for a list visits every lease, so it waits like the list.
+    pub fn check(
+        &mut self,
+        waiter: Waiter,
+        mut checks: Vec<LeaseCheck>,
+        writes: bool,
+        state: &State,
+        replies: &mut Replies,
+    ) {
+        if !writes && matches!(checks[..], [LeaseCheck { id: None, .. }]) {
+            return self.list_checks.push((waiter, checks.remove(0)));
+        }
+        let Waiter { core, token } = waiter;
+        let permitted = run_checks(&checks, |LeaseCheck { user, id }| {
+            state.check_lease(&user.0, user.1, *id, writes)
+        });
+        replies.send(core, Reply::LeasesChecked { token, permitted });
+    }
+
+    /// Replies to the queued checks, so each loop iteration runs at most one for each user.
+    pub fn reply_to_list_checks(&mut self, state: &State, replies: &mut Replies) {
+        if self.list_checks.is_empty() {
+            return;
+        }
+        let (waiters, checks): (Vec<_>, Vec<_>) = self.list_checks.drain(..).unzip();
+        let results = run_checks(&checks, |LeaseCheck { user, id }| {
+            state.check_lease(&user.0, user.1, *id, false)
+        });
+        for (Waiter { core, token }, result) in waiters.into_iter().zip(results) {
+            let permitted = vec![result];
+            replies.send(core, Reply::LeasesChecked { token, permitted });
+        }
     }
 
     /// Replies to all queued list requests with one shared list, so each loop iteration builds at most one.

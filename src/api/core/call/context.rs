@@ -9,6 +9,7 @@ mod reads;
 mod send;
 
 use super::caller::Caller;
+use super::task_requests::HeldRequest;
 use crate::api::core::access::authn::{Authenticator, CallAuth};
 use crate::api::core::reads::store::MvccStoreHandle;
 use crate::api::core::{ApiCore, ApiServerSettings};
@@ -91,6 +92,15 @@ impl From<KeyValueReadError> for TaskExit {
 }
 
 impl ApiCore {
+    /// Reserves space for a request that the call's task is going to hold.
+    pub(in crate::api) fn hold_request(&self, caller: Caller, message: &[u8]) -> Result<HeldRequest, Status> {
+        let permission = self.calls.get(caller).map(|state| state.method.permission());
+        let held = self
+            .task_requests
+            .hold(message.len(), permission == Some(Permission::Anybody));
+        held.ok_or_else(|| error::dropped(RequestDropReason::TooManyRequests))
+    }
+
     /// Creates the context for a task. `None` if the call is closed or this thread is shutting down.
     fn task(&mut self, caller: Caller, reads_at: Option<i64>) -> Option<Context> {
         let connections = self.connections.clone()?;
@@ -169,11 +179,13 @@ where
     Q: Message + Default + HasSchema + 'static,
     A: Message + 'static,
 {
+    let held = core.hold_request(caller, &message)?;
     let request: Q = decode(message).map_err(|error| error::status(&error.into()))?;
     if core.connections.is_none() {
         return Err(error::stopped());
     }
     core.spawn_task(caller, TaskPriority::Foreground, None, |mut cx| async move {
+        let _held = held;
         cx.release_store();
         let response = handler(&cx, request).await?;
         cx.connections.with(|core, net| core.respond(net, caller, &response));

@@ -9,3 +9,4 @@ mod moves;
 pub(super) mod respond;
 pub(in crate::api) mod slots;
 pub(super) mod table;
+pub(super) mod task_requests;

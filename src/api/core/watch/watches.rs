@@ -6,6 +6,7 @@ use crate::api::core::call::caller::Caller;
 use crate::api::core::reads::pins::ReadPins;
 use crate::api::read::records::PageReader;
 use crate::limits::auth::WATCH_SUSPENSION_MAX;
+use crate::limits::services::BUDGET_BYTES_PER_WATCH;
 use ringd_base::memory::{Account, Class};
 use ringd_base::metrics::CoreMetrics;
 use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
@@ -241,6 +242,11 @@ impl Watches {
     /// requests would queue behind that.
     pub fn is_busy(&self, caller: Caller) -> bool {
         self.hub.is_busy(caller.tag)
+    }
+
+    /// Whether this serve core has all the watches that a memory budget of `budget` bytes allows.
+    pub fn is_full(&self, budget: u64) -> bool {
+        self.hub.held_watches() as u64 >= budget / BUDGET_BYTES_PER_WATCH
     }
 
     /// The gRPC call of an open watch stream.

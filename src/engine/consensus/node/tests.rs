@@ -6,7 +6,11 @@ mod slow_votes;
 use crate::consensus::node::{Node, Options, ProposeOutcome};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::storage::{LogStorage, RetainedEntries};
-use crate::limits::{RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_UNCOMMITTED_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX};
+use crate::limits::{
+    RAFT_INFLIGHT_BYTES_MAX, RAFT_INFLIGHT_UNCOMMITTED_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX, RAFT_WARNING_TICKS,
+    RAFT_WARNINGS_MAX,
+};
+use crate::logged::logged;
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Message, MessageType};
 
@@ -246,4 +250,37 @@ fn commit_index_alone_gets_no_response_unless_it_is_repeated() {
     assert!(responses_to(1, vec![], 1).is_empty());
     assert_eq!(responses_to(1, vec![], 1), [1], "the first response may be lost");
     assert_eq!(node.commit_index(), 1);
+}
+
+#[test]
+fn raft_is_silent_in_an_election_and_warns_of_a_lost_quorum() {
+    let mut node = node(&[7, 8, 9]);
+    let election = logged(|| {
+        node.campaign().unwrap();
+        drain(&mut node);
+        node.step(response(MessageType::MsgRequestVoteResponse, 0));
+        drain(&mut node);
+    });
+    assert!(node.is_leader() && !election.contains("raft reported"), "{election}");
+    let log = logged(|| (0..30).for_each(|_| node.tick()));
+    assert!(log.contains("WARN") && log.contains("quorum is not active"), "{log}");
+}
+
+#[test]
+fn errors_of_raft_are_logged_at_a_limited_rate_and_without_payloads() {
+    let mut node = node(&[8, 9]);
+    let mut invalid = response(MessageType::MsgReadIndexResp, 0);
+    let entry = Entry {
+        data: "secret".into(),
+        ..Default::default()
+    };
+    invalid.entries = vec![entry; 2];
+    for _ in 0..2 {
+        let log = logged(|| {
+            (0..100).for_each(|_| node.raw.step(invalid.clone()).unwrap());
+            (0..RAFT_WARNING_TICKS).for_each(|_| node.tick());
+        });
+        assert_eq!(log.matches("invalid format").count() as u64, RAFT_WARNINGS_MAX, "{log}");
+        assert!(log.contains("suppressed further") && !log.contains("secret"), "{log}");
+    }
 }

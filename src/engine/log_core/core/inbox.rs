@@ -1,7 +1,6 @@
 //! Dispatches requests from the serve cores and events from the peer transport to the groups.
 
 use super::LogCore;
-use crate::log_core::mailbox::leases::{LeaseCheck, run_checks};
 use crate::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::attributes;
@@ -47,9 +46,7 @@ impl LogCore {
                 self.confirm(ReadWaiter::Leases(waiter(token), operation, ids), now)
             }
             Request::CheckLeases { token, checks, writes } => {
-                let check = |LeaseCheck { user, id }: &LeaseCheck| cx.state.check_lease(&user.0, user.1, *id, writes);
-                let permitted = run_checks(&checks, check);
-                cx.replies.send(core, Reply::LeasesChecked { token, permitted });
+                self.requests.check_leases(cx, waiter(token), checks, writes)
             }
             Request::Leader { token } => self.reply_with_leader(core, token),
             Request::Leases { token } => self.requests.list_leases(waiter(token)),

@@ -72,6 +72,7 @@ impl LogCore {
             cluster_version: members.version().map(str::to_string),
             downgrade: members.downgrade().cloned(),
             auth_revision: self.cx.state.accounts().revision(),
+            account_bytes: self.cx.state.accounts().stored_bytes(),
             leases: self.cx.state.lessor().len(),
             keys: self.cx.state.keys().keys(),
             pending: self.pending(),

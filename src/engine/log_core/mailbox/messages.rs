@@ -357,6 +357,8 @@ pub enum MemberChangeError {
     NotLearner,
     /// There are as many learners as `--max-learners` allows.
     TooManyLearners,
+    /// There are as many members as a checkpoint can record.
+    TooManyMembers,
     /// The resulting cluster would have too few started members.
     NotEnoughStarted,
     /// Too few members are connected for the membership change to be safe.
@@ -485,6 +487,8 @@ pub struct Status {
     pub downgrade: Option<DowngradeInfo>,
     /// The auth revision.
     pub auth_revision: u64,
+    /// The encoded size of all users and roles.
+    pub account_bytes: usize,
     /// The number of leases.
     pub leases: usize,
     /// Live and deleted keys in the index.

@@ -3,7 +3,7 @@
 
 use super::conf_change::{self, AppliedConfChange};
 use crate::consensus::node::{Node, quorum};
-use crate::limits::PROMOTION_MATCH_PERCENT;
+use crate::limits::{MEMBERS_MAX, PROMOTION_MATCH_PERCENT};
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError, RequestDropReason};
 use crate::log_core::mailbox::replies::{Replies, Waiter};
@@ -136,8 +136,16 @@ impl MemberChanges {
         connected: &ConnectedPeers,
         now: Duration,
     ) -> Result<(), MemberChangeError> {
-        if let MemberChange::Promote(id) = change {
-            may_promote(*id, node, members)?;
+        match change {
+            MemberChange::Promote(id) => may_promote(*id, node, members)?,
+            MemberChange::Add(_) if members.iter().count() + self.waiting.len() >= MEMBERS_MAX => {
+                return Err(MemberChangeError::TooManyMembers);
+            }
+            // The entry would stop learners that run etcd or an older ringd.
+            MemberChange::Remove(id) if node.conf_state().voters == [*id] => {
+                return Err(MemberChangeError::NotEnoughStarted);
+            }
+            _ => {}
         }
         if !self.is_strict {
             return Ok(());

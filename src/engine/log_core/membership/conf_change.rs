@@ -8,11 +8,12 @@ use crate::consensus::convert::kind;
 use crate::consensus::node::Node;
 use crate::log_core::mailbox::messages::{MemberChange, MemberChangeError};
 use bytes::Bytes;
-use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
+use ringd_base::bounded;
 use ringd_state_machine::state::features::FeatureSet;
 use ringd_state_machine::state::members::{Member, Members};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The `ConfChange` context, in etcd's JSON.
 #[derive(Debug, Serialize, Deserialize)]
@@ -150,7 +151,7 @@ pub struct AppliedConfChange {
 
 /// Fails if the entry is so malformed that [`apply`] would fail.
 pub fn check(entry: &Entry) -> Result<(), String> {
-    let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
+    let change = bounded::decode::<ConfChange>(entry.data.clone()).map_err(|error| error.to_string())?;
     validate(&change, &Members::default(), 0).map(drop)
 }
 
@@ -161,8 +162,14 @@ pub fn apply(
     members: &mut Members,
     learners_max: usize,
 ) -> Result<AppliedConfChange, String> {
-    let change = ConfChange::decode(entry.data.clone()).map_err(|error| error.to_string())?;
-    let result = match validate(&change, members, learners_max)? {
+    let change = bounded::decode::<ConfChange>(entry.data.clone()).map_err(|error| error.to_string())?;
+    // raft cannot remove the last voter, and etcd panics here. Concurrent removals can each pass the earlier checks.
+    let removes_last_voter = change.change_type == kind::REMOVE && node.conf_state().voters == [change.node_id];
+    let validated = match validate(&change, members, learners_max)? {
+        Ok(_) if removes_last_voter => Err(MemberChangeError::NotEnoughStarted),
+        validated => validated,
+    };
+    let result = match validated {
         Ok(context) => {
             apply_validated(&change, context, node, members)?;
             Ok(members.iter().cloned().collect())
@@ -208,7 +215,8 @@ fn validate(
     let url_in_use = |context: &ConfChangeContext| {
         let others = members.iter().filter(|member| member.id != id);
         let mut urls = others.flat_map(|member| &member.peer_urls);
-        urls.any(|url| context.member.peer_urls.contains(url))
+        let wanted = BTreeSet::from_iter(&context.member.peer_urls);
+        urls.any(|url| wanted.contains(url))
     };
     let learners = members.iter().filter(|member| member.is_learner).count();
     let refused = match (&context, change.change_type) {

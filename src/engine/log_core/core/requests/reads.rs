@@ -4,7 +4,7 @@
 use super::Requests;
 use crate::log_core::core::LogContext;
 use crate::log_core::leases::times_to_live;
-use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
+use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
 use crate::log_core::mailbox::messages::Reply;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::replication::leadership::Leadership;
@@ -36,6 +36,7 @@ impl Requests {
         while let Some(waiting) = self.reads.take_confirmed(cx.views.index()) {
             waiting.for_each(|waiter| self.answer(cx, waiter, is_established, now));
         }
+        self.leases.reply_to_list_checks(&cx.state, &mut cx.replies);
         self.leases.reply_to_lists(cx.state.lessor(), &mut cx.replies);
     }
 
@@ -72,6 +73,10 @@ impl Requests {
     /// The time before which no expired lease is revoked.
     pub fn revocations_resume_at(&self) -> Duration {
         self.leases.revocations_resume_at(&self.proposals)
+    }
+
+    pub fn check_leases(&mut self, cx: &mut LogContext, waiter: Waiter, checks: Vec<LeaseCheck>, writes: bool) {
+        self.leases.check(waiter, checks, writes, &cx.state, &mut cx.replies);
     }
 
     pub fn list_leases(&mut self, waiter: Waiter) {

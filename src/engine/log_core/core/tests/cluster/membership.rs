@@ -271,3 +271,21 @@ fn move_leader_transfers_leadership() {
     assert_eq!(cluster.elect(), to);
     cluster.put(leader, "b");
 }
+
+#[test]
+fn committed_removal_of_the_last_voter_is_refused() {
+    let mut cluster = Cluster::new(&[1]);
+    cluster.elect();
+    let removal = crate::log_core::membership::conf_change::encode_replacement(1, 0, 7);
+    let harness = cluster.up.get_mut(&1).unwrap();
+    let core = &mut harness.core;
+    let before = core.cx.state.applied_index();
+    core.requests.submit_own_change(&mut core.cx, 7, &removal, harness.now);
+    cluster.wait("the removal is applied", |cluster| {
+        cluster.up[&1].core.cx.state.applied_index() > before
+    });
+    cluster.stop(1);
+    cluster.start(1);
+    cluster.elect();
+    cluster.put(1, "a");
+}
