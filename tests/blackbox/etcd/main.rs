@@ -11,6 +11,7 @@ mod etcdctl;
 mod every_call;
 mod gateway;
 mod h2spec;
+mod hostile;
 mod identity;
 mod kubernetes;
 mod locks;
