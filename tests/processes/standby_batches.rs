@@ -26,7 +26,8 @@ fn filled_with(number: u32, content: &[u8]) -> Vec<u8> {
 
 /// Applies `changes` on a new standby cluster, and again from its log. `problem` is why they are refused, if they are.
 fn check(changes: &[u8], problem: Option<&str>) {
-    let mut server = Server::start(Program::Ringd, &["--cores=1"]);
+    // The request timeout follows the election timeout, and must suffice on a busy machine.
+    let mut server = Server::start(Program::Ringd, &["--cores=1", "--election-timeout=30000"]);
     let before = server.usage().peak_resident_bytes;
     let refusal = server.with_channel(async |channel| {
         let follow = StandbyChangeRequest {

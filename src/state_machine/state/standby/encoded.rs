@@ -1,6 +1,5 @@
 //! Reads `ReplicatedChanges` in slices, one record or lease at a time.
 
-use super::error::StandbyError;
 use crate::auth::EncodedAccounts;
 use crate::fields::{self, Malformed};
 use crate::limits::APPLY_BYTES_PER_COST;
@@ -16,12 +15,6 @@ use ringd_proto::ringdpb::ReplicatedLease;
 pub const RECORDS: u32 = 1;
 pub const LEASES: u32 = 3;
 const COMPACT_REVISION: u32 = 5;
-
-impl From<Malformed> for StandbyError {
-    fn from(_: Malformed) -> StandbyError {
-        StandbyError::Invalid("the changes are malformed")
-    }
-}
 
 /// The position of one pass over the changes.
 #[derive(Default)]

@@ -1,5 +1,6 @@
 //! The errors of standby clusters and fences.
 
+use crate::fields::Malformed;
 use crate::state_table::ClusterRole;
 
 /// Why a cluster refused a request because of its role, or a request that concerns the role. Clients match on the
@@ -36,6 +37,12 @@ pub enum StandbyError {
     CannotCopyFences(u64),
     #[error("invalid standby request: {0}")]
     Invalid(&'static str),
+}
+
+impl From<Malformed> for StandbyError {
+    fn from(_: Malformed) -> StandbyError {
+        StandbyError::Invalid("the changes are malformed")
+    }
 }
 
 impl StandbyError {
