@@ -58,6 +58,8 @@ pub const CLOCK_STEP_MIN: Duration = Duration::from_millis(100);
 pub const S3_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// An S3 request up to this size is sent within the stall timeout on any usable link.
 pub const S3_SMALL_REQUEST_BYTES: usize = 16 << 10;
+/// The longest listing, error or response to an upload. A page of a listing has 1 000 keys of at most 1 KiB.
+pub const S3_DOCUMENT_BYTES_MAX: usize = 64 << 20;
 /// The wait for the response to an upload doubles after each timeout, at most this often.
 pub const S3_RESPONSE_DOUBLINGS_MAX: u32 = 6;
 /// The number of attempts for one part of an S3 upload, before the whole upload starts again.

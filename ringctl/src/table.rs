@@ -22,7 +22,10 @@ impl Table {
         };
         let mut text = rule("┌", "┬", "┐");
         for (heading, width) in self.headings.iter().zip(&widths) {
-            text += &format!("│ {:^width$} ", heading.to_uppercase());
+            // `format!` panics on a width above 65 535, and a server chooses the length of a cell.
+            let padding = " ".repeat(width - heading.len());
+            let (left, right) = padding.split_at(padding.len() / 2);
+            text += &format!("│ {left}{}{right} ", heading.to_uppercase());
         }
         text += "│\n";
         if !self.rows.is_empty() {
@@ -49,5 +52,23 @@ pub fn size(bytes: u64) -> String {
     match value < 10.0 {
         true => format!("{value:.1} {}", UNITS[unit]),
         false => format!("{value:.0} {}", UNITS[unit]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heading_is_centred_over_a_cell_of_any_width() {
+        let render = |width| {
+            Table {
+                headings: vec!["id"],
+                rows: vec![vec!["x".repeat(width)]],
+            }
+            .render()
+        };
+        assert!(render(5).contains("│  ID   │"));
+        assert_eq!(render(70_000).lines().count(), 5);
     }
 }

@@ -1,5 +1,6 @@
 //! Converts the objects that the apiserver stores in a version that it no longer serves, so that kubectl accepts them.
 
+use super::limits::VALUE_BYTES_MAX;
 use serde_json::{Map, Value, json};
 
 /// The fields that `v1beta1` has once for all versions of a CustomResourceDefinition, with their names in `v1`.
@@ -19,7 +20,7 @@ const WEBHOOK_FIELDS: [(&str, &str); 2] = [
 pub fn convert(object: &mut Value) -> Option<String> {
     let stored = object["apiVersion"].as_str()?.to_string();
     match (stored.as_str(), object["kind"].as_str()?) {
-        ("apiextensions.k8s.io/v1beta1", "CustomResourceDefinition") => {
+        ("apiextensions.k8s.io/v1beta1", "CustomResourceDefinition") if fits_converted(&object["spec"]) => {
             convert_definition(object.get_mut("spec")?.as_object_mut()?);
         }
         ("apiregistration.k8s.io/v1beta1", "APIService") => {}
@@ -27,6 +28,15 @@ pub fn convert(object: &mut Value) -> Option<String> {
     }
     object["apiVersion"] = stored.replace("v1beta1", "v1").into();
     Some(stored)
+}
+
+/// Each version gets a copy of the shared fields, so a value that no apiserver wrote could grow quadratically.
+fn fits_converted(spec: &Value) -> bool {
+    let shared_bytes: usize = SHARED_FIELDS
+        .iter()
+        .map(|(name, _)| name.len() + spec[name].to_string().len())
+        .sum();
+    shared_bytes.saturating_mul(spec["versions"].as_array().map_or(0, Vec::len)) <= VALUE_BYTES_MAX
 }
 
 fn convert_definition(spec: &mut Map<String, Value>) {
@@ -59,4 +69,19 @@ fn take_renamed(object: &mut Map<String, Value>, names: &[(&str, &str)]) -> Map<
 fn objects_in<'a>(object: &'a mut Map<String, Value>, list: &str) -> Vec<&'a mut Map<String, Value>> {
     let items = object.get_mut(list).and_then(Value::as_array_mut);
     items.into_iter().flatten().filter_map(Value::as_object_mut).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definition_that_would_grow_too_large_stays_as_stored() {
+        for (versions, is_converted) in [(10, true), (1000, false)] {
+            let spec = json!({"validation": "x".repeat(100_000), "versions": vec![json!({}); versions]});
+            let version = "apiextensions.k8s.io/v1beta1";
+            let mut object = json!({"apiVersion": version, "kind": "CustomResourceDefinition", "spec": spec});
+            assert_eq!(convert(&mut object).is_some(), is_converted);
+        }
+    }
 }

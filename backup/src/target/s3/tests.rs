@@ -214,3 +214,11 @@ fn both_static_keys_are_required_by_default() {
     assert!(!check(&with_id.clone().with_secret_access_key("")));
     assert!(check(&with_id.with_secret_access_key("secret")));
 }
+
+#[tokio::test]
+async fn oversized_listing_is_refused() {
+    let listing = " ".repeat(crate::limits::S3_DOCUMENT_BYTES_MAX + 1);
+    let bucket = bucket(move |connection, _| respond(connection, 200, &listing));
+    let error = bucket.folders().await.unwrap_err().to_string();
+    assert!(error.contains("the response exceeds"), "{error}");
+}

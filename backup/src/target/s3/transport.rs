@@ -5,14 +5,15 @@
 //! library has taken the last byte.
 
 use super::listing;
-use crate::limits::{S3_RESPONSE_DOUBLINGS_MAX, S3_SMALL_REQUEST_BYTES, S3_STALL_TIMEOUT};
+use crate::limits::{S3_DOCUMENT_BYTES_MAX, S3_RESPONSE_DOUBLINGS_MAX, S3_SMALL_REQUEST_BYTES, S3_STALL_TIMEOUT};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::CONTENT_RANGE;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+    ReqwestConnector,
 };
 use object_store::{ClientConfigKey, ClientOptions, PutPayload};
 use std::io;
@@ -73,12 +74,15 @@ impl HttpService for Transport {
         let is_listing = parameters.any(|parameter| parameter == "list-type=2");
         let token = request.headers().get("x-amz-security-token").cloned();
         let mut response = match request.body().content_length() > S3_SMALL_REQUEST_BYTES {
-            true => self.receive_body(self.upload(request).await?).await?,
+            true => self.receive_body(bounded(self.upload(request).await?)).await?,
             false => self.with_read_timeout.execute(request).await?,
         };
         // `rclone serve s3` sends a range with the status 200. The client still checks that it is the requested one.
         if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        if is_listing || !response.status().is_success() {
+            response = bounded(response);
         }
         match (response.status().is_success(), token) {
             (true, _) if is_listing => filter_listing(response).await,
@@ -155,4 +159,18 @@ async fn rewrite(response: HttpResponse, change: impl FnOnce(&[u8]) -> String) -
     let (parts, body) = response.into_parts();
     let body = Bytes::from(change(&body.bytes().await?));
     Ok(HttpResponse::from_parts(parts, body.into()))
+}
+
+/// Limits a response that is read into memory as a whole.
+fn bounded(response: HttpResponse) -> HttpResponse {
+    response.map(|body| {
+        let limited = Limited::new(body, S3_DOCUMENT_BYTES_MAX).map_err(|error| match error.downcast() {
+            Ok(error) => *error,
+            Err(_) => {
+                let cause = format!("the response exceeds {S3_DOCUMENT_BYTES_MAX} bytes; check the endpoint");
+                HttpError::new(HttpErrorKind::Decode, io::Error::other(cause))
+            }
+        });
+        HttpResponseBody::new(limited)
+    })
 }

@@ -8,6 +8,7 @@ use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Activity;
 use crate::table::size;
+use ringd_base::limits::PREFIX_DEPTH_MAX;
 use ringd_client::proto::{RangeRequest, StatusRequest, StatusResponse};
 use ringd_client::{Bytes, Client, Code, Method};
 use ringd_proto::etcdserverpb::ResponseHeader;
@@ -189,6 +190,12 @@ impl UsageTree {
         let (mut children, mut ancestors) = (vec![Vec::new(); prefixes.len()], Vec::<usize>::new());
         for (position, usage) in prefixes.iter().enumerate() {
             ancestors.retain(|ancestor| usage.prefix.starts_with(&prefixes[*ancestor].prefix));
+            // The tree is printed recursively.
+            if ancestors.len() > PREFIX_DEPTH_MAX {
+                return Err(Failure::error(
+                    "the prefixes in the member's response are nested too deeply",
+                ));
+            }
             if let Some(parent) = ancestors.last() {
                 children[*parent].push(position);
             }
@@ -337,4 +344,24 @@ fn key_rows(title: &str, keys: &[KeyUsage]) -> Vec<Vec<String>> {
         .into_iter()
         .chain(rows)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_that_is_deeper_than_any_request_is_refused() {
+        for (depth, is_valid) in [(PREFIX_DEPTH_MAX, true), (PREFIX_DEPTH_MAX + 1, false)] {
+            let prefixes = (0..=depth).map(|level| PrefixUsage {
+                prefix: "a/".repeat(level).into(),
+                ..Default::default()
+            });
+            let response = UsageResponse {
+                prefixes: prefixes.collect(),
+                ..Default::default()
+            };
+            assert_eq!(UsageTree::new(response).is_ok(), is_valid);
+        }
+    }
 }
