@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 // The only `AtomicU64` is a timestamp for the log, which would multiply the interleavings.
 pub use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The variable that names the line to relax, as in `spsc.rs:160`.
+/// The variable that names the line to relax, as in `RINGD_RELAXED_LINE=spsc.rs:160`.
 pub const RELAXED_LINE: &str = "RINGD_RELAXED_LINE";
 
 #[track_caller]
