@@ -16,9 +16,10 @@ fn corpus_replays_without_panics() {
     for entry in ENTRIES {
         let folder = corpus().join(entry.name);
         let files = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-        let mut count = 0;
-        for file in files {
-            let path = file.expect("an input").path();
+        // A member keeps its state from one input to the next, so the order is fixed.
+        let paths = BTreeSet::from_iter(files.map(|file| file.expect("an input").path()));
+        assert!(!paths.is_empty(), "{} has no input", folder.display());
+        for path in paths {
             let input = std::fs::read(&path).expect("a readable input");
             assert!(
                 input.len() <= entry.length_max,
@@ -28,9 +29,9 @@ fn corpus_replays_without_panics() {
             // Identifies the input if the target panics.
             println!("{}", path.display());
             (entry.run)(&input);
-            count += 1;
         }
-        assert!(count > 0, "{} has no input", folder.display());
+        // This makes a member replay its log and stop.
+        (entry.run)(&[]);
     }
 }
 

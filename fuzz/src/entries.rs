@@ -3,7 +3,13 @@
 //! Every target accepts arbitrary bytes. It must not panic, nor use memory out of proportion to the input and the
 //! limits.
 
+#[path = "member/mod.rs"]
+mod member;
+#[path = "protobuf.rs"]
+mod protobuf;
+
 use bytes::Bytes;
+use member::Target;
 use prost::Message;
 use ringd::peer_protocol;
 use ringd::peers::transport;
@@ -71,6 +77,13 @@ pub const ENTRIES: &[Entry] = &[
         backend::fuzz::import(input);
     }),
     entry("peer_gate", 4_096, peer_protocol::fuzz::validation),
+    entry("member_data", 512, |input| member::run(Target::Data, input)),
+    entry("member_admin", 512, |input| member::run(Target::Admin, input)),
+    entry("member_standby", 512, |input| member::run(Target::Standby, input)),
+    entry("member_connections", 512, |input| {
+        member::run(Target::Connections, input)
+    }),
+    entry("member_peers", 512, |input| member::run(Target::Peers, input)),
 ];
 
 /// Treats the input as the beginning of a page file, padded with zeros to cover the first 2 MiB.

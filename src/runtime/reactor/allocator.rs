@@ -31,6 +31,10 @@ static IS_TRIM_REQUESTED: AtomicBool = AtomicBool::new(false);
 pub fn start(memory_budget: impl Fn() -> u64 + Send + 'static) -> std::io::Result<()> {
     let budget = memory_budget();
     configure_purging(budget);
+    // The thread never ends, and a fuzzer starts many members in one process.
+    if TRIM_THREAD.get().is_some() {
+        return Ok(());
+    }
     let trimmer = thread::Builder::new().name("trim".to_string());
     let trimmer = trimmer.spawn(move || run_trimmer(budget, memory_budget))?;
     TRIM_THREAD.get_or_init(|| trimmer.thread().clone());
