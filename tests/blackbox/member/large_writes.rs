@@ -227,3 +227,51 @@ fn json_transaction_with_a_large_deletion_is_answered() {
         .map(|kv| kv["value"].as_str().expect("a value"));
     assert!(values.eq((0..KEYS).map(|number| BASE64_STANDARD.encode(value(number)))));
 }
+
+/// Nests operations by fifties, to stay within `--max-txn-ops`.
+fn nested(operations: Vec<Request>) -> Request {
+    let group = |operations: &[Request]| Request::RequestTxn(etcd::txn(operations.to_vec()));
+    Request::RequestTxn(etcd::txn(operations.chunks(50).map(group)))
+}
+
+fn empty_puts(count: usize) -> Request {
+    nested(Vec::from_iter(
+        (0..count).map(|number| Request::RequestPut(etcd::put(key(number), ""))),
+    ))
+}
+
+#[test]
+fn ranges_over_a_transactions_own_puts_stay_within_the_budget() {
+    let server = start_small();
+    server.with_channel(async |channel| {
+        let ranges = nested(vec![Request::RequestRange(etcd::get_prefix("key/")); 3000]);
+        let request = etcd::txn([empty_puts(3000), ranges, Request::RequestPut(etcd::put("last", ""))]);
+        let response = channel.call::<pb::TxnResponse>(etcd::TXN, &request).await;
+        assert_eq!(
+            response.map(drop).expect_err("nine million keys").message,
+            "etcdserver: request timed out"
+        );
+        assert_eq!(channel.range(&etcd::get("last")).await.count, 1);
+    });
+    assert_within_budget(&server);
+}
+
+/// Each of them holds nearly all the memory that one read may have.
+#[test]
+fn transactions_with_large_ranges_between_writes_take_turns() {
+    let server = start_small();
+    server.with_channel(async |channel| {
+        channel.txn(&etcd::txn([empty_puts(3000)])).await;
+        let range = pb::RangeRequest {
+            limit: 1,
+            min_mod_revision: 1,
+            ..etcd::get_prefix("key/")
+        };
+        let [first, last] = ["other", "last"].map(|key| Request::RequestPut(etcd::put(key, "")));
+        let request = etcd::txn([first, nested(vec![Request::RequestRange(range); 20]), last]);
+        for response in futures::future::join_all((0..100).map(|_| channel.txn(&request))).await {
+            assert_eq!(response.responses.len(), 3);
+        }
+    });
+    assert_within_budget(&server);
+}

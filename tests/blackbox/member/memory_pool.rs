@@ -268,3 +268,30 @@ fn metrics_attribute_nine_tenths_of_the_resident_memory() {
         check("with watches");
     });
 }
+
+#[test]
+fn transaction_that_would_copy_too_many_stored_values_is_refused() {
+    let Some(cgroup) = MemoryCgroup::create(256 * MIB) else {
+        return;
+    };
+    let server = start(Some(&cgroup), &[]);
+    server.with_channel(async |channel| {
+        let value = incompressible(0, MIB as usize);
+        for number in 0..128 {
+            channel.put(format!("key{number}"), &value).await;
+        }
+        let keep = |number| pb::PutRequest {
+            ignore_value: true,
+            ..etcd::put(format!("key{number}"), "")
+        };
+        let request = |count| etcd::txn((0..count).map(keep).map(pb::request_op::Request::RequestPut));
+        let refused = channel.call::<pb::TxnResponse>(etcd::TXN, &request(128)).await;
+        assert!(
+            refused
+                .as_ref()
+                .is_err_and(|status| status.message.contains("ignore_value")),
+            "{refused:?}"
+        );
+        assert_eq!(channel.txn(&request(32)).await.responses.len(), 32);
+    });
+}
