@@ -2,8 +2,8 @@
 
 use super::directory::{self, LockMode, LockedDataDirectory};
 use super::{log, output};
-use prost::Message;
 use raft::eraftpb::{ConfChange, ConfChangeType};
+use ringd_base::bounded;
 use ringd_proto::delta::DeltaEntry;
 use ringd_proto::depth;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
@@ -49,7 +49,7 @@ fn describe(entry: &Entry) -> String {
     let described = match entry.kind {
         0 if entry.is_delta() => describe_delta(&entry.data),
         0 => describe_v2_request(&entry.data).or_else(|| describe_request(&request_of(&entry.data)?)),
-        1 => ConfChange::decode(entry.data.clone())
+        1 => bounded::decode::<ConfChange>(entry.data.clone())
             .ok()
             .map(|change| describe_conf_change(&change)),
         _ => None,

@@ -270,7 +270,10 @@ fn read_small_txn(
     if (request.compare.iter()).any(|compare| needs_values(compare) && !compare.range_end.is_empty()) {
         return Ok(Err(PageCacheLookupResult::SlowPath));
     }
-    let is_scan = |operation: &&RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if !range.range_end.is_empty());
+    let is_scan = |operation: &&RequestOp| match &operation.request {
+        Some(Request::RequestRange(range)) => !range.range_end.is_empty(),
+        _ => false,
+    };
     if request.success.iter().chain(&request.failure).filter(is_scan).count() > TXN_INLINE_SCANS {
         return Ok(Err(PageCacheLookupResult::SlowPath));
     }

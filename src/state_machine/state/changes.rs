@@ -24,7 +24,6 @@ use crate::state::members::Members;
 use crate::state::prefix_quotas::PrefixQuotas;
 use crate::state::read::for_each;
 use crate::state::standby::StandbyTracker;
-use prost::Message;
 use ringd_base::bounded;
 use ringd_base::io::corruption::REMEDY;
 use ringd_proto::etcdserverpb::AlarmMember;

@@ -7,6 +7,7 @@
 //!
 //! A *lifetime* is the span from one startup of a member to its exit or crash.
 
+#![allow(clippy::disallowed_methods)]
 #![deny(unsafe_code, clippy::unwrap_used)]
 
 mod client;

@@ -5,7 +5,6 @@ use super::replay::{Replay, is_visible};
 use crate::offline::database::PairVisitor;
 use crate::offline::ringd_buckets::tree;
 use crate::offline::{fences, snapshot_file};
-use prost::Message;
 use ringd_base::bounded;
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use ringd_proto::ringdpb::Fence;
