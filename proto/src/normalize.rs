@@ -7,9 +7,8 @@
 //!
 //! The scan does not recurse, and takes time and memory in proportion to the input. Whatever it accepts, decodes.
 
-use crate::etcdserverpb::RequestHeader;
 use crate::limits::{MAX_GROUP_LEVELS, MAX_MESSAGE_LEVELS};
-use crate::schema::{Field, FieldInfo, HasSchema, Kind, Schema};
+use crate::schema::{Field, FieldInfo, Kind, Schema};
 use bytes::Bytes;
 use ringd_base::protobuf::Value;
 use ringd_base::varint::{VARINT_BYTES, take_varint};
@@ -160,14 +159,21 @@ impl<'a> Scan<'a> {
         // No schema has a field of fixed width, so this is the value or its length.
         let tag_end = self.input.at;
         let length = self.input.varint()?;
-        self.write(&self.input.bytes[start..self.input.at]);
         if wire_type == VARINT {
+            self.write(&self.input.bytes[start..self.input.at]);
             return Ok(None);
         }
         let end = self.input.end_of(length)?;
         self.shape.elements += usize::from(info.is_list);
+        self.write(&self.input.bytes[start..tag_end]);
+        let prefix_start = self.length;
+        // A request only shrinks, but an entry grows where a string is escaped.
+        self.write(match self.input.grammar {
+            Grammar::Request => &self.input.bytes[tag_end..self.input.at],
+            Grammar::Entry => &WIDE_LENGTH,
+        });
+        let prefix = prefix_start..self.length;
         if let Some(schema) = field.child() {
-            let prefix = self.length - (self.input.at - tag_end)..self.length;
             return Ok(Some(Level {
                 schema,
                 end,
@@ -175,7 +181,8 @@ impl<'a> Scan<'a> {
                 choice: None,
             }));
         }
-        self.content(level.schema, info.kind, &self.input.bytes[self.input.at..end])?;
+        self.content(info.kind, &self.input.bytes[self.input.at..end])?;
+        self.write_length(prefix);
         self.input.at = end;
         Ok(None)
     }
@@ -211,17 +218,17 @@ impl<'a> Scan<'a> {
     }
 
     /// Checks and copies bytes, a string or packed numbers.
-    fn content(&mut self, parent: &'static Schema, kind: Kind, content: &[u8]) -> Result<(), DecodeError> {
+    fn content(&mut self, kind: Kind, content: &[u8]) -> Result<(), DecodeError> {
         match kind {
             Kind::Bytes | Kind::Message => self.write(content),
             Kind::String if str::from_utf8(content).is_ok() => self.write(content),
-            // etcd 3.6 proposes such a name from any client, and checks permissions only in apply. Control characters
-            // take the place of the invalid bytes. The proposer's own name decides on access, so it is never changed.
-            Kind::String if self.input.grammar == Grammar::Entry && !parent.is(RequestHeader::SCHEMA) => {
+            // etcd 3.6 proposes such a name for any client. Each invalid byte gets a character of its own, so that
+            // distinct users stay distinct, and apply permits what etcd permits.
+            Kind::String if self.input.grammar == Grammar::Entry => {
                 self.is_normal = false;
                 for chunk in content.utf8_chunks() {
                     self.write(chunk.valid().as_bytes());
-                    chunk.invalid().iter().for_each(|byte| self.write(&[byte & 0x1f]));
+                    chunk.invalid().iter().for_each(|byte| self.write(&escaped(*byte)));
                 }
             }
             Kind::String => return self.input.malformed(INVALID_UTF8),
@@ -238,7 +245,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Corrects the length of a message that has ended. The varint keeps its width, so that no byte has to move.
+    /// Corrects the length of a field that has ended. The varint keeps its width, so that no byte has to move.
     fn write_length(&mut self, prefix: Range<usize>) {
         let Some(output) = &mut self.output else { return };
         let mut length = self.length - prefix.end;
@@ -248,6 +255,14 @@ impl<'a> Scan<'a> {
         }
     }
 }
+
+/// The UTF-8 encoding of the private-use character U+10FE00 + `byte`.
+fn escaped(byte: u8) -> [u8; 4] {
+    [0xf4, 0x8f, 0xb8 | byte >> 6, 0x80 | byte & 0x3f]
+}
+
+/// A varint with room for any length.
+const WIDE_LENGTH: [u8; 5] = [0x80, 0x80, 0x80, 0x80, 0];
 
 /// The reason of a [`DecodeError::Malformed`] for which Go has a message of its own.
 pub const INVALID_UTF8: &str = "a string is not valid UTF-8";

@@ -252,7 +252,17 @@ fn entries_that_only_older_etcd_proposes_decode() {
         assert_eq!(request_of(field(4, &put).into()).unwrap().put.unwrap().key, "k");
         assert!(decode::<PutRequest>(put.into()).is_err());
     }
-    let user_get = request_of(field(1101, &field(1, b"a\xff")).into()).unwrap();
-    assert_eq!(user_get.auth_user_get.unwrap().name, "a\x1f");
-    assert!(request_of(field(100, &field(2, b"a\xff")).into()).is_err());
+}
+
+#[test]
+fn names_that_are_not_utf8_stay_distinct_and_match_their_proposer() {
+    for byte in 0x80..=0xff {
+        let name = [&b"a"[..], &[byte; 100]].concat();
+        let entry = [field(100, &field(2, &name)), field(1101, &field(1, &name))].concat();
+        let request = request_of(entry.into()).unwrap();
+        let escape = char::from_u32(0x10fe00 + u32::from(byte)).unwrap();
+        let expected = format!("a{}", escape.to_string().repeat(100));
+        assert_eq!(request.auth_user_get.unwrap().name, expected);
+        assert_eq!(request.header.unwrap().username, expected);
+    }
 }
