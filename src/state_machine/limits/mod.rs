@@ -85,6 +85,11 @@ pub const COMPACTION_BITMAP_REVISIONS_MAX: i64 = 1 << 28;
 
 /// The keys that a transaction's ranges between two writes may visit in all. No other entry is applied meanwhile.
 pub const TXN_VISITED_KEYS_MAX: usize = 1 << 25;
+/// The memory for each value that a range compare has fetched. The value itself is replaced by a placeholder.
+pub const COMPARED_VALUE_BYTES: usize = 256;
+/// The fewest and the most such values in one batch. Each batch may read every leaf, and is listed without yielding.
+pub const COMPARED_VALUES_MIN: usize = 1 << 10;
+pub const COMPARED_VALUES_MAX: usize = 1 << 18;
 /// Keys that a range deletion collects per step before it deletes them.
 pub const APPLY_SLICE_KEYS: usize = 1024;
 /// The length of their copies at which it collects no more.

@@ -1,6 +1,7 @@
 //! Applies a log entry: checks alarms and permissions, then dispatches on the request type.
 
 use crate::auth::AuthError;
+use crate::limits::{COMPARED_VALUE_BYTES, COMPARED_VALUES_MAX, COMPARED_VALUES_MIN};
 use crate::mvcc::index::KeyIndexTree;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::window::EventWindowSnapshot;
@@ -10,10 +11,10 @@ use crate::state::compare::{TxnRangeCompareEvaluator, has_sliced};
 use crate::state::error::StateError;
 use crate::state::outcome::{ApplyResponse, Outcome, PutOutcome, RangeOutcome, TxnOperationOutcome, TxnOutcome};
 use crate::state::placeholder::PlaceholderKeyValues;
-use crate::state::plan::{TxnPlanner, needed_by_put, needed_by_txn, reads_values};
+use crate::state::plan::{TxnPlanner, needed_batch, needed_by_put, reads_values};
 use crate::state::quota;
 use crate::state::read::Records;
-use crate::state::run::txn::{PendingTxn, TxnCompareKeyValues};
+use crate::state::run::txn::PendingTxn;
 use crate::state::run::{PartlyAppliedEntry, PendingApplyWork, RunningDeleteRange, WriteRevisionTracker};
 use bytes::Bytes;
 use ringd_proto::etcdserverpb::{
@@ -21,7 +22,6 @@ use ringd_proto::etcdserverpb::{
     TxnRequest,
 };
 use smallvec::SmallVec;
-use std::collections::HashMap;
 use std::time::Duration;
 
 /// A committed raft entry with its decoded request.
@@ -47,8 +47,36 @@ pub enum ApplyProgress {
     Done(Outcome),
     /// The work budget ran out mid-entry. Call [`State::resume`] before applying, publishing or checkpointing anything.
     More,
-    /// Nothing was applied: the caller must fetch the key-values at these revisions and retry.
+    /// Nothing was written: the caller must fetch the key-values at these revisions, and pass them to [`State::apply`]
+    /// with the same entry. Only with [`ApplyLimits`] can this happen again in mid-entry.
     NeedsRecords(Vec<Revision>),
+}
+
+/// The memory that apply may use for a transaction's reads, by default without limit. Nothing replicated depends on it.
+#[derive(Clone, Copy, Debug)]
+pub struct ApplyLimits {
+    /// The bytes of the ranges between writes at which the response is given up.
+    pub(crate) held_bytes: usize,
+    /// The values that range compares fetch at a time.
+    pub(crate) compared_values: usize,
+}
+
+impl ApplyLimits {
+    pub fn within(bytes: usize) -> ApplyLimits {
+        ApplyLimits {
+            held_bytes: bytes,
+            compared_values: (bytes / COMPARED_VALUE_BYTES).clamp(COMPARED_VALUES_MIN, COMPARED_VALUES_MAX),
+        }
+    }
+}
+
+impl Default for ApplyLimits {
+    fn default() -> ApplyLimits {
+        ApplyLimits {
+            held_bytes: usize::MAX,
+            compared_values: usize::MAX,
+        }
+    }
 }
 
 /// Looks up records in the in-memory event window first, then among those that the caller fetched.
@@ -79,7 +107,9 @@ impl State {
         let is_admitted = || self.check_alarms(request).is_ok() && self.check_permission(request).is_ok();
         let mut needed = match (&request.put, &request.txn) {
             (Some(put), _) if put.ignore_value && is_admitted() => Vec::from_iter(needed_by_put(put, self.keys())),
-            (None, Some(txn)) if reads_values(txn) && is_admitted() => needed_by_txn(txn, self.keys(), self.revision),
+            (None, Some(txn)) if reads_values(txn) && is_admitted() => {
+                needed_batch(txn, self.keys(), self.revision, b"", self.limits.compared_values).revisions
+            }
             _ => return Vec::new(),
         };
         if !needed.is_empty() {
@@ -100,6 +130,11 @@ impl State {
     /// # Panics
     /// If the entry does not come after the last one, or the last one is still in progress.
     pub fn apply(&mut self, entry: &CommittedEntry<'_>, fetched: &impl Records, budget: usize) -> ApplyProgress {
+        if let Some(txn) = self.running.as_mut().and_then(|running| running.waiting_txn()) {
+            assert_eq!(entry.index, self.applied_index, "the last entry is still in progress");
+            txn.supply(fetched);
+            return self.resume(budget);
+        }
         self.assert_follows(entry.index, entry.term);
         let started = self.begin(entry, fetched);
         if let Err(StateError::MissingRecord(_)) = started {
@@ -133,18 +168,17 @@ impl State {
         self.spent_work
     }
 
-    /// Limits the memory of the key-values that a transaction reads between its writes. Only responses depend on it.
-    pub fn set_held_bytes_max(&mut self, bytes: usize) {
-        self.held_bytes_max = bytes;
+    pub fn set_limits(&mut self, limits: ApplyLimits) {
+        self.limits = limits;
     }
 
     fn run_slice(&mut self, running: Box<PartlyAppliedEntry>, budget: usize) -> ApplyProgress {
         match self.run(running, budget.max(1)) {
             Ok(response) => self.done(response),
-            Err(running) => {
-                self.running = Some(running);
-                ApplyProgress::More
-            }
+            Err(running) => match self.running.insert(running).waiting_txn() {
+                Some(txn) => ApplyProgress::NeedsRecords(txn.missing().to_vec()),
+                None => ApplyProgress::More,
+            },
         }
     }
 
@@ -302,24 +336,12 @@ impl State {
                 steps,
             ))));
         }
-        let mut records = HashMap::new();
-        for revision in needed_by_txn(txn, self.keys(), self.revision) {
-            self.spent_work += 1;
-            if window.get(revision).is_none() {
-                let record = fetched
-                    .owned_record(revision)
-                    .ok_or(StateError::MissingRecord(revision))?;
-                records.insert(revision, record);
-            }
+        let mut pending = self.begin_compares(txn);
+        pending.supply(fetched);
+        match pending.missing().first() {
+            Some(&revision) => Err(StateError::MissingRecord(revision)),
+            None => Ok(ApplyStartResult::Work(PendingApplyWork::Txn(pending))),
         }
-        let records = TxnCompareKeyValues {
-            window,
-            fetched: records,
-        };
-        Ok(ApplyStartResult::Work(PendingApplyWork::Txn(PendingTxn::compare(
-            txn.clone(),
-            records,
-        ))))
     }
 
     pub(crate) fn planner<R: Records, T>(

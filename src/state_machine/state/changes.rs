@@ -304,7 +304,7 @@ impl StateRestorer {
             standby: self.standby,
             running: None,
             spent_work: 0,
-            held_bytes_max: usize::MAX,
+            limits: Default::default(),
         }
     }
 }

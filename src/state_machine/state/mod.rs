@@ -95,8 +95,7 @@ pub struct State {
     running: Option<Box<PartlyAppliedEntry>>,
     /// See [`State::spent_work`].
     spent_work: usize,
-    /// See [`State::set_held_bytes_max`].
-    held_bytes_max: usize,
+    limits: apply::ApplyLimits,
 }
 
 impl State {

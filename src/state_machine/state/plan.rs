@@ -201,21 +201,46 @@ pub fn possible_operations<'a, K: KeyIndexReader>(
 /// The revisions whose values the transaction may need, without duplicates: a superset of those that
 /// [`TxnPlanner::plan`] reads. `at_main` is the newest revision.
 pub fn needed_by_txn(request: &TxnRequest, keys: &impl KeyIndexReader, at_main: i64) -> Vec<Revision> {
+    needed_batch(request, keys, at_main, b"", usize::MAX).revisions
+}
+
+/// A part of [`needed_by_txn`]. It has all the values of single keys, and those of ranges up to its `horizon`.
+pub(crate) struct NeededBatch {
+    pub revisions: Vec<Revision>,
+    /// The first key of the next batch, if there is one.
+    pub horizon: Option<Bytes>,
+}
+
+/// The batch with the next `count` values that range compares need, from the key `from` on.
+pub(crate) fn needed_batch(
+    request: &TxnRequest,
+    keys: &impl KeyIndexReader,
+    at_main: i64,
+    from: &[u8],
+    count: usize,
+) -> NeededBatch {
     let mut needed = KeyValuesNeededByTxn::default();
     collect_needed(request, keys, at_main, &mut needed);
-    let KeyValuesNeededByTxn {
-        mut revisions,
-        intervals,
-    } = needed;
-    for (start, end) in union(intervals) {
-        for_each(keys, start, end.to_request(), at_main, |_, meta| {
+    let mut revisions = needed.revisions;
+    let full = revisions.len().saturating_add(count.max(1));
+    let mut horizon = None;
+    for (start, end) in union(needed.intervals) {
+        let start = start.max(from);
+        if horizon.is_some() || !end.contains(start, start) {
+            continue;
+        }
+        for_each(keys, start, end.to_request(), at_main, |key, meta| {
+            if revisions.len() == full {
+                horizon = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
             revisions.push(meta.revision);
             ControlFlow::Continue(())
         });
     }
     revisions.sort_unstable();
     revisions.dedup();
-    revisions
+    NeededBatch { revisions, horizon }
 }
 
 /// The stored key-values whose values a transaction needs.

@@ -81,6 +81,14 @@ impl PartlyAppliedEntry {
     pub fn new(work: PendingApplyWork, writing: WriteRevisionTracker) -> PartlyAppliedEntry {
         PartlyAppliedEntry { work, writing }
     }
+
+    /// The transaction, if it waits for records.
+    pub fn waiting_txn(&mut self) -> Option<&mut PendingTxn> {
+        match &mut self.work {
+            PendingApplyWork::Txn(txn) if !txn.missing().is_empty() => Some(txn),
+            _ => None,
+        }
+    }
 }
 
 impl WriteRevisionTracker {

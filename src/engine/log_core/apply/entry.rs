@@ -186,7 +186,6 @@ impl EntryApplier {
                 Ok(None)
             }
             ApplyProgress::Done(outcome) => {
-                loader.release_found();
                 let current = self.current.take().expect("an entry is being applied");
                 if outcome.result.is_ok() && quota::stores_metadata(&current.entry.request) {
                     checkpoints.count_growth(current.entry.length as u64);

@@ -109,14 +109,6 @@ impl ApplyPageLoader {
         &self.found
     }
 
-    /// Frees the fetched key-values, of which one entry can need many.
-    pub fn release_found(&mut self) {
-        if !self.found.is_empty() {
-            self.found = HashMap::new();
-            self.placeholders = PlaceholderKeyValues::default();
-        }
-    }
-
     /// Continues the fetch, by a bounded number of MVCC records.
     pub fn step<D: Disk + ?Sized>(&mut self, disk: &mut D) -> Result<KeyValueFetchProgress, PageFileLoadError> {
         if self.is_reading() {

@@ -26,6 +26,10 @@ pub struct TxnRangeCompareEvaluator {
     /// `None` once all are evaluated.
     pass: Option<Box<Pass>>,
     decided: Results,
+    /// The key from which on the caller has not fetched the values yet.
+    horizon: Option<Bytes>,
+    /// The key at or after the horizon whose value the pass waits for.
+    awaited: Option<Bytes>,
     /// The cost of the last `step` call, in units of the apply budget.
     cost: usize,
 }
@@ -74,6 +78,10 @@ impl TxnRangeCompareEvaluator {
         let resume = keys.range(&start, RangeEnd::from_request(&end), at_main, &mut |key, meta| {
             seen += 1;
             pass.advance(Some(key), &mut self.decided);
+            if self.horizon.as_ref().is_some_and(|horizon| horizon[..] <= *key) && pass.compares_values() {
+                self.awaited = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
             self.cost += pass.check(&meta, records, &mut self.decided);
             if pass.has_open() && self.cost < APPLY_SLICE_RECORDS {
                 ControlFlow::Continue(())
@@ -82,12 +90,23 @@ impl TxnRangeCompareEvaluator {
             }
         });
         self.cost += seen * pass.groups.len() * APPLY_SLICE_COST / INDEX_SLICE_ENTRIES;
-        match resume {
-            Some(key) => pass.resume = key.into(),
+        match self.awaited.clone().or(resume.map(Bytes::from)) {
+            Some(key) => pass.resume = key,
             None => pass.advance(None, &mut self.decided),
         }
         self.pass.take_if(|pass| pass.next_start().is_none());
         self.is_done()
+    }
+
+    /// Announces that the following steps get only the values of the keys before `horizon`.
+    pub(crate) fn set_horizon(&mut self, horizon: Option<Bytes>) {
+        self.horizon = horizon;
+        self.awaited = None;
+    }
+
+    /// The key at which the next batch of values must begin, once the pass cannot go on without it.
+    pub(crate) fn awaited_key(&self) -> Option<&[u8]> {
+        self.awaited.as_deref()
     }
 
     /// Records the result of a compare that the caller has evaluated.
@@ -176,6 +195,11 @@ impl Pass {
 
     fn has_open(&self) -> bool {
         self.groups.iter().any(|group| !group.open.is_empty())
+    }
+
+    fn compares_values(&self) -> bool {
+        let mut open = self.groups.iter().filter_map(|group| group.open.first());
+        open.any(|&at| needs_values(&self.compares[at].0))
     }
 
     /// The next key that can matter; `None` if the pass is complete.

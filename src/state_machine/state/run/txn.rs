@@ -7,7 +7,7 @@ use crate::state::State;
 use crate::state::compare::TxnRangeCompareEvaluator;
 use crate::state::error::StateError;
 use crate::state::outcome::{RangeOutcome, TxnOperationOutcome, TxnOutcome};
-use crate::state::plan::TxnStep;
+use crate::state::plan::{TxnStep, needed_batch};
 use crate::state::range::{RangeEvaluator, RangeResultKey};
 use crate::state::read::Records;
 use crate::state::run::{RunningDeleteRange, WriteRevisionTracker};
@@ -30,9 +30,11 @@ pub(crate) enum PendingTxn {
 
 /// The stored key-values that a transaction's compares and checks need, held until its branches are chosen.
 pub(crate) struct TxnCompareKeyValues {
-    pub window: EventWindowSnapshot,
+    window: EventWindowSnapshot,
     /// The records that were fetched because they are not in the in-memory event window.
-    pub fetched: HashMap<Revision, Bytes>,
+    fetched: HashMap<Revision, Bytes>,
+    /// The records of the current batch that remain to be fetched.
+    missing: Vec<Revision>,
 }
 
 impl Records for TxnCompareKeyValues {
@@ -70,15 +72,27 @@ enum RunningTxnOperation {
 }
 
 impl PendingTxn {
-    /// Starts applying a transaction by evaluating its range compares.
-    pub fn compare(request: TxnRequest, records: TxnCompareKeyValues) -> PendingTxn {
-        let request = Box::new(request);
-        let comparing = TxnRangeCompareEvaluator::new(&request);
-        PendingTxn::Compare {
-            request,
-            comparing,
-            records,
+    /// The records that must be supplied before the transaction can go on.
+    pub fn missing(&self) -> &[Revision] {
+        match self {
+            PendingTxn::Compare { records, .. } => &records.missing,
+            PendingTxn::Execute(_) => &[],
         }
+    }
+
+    /// Takes those of the missing records that `fetched` has.
+    pub fn supply(&mut self, fetched: &impl Records) {
+        let PendingTxn::Compare { records, .. } = self else {
+            return;
+        };
+        records.fetched.reserve(records.missing.len());
+        records.missing.retain(|&revision| {
+            let Some(record) = fetched.owned_record(revision) else {
+                return true;
+            };
+            records.fetched.insert(revision, record);
+            false
+        });
     }
 
     /// Starts applying a transaction whose branches are already chosen, by executing `steps`.
@@ -94,6 +108,34 @@ impl PendingTxn {
 }
 
 impl State {
+    /// Starts applying a transaction by evaluating its range compares.
+    pub(crate) fn begin_compares(&mut self, request: &TxnRequest) -> PendingTxn {
+        let request = Box::new(request.clone());
+        let mut comparing = TxnRangeCompareEvaluator::new(&request);
+        let records = self.next_values(&request, &mut comparing);
+        PendingTxn::Compare {
+            request,
+            comparing,
+            records,
+        }
+    }
+
+    /// Lists the next batch of values. They come in batches because a range compare can need all of the store's.
+    fn next_values(&mut self, request: &TxnRequest, comparing: &mut TxnRangeCompareEvaluator) -> TxnCompareKeyValues {
+        let from = comparing.awaited_key().unwrap_or_default();
+        let batch = needed_batch(request, self.keys(), self.revision, from, self.limits.compared_values);
+        comparing.set_horizon(batch.horizon);
+        self.spent_work += batch.revisions.len();
+        let window = self.window.view();
+        let mut missing = batch.revisions;
+        missing.retain(|revision| window.get(*revision).is_none());
+        TxnCompareKeyValues {
+            window,
+            fetched: HashMap::new(),
+            missing,
+        }
+    }
+
     pub(crate) fn run_txn(
         &mut self,
         writing: &mut WriteRevisionTracker,
@@ -107,7 +149,10 @@ impl State {
         } = run
         {
             while !comparing.is_done() {
-                if *budget == 0 {
+                if comparing.awaited_key().is_some() {
+                    *records = self.next_values(request, comparing);
+                }
+                if *budget == 0 || !records.missing.is_empty() {
                     return None;
                 }
                 comparing.step(self.keys(), self.revision, records);
@@ -189,7 +234,7 @@ impl State {
                 .iter()
                 .map(RangeResultKey::size)
                 .sum::<usize>();
-            if run.visited_keys > 2 * TXN_VISITED_KEYS_MAX || run.held_bytes > self.held_bytes_max {
+            if run.visited_keys > 2 * TXN_VISITED_KEYS_MAX || run.held_bytes > self.limits.held_bytes {
                 writing.wants_response = false;
                 return Some(RangeOutcome::Skipped);
             }

@@ -81,7 +81,7 @@ fn short_ranges_between_writes_use_up_the_budget() {
 fn ranges_over_a_transactions_own_puts_give_up_the_response_but_not_the_writes() {
     for (ranges, is_complete) in [(10, true), (1000, false)] {
         let mut member = Member::new();
-        member.state.set_held_bytes_max(1 << 20);
+        member.state.limits.held_bytes = 1 << 20;
         let reads = vec![Request::RequestRange(range("key", "kez")); ranges];
         let request = [puts(1000), reads, vec![Request::RequestPut(put("last", "1"))]].concat();
         let Ok(ApplyResponse::Txn(outcome)) = member.apply_raw(&entry(txn(request))).result else {
@@ -138,6 +138,29 @@ fn any_compare() -> impl Strategy<Value = Compare> {
 }
 
 proptest! {
+    /// The harness fetches as many values at a time as its budget says.
+    #[test]
+    fn batches_of_values_give_the_same_outcome_as_one_fetch(
+        writes in prop::collection::vec((1..12u8, 0..5u8), 0..20),
+        compares in prop::collection::vec(any_compare(), 1..100),
+        batch in 1..5usize,
+    ) {
+        let guarded = |compare: &[Compare]| nested(TxnRequest { compare: compare.to_vec(), ..Default::default() });
+        let mut request = txn(compares.chunks(1).map(guarded).collect());
+        request.failure = request.success.split_off(compares.len() / 2);
+        let [whole, batched] = [usize::MAX, batch].map(|budget| {
+            let mut member = Member::new();
+            for &(key, value) in &writes {
+                member.put(PutRequest { key: letter(key), value: letter(value), ..Default::default() }).unwrap();
+            }
+            member.checkpoint();
+            member.restart();
+            member.budget = budget;
+            member.txn(request.clone()).unwrap()
+        });
+        prop_assert_eq!(whole, batched);
+    }
+
     #[test]
     fn shared_pass_gives_each_compare_its_own_result(
         writes in prop::collection::vec((1..12u8, 0..5u8), 0..12),

@@ -75,8 +75,8 @@ impl Member {
     /// Applies a request, fetching the stored key-values that it needs, and publishes the new read snapshot.
     fn fetch_and_apply(&mut self, request: &InternalRaftRequest) -> outcome::Outcome {
         self.index += 1;
+        self.state.limits.compared_values = self.budget;
         let needs = self.state.required_records(request);
-        let mut fetched = HashMap::new();
         let entry = CommittedEntry {
             index: self.index,
             term: 1,
@@ -86,23 +86,26 @@ impl Member {
         };
         if !needs.is_empty() {
             // Apply may not need the key-values in `needs`, so try without them; if it asks, it must ask for all.
-            match self.state.apply(&entry, &fetched, self.budget) {
+            match self.state.apply(&entry, &HashMap::new(), self.budget) {
                 ApplyProgress::NeedsRecords(missing) => {
                     self.count(1);
                     assert_eq!(missing, needs);
                 }
-                progress => return self.finish(progress),
+                progress => return self.finish(&entry, progress),
             }
-            let placeholders = self.state.placeholders(request);
-            fetched.extend(needs.iter().map(|at| {
-                let stored = &self.records[at].1;
-                let value = KeyValueView::decode(stored).expect("a record").value;
-                let placeholder = placeholders.of(*at, value);
-                (*at, placeholder.unwrap_or_else(|| stored.clone()))
-            }));
         }
-        let progress = self.state.apply(&entry, &fetched, self.budget);
-        self.finish(progress)
+        let progress = self.state.apply(&entry, &self.fetch(request, &needs), self.budget);
+        self.finish(&entry, progress)
+    }
+
+    fn fetch(&self, request: &InternalRaftRequest, needs: &[Revision]) -> HashMap<Revision, Bytes> {
+        let placeholders = self.state.placeholders(request);
+        HashMap::from_iter(needs.iter().map(|at| {
+            let stored = &self.records[at].1;
+            let value = KeyValueView::decode(stored).expect("a record").value;
+            let placeholder = placeholders.of(*at, value);
+            (*at, placeholder.unwrap_or_else(|| stored.clone()))
+        }))
     }
 
     fn count(&self, what: usize) {
@@ -111,7 +114,7 @@ impl Member {
         self.seen.set(seen);
     }
 
-    fn finish(&mut self, mut progress: ApplyProgress) -> outcome::Outcome {
+    fn finish(&mut self, entry: &CommittedEntry<'_>, mut progress: ApplyProgress) -> outcome::Outcome {
         loop {
             match progress {
                 ApplyProgress::Done(outcome) => {
@@ -122,6 +125,10 @@ impl Member {
                 ApplyProgress::More => {
                     self.count(2);
                     progress = self.state.resume(self.budget);
+                }
+                ApplyProgress::NeedsRecords(needs) if self.state.running.is_some() => {
+                    self.count(1);
+                    progress = self.state.apply(entry, &self.fetch(entry.request, &needs), self.budget);
                 }
                 ApplyProgress::NeedsRecords(needs) => panic!("{needs:?} were already provided"),
             }

@@ -14,6 +14,7 @@ use ringd_base::io::disk::Disk;
 use ringd_base::memory::Class;
 use ringd_proto::delta::is_delta_entry;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_state_machine::state::apply::ApplyLimits;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state::quota;
@@ -50,7 +51,7 @@ impl Storage {
     pub fn begin_batch(&mut self, cx: &mut LogContext, now: Duration) {
         if !self.is_up_to_date(cx) {
             let reads = self.space.memory.pool.of(Class::Reads);
-            cx.state.set_held_bytes_max(reads.ceiling);
+            cx.state.set_limits(ApplyLimits::within(reads.ceiling));
             self.outcomes.begin(now);
         }
         self.checkpoints.update_overrun(cx.replica.node_ref(), cx.is_replaying);

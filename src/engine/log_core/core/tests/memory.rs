@@ -416,3 +416,35 @@ fn records_for_a_compare_are_read_in_batches() {
         );
     }
 }
+
+#[test]
+fn compare_of_many_values_fetches_them_in_bounded_batches() {
+    const KEYS: usize = 3000;
+    let mut boot = boot();
+    boot.options.memory.window = 1;
+    boot.options.memory.pool = ringd_base::memory::PoolBounds::fixed(|_| 256 << 10);
+    let mut harness = LogCoreHarness::new(boot);
+    for key in 0..KEYS {
+        harness.apply(put(&format!("key{key:04}"), if key == KEYS - 1 { 1001 } else { 1000 }));
+    }
+    for _ in 0..3 {
+        harness.now += CHECKPOINT_INTERVAL;
+        harness.put("other", b"1");
+    }
+    for (range_end, holds) in [("key2999", true), ("kez", false)] {
+        let equal = Compare {
+            key: "key".into(),
+            range_end: range_end.into(),
+            target: compare::CompareTarget::Value as i32,
+            target_union: Some(compare::TargetUnion::Value(vec![b'v'; 1000].into())),
+            ..Default::default()
+        };
+        let (outcome, _) = harness.apply(txn_entry(vec![equal], [keep("key0007")]));
+        assert!(
+            matches!(outcome.result, Ok(ApplyResponse::Txn(ref txn)) if txn.succeeded == holds),
+            "{outcome:?}"
+        );
+        let held = harness.core.storage.loader().found().len();
+        assert!((1..KEYS / 2).contains(&held), "{held}");
+    }
+}
