@@ -119,13 +119,10 @@ pub fn close(mut wire: Wire, choices: &mut Choices) {
 pub fn disturb(wire: &mut Wire, choices: &mut Choices) {
     match choices.below(12) {
         0..3 => wire.settle(),
-        3 => wire.with_tls(|tls| tls.send_close_notify()),
+        3 => wire.close_notify(),
         4 => wire.with_tls(|tls| drop(tls.refresh_traffic_keys())),
         // A bad record makes the client's session send a fatal alert, properly encrypted.
-        5 => wire.with_tls(|tls| {
-            let _ = tls.read_tls(&mut &record(choices)[..]);
-            let _ = tls.process_new_packets();
-        }),
+        5 => wire.decrypt(&record(choices)),
         6 => wire.outgoing.extend_from_slice(&record(choices)),
         7 => wire.outgoing.extend_from_slice(&choices.run(128 << 10)),
         8 => wire.outgoing = damage(choices, wire.outgoing.to_vec())[..].into(),

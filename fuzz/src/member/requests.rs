@@ -81,8 +81,16 @@ pub fn schema_of(method: Method) -> &'static Schema {
 }
 
 pub fn message(series: &Series, choices: &mut Choices, schema: &'static Schema) -> Vec<u8> {
+    // A third of the choices that make the room large.
+    let is_padded = matches!(choices.0.first(), Some(180..=200));
     let room = room(choices);
-    series.generator.message(choices, schema, room)
+    let mut message = series.generator.message(choices, schema, room);
+    if is_padded {
+        // The generator's sizes rarely come near a limit. Any byte below 128 is a whole key, length or number.
+        let padding = (room - message.len()) * choices.below(256) / 255;
+        message.extend([choices.below(128) as u8].repeat(padding));
+    }
+    message
 }
 
 fn call(series: &Series, client: &mut Client, choices: &mut Choices) {

@@ -39,7 +39,13 @@ pub struct Series {
 fn flags(target: Target, has_auth: bool) -> &'static [&'static str] {
     match (target, has_auth) {
         (_, false) => &[],
-        (Target::Peers, true) => &["--io-driver=epoll", "--initial-cluster-state=auto"],
+        // This mode waits some election timeouts before it bootstraps.
+        (Target::Peers, true) => &[
+            "--io-driver=epoll",
+            "--initial-cluster-state=auto",
+            "--heartbeat-interval=50",
+            "--election-timeout=250",
+        ],
         (_, true) => &["--io-driver=epoll", "--metrics=extensive"],
     }
 }

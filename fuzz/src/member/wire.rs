@@ -48,6 +48,7 @@ pub struct Wire {
     /// What has arrived, after decryption.
     pub incoming: Vec<u8>,
     received: usize,
+    has_sent_close_notify: bool,
 }
 
 impl Wire {
@@ -59,6 +60,7 @@ impl Wire {
             outgoing: BytesMut::new(),
             incoming: Vec::new(),
             received: 0,
+            has_sent_close_notify: false,
         }
     }
 
@@ -84,6 +86,11 @@ impl Wire {
         let mut records = Vec::new();
         while tls.write_tls(&mut records).is_ok_and(|written| written > 0) {}
         self.outgoing.extend_from_slice(&records);
+    }
+
+    pub fn close_notify(&mut self) {
+        self.has_sent_close_notify = true;
+        self.with_tls(|tls| tls.send_close_notify());
     }
 
     pub fn queue(&mut self, plaintext: &[u8]) {
@@ -140,7 +147,7 @@ impl Wire {
 
     fn receive(&mut self) -> bool {
         let mut buffer = [0; 32 << 10];
-        let mut bytes = match self.socket.as_mut().map(|socket| socket.read(&mut buffer)) {
+        let bytes = match self.socket.as_mut().map(|socket| socket.read(&mut buffer)) {
             Some(Ok(length @ 1..)) if self.received < RECEIVED_BYTES_MAX => &buffer[..length],
             Some(Err(error)) if error.kind() == ErrorKind::WouldBlock => return false,
             _ => {
@@ -150,14 +157,22 @@ impl Wire {
         };
         self.received += bytes.len();
         cost::count_traffic(bytes.len());
-        let Some(tls) = &mut self.tls else {
-            self.incoming.extend_from_slice(bytes);
-            return true;
+        match self.tls {
+            Some(_) => self.decrypt(bytes),
+            None => self.incoming.extend_from_slice(bytes),
+        }
+        true
+    }
+
+    /// Passes records to the TLS session, and queues its replies.
+    pub fn decrypt(&mut self, mut bytes: &[u8]) {
+        // rustls asserts that it sends no alert after close_notify, and a bad record would ask for one.
+        let Some(tls) = self.tls.as_mut().filter(|_| !self.has_sent_close_notify) else {
+            return;
         };
         while !bytes.is_empty() && matches!(tls.read_tls(&mut bytes), Ok(1..)) && tls.process_new_packets().is_ok() {
             let _ = tls.reader().read_to_end(&mut self.incoming);
         }
         self.with_tls(|_| {});
-        true
     }
 }
