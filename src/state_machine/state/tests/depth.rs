@@ -258,7 +258,7 @@ fn entries_that_only_older_etcd_proposes_decode() {
 fn names_that_are_not_utf8_stay_distinct_and_match_their_proposer() {
     for byte in 0x80..=0xff {
         let name = [&b"a"[..], &[byte; 100]].concat();
-        let entry = [field(100, &field(2, &name)), field(1101, &field(1, &name))].concat();
+        let entry = [field(100, &field(2, &name)), field(1102, &field(1, &name))].concat();
         let request = request_of(entry.into()).unwrap();
         let escape = char::from_u32(0x10fe00 + u32::from(byte)).unwrap();
         let expected = format!("a{}", escape.to_string().repeat(100));
