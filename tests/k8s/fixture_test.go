@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -82,7 +83,9 @@ func newFixture(t *testing.T, s setup) *fixture {
 		s.reverseKey = suite.PodReverseKeyFunc(s.resourcePrefix, !s.clusterScoped)
 	}
 	if s.endpoints == nil {
-		s.endpoints = cluster.Start(t, 1, "--watch-progress-notify-interval=1s").Addresses()
+		size, err := strconv.Atoi(cmp.Or(os.Getenv("RINGD_STORAGE_MEMBERS"), "1"))
+		must(t, err)
+		s.endpoints = cluster.Start(t, size, "--watch-progress-notify-interval=1s").Addresses()
 	}
 	scheme := runtime.NewScheme()
 	metav1.AddToGroupVersion(scheme, metav1.SchemeGroupVersion)
