@@ -253,7 +253,7 @@ struct KeyValuesNeededByTxn<'a> {
 
 type KeyInterval<'a> = (&'a [u8], RangeEnd<'a>);
 
-/// Merges intervals into disjoint ones that cover the same keys.
+/// Merges intervals into disjoint ones that cover the same keys. An overlap would let a batch end where it began.
 fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
     intervals.sort_unstable_by_key(|(start, _)| *start);
     let mut disjoint: Vec<KeyInterval<'_>> = Vec::new();
@@ -261,6 +261,7 @@ fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
         match (disjoint.last_mut(), end) {
             (Some((_, RangeEnd::Unbounded)), _) => break,
             (Some((_, RangeEnd::Before(last))), RangeEnd::Before(end)) if start <= *last => *last = end.max(*last),
+            (Some((first, last)), RangeEnd::Unbounded) if last.contains(first, start) => *last = RangeEnd::Unbounded,
             _ => disjoint.push((start, end)),
         }
     }
