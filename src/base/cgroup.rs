@@ -25,7 +25,11 @@ fn lowest_quota(root: &Path, groups: &str) -> Option<f64> {
 
 /// The files of the memory limits. They stay open, so that a lack of descriptors does not look like a lifted limit.
 #[derive(Debug)]
-pub struct MemoryLimitFiles(Vec<File>);
+pub struct MemoryLimitFiles {
+    limits: Vec<File>,
+    /// The `memory.stat` of a v1 cgroup whose ancestors are hidden. v2 has nothing that shows their limits.
+    statistics: Option<File>,
+}
 
 impl MemoryLimitFiles {
     pub fn of_this_process() -> MemoryLimitFiles {
@@ -37,12 +41,19 @@ impl MemoryLimitFiles {
         const NAMES: [&str; 3] = ["memory.limit_in_bytes", "memory.max", "memory.high"];
         let groups = directories(root, groups, "memory");
         let paths = groups.iter().flat_map(|group| NAMES.map(|name| group.join(name)));
-        MemoryLimitFiles(paths.filter_map(|path| File::open(path).ok()).collect())
+        // Only the machine's root has a release agent. It has no ancestors, and its statistics are costly to read.
+        let top = root.join("memory");
+        let has_ancestors = !top.join("release_agent").exists();
+        MemoryLimitFiles {
+            limits: paths.filter_map(|path| File::open(path).ok()).collect(),
+            statistics: File::open(top.join("memory.stat")).ok().filter(|_| has_ancestors),
+        }
     }
 
     /// The current limit in bytes. Without one, it is larger than any machine's memory.
     pub fn read(&self) -> io::Result<u64> {
-        self.0.iter().try_fold(u64::MAX, |lowest, file| {
+        let inherited = self.statistics.as_ref().map_or(Ok(u64::MAX), hierarchical_limit)?;
+        self.limits.iter().try_fold(inherited, |lowest, file| {
             let mut buffer = [0; 32];
             let length = file.read_at(&mut buffer, 0)?;
             match String::from_utf8_lossy(&buffer[..length]).trim() {
@@ -51,6 +62,16 @@ impl MemoryLimitFiles {
             }
         })
     }
+}
+
+/// The lowest memory limit of a v1 cgroup and all its ancestors.
+fn hierarchical_limit(statistics: &File) -> io::Result<u64> {
+    let mut buffer = [0; 4096];
+    let length = statistics.read_at(&mut buffer, 0)?;
+    let text = String::from_utf8_lossy(&buffer[..length]);
+    let mut lines = text.lines();
+    let limit = lines.find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    limit.map_or(Ok(u64::MAX), |limit| limit.parse().map_err(io::Error::other))
 }
 
 fn groups_of_this_process() -> String {

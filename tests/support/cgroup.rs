@@ -42,6 +42,21 @@ impl MemoryCgroup {
         Ok(group)
     }
 
+    /// A child without a limit of its own, and its directory. Reports a skip unless the cgroup has version 1.
+    pub fn unlimited_child(&self) -> Option<(Self, PathBuf)> {
+        if self.limit == "memory.max" {
+            super::skipped("a memory cgroup of version 1");
+            return None;
+        }
+        let directory = self.directory.join("child");
+        fs::create_dir(&directory).expect("a child cgroup");
+        let child = Self {
+            directory: directory.clone(),
+            limit: self.limit,
+        };
+        Some((child, directory))
+    }
+
     /// Changes the limit, as an in-place resize of a pod does.
     pub fn resize(&self, bytes: u64) {
         fs::write(self.directory.join(self.limit), bytes.to_string()).expect("a limit above the usage");

@@ -4,7 +4,8 @@
 use ringd::proto::etcdserverpb as pb;
 use std::path::Path;
 use support::cgroup::MemoryCgroup;
-use support::server::{Program, Server};
+use support::mount::MountedFileSystem;
+use support::server::{Program, Server, bound_to_this_thread};
 use support::{etcd, incompressible, wait};
 
 const MIB: u64 = 1 << 20;
@@ -104,6 +105,30 @@ fn raised_limit_ends_nospace_without_a_restart() {
     wait::until("the shares have grown", || limits(&server) == limits(&expected));
     wait::until("NOSPACE has ended", || put_all(&server, long_keys(0..1)) == 1);
     assert_eq!(put_all(&server, long_keys(30_000..50_000)), 20_000);
+}
+
+/// The container sees its own cgroup as the root, as a task's container does on ECS.
+#[test]
+fn limit_of_a_hidden_parent_cgroup_sets_the_budget() {
+    let (Some(parent), Some(_may_mount)) = (MemoryCgroup::create(256 * MIB), MountedFileSystem::tmpfs(MIB)) else {
+        return;
+    };
+    let Some((cgroup, directory)) = parent.unlimited_child() else {
+        return;
+    };
+    let mut server = Server::prepare(Program::Ringd, &["--cores=1"]);
+    let ringd = server.command(Program::Ringd);
+    let mut command = bound_to_this_thread("unshare".into());
+    let script = r#"mount --bind "$0" /sys/fs/cgroup/memory && exec "$@""#;
+    command.args(["--mount", "sh", "-c", script]).arg(directory);
+    command.arg(ringd.get_program()).args(ringd.get_args());
+    cgroup.confine(&mut command);
+    server.spawn_command(command).expect("a process");
+    server.wait_until_healthy().expect("a healthy member");
+    let index_share = || limits(&server)[0] / MIB;
+    assert_eq!(index_share(), 88);
+    parent.resize(512 * MIB);
+    wait::until("the budget follows", || index_share() == 176);
 }
 
 #[test]
@@ -228,6 +253,20 @@ fn range_delete_of_long_keys_copies_them_only_into_its_events() {
     assert_eq!(response.deleted, KEYS as i64);
     let grown = server.usage().peak_resident_bytes.saturating_sub(before);
     assert!(grown < (KEYS * KEY_BYTES / 3 * 4) as u64, "grew by {} MiB", grown / MIB);
+}
+
+/// 0.3.0 held these keys in 61 % of the index's share.
+#[test]
+fn lease_does_not_hold_its_keys_a_second_time() {
+    const KEYS: usize = 55_000;
+    let mut server = start(None, &["--memory-budget=64MiB"]);
+    server.with_channel(async |channel| channel.grant_lease(LEASE, 9000).await);
+    let puts = (0..KEYS).map(|number| etcd::leased_put(format!("{number:0400}"), "", LEASE));
+    assert_eq!(put_all(&server, puts), KEYS);
+    server.restart_cleanly();
+    server.put("key", "value");
+    let percent = 100 * used(&server, "index") / limits(&server)[0];
+    assert!(percent < 70, "{percent} %");
 }
 
 /// An expiry proposes the same entry.
