@@ -16,6 +16,9 @@ use ringd_storage::pages::CompressionOptions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// What the process takes outside its budget, whatever the size of that.
+const PROCESS_BYTES: u64 = 32 << 20;
+
 /// The limits that follow from `--memory-budget`, in bytes. Writes and page caches have memory set aside, because they
 /// must always make progress; the rest is the pool. A limit is raised if it cannot hold the largest message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +31,22 @@ pub struct MemoryBudget {
     pub page_caches: usize,
     /// Compression dictionaries.
     pub dictionaries: usize,
+    /// The largest index that the container holds beside everything else. A given budget allows only the share.
+    index_capacity: usize,
 }
 
 impl MemoryBudget {
+    /// This budget for an index of `index_bytes` that grew under a limit of `previous_max`. An index cannot shrink
+    /// with the container, so one that is near or beyond its new share keeps as much of that limit as fits.
+    #[must_use]
+    pub(crate) fn keeping_index(mut self, index_bytes: usize, previous_max: usize) -> MemoryBudget {
+        let share = self.log_core.index_max;
+        if index_bytes >= share / 4 * 3 {
+            self.log_core.index_max = previous_max.min(self.index_capacity).max(share);
+        }
+        self
+    }
+
     /// The page store's options for compressing large values.
     pub fn compression(&self, config: &Config) -> CompressionOptions {
         CompressionOptions {
@@ -114,6 +130,11 @@ impl MemoryBudget {
             log_core,
             page_caches,
             dictionaries,
+            index_capacity: if flag == 0 {
+                usize::try_from(available.saturating_sub(PROCESS_BYTES)).unwrap_or(usize::MAX) / 16 * INDEX_SIXTEENTHS
+            } else {
+                index_max
+            },
         }
     }
 }
@@ -253,6 +274,17 @@ mod tests {
     fn doubled_index_fits_a_container_that_the_budget_nearly_fills() {
         let index_max = |flag: u64| MemoryBudget::within(256 << 20, flag << 20, REQUEST).log_core.index_max >> 20;
         assert_eq!([0, 64, 128, 144, 208].map(index_max), [88, 44, 88, 81, 104]);
+    }
+
+    #[test]
+    fn large_index_keeps_as_much_of_its_limit_as_fits_a_smaller_container() {
+        let index_max = |flag: u64, index: usize, previous: usize| {
+            let budget = MemoryBudget::within(256 << 20, flag << 20, REQUEST);
+            budget.keeping_index(index << 20, previous << 20).log_core.index_max >> 20
+        };
+        assert_eq!([10, 70, 100].map(|index| index_max(0, index, 700)), [88, 154, 154]);
+        assert_eq!([44, 120].map(|previous| index_max(0, 100, previous)), [88, 120]);
+        assert_eq!(index_max(128, 100, 700), 88);
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub mod repair;
 pub mod services;
 pub mod snapshots;
 pub mod spans;
+pub mod tcp_gateway;
 pub mod transport;
 
 use ringd_engine::limits::snapshots::{SNAPSHOT_STEP_RECORDS, SNAPSHOT_WRITE_BYTES};
@@ -83,18 +84,20 @@ pub const SPARE_TXN_OPERATIONS_MAX: usize = 16;
 /// Size of the buffer that consecutive proposals share. One allocation per proposal would cost more, because another
 /// thread frees it.
 pub const API_PROPOSALS_BYTES: usize = 32 << 10;
-/// Streams with `require-leader` are closed after this many election timeouts without a leader. Same as etcd.
-pub const LEADERLESS_ELECTIONS: u32 = 3;
+/// Streams with `require-leader` are closed after this many election timeouts without a leader; etcd takes 2 to 3.
+pub const LEADERLESS_ELECTIONS: u32 = 2;
+/// All endless streams are closed after this many election timeouts out of service.
+pub const OUT_OF_SERVICE_ELECTIONS: u32 = 3;
 /// The log core times out requests itself and reports why. A request handler waits this much longer for that reply.
 pub const API_LOG_CORE_GRACE: Duration = Duration::from_millis(500);
 /// Promotions per serve core that are being forwarded to the leader.
 pub const API_FORWARDS: usize = 1024;
 /// Leases that each serve core can renew without a round trip to the log core, at about 70 bytes each.
 pub const API_RENEWERS: usize = 65_536;
-/// How long a call or a connection waits for a member that repairs itself or leaves. It is below a lease's lowest TTL.
+/// How long a call or a connection waits for a member that is out of service. It is below a lease's lowest TTL.
 pub const OUT_OF_SERVICE_WAIT: Duration = Duration::from_secs(1);
-/// The same once a repair has taken that long. It leaves a probe the time to send its request.
-pub const LONG_REPAIR_WAIT: Duration = Duration::from_millis(100);
+/// The same once it has been so for that long. It leaves a probe the time to send its request.
+pub const LONG_ABSENCE_WAIT: Duration = Duration::from_millis(100);
 /// Requests per serve core that may wait for this member to catch up, or to apply the login that issued their token.
 pub const API_DELAYED_REQUESTS: usize = 4096;
 /// Request bytes that each serve core buffers for [`API_DELAYED_REQUESTS`], and as many again while it waits for
@@ -144,7 +147,7 @@ pub const API_VALUE_COPIES: usize = 3;
 pub const API_STREAMED_RANGE_BYTES: usize = 1 << 10;
 /// Memory per operation of a transaction's response that returns no records.
 pub const TXN_OPERATION_BYTES: usize = 128;
-/// What the steps of one transaction's response may take even with a small budget: 32 768 ranges.
+/// The memory that the steps of one transaction's response may take even with a small budget: 32 768 ranges.
 pub const TXN_STEPS_BYTES_MIN: usize = 32 << 20;
 /// A transaction whose response needs more memory than this reserves it before it is proposed.
 pub const TXN_UNRESERVED_BYTES: usize = 64 << 10;

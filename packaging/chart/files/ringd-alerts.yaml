@@ -40,12 +40,19 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is full"
           manual: docs/runbooks/disk-full.md
+      - alert: RingdOutOfService
+        expr: ringd_out_of_service{job!=""} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve, and sends its clients to the other members"
+          manual: docs/runbooks/member-down.md
       - alert: RingdOutOfSpace
         expr: ringd_out_of_space{job!=""} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is out of space, which raises no alarm on a learner"
+          summary: "{{ $labels.instance }} is out of space, which raises no alarm while a quorum has space"
           manual: docs/runbooks/database-full.md
       - alert: RingdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8

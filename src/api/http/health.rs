@@ -11,6 +11,14 @@ pub(super) type Failure<'a> = &'a str;
 /// etcd serves no probe until it is ready; ringd does, and reports this health failure.
 const NOT_READY: &str = "the member has not published its name and client URLs or caught up yet";
 
+/// Why a member that is not ready serves no reads.
+fn unreadiness(status: &Status) -> String {
+    match status.impairment {
+        Some(cause) => format!("this member is out of service: {}", cause.describe()),
+        None => NOT_READY.to_string(),
+    }
+}
+
 /// The kind of health probe: `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProbeKind {
@@ -130,7 +138,7 @@ impl HealthCheck {
             }
             HealthCheck::DataCorruption => status.repair.clone().map_or(Ok(()), Err),
             HealthCheck::LinearizableRead if status.leader == 0 => Err("etcdserver: no leader".to_string()),
-            HealthCheck::LinearizableRead if !status.is_ready => Err(NOT_READY.to_string()),
+            HealthCheck::LinearizableRead if !status.is_ready => Err(unreadiness(status)),
             HealthCheck::NonLearner => {
                 let member = status.members.iter().find(|member| member.id == own);
                 match member.map(|member| MemberRole::of(member, Some(&status.membership.own))) {
@@ -139,6 +147,7 @@ impl HealthCheck {
                     Some(MemberRole::Voter | MemberRole::ReadOnly) | None => Ok(()),
                 }
             }
+            HealthCheck::ApplyProgress if status.impairment.is_some() => Err(unreadiness(status)),
             HealthCheck::ApplyProgress => status.stall.clone().map_or(Ok(()), Err),
             _ => Ok(()),
         }
@@ -163,7 +172,7 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
     match serializable {
         false if status.repair.is_some() => status.repair.clone(),
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
-        false if !status.is_ready => Some(NOT_READY.to_string()),
+        false if !status.is_ready => Some(unreadiness(status)),
         // Liveness probes are serializable or exclude NOSPACE, and a restart frees no space.
         false if !excluded.iter().any(|name| name == AlarmType::Nospace.as_str_name()) => status
             .shortage
@@ -187,7 +196,7 @@ pub(super) fn response(problem: Option<String>) -> Response {
 }
 
 /// The response of `/livez`, `/readyz` and the paths below them. The checks are listed on failure or with `verbose`. A
-/// full disk (`shortage`) is no failure, because reads, deletions, compactions and leases still work.
+/// full disk (`shortage`) alone is no failure, because reads, deletions, compactions and leases still work.
 pub(super) fn checks_response(
     kind: ProbeKind,
     results: &[(HealthCheck, Result<(), String>)],

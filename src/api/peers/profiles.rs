@@ -1,9 +1,9 @@
 //! The exchange of member profiles (see `log_core::mailbox::profile`).
 //!
 //! A profile travels in a header of the peer endpoint `/version`, so an etcd member gets only a request that it knows,
-//! and is recognized by the missing header. A member that has membership flags (such as `--learner-role`) or is out of
-//! space polls its peers and asks them to poll back. Any other member polls only while it knows such a peer, so a
-//! healthy cluster without membership flags never polls.
+//! and is recognized by the missing header. A member that has membership flags (such as `--learner-role`) or is unfit
+//! polls its peers and asks them to poll back. Any other member polls while it knows such a peer, and once after a
+//! voter has connected. So a healthy cluster without membership flags does not poll.
 //!
 //! The header is `X-Ringd-Profile`, with JSON, and `/version?ringd=announce` asks a peer to poll back. A manual
 //! promotion first requests the learner's profile, so that it is refused even for a new replica, or for a learner that

@@ -59,6 +59,8 @@ pub(super) async fn status(cx: &Context, _: StatusRequest) -> Result<StatusRespo
             .iter()
             .map(|cause| format!("writes are refused: {cause}")),
     );
+    let impairment = status.impairment;
+    errors.extend(impairment.map(|cause| format!("this member is out of service: {}", cause.describe())));
     let (version, db_size_quota) = cx.settings(|settings| (settings.version.to_string(), settings.quota_reported));
     Ok(StatusResponse {
         header: Some(cx.header()),
@@ -137,6 +139,7 @@ pub(super) fn health_list(core: &mut ApiCore, net: &mut Net, caller: Caller, _: 
 pub(super) fn health_watch(core: &mut ApiCore, net: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let request: HealthCheckRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
     let response = match request.service.as_str() {
+        "" if !core.is_serving() => return Err(error::not_ready()),
         "" => SERVING,
         _ => HealthCheckResponse {
             status: ServingStatus::ServiceUnknown as i32,

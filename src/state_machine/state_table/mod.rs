@@ -75,75 +75,75 @@ macro_rules! table {
 // y: allowed, w: delayed, N: refused. The letters of the columns are those of `MemberState::letter`, followed by the
 // roles open, copying, standby and fenced.
 table! {
-    //                S J C U K V D R Q P L H I T F N G X O W Z   o c s f
+    //                S J C U K V D R Q P L H I T F N G X O W Z E   o c s f
     /// Runs raft's timers, and responds to its messages.
-    Raft             [y y y y y y y y N y y y N y y y y y y y y] [y y y y]
+    Raft             [y y y y y y y y N y y y N y y y y y y y y y] [y y y y]
     /// Takes part in elections.
-    Vote             [y y y y y y y y N y N y N y y y y y y y y] [y y y y]
+    Vote             [y y y y y y y y N y N y N y y y y y y y y y] [y y y y]
     /// Accepts a leadership transfer.
-    Lead             [y y y y N N N N N N N N y N N y y N y N N] [y y y y]
+    Lead             [y y y y N N N N N N N N y N N y y N y N N N] [y y y y]
     /// Applies committed entries.
-    Apply            [y y y y y y y N N N y N N y y y y y y y y] [y y y y]
+    Apply            [y y y y y y y N N N y N N y y y y y y y y y] [y y y y]
     /// Removes compacted records.
-    Compact          [y y y y y y y N N N y y N y y y y y y y y] [y y y y]
+    Compact          [y y y y y y y N N N y y N y y y y y y y y y] [y y y y]
     /// Writes checkpoints, and rewrites corrupt parts of its files.
-    Checkpoint       [y y y y y y y y y N y y N y y y y y y y y] [y y y y]
+    Checkpoint       [y y y y y y y y y N y y N y y y y y y y y y] [y y y y]
     /// Proposes lease expiries, alarms and its own attributes.
-    Maintain         [y y y y y y y N N N y y N y N y y y y y y] [y y y y]
+    Maintain         [y y y y y y y N N N y y N y N y y y y y y y] [y y y y]
     /// Accepts the proposals of the serve cores.
-    Propose          [y y y y y y y y y y y y y y N y y y y y y] [y y y y]
+    Propose          [y y y y y y y y y y y y y y N y y y y y y y] [y y y y]
     /// Proposes delta entries.
-    MakeDeltas       [y y y y N N N N N N y N y y y y y y y y y] [y y y y]
+    MakeDeltas       [y y y y N N N N N N y N y y y y y y y y y y] [y y y y]
     /// Verifies its files.
-    Scrub            [y N N N y N N N N N N y N y y y y y y y y] [y y y y]
+    Scrub            [y N N N y N N N N N N y N y y y y y y y y y] [y y y y]
     /// Sends a native snapshot as a follower.
-    SendSnapshot     [y y y y N N N N N N y y N y y y y y y y y] [y y y y]
+    SendSnapshot     [y y y y N N N N N N y y N y y y y y y y y y] [y y y y]
     /// Sends one as the leader, which is the last resort. Its corruption may lie in no live page.
-    LeaderSnapshot   [y y y y y N y y y N y y N y y y y y y y y] [y y y y]
+    LeaderSnapshot   [y y y y y N y y y N y y N y y y y y y y y y] [y y y y]
     /// Gives a peer its hash.
-    PeerHash         [y y y y y N N N N N y y y y y y y y y y y] [y y y y]
+    PeerHash         [y y y y y N N N N N y y y y y y y y y y y y] [y y y y]
 
-    //                S J C U K V D R Q P L H I T F N G X O W Z   o c s f
+    //                S J C U K V D R Q P L H I T F N G X O W Z E   o c s f
     /// Completes the handshakes of gRPC's balancers. A refusal follows a short wait, as does that of every call
     /// that is delayed meanwhile.
-    Connect          [y w w w y N N N N N N y y y y w N N N y N] [y y y y]
+    Connect          [y w w w y N N N N N N y y y y w N N N y N N] [y y y y]
     /// Serves gRPC's health and reflection services.
-    Probe            [y y y y y y y y y y y y y y y y y y y y y] [y y y y]
+    Probe            [y y y y y y y y y y y y y y y y y y y y y y] [y y y y]
     /// Reports its status.
-    Status           [y w y w y y y y y w w y y y y y y y y y w] [y y y y]
+    Status           [y w y w y y y y y w w y y y y y y y y y w y] [y y y y]
     /// Reads or watches keys.
-    Read             [y w w w y w w w w w w y y y y y y y w y w] [y N y y]
+    Read             [y w w w y w w w w w w y y y y y y y w y w w] [y N y y]
     /// Changes keys, leases, users or the compact revision.
-    Write            [y w w w y w w w w w w y y y y y y y w y w] [y N N N]
+    Write            [y w w w y w w w w w w y y y y y y y w y w w] [y N N N]
     /// Serves any other call: membership, alarms, logins, quotas and the like.
-    Administer       [y w w w y w w w w w w y y y y y y y w y w] [y y y y]
+    Administer       [y w w w y w w w w w w y y y y y y y w y w y] [y y y y]
     /// Hashes the history for a client.
-    Hash             [y w w w y w w w w w w y y y y y y y w y w] [y y y y]
+    Hash             [y w w w y w w w w w w y y y y y y y w y w y] [y y y y]
     /// Streams a backup.
-    Backup           [y w w w y w w w w w w y y y y y y y w y w] [y N y y]
+    Backup           [y w w w y w w w w w w y y y y y y y w y w y] [y N y y]
     /// Streams a backup while it has no leader, for the recovery from a lost quorum.
-    LeaderlessBackup [y w y N y N N N N N N y y y y y y y N y N] [y N y y]
+    LeaderlessBackup [y w y N y N N N N N N y y y y y y y N y N y] [y N y y]
     /// Accepts a stream that stays open until it is canceled.
-    OpenStream       [y y y y y y y y y y y y y N N y y y y y y] [y y y y]
+    OpenStream       [y y y y y y y y y y y y y N N y y y y y y y] [y y y y]
 
     // The files of a stopped member record only the states L and I.
-    //                S J C U K V D R Q P L H I T F N G X O W Z   o c s f
+    //                S J C U K V D R Q P L H I T F N G X O W Z E   o c s f
     /// Converts the directory for etcd.
-    Export           [y y y y y y y y y y N y y y y y y y y y y] [y N N N]
+    Export           [y y y y y y y y y y N y y y y y y y y y y y] [y N N N]
     /// Restores a new member from the directory.
-    Restore          [y y y y y y y y y y N y N y y y y y y y y] [y N y y]
+    Restore          [y y y y y y y y y y N y N y y y y y y y y y] [y N y y]
     /// Writes a backup of what is intact.
-    Salvage          [y y y y y y y y y y N y N y y y y y y y y] [y N y y]
+    Salvage          [y y y y y y y y y y N y N y y y y y y y y y] [y N y y]
     /// Hashes, counts or prints the member's data.
-    ReadData         [y y y y y y y y y y N y N y y y y y y y y] [y y y y]
+    ReadData         [y y y y y y y y y y N y N y y y y y y y y y] [y y y y]
     /// Reports the directory as valid.
-    Verify           [y y y y y y y y y y N y N y y y y y y y y] [y y y y]
+    Verify           [y y y y y y y y y y N y N y y y y y y y y y] [y y y y]
     /// Defragments the page file.
-    Defragment       [y y y y y y y y y y y y N y y y y y y y y] [y y y y]
+    Defragment       [y y y y y y y y y y y y N y y y y y y y y y] [y y y y]
     /// Prints the WAL.
-    ReadWal          [y y y y y y y y y y y y y y y y y y y y y] [y y y y]
+    ReadWal          [y y y y y y y y y y y y y y y y y y y y y y] [y y y y]
     /// Starts with `--force-new-cluster`.
-    ForceNewCluster  [y y y y y y y y y y N y y y y y y y y y y] [y y y y]
+    ForceNewCluster  [y y y y y y y y y y N y y y y y y y y y y y] [y y y y]
 }
 
 /// For each operation, the states that delay it and those that refuse it, so that a check is two bit tests.
@@ -176,6 +176,11 @@ impl MemberStates {
     #[inline]
     pub fn allows(self, operation: Operation) -> bool {
         self.permit(operation) == Permit::Allowed
+    }
+
+    /// Whether the member sends its clients away (safety rule 69). The states only say why.
+    pub fn is_out_of_service(self) -> bool {
+        self.permit(Operation::Connect) == Permit::Refused
     }
 
     /// Fails with a state that refuses `operation`.

@@ -71,6 +71,8 @@ states! {
     ServeCoreStuck 'W' "a serve core of this member is stuck; restart the member";
     /// The log core spins or is blocked (safety rule 67).
     LogCoreStuck 'Z' "this member's log core is stuck; restart the member";
+    /// It is out of space, stalled or stuck, while the other voters form a healthy quorum (safety rule 69).
+    Impaired 'E' "this member is impaired, and leaves its clients to the others; see its /readyz";
 }
 
 /// The states that hold for a member.

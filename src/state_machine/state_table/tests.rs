@@ -25,7 +25,7 @@ fn strictest_state_decides_and_is_named() {
 #[test]
 fn columns_are_in_the_order_of_their_enums() {
     let letters: String = MemberState::ALL.iter().map(|state| state.letter()).collect();
-    assert_eq!(letters, "SJCUKVDRQPLHITFNGXOWZ");
+    assert_eq!(letters, "SJCUKVDRQPLHITFNGXOWZE");
     assert_eq!(ClusterRole::ALL.map(|role| role as usize), [0, 1, 2, 3]);
 }
 

@@ -6,6 +6,7 @@
 
 mod clients;
 mod control;
+mod grey;
 mod run;
 mod scenarios;
 
@@ -59,6 +60,7 @@ on_ringd! {
     #[ignore = "soak"] frozen [] frozen;
     #[ignore = "soak"] stuck_serve_core [ServeCoreStuck] frozen;
     #[ignore = "soak"] stuck_log_core [LogCoreStuck] cut_off;
+    #[ignore = "soak"] impaired [Impaired] down;
     #[ignore = "soak"] sent_a_snapshot [Installing] sent_a_snapshot;
     #[ignore = "soak"] joining [Joining] joining;
     #[ignore = "soak"] unconfirmed_users [UnconfirmedUsers] restarted_alone;

@@ -11,7 +11,7 @@ const FOLLOWER: usize = 2;
 const VALUE_BYTES: usize = 1 << 20;
 
 /// Takes every free block of the file system.
-fn fill(ballast: &mut File) {
+pub fn fill(ballast: &mut File) {
     for length in [1 << 20, 4096] {
         while ballast.write_all(&vec![1; length]).is_ok() {}
     }
@@ -53,12 +53,16 @@ fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
             }
         }
         assert_eq!(cluster.sum_series(FOLLOWER, "ringd_scrub_findings_total"), 0);
-        cluster.members[FOLLOWER].kill_and_restart();
+        cluster.members[FOLLOWER].kill();
+        cluster.members[FOLLOWER].spawn().expect("it starts");
+        wait::until_async("the follower runs", async || cluster.status(FOLLOWER).await).await;
+        cluster.settle().await;
 
         channel.delete(&etcd::delete_prefix("old/")).await;
         channel.compact(channel.put("last", "").await, true).await;
         let has_space = async || cluster.sum_series(FOLLOWER, "ringd_disk_full") == 0;
         wait::until_async("the follower has space", has_space).await;
+        cluster.wait();
         cluster.members[FOLLOWER].channel().await.put("again", "").await;
         cluster.settle().await;
     });

@@ -12,7 +12,7 @@ use support::{
 };
 
 const VALUE_BYTES: usize = 200_000;
-const SMALL: usize = 2;
+const SMALL: usize = 1;
 
 fn call<Response: prost::Message + Default>(
     cluster: &Cluster,
@@ -34,7 +34,8 @@ fn alarms(cluster: &Cluster) -> Option<Vec<u64>> {
 /// Members free their space at different times, so the last one sees the others' alarms disarmed before its own.
 #[test]
 fn member_disarms_its_alarm_after_another_member_did() {
-    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &[]);
+    // Of two members, each is part of every quorum.
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 2], &[]);
     cluster.members[SMALL].set_overrides(&["--quota-backend-bytes=8000000".to_string()]);
     cluster.bootstrap();
     cluster.wait();

@@ -41,6 +41,27 @@ fn appending_a_repeated_proposal_is_detected() {
 }
 
 #[test]
+fn proposals_that_a_timer_repeats_on_a_narrow_link_are_detected() {
+    assert_detected(Server(ResendsByTimer), "makes no progress", &[], &[
+        Narrow(2, 1, 200), Narrow(1, 2, 200), ExpectPuts(2, 15_000, 1_200),
+    ]);
+}
+
+#[test]
+fn entries_that_heartbeats_repeat_on_a_narrow_link_are_detected() {
+    assert_detected(Server(ResendsOnHeartbeat), "makes no progress", &[], &[
+        Crash(3), ExpectPuts(1, 5_000, 10), Narrow(1, 3, 200), Start(3), Run(4_000), Crash(2), ExpectPuts(1, 1, 100),
+    ]);
+}
+
+#[test]
+fn proposal_is_repeated_if_the_link_or_the_leader_has_dropped_it() {
+    let acknowledged = Until(|stats| stats.acknowledged > 0);
+    assert_passes(&[], &[Cut(2, 1), Put(2, 1), Run(700), Heal, acknowledged.clone()]);
+    assert_passes(&[], &[Crash(3), BeginTransfer(3), Run(10), Put(2, 1), acknowledged]);
+}
+
+#[test]
 fn proposal_of_a_cancelled_write_is_detected() {
     assert_detected(Server(IgnoresWithdrawals), "after it was cancelled", &[CancelledCalls], &[
         Crash(1), CancelledPut(2), Until(|stats| stats.cancelled > 0), Write(3, 5),
@@ -155,8 +176,8 @@ fn members_join_and_leave_despite_a_disk_error_and_a_clock_jump() {
 }
 
 #[test]
-fn member_with_a_full_disk_rejects_writes() {
-    assert_passes(&[ShortLogs, Deltas], &[FillDisk(1), Load(1), Until(|stats| stats.refused > 0)]);
+fn quorum_with_full_disks_rejects_writes() {
+    assert_passes(&[ShortLogs, Deltas], &[FillDisk(1), FillDisk(2), Load(1), Until(|stats| stats.refused > 0)]);
 }
 
 #[test]
@@ -211,12 +232,8 @@ fn sources_identity_in_a_native_snapshot_is_detected() {
 }
 
 #[test]
-fn native_snapshot_older_than_its_offer_is_detected() {
-    assert_detected(Bug::StaleSnapshotSource, "retained log", &[ShortLogs, NativeSnapshots], &[
-        Crash(3), Write(1, 100), StopLoad, Run(100),
-        Checkpoint(2), Put(1, 1), Run(10), Checkpoint(1),
-        Start(3), Until(|stats| stats.snapshots_from_followers > 0),
-    ]);
+fn native_snapshot_older_than_requested_is_detected() {
+    assert_detected(Bug::StaleSnapshotSource, "retained log", &[Corruption, NativeSnapshots], REPAIR);
 }
 
 /// Member 3 acknowledges entries while it fetches the snapshot that repairs it. Its source's checkpoint is old.

@@ -4,7 +4,7 @@
 
 use crate::api::error;
 use crate::api::method::Method;
-use crate::limits::{LEADERLESS_ELECTIONS, LONG_REPAIR_WAIT, OUT_OF_SERVICE_WAIT};
+use crate::limits::{LEADERLESS_ELECTIONS, LONG_ABSENCE_WAIT, OUT_OF_SERVICE_ELECTIONS, OUT_OF_SERVICE_WAIT};
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_proto::depth::{decode, decode_txn};
@@ -23,9 +23,9 @@ pub(in crate::api::core) struct CallAdmission {
     /// The member's states as of this serve core's last look at the delayed calls.
     states: MemberStates,
     has_been_ready: bool,
-    /// When the member was last seen without a repair, and how long its clients may wait for the current one.
-    intact_at: Duration,
-    repair_wait: Duration,
+    /// When the member was last seen in service, and how long its clients may wait for its return.
+    in_service_at: Duration,
+    return_wait: Duration,
     election_timeout: Duration,
     leaderless_since: Option<Duration>,
     /// Whether the member has had no leader for so long that the streams that require one were closed.
@@ -44,8 +44,8 @@ impl CallAdmission {
             raft_status,
             states: MemberState::Joining.into(),
             has_been_ready: false,
-            intact_at: Duration::ZERO,
-            repair_wait: OUT_OF_SERVICE_WAIT,
+            in_service_at: Duration::ZERO,
+            return_wait: OUT_OF_SERVICE_WAIT,
             election_timeout,
             leaderless_since: None,
             has_expired: false,
@@ -57,6 +57,10 @@ impl CallAdmission {
         self.states.allows(Operation::Read)
     }
 
+    pub fn is_out_of_service(&self) -> bool {
+        self.states.is_out_of_service()
+    }
+
     /// Whether the member's states have changed since [`Self::update_states`].
     #[inline]
     pub fn is_outdated(&self) -> bool {
@@ -65,18 +69,18 @@ impl CallAdmission {
 
     /// Reads the member's states. The caller must then dispatch the delayed calls before any other.
     pub fn update_states(&mut self, now: Duration) {
-        if self.states.permit(Operation::Connect) != Permit::Refused {
-            self.intact_at = now;
+        if !self.is_out_of_service() {
+            self.in_service_at = now;
         }
-        let is_long_repair = now >= self.intact_at + OUT_OF_SERVICE_WAIT;
-        self.repair_wait = if is_long_repair {
-            LONG_REPAIR_WAIT
+        let is_long_absence = now >= self.in_service_at + OUT_OF_SERVICE_WAIT;
+        self.return_wait = if is_long_absence {
+            LONG_ABSENCE_WAIT
         } else {
             OUT_OF_SERVICE_WAIT
         };
         let was_ready = self.is_ready();
         self.states = self.raft_status.states();
-        // A repair also ends the streams that a leader outage has left open.
+        // Leaving service also ends the streams that a leader outage has left open.
         self.has_expired &= was_ready == self.is_ready();
         self.has_been_ready |= self.is_ready();
     }
@@ -117,11 +121,11 @@ impl CallAdmission {
 
     /// Whether clients' balancers may use this member, and how long its clients wait otherwise.
     ///
-    /// A starting etcd lets them wait without limit. A corrupt one is down, so they must not wait long for a repair.
+    /// A starting etcd lets them wait without limit. A corrupt or full one is down, so they must not wait long.
     #[inline]
     pub fn gate(&self) -> Gate {
         let timeout = match self.states.permit(Operation::Connect) {
-            Permit::Refused => self.repair_wait,
+            Permit::Refused => self.return_wait,
             Permit::Delayed => Duration::MAX,
             Permit::Allowed => return Gate::Open,
         };
@@ -177,15 +181,20 @@ impl CallAdmission {
         Ok(())
     }
 
-    /// Returns true once per leader outage or repair, when streams are to be closed. Like etcd, it waits for a grace
-    /// period first, because streams are expensive to re-establish.
+    /// Returns true once per time without a leader or out of service, when streams are to be closed. Like etcd, it
+    /// waits for a grace period first, because streams are expensive to re-establish.
     pub fn poll_leaderless(&mut self, now: Duration) -> bool {
-        // The streams of a member that is out of service for a repair stall as if it had no leader.
+        // The streams of a member that is out of service stall as if it had no leader.
         if self.raft_status.leader() != 0 && self.is_ready() || !self.has_been_ready {
             (self.leaderless_since, self.has_expired) = (None, false);
             return false;
         }
         let since = *self.leaderless_since.get_or_insert(now);
-        now >= since + LEADERLESS_ELECTIONS * self.election_timeout && !std::mem::replace(&mut self.has_expired, true)
+        let elections = if self.is_ready() {
+            LEADERLESS_ELECTIONS
+        } else {
+            OUT_OF_SERVICE_ELECTIONS
+        };
+        now >= since + elections * self.election_timeout && !std::mem::replace(&mut self.has_expired, true)
     }
 }

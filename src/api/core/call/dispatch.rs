@@ -45,6 +45,7 @@ pub struct AcceptedCallHeaders {
     /// message arrives.
     has_version: bool,
     is_go_client: bool,
+    is_ringd_client: bool,
     wants_leader: bool,
     address: Option<SocketAddr>,
     span_context: Option<Box<SpanContext>>,
@@ -83,8 +84,8 @@ impl<'a> CallMetadata<'a> {
     }
 }
 
-fn is_from_go(metadata: &Metadata<'_>) -> bool {
-    (metadata.as_sent()).any(|(name, value)| name == b"user-agent" && value.starts_with(b"grpc-go/"))
+fn is_from(agent: &[u8], metadata: &Metadata<'_>) -> bool {
+    (metadata.as_sent()).any(|(name, value)| name == b"user-agent" && value.starts_with(agent))
 }
 
 /// The placeholder call table key of a call that is rejected before it gets a `CallState`.
@@ -136,12 +137,13 @@ impl RequestHandler for ApiCore {
             method,
             has_version,
             is_go_client: version.is_some(),
+            is_ringd_client: !self.admission.is_ready() && is_from(b"ringd-client/", &request.metadata()),
             wants_leader,
             address: peer.address,
             span_context: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
             credentials,
             parent: None,
-            is_proxy: method == Method::Watch && version.is_none() && is_from_go(&request.metadata()),
+            is_proxy: method == Method::Watch && version.is_none() && is_from(b"grpc-go/", &request.metadata()),
         })
     }
 
@@ -163,6 +165,7 @@ impl RequestHandler for ApiCore {
                 method,
                 has_version,
                 is_go_client,
+                is_ringd_client,
                 wants_leader,
                 address,
                 mut span_context,
@@ -179,6 +182,7 @@ impl RequestHandler for ApiCore {
                     deadline,
                     has_version,
                     is_go_client,
+                    is_ringd_client,
                     wants_leader,
                     address,
                     certificate: net.peer(call.connection).and_then(|peer| peer.common_name.clone()),
@@ -339,8 +343,23 @@ impl RequestHandler for ApiCore {
         self.services.streams_body(request)
     }
 
-    fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
-        self.peers.hand_over(stream, connection, request);
+    fn take_over(
+        &mut self,
+        listener: usize,
+        stream: SocketStream,
+        connection: http1::Connection,
+        request: http1::Request,
+    ) {
+        if let Some(connections) = self.connections() {
+            self.peers
+                .hand_over(stream, connection, request, connections.take_back(listener));
+        }
+    }
+
+    fn idle_timeout(&self, listener: usize) -> Option<Duration> {
+        // etcd keeps idle connections to a peer until the peer closes them, and a firewall may forget them meanwhile.
+        let is_peer = self.settings.listener_roles.get(listener) == Some(&ListenerRole::Peer);
+        is_peer.then_some(crate::limits::transport::CONNECTION_IO_TIMEOUT)
     }
 
     fn http_request(&mut self, net: &mut Net, exchange: HttpExchangeId, request: http1::Request, body: Vec<u8>) {
@@ -449,17 +468,21 @@ impl ApiCore {
     /// Delays a request until the member is ready, unless its client is already turning to another member.
     #[cold]
     fn delay(&mut self, net: &mut Net, caller: Caller, method: Method, message: &[u8]) {
-        let is_draining = net.is_draining(caller.call);
-        if is_draining && !method.streams_requests() {
-            net.refuse(caller.call);
-        }
-        if is_draining
-            || !self
-                .delayed
-                .push(Awaited::Readiness, net.now(), caller, method, message)
-        {
+        let now = net.now();
+        if net.is_draining(caller.call) {
+            self.send_away(net, caller, method);
+        } else if !self.delayed.push(Awaited::Readiness, now, caller, method, message) {
             self.fail(net, caller, &error::not_ready());
         }
+    }
+
+    /// Refuses a call at the level of HTTP/2. To a proxy, a gRPC status is a successful response.
+    fn send_away(&mut self, net: &mut Net, caller: Caller, method: Method) {
+        net.send_away(caller.call);
+        if !method.streams_requests() && net.is_draining(caller.call) {
+            net.refuse(caller.call);
+        }
+        self.fail(net, caller, &error::not_ready());
     }
 
     /// Resumes a call that waits for its token's login once a ReadIndex round shows that none is outstanding.
@@ -515,6 +538,10 @@ impl ApiCore {
             };
             match request.awaited {
                 _ if can_serve(&self.admission, state, &request) => self.resume(net, request),
+                // `ringd-client` repeats the call after the status too, and can show the operator its text.
+                Awaited::Readiness if self.admission.is_out_of_service() && !state.is_ringd_client => {
+                    self.send_away(net, caller, request.method);
+                }
                 Awaited::Readiness => self.fail(net, caller, &error::not_ready()),
                 Awaited::Login(_) => self.fail(net, caller, &error::timed_out()),
             }
@@ -557,7 +584,7 @@ impl ApiCore {
         }
     }
 
-    /// Fails the streams that require a leader, once there has been no leader for a while. A repair of that length ends
+    /// Fails the streams that require a leader, once there has been no leader for a while. As long out of service ends
     /// all endless streams, with a status after which clients resume them elsewhere. Called periodically.
     pub fn end_leaderless(&mut self, net: &mut Net) {
         if !self.admission.poll_leaderless(net.now()) {

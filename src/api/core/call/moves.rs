@@ -135,6 +135,7 @@ impl CallMover for ApiCore {
             writable: None,
             has_version: moved.has_version,
             is_go_client: moved.is_go_client,
+            is_ringd_client: false,
             wants_leader: moved.wants_leader,
             span_context: moved.span_context,
             credentials: Rc::new(Credentials {

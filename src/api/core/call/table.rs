@@ -82,6 +82,8 @@ pub(in crate::api) struct CallState {
     pub(in crate::api::core) has_version: bool,
     /// Whether the call has that metadata, which etcd's Go client sends.
     pub(in crate::api::core) is_go_client: bool,
+    /// Whether the call comes from `ringd-client`. It is set only while the member is not ready.
+    pub(in crate::api::core) is_ringd_client: bool,
     /// Whether the call has `hasleader: true` in its metadata.
     pub(in crate::api::core) wants_leader: bool,
     /// The trace context, if the call is traced.
@@ -130,6 +132,7 @@ impl CallState {
             writable: None,
             has_version: true,
             is_go_client: false,
+            is_ringd_client: false,
             wants_leader: false,
             span_context: None,
             credentials,
@@ -169,13 +172,13 @@ pub(in crate::api) struct Calls {
 }
 
 impl Calls {
-    pub(in crate::api::core) fn new(slow_request_threshold: Duration, metrics: LocalMetrics) -> Calls {
+    pub(in crate::api::core) fn new(slow_log: SlowLog, metrics: LocalMetrics) -> Calls {
         Calls {
             states: OrderedSlab::default(),
             held_bytes: 0,
             lease_requests: 0,
             completed: Vec::new(),
-            slow_log: SlowLog::new(slow_request_threshold),
+            slow_log,
             tracer: None,
             metrics,
         }

@@ -26,6 +26,9 @@ pub(super) fn put(text: &mut MetricsText, core: &ApiCore, status: Option<&Status
         let letter = state.letter().to_string();
         text.series(&[("state", &letter)], f64::from(states.contains(*state)));
     }
+    let help = "1 while this member sends its clients to the others, whatever the cause.";
+    let is_out_of_service = f64::from(states.is_out_of_service());
+    text.single("ringd_out_of_service", Gauge, help, is_out_of_service);
     // The thread statistics are set before the first client is served.
     let Some(activities) = settings.activities.get() else {
         return;

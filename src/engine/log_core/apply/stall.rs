@@ -1,4 +1,4 @@
-//! Detects that writes wait while apply makes no progress, for `/readyz`, the log and a metric.
+//! Detects that writes wait while apply makes no progress, which impairs the member and in the end fails `/readyz`.
 
 use crate::consensus::replica::Replica;
 use crate::limits::APPLY_STALL;
@@ -9,6 +9,8 @@ use std::time::Duration;
 /// Detects a stalled apply by sampling its progress on every raft tick.
 #[derive(Default)]
 pub struct ApplyStallDetector {
+    request_timeout: Duration,
+    fails_requests: bool,
     /// Apply's progress: the applied index, and the key-value bytes written, which grow even within one large entry.
     progress: (u64, u64),
     /// Since when writes have waited without apply making progress.
@@ -18,6 +20,18 @@ pub struct ApplyStallDetector {
 }
 
 impl ApplyStallDetector {
+    pub fn new(request_timeout: Duration) -> ApplyStallDetector {
+        ApplyStallDetector {
+            request_timeout,
+            ..ApplyStallDetector::default()
+        }
+    }
+
+    /// Whether apply has waited for so long that requests time out. A shorter wait is backpressure.
+    pub fn fails_requests(&self) -> bool {
+        self.fails_requests
+    }
+
     /// Why apply is stalled, if it is.
     pub fn cause(&self) -> Option<&String> {
         self.cause.as_ref()
@@ -37,12 +51,14 @@ impl ApplyStallDetector {
         let has_progressed = std::mem::replace(&mut self.progress, progress) != progress;
         if has_progressed || !is_applying && replica.stalled_for(now).is_zero() {
             self.waiting_since = None;
+            self.fails_requests = false;
             if self.cause.take().is_some() {
                 tracing::warn!(applied_index = progress.0, "apply is making progress again");
             }
             return;
         }
         let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        self.fails_requests = waited >= self.request_timeout;
         if waited >= APPLY_STALL && self.cause.is_none() {
             let cause = describe(is_applying, replica, checkpoints);
             tracing::error!(

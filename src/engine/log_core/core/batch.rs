@@ -162,6 +162,8 @@ impl LogCore {
             }
             cx.update_peers();
             cx.replica.record_membership();
+            self.membership
+                .update_impairment(cx, &mut self.health, &mut self.storage, now);
         }
         if change.is_promotion && waiter.is_some() {
             let result = change.result.as_ref().map(|_| ()).map_err(|error| *error);

@@ -1,5 +1,5 @@
-//! Tracks what keeps this member from serving: startup, damage, a snapshot installation, its removal and shutdown.
-//! What the resulting states allow is in [`ringd_state_machine::state_table`].
+//! Tracks what keeps this member from serving: startup, damage, an impairment, a snapshot installation, its removal and
+//! shutdown. What the resulting states allow is in [`ringd_state_machine::state_table`].
 
 mod divergence;
 mod repair;
@@ -7,6 +7,8 @@ mod repair;
 use super::{FatalError, LogContext, Options};
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
+use crate::limits::shutdown_commit_time;
+use crate::log_core::mailbox::profile::Impairment;
 use crate::log_core::membership::removal::SelfRemovalTracker;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::divergence::Divergence;
@@ -43,6 +45,10 @@ pub(super) enum ShutdownStage {
 /// The parts that decide this member's states.
 pub(super) struct Health {
     readiness: Readiness,
+    /// Why this member leaves its clients to the others.
+    impairment: Option<Impairment>,
+    /// Whether its apply is stalled meanwhile, so that an operator's calls could only time out too.
+    is_left_behind: bool,
     /// `--initial-cluster-state=auto`.
     assembles: bool,
     /// The last entry that changes users or roles among those that startup could not apply; 0 if there is none.
@@ -56,6 +62,7 @@ pub(super) struct Health {
     snapshot_install: SnapshotInstall,
     removal: SelfRemovalTracker,
     shutdown_since: Option<Duration>,
+    shutdown_commit_time: Duration,
     shutdown_stage: ShutdownStage,
 }
 
@@ -70,6 +77,8 @@ impl Health {
     pub fn new(options: &Options, node: &Node) -> Health {
         Health {
             readiness: Readiness::default(),
+            impairment: None,
+            is_left_behind: false,
             assembles: options.membership.assembles,
             users_changed_at: 0,
             incoming: RaftMessageValidator::new(options.tick, options.memory.unapplied_max()),
@@ -80,6 +89,7 @@ impl Health {
             snapshot_install: SnapshotInstall::default(),
             removal: SelfRemovalTracker::default(),
             shutdown_since: None,
+            shutdown_commit_time: shutdown_commit_time(options.election_timeout),
             shutdown_stage: ShutdownStage::Accepting,
         }
     }
@@ -91,6 +101,7 @@ impl Health {
     /// Takes over what a snapshot installation does not cure.
     pub fn inherit(&mut self, previous: Health) {
         self.readiness = previous.readiness;
+        self.impairment = previous.impairment;
         self.divergence.is_raised |= previous.divergence.is_raised;
         self.divergence.owes_comparison = previous.divergence.owes_comparison;
         self.removal = previous.removal;
@@ -115,6 +126,7 @@ impl Health {
         let readiness = match self.readiness {
             Readiness::Joining => Joining,
             Readiness::CatchingUp => CatchingUp,
+            Readiness::Serving if self.is_left_behind => CatchingUp,
             Readiness::Serving => Serving,
         };
         let has_unconfirmed_users = readiness != Serving && cx.views.index() < self.users_changed_at;
@@ -129,6 +141,16 @@ impl Health {
             .with_if(Finishing, self.shutdown_stage >= ShutdownStage::Finishing)
             .with_if(Newcomer, self.assembles && learners.contains(&cx.member_id()))
             .with_if(Removed, self.removal.is_known())
+            .with_if(Impaired, self.impairment.is_some())
+    }
+
+    pub fn impairment(&self) -> Option<Impairment> {
+        self.impairment
+    }
+
+    pub fn set_impairment(&mut self, impairment: Option<Impairment>, is_stalled: bool) {
+        self.impairment = impairment;
+        self.is_left_behind = impairment.is_some() && is_stalled;
     }
 
     /// Whether the member's states allow `operation`.
@@ -149,9 +171,9 @@ impl Health {
         self.shutdown_since.is_some() || self.shutdown_stage >= ShutdownStage::Finishing
     }
 
-    /// Returns when the shutdown began.
+    /// Returns when the shutdown stops waiting for pending requests.
     pub fn begin_shutdown(&mut self, now: Duration) -> Duration {
-        *self.shutdown_since.get_or_insert(now)
+        *self.shutdown_since.get_or_insert(now) + self.shutdown_commit_time
     }
 
     /// Returns the stage reached, which is `stage` or a later one.
@@ -222,7 +244,7 @@ impl Health {
             // raft advances its commit index to the snapshot, or replies that it already has the entries.
             self.incoming.step(*received.message, node, members, now);
             Ok(SnapshotInstallDecision::AlreadyApplied)
-        } else if self.divergence.distrusts(received.message.from) {
+        } else if self.divergence.distrusts(received.message.from, now) {
             Err("members disagree about a key-value, and the snapshot may have the wrong one".to_string())
         } else {
             let admitted = admit(&received.message, node, members);

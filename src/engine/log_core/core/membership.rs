@@ -3,6 +3,7 @@
 mod assembly;
 mod autopilot;
 mod features;
+mod impairment;
 
 use super::{Health, LogContext, LogCore, Options, Requests, Storage};
 use crate::consensus::node::quorum;
@@ -14,15 +15,15 @@ use crate::log_core::membership::autopilot::Autopilot;
 use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::membership::feature_exclusion::{FeatureExclusion, SupportFacts};
 use crate::log_core::membership::features::FeatureSupport;
+use crate::log_core::membership::impairment::ImpairmentTracker;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leader_loss::LeaderLossDetector;
-use crate::log_core::replication::leadership::{LeaderDefect, Leadership};
+use crate::log_core::replication::leadership::Leadership;
 use crate::log_core::replication::progress_hints::{HintEndpoint, ProgressHintRelay};
 use raft::eraftpb::Message;
 use ringd_base::io::disk::Disk;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use ringd_state_machine::state::features::ClusterFeature;
-use ringd_state_machine::state_table::MemberState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ pub(super) struct Membership {
     features: FeatureSupport,
     feature_exclusion: FeatureExclusion,
     autopilot: Autopilot,
+    impairment: ImpairmentTracker,
     hints: ProgressHintRelay,
 }
 
@@ -46,6 +48,7 @@ impl Membership {
             features: FeatureSupport::new(options.features),
             feature_exclusion: FeatureExclusion::default(),
             autopilot: Autopilot::new(options, member_id),
+            impairment: ImpairmentTracker::default(),
             hints: ProgressHintRelay::default(),
         }
     }
@@ -56,6 +59,7 @@ impl Membership {
         self.connected = previous.connected;
         self.features = previous.features;
         self.autopilot = previous.autopilot;
+        self.impairment = previous.impairment;
     }
 
     pub fn leadership(&self) -> &Leadership {
@@ -84,30 +88,6 @@ impl Membership {
         self.leadership
             .raft_status()
             .set_hint_subscribers(self.hints.has_subscribers());
-    }
-
-    /// Gives up the leadership if this member's disk is stalled, full or corrupt, or a serve core is stuck.
-    pub fn transfer_if_unfit(&mut self, cx: &mut LogContext, health: &Health, storage: &mut Storage, now: Duration) {
-        self.update_fitness(cx, health, storage);
-        self.leadership.transfer_if_wal_stalled(&mut cx.replica, now);
-        let is_full = storage.space().are_pages_full() && storage.checkpoints().is_over_limit();
-        let is_corrupt = health.is_corrupt(cx) || health.divergence().is_outvoted();
-        let (node, alarms) = (cx.replica.node(), cx.state.alarms());
-        self.leadership.transfer_if_out_of_space(is_full, node, alarms, now);
-        // A stuck log core sends no heartbeats, so its followers replace it by themselves.
-        let is_stuck = self
-            .leadership
-            .raft_status()
-            .states()
-            .contains(MemberState::ServeCoreStuck);
-        node.set_reluctant(is_stuck);
-        if is_corrupt {
-            self.leadership
-                .transfer_for_defect(LeaderDefect::Corrupt, node, alarms, now);
-        } else if is_stuck {
-            self.leadership
-                .transfer_for_defect(LeaderDefect::Stuck, node, alarms, now);
-        }
     }
 
     pub fn transfer_for_shutdown(&mut self, cx: &mut LogContext, now: Duration) -> bool {
@@ -270,6 +250,11 @@ impl LogCore {
     /// Whether a cluster feature is on, and no member is known to lack it.
     pub fn uses(&self, feature: ClusterFeature) -> bool {
         self.membership.uses(&self.cx, feature)
+    }
+
+    /// Whether this member polls its peers' profiles, for simulations.
+    pub fn needs_profiles(&self) -> bool {
+        self.membership.needs_profiles(&self.cx)
     }
 
     /// The autopilot, for simulations.

@@ -151,9 +151,12 @@ impl LogCore {
         if cx.ticker.next() <= now {
             let timeout_reason = self.membership.timeout_reason(cx, now);
             self.requests.tick(cx, timeout_reason, now);
-            self.requests.hold_leases_if_late(cx, self.membership.leadership(), now);
+            self.requests.protect_leases(cx, self.membership.leadership(), now);
             self.membership.tick(cx, &self.health, &mut self.requests, now);
             self.storage.track_snapshots(cx, now);
+            self.storage.sample_stall(cx, &self.health, now);
+            self.membership
+                .update_impairment(cx, &mut self.health, &mut self.storage, now);
             self.membership
                 .transfer_if_unfit(cx, &self.health, &mut self.storage, now);
             if self.health.poll_repair(cx, self.requests.pending(), now) {
@@ -166,7 +169,6 @@ impl LogCore {
             self.membership
                 .poll_autopilot(cx, &self.health, &mut self.requests, now);
             self.membership.report_if_asked(cx, &self.health);
-            self.storage.sample_stall(cx, &self.health, now);
         }
         while cx.ticker.try_tick(now) {
             if self.health.may(cx, Operation::Raft) {

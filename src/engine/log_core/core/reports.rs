@@ -79,6 +79,7 @@ impl LogCore {
             compaction_age: counters.compacted_at.map(|at| now.saturating_sub(at)),
             shortage: self.storage.space().shortage().cloned(),
             stall: self.storage.stall().cause().cloned(),
+            impairment: self.health.impairment(),
             repair: self.health.repair().status(node, now),
             repairs: self.health.repair().count(),
             data_differs: self.health.divergence().is_raised,

@@ -71,7 +71,7 @@ impl Storage {
             compaction: Compaction::new(options),
             space,
             rewrites: Rewrites::default(),
-            stall: ApplyStallDetector::default(),
+            stall: ApplyStallDetector::new(options.proposal_timeout()),
             outcomes: ApplyBatchOutcomes::default(),
         }
     }
@@ -121,7 +121,7 @@ impl Storage {
         self.checkpoints.track_snapshots(cx.replica.node_ref(), now);
     }
 
-    /// Proposes an auto compaction and the end of this member's NOSPACE, if they are due.
+    /// Proposes an auto compaction and the end of a NOSPACE alarm, if they are due.
     pub fn propose_due(&mut self, cx: &LogContext, proposals: &mut Proposals, is_established: bool, now: Duration) {
         let may_compact = is_established && cx.state.standby().role().allows(Operation::Write);
         if let Some(compaction) = self.compaction.begin_if_due(&cx.state, may_compact, now) {
@@ -281,7 +281,7 @@ impl Storage {
         let (divergence, id) = (health.divergence(), cx.member_id());
         let is_trusted = !divergence.is_raised
             || divergence.hashes().confirm(id)
-            || cx.replica.node_ref().is_leader() && !divergence.distrusts(id);
+            || cx.replica.node_ref().is_leader() && !divergence.is_outvoted();
         let is_source = is_source && is_trusted;
         let is_missing = root.fields().applied_index < index && index <= applied_index;
         if is_source && is_missing && !self.checkpoints.is_active() {

@@ -4,7 +4,7 @@
 //! handled in order, but replies may arrive in any order.
 
 use super::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
-use super::profile::{MembershipStatus, Profile, SpaceReport};
+use super::profile::{Impairment, MembershipStatus, Profile, SpaceReport};
 use super::scrub::{RewritableCorruption, ScrubTargets};
 use crate::assembly::presence::{Applicant, MemberReport};
 use crate::consensus::node::status::RaftStatus;
@@ -501,6 +501,8 @@ pub struct Status {
     pub shortage: Option<String>,
     /// Why apply is stalled, if writes have waited for a minute without progress.
     pub stall: Option<String>,
+    /// Why the member leaves its clients to the others.
+    pub impairment: Option<Impairment>,
     /// Why this member is being repaired, or waits for a repair.
     pub repair: Option<String>,
     /// The repairs of this data directory so far.

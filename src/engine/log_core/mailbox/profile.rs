@@ -31,6 +31,27 @@ impl SpaceShortage {
     }
 }
 
+/// What keeps an intact member from serving as well as the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    Space(SpaceShortage),
+    /// Apply has made no progress for as long as a request may take.
+    Stalled,
+    /// A serve core is stuck.
+    Stuck,
+}
+
+impl Impairment {
+    /// The impairment in words, for logs and probes.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Impairment::Space(shortage) => shortage.cause(),
+            Impairment::Stalled => "its apply is stalled",
+            Impairment::Stuck => "one of its serve cores is stuck",
+        }
+    }
+}
+
 /// A member's space. etcd and older releases report none, which gives the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -43,6 +64,8 @@ pub struct SpaceReport {
     pub quota_bytes: Option<u64>,
     /// The key index's share of the member's memory budget.
     pub index_bytes_max: Option<u64>,
+    /// Whether the member has raised NOSPACE by itself, and will disarm it.
+    pub owns_alarm: bool,
 }
 
 impl SpaceReport {
@@ -74,7 +97,7 @@ pub struct Profile {
     pub adds_learners: bool,
     /// `--auto-promote-learners`.
     pub promotes_learners: bool,
-    /// Whether the member would give up leadership if it got it, because it is shutting down or out of disk space.
+    /// Whether the member would give up leadership if it got it, as when it is shutting down or impaired.
     pub declines_leadership: bool,
     /// The member's space.
     pub space: SpaceReport,
@@ -105,7 +128,7 @@ impl Profile {
 
     /// Whether the other members need this profile, so that it must be polled.
     pub fn is_announced(&self) -> bool {
-        self.has_flags() || self.space.lacks.is_some()
+        self.has_flags() || self.is_unfit() || self.space.owns_alarm
     }
 
     /// Whether the member's own report rules it out for a vote or the leadership.

@@ -6,5 +6,6 @@ pub mod changes;
 pub mod conf_change;
 pub mod feature_exclusion;
 pub mod features;
+pub mod impairment;
 mod initial_root;
 pub mod removal;

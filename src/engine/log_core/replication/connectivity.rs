@@ -42,6 +42,11 @@ impl ConnectedPeers {
         self.since.contains_key(&id)
     }
 
+    /// When peer `id` connected, if it is connected.
+    pub fn since(&self, id: u64) -> Option<Duration> {
+        self.since.get(&id).copied()
+    }
+
     /// Whether peer `id` has been connected long enough to count as active.
     pub fn is_steady(&self, id: u64, now: Duration) -> bool {
         let since = self.since.get(&id);

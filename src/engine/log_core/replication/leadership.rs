@@ -5,11 +5,10 @@
 //! * If its WAL write is stalled for an election timeout, or longer if its followers are slow, while a quorum has
 //!   persisted more than it has, it transfers leadership to the most up-to-date of those members. It stays leader if
 //!   all disks are stalled.
-//! * If it has no disk space for the checkpoint that apply is waiting for, it transfers leadership to the next member
-//!   by ID that has caught up and has no CORRUPT alarm, preferably a fit one.
 //! * If it has found a corrupt page, or a CORRUPT alarm names it, so that it could not send a good snapshot, or serve
 //!   during its repair, it transfers leadership to a member that has caught up and has no CORRUPT alarm, and tries the
 //!   next one by ID after two election timeouts. It stays leader while there is none.
+//! * If it is impaired (safety rule 69), or has no disk space for the checkpoint that apply awaits, it does the same.
 //! * If one of its serve cores is stuck, it does the same, with longer pauses (safety rule 67).
 //! * If it has not heard from a quorum, it steps down, and asks a follower, which may still receive its messages, to
 //!   campaign immediately.
@@ -36,6 +35,8 @@ use std::time::Duration;
 
 /// Election timeouts between the transfers that a leader with a stuck core tries. Each failure pauses writes for one.
 const STUCK_TRANSFER_RETRY_ELECTIONS: u32 = 5;
+/// Election timeouts between the transfers that an impaired leader tries.
+const IMPAIRED_TRANSFER_RETRY_ELECTIONS: u32 = 2;
 
 /// A leadership transfer requested by a client.
 struct LeadershipTransfer {
@@ -51,6 +52,8 @@ pub enum LeaderDefect {
     Corrupt,
     /// It may not respond to what its followers forward, such as lease renewals.
     Stuck,
+    /// It is out of space or stalled, so the proposals that its followers forward may pile up.
+    Impaired,
 }
 
 /// This member's view of leadership.
@@ -69,8 +72,6 @@ pub struct Leadership {
     is_established_leader: bool,
     transfer: Option<LeadershipTransfer>,
     follower_latency: FollowerLatency,
-    /// Since when apply has been waiting for a checkpoint that lacks disk space.
-    cannot_apply_since: Option<Duration>,
     /// The transferee of the last attempt to hand over because of a defect, and when the next attempt may start.
     defect_transfer: (u64, Duration),
     /// During shutdown, how long to wait for the transferee to take over.
@@ -92,7 +93,6 @@ impl Leadership {
             is_established_leader: false,
             transfer: None,
             follower_latency: FollowerLatency::default(),
-            cannot_apply_since: None,
             defect_transfer: (0, Duration::ZERO),
             shutdown_deadline: None,
         }
@@ -280,27 +280,6 @@ impl Leadership {
         }
     }
 
-    /// Transfers leadership if apply is blocked for lack of space. The WAL may have space for a long time, so forwarded
-    /// proposals would pile up here. The transferee is the next fit member by ID, so that leadership rotates if all
-    /// are full.
-    pub fn transfer_if_out_of_space(&mut self, is_full: bool, node: &mut Node, alarms: &Alarms, now: Duration) {
-        if !is_full {
-            self.cannot_apply_since = None;
-            return;
-        }
-        let since = *self.cannot_apply_since.get_or_insert(now);
-        if now < since + self.election_timeout || !node.is_leader() || node.transferee().is_some() {
-            return;
-        }
-        if let Some(to) = next_intact_follower(node, alarms, self.member_id) {
-            tracing::warn!(
-                to = format_args!("{to:x}"),
-                "transferring leadership: no disk space to apply more entries"
-            );
-            node.transfer_leader(to);
-        }
-    }
-
     /// Transfers leadership away from this member. After an attempt that fails, the next member by ID is tried.
     pub fn transfer_for_defect(&mut self, defect: LeaderDefect, node: &mut Node, alarms: &Alarms, now: Duration) {
         let (last_tried, retry_at) = self.defect_transfer;
@@ -312,6 +291,10 @@ impl Leadership {
                 LeaderDefect::Corrupt => (
                     "transferring leadership: this member's data is corrupt",
                     CORRUPT_ALARM_RETRY_ELECTIONS,
+                ),
+                LeaderDefect::Impaired => (
+                    "transferring leadership: this member is out of space or stalled",
+                    IMPAIRED_TRANSFER_RETRY_ELECTIONS,
                 ),
                 LeaderDefect::Stuck => (
                     "transferring leadership: a serve core is stuck",

@@ -1,5 +1,6 @@
 //! Space accounting for the disk, the backend quota and the index's memory: refuses writes when one runs out, manages
-//! the NOSPACE alarm, and tells checkpoints when to reclaim space.
+//! the NOSPACE alarm, and tells checkpoints when to reclaim space. Only a limit whose [`LimitScope`] is the cluster
+//! refuses writes or raises the alarm (safety rule 69).
 //!
 //! A standby cluster must apply all that its source has accepted, or it never gets to the deletions and the compaction
 //! that cure a full source. So it ignores the backend quota, and refuses batches without the alarm, under which apply
@@ -36,6 +37,30 @@ pub enum WriteSpaceVerdict {
     Exhausted,
 }
 
+/// Whom it concerns if this member reaches one of its limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LimitScope {
+    /// No quorum has more room.
+    #[default]
+    Cluster,
+    /// Probably only this member, but the others have yet to report their current space.
+    Unconfirmed,
+    /// Only this member, but the others form no healthy quorum without it.
+    NeededMember,
+    /// Only this member, and the others form a healthy quorum.
+    DispensableMember,
+}
+
+/// The scope of each limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LimitScopes {
+    pub disk: LimitScope,
+    pub quota: LimitScope,
+    pub index: LimitScope,
+    /// Whether every quorum includes a peer with a full disk. Puts would take the space that it keeps for deletions.
+    pub are_peers_full: bool,
+}
+
 /// The state before a write that apply has begun.
 #[derive(Clone, Copy, Debug)]
 pub struct AppliedWrite {
@@ -47,6 +72,9 @@ pub struct AppliedWrite {
 pub struct StorageSpaceTracker {
     quota_bytes: Option<u64>,
     pub memory: MemoryLimits,
+    pub scopes: LimitScopes,
+    /// A member that is gone and has left its NOSPACE alarm.
+    pub abandoned_alarm: Option<u64>,
     /// How long to wait for a proposed alarm to be applied.
     alarm_timeout: Duration,
     /// The deadline of this member's pending NOSPACE proposal.
@@ -74,6 +102,8 @@ impl StorageSpaceTracker {
         StorageSpaceTracker {
             quota_bytes: options.quota_bytes,
             memory: options.memory,
+            scopes: LimitScopes::default(),
+            abandoned_alarm: None,
             alarm_timeout: options.proposal_timeout(),
             alarm_proposed: None,
             was_exhausted: false,
@@ -103,7 +133,7 @@ impl StorageSpaceTracker {
         if state.standby().has_source() {
             return self.admit_in_standby(payload, wal, state);
         }
-        if self.is_disk_full(wal) && !unblocks_compaction(quota_bytes, state) {
+        if self.is_quorum_full(wal) && !unblocks_compaction(quota_bytes, state) {
             return WriteSpaceVerdict::Refused;
         }
         let is_index_full = self.is_index_full(state) && !unblocks_compaction(quota_bytes, state);
@@ -121,7 +151,8 @@ impl StorageSpaceTracker {
     }
 
     fn admit_in_standby(&self, payload: &Bytes, wal: &wal::Writer, state: &State) -> WriteSpaceVerdict {
-        let is_full = self.is_disk_full(wal) || self.index_reaches(STANDBY_INDEX_REFUSAL_PERCENT, state);
+        let is_full = self.is_quorum_full(wal)
+            || self.scopes.index == LimitScope::Cluster && self.index_reaches(STANDBY_INDEX_REFUSAL_PERCENT, state);
         let mut request = InternalRaftRequest::default();
         if !is_full || decode_entry(payload, &mut request).is_ok() && state.is_shrinking_batch(&request) {
             WriteSpaceVerdict::Accepted
@@ -175,7 +206,7 @@ impl StorageSpaceTracker {
         charged_index_bytes(state, &self.memory) >= self.memory.index_max
     }
 
-    /// What keeps the member from storing `bytes` more.
+    /// What keeps the cluster from storing `bytes` more.
     fn lack(
         &self,
         bytes: usize,
@@ -183,9 +214,10 @@ impl StorageSpaceTracker {
         state: &State,
         checkpoints: &CheckpointScheduler,
     ) -> Option<SpaceShortage> {
-        match self.quota_bytes.filter(|_| !state.standby().has_source()) {
+        let has_quota = self.scopes.quota == LimitScope::Cluster && !state.standby().has_source();
+        match self.quota_bytes.filter(|_| has_quota) {
             Some(quota) if checkpoints.charged_size() + bytes as u64 >= quota => Some(SpaceShortage::Quota),
-            _ => is_index_full.then_some(SpaceShortage::Index),
+            _ => (is_index_full && self.scopes.index == LimitScope::Cluster).then_some(SpaceShortage::Index),
         }
     }
 
@@ -227,12 +259,13 @@ impl StorageSpaceTracker {
     }
 
     /// What this member has run out of, and its limits.
-    pub fn report(&self, state: &State, checkpoints: &CheckpointScheduler) -> SpaceReport {
+    pub fn report(&self, member_id: u64, state: &State, checkpoints: &CheckpointScheduler) -> SpaceReport {
         let mut report = SpaceReport {
             lacks: None,
             applied_index: state.applied_index(),
             quota_bytes: self.quota_bytes,
             index_bytes_max: Some(self.memory.index_max as u64),
+            owns_alarm: self.was_exhausted && state.alarms().is_raised_for(AlarmType::Nospace, member_id),
         };
         let disk = self.shortage.is_some().then_some(SpaceShortage::Disk);
         let index = charged_index_bytes(state, &self.memory) as u64;
@@ -267,8 +300,9 @@ impl StorageSpaceTracker {
         is_proposed || self.has_refused && self.is_reclaiming_space(state, checkpoints)
     }
 
-    /// Returns the request that disarms this member's NOSPACE once there is space again, with a margin. An alarm that
-    /// was raised manually or before the startup stays, except in a standby cluster.
+    /// Returns the request that disarms this member's NOSPACE, or an abandoned one, once there is space again, with a
+    /// margin. An alarm that was raised manually or before the startup stays, unless this is a standby cluster, or the
+    /// member is alone at its limit.
     pub fn disarm(
         &mut self,
         member_id: u64,
@@ -276,26 +310,36 @@ impl StorageSpaceTracker {
         checkpoints: &CheckpointScheduler,
         now: Duration,
     ) -> Option<InternalRaftRequest> {
+        if !state.alarms().is_raised(AlarmType::Nospace) || self.alarm_proposed.is_some_and(|until| until > now) {
+            return None;
+        }
+        let index_bytes = charged_index_bytes(state, &self.memory) as u64;
+        let fits_quota = (self.quota_bytes).is_none_or(|quota| has_margin(checkpoints.charged_size(), quota));
+        let fits_index = has_margin(index_bytes, self.memory.index_max as u64);
+        let has_space = fits_quota && fits_index;
+        let is_alone = !has_space
+            && (fits_quota || self.scopes.quota == LimitScope::DispensableMember)
+            && (fits_index || self.scopes.index == LimitScope::DispensableMember);
         let is_standby = state.standby().has_source();
-        if !(self.was_exhausted || is_standby) || self.alarm_proposed.is_some_and(|until| until > now) {
+        let is_raised_for = |id| state.alarms().is_raised_for(AlarmType::Nospace, id);
+        let abandoned = self.abandoned_alarm.filter(|id| has_space && is_raised_for(*id));
+        if let Some(id) = abandoned {
+            let member = format_args!("{id:x}");
+            tracing::info!(%member, "the member that was out of space is gone; disarming the NOSPACE alarm");
+        } else if !is_raised_for(member_id) {
             return None;
-        }
-        let index_max = self.memory.index_max;
-        let has_space = self
-            .quota_bytes
-            .is_none_or(|quota| checkpoints.charged_size() < quota - quota / CHECKPOINT_QUOTA_MARGIN)
-            && charged_index_bytes(state, &self.memory) < index_max - index_max / CHECKPOINT_QUOTA_MARGIN as usize;
-        let can_follow = is_standby && !self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state);
-        if !(has_space || can_follow) || !state.alarms().is_raised_for(AlarmType::Nospace, member_id) {
-            return None;
-        }
-        if has_space {
+        } else if has_space && (self.was_exhausted || is_standby) {
             tracing::info!("database is below the backend quota again; disarming the NOSPACE alarm");
-        } else {
+        } else if is_standby && !self.index_reaches(STANDBY_INDEX_ALARM_PERCENT, state) {
             tracing::info!("a standby cluster follows its source beyond the quota; disarming the NOSPACE alarm");
+        } else if is_alone {
+            tracing::info!("a quorum of the other members has space; disarming the NOSPACE alarm");
+        } else {
+            return None;
         }
         self.alarm_proposed = Some(now + self.alarm_timeout);
-        Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, member_id))
+        let owner = abandoned.unwrap_or(member_id);
+        Some(alarm_request(AlarmAction::Deactivate, AlarmType::Nospace, owner))
     }
 
     /// Updates the NOSPACE state; call it before any alarm request is applied. `is_own` is whether this member proposed
@@ -317,9 +361,10 @@ impl StorageSpaceTracker {
         }
     }
 
-    /// Keeps the duty to disarm NOSPACE across a snapshot installation.
+    /// Keeps the scopes, and the duty to disarm NOSPACE, across a snapshot installation.
     pub fn inherit(&mut self, previous: &StorageSpaceTracker) {
         self.was_exhausted |= previous.was_exhausted;
+        self.scopes = previous.scopes;
     }
 
     /// Records that a checkpoint ran out of space.
@@ -383,7 +428,16 @@ impl StorageSpaceTracker {
         }
     }
 
+    /// Whether writes wait until the peers have reported. If their disks are full too, all need their reserves.
+    pub fn awaits_peers(&self) -> bool {
+        self.shortage.is_some() && self.scopes.disk == LimitScope::Unconfirmed
+    }
+
     /// Whether writes are refused for lack of disk space.
+    fn is_quorum_full(&self, wal: &wal::Writer) -> bool {
+        self.scopes.are_peers_full || self.scopes.disk == LimitScope::Cluster && self.is_disk_full(wal)
+    }
+
     fn is_disk_full(&self, wal: &wal::Writer) -> bool {
         self.pages_are_full || wal.no_space() && self.shortage.is_some()
     }
@@ -391,7 +445,11 @@ impl StorageSpaceTracker {
     /// Logs the lack of disk space once, however many disks are full.
     fn set_shortage(&mut self, reason: String) {
         if self.shortage.is_none() {
-            tracing::warn!("{reason}; refusing writes until disk space is available");
+            if self.scopes.disk == LimitScope::Cluster {
+                tracing::warn!("{reason}; refusing writes until disk space is available");
+            } else {
+                tracing::warn!("{reason}; asking whether the other members have space");
+            }
             self.shortage = Some(reason);
         }
     }
@@ -438,6 +496,16 @@ pub fn expected_lack(report: &SpaceReport, state: &State, checkpoints: &Checkpoi
         index as u64,
     );
     (report.lacks).or(expected.filter(|_| report.applied_index < state.applied_index()))
+}
+
+/// Whether the index has less than the usual margin left of the limit in this member's `report`.
+pub fn is_index_nearly_full(report: &SpaceReport, state: &State) -> bool {
+    let is_near = |max: u64| !has_margin(charged_within(state, max as usize) as u64, max);
+    report.index_bytes_max.is_some_and(is_near)
+}
+
+fn has_margin(used: u64, limit: u64) -> bool {
+    used < limit - limit / CHECKPOINT_QUOTA_MARGIN
 }
 
 /// The memory used by keys, their revisions and leases.

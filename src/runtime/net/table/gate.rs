@@ -43,6 +43,13 @@ impl Net {
         http.is_some_and(|http| http.is_draining())
     }
 
+    /// Sends GOAWAY to the call's client, whose next connection a balancer can then give to another server.
+    pub fn send_away(&mut self, call: Call) {
+        if let Some(slot) = self.find(call.connection).filter(|_| !call.is_in_process()) {
+            self.apply_gate(slot);
+        }
+    }
+
     /// Ends a call that has had no effect and no response, so that gRPC's libraries repeat it by themselves.
     pub fn refuse(&mut self, call: Call) {
         if let (GrpcCallLocator::Stream(id), Some(slot)) = (call.id, self.find(call.connection))

@@ -103,6 +103,20 @@ fn block_thread(run: &mut Run, thread: &str) {
     bug.release(run.subject(), thread);
 }
 
+/// The subject leads, and is alone in exceeding its quota.
+pub fn impaired(run: &mut Run) {
+    run.subject().set_overrides(&["--quota-backend-bytes=8000000".into()]);
+    run.bootstrap(&[]).connect(SUBJECT);
+    for number in 0..9 {
+        run.call::<()>(OTHER, etcd::PUT, &etcd::put("large", incompressible(number, 1_000_000)));
+    }
+    run.expect_unready("out of service");
+    run.hold();
+    run.subject().stop();
+    run.subject().set_overrides(&[]);
+    run.spawn();
+}
+
 pub fn sent_a_snapshot(run: &mut Run) {
     isolate(run.bootstrap(&SHORT_LOG), OTHER);
     for _ in 0..200 {

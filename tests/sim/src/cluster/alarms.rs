@@ -5,8 +5,8 @@
 //! takes alarms from the log, and this checker validates each one against the member that proposed it:
 //!
 //! * A member may raise its alarm only if its index was full when it admitted or applied a write that needs space.
-//! * It may disarm its alarm only if an eighth of the share was free while the alarm was raised.
-//! * It must disarm it then, unless its process has restarted since it raised the alarm.
+//! * It may disarm its alarm, or an absent member's, only if an eighth of its own share was free under the alarm.
+//! * It must disarm its own then, unless its process has restarted since it raised the alarm.
 
 use super::ledger::request_id;
 use crate::model::{Op, ReferenceKvStore};
@@ -117,7 +117,7 @@ impl AlarmAudit {
         self.processes.entry(member).or_default().may_raise |= index_bytes >= self.index_max;
     }
 
-    /// Records the index size of a member whose own alarm is raised.
+    /// Records the index size of a member that knows of an alarm.
     pub fn on_alarm_active(&mut self, member: u64, index_bytes: usize) {
         let has_margin = self.has_margin(index_bytes);
         self.processes.entry(member).or_default().may_disarm |= has_margin;
@@ -135,7 +135,8 @@ impl AlarmAudit {
         if !self.validated.insert(id) {
             return Ok(());
         }
-        let (member, index_max) = (request.member_id, self.index_max);
+        // A member's request IDs begin with its own ID.
+        let (member, index_max) = (id >> 48, self.index_max);
         if request.alarm != AlarmType::Nospace as i32 {
             return Err(format!("a member proposed the unexpected {request:?}"));
         }

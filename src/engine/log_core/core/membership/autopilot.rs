@@ -26,7 +26,8 @@ impl Membership {
             storage.log_as_learner(space.lacks);
         }
         // A leader of an older release reads only this flag.
-        let declines_leadership = !may_lead || space.lacks == Some(SpaceShortage::Disk);
+        let declines_leadership =
+            !may_lead || storage.stall().fails_requests() || space.lacks == Some(SpaceShortage::Disk);
         self.autopilot.set_condition(space, declines_leadership);
         node.set_unfit(self.autopilot.unfit_members(&cx.state));
     }
@@ -56,7 +57,7 @@ impl Membership {
     /// Advances the autopilot by one raft tick.
     pub fn poll_autopilot(&mut self, cx: &mut LogContext, health: &Health, requests: &mut Requests, now: Duration) {
         let is_leaving = health.is_stopping();
-        if self.autopilot.needs_profiles() {
+        if self.needs_profiles(cx) {
             self.leadership.raft_status().request_profiles();
         }
         let (node, members) = (cx.replica.node(), cx.state.members());

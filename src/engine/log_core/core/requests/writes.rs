@@ -78,6 +78,9 @@ impl Requests {
     /// Gives up the pending writes if a tick, or a message of this type and sender, shows that this member was cut off.
     pub fn check_contact(&mut self, cx: &mut LogContext, message: Option<(MessageType, u64)>, now: Duration) {
         let node = cx.replica.node_ref();
+        if let Some((_, from)) = message {
+            self.leases.hold.on_message(from, node);
+        }
         let facts = RaftFacts {
             term: node.term(),
             role: node.role(),
@@ -108,6 +111,7 @@ impl Requests {
         self.proposals.bytes() <= limit
             && self.proposals.count() < PROPOSALS_PENDING_MAX / 4 * 3
             && !self.awaits_headroom(cx, health, storage)
+            && !storage.space().awaits_peers()
     }
 
     /// A member that passes its stalled disk cannot preallocate, and must not stop its clients for that.

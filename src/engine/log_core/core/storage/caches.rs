@@ -7,6 +7,7 @@ use crate::log_core::memory::MemoryUse;
 use crate::log_core::storage::caches::{CacheFacts, CachePlanner};
 use crate::log_core::storage::space;
 use ringd_base::memory::Pool;
+use ringd_proto::etcdserverpb::AlarmType;
 use std::time::Duration;
 
 impl Storage {
@@ -48,6 +49,12 @@ impl LogCore {
     /// Resizes all shares to `budget`, and moves the index and the caches into the pool that the serve cores use.
     /// During startup they have their own.
     pub fn share_memory(&mut self, pool: &Pool, budget: &MemoryBudget) {
+        let previous = &self.storage.space.memory;
+        let index_bytes = space::charged_index_bytes(&self.cx.state, previous);
+        // An index that exceeds its limit without the alarm was built in a larger container, as before a restart.
+        let is_inherited = index_bytes >= previous.index_max && !self.cx.state.alarms().is_raised(AlarmType::Nospace);
+        let previous_max = if is_inherited { usize::MAX } else { previous.index_max };
+        let budget = &budget.keeping_index(index_bytes, previous_max);
         let limits = budget.log_core;
         self.storage.caches = CachePlanner::new(pool, limits.window);
         self.storage.checkpoints.set_budget(budget);

@@ -6,7 +6,7 @@ use crate::log_core::apply::entry::DecodedEntry;
 use crate::log_core::core::LogContext;
 use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
 use crate::log_core::replication::proposals::ClientProposal;
-use crate::log_core::storage::space::{StorageSpaceTracker, WriteSpaceVerdict};
+use crate::log_core::storage::space::{LimitScopes, StorageSpaceTracker, WriteSpaceVerdict};
 use ringd_state_machine::state::outcome::Outcome;
 use std::time::Duration;
 
@@ -17,7 +17,13 @@ impl Storage {
 
     /// What this member has run out of, and its limits.
     pub fn space_report(&self, cx: &LogContext) -> SpaceReport {
-        self.space.report(&cx.state, &self.checkpoints)
+        self.space.report(cx.member_id(), &cx.state, &self.checkpoints)
+    }
+
+    /// Sets which limits refuse writes, and the member whose alarm this one must disarm once it has space.
+    pub fn set_limit_scopes(&mut self, scopes: LimitScopes, abandoned_alarm: Option<u64>) {
+        self.space.scopes = scopes;
+        self.space.abandoned_alarm = abandoned_alarm;
     }
 
     pub fn log_as_learner(&mut self, lacks: Option<SpaceShortage>) {

@@ -94,7 +94,7 @@ impl Autopilot {
         self.is_assembling || self.profiles.has_flags()
     }
 
-    /// Whether the peers' profiles must be polled: any member has a membership flag, joins, or was out of space.
+    /// Whether the peers' profiles must be polled: any member has a membership flag, joins, or was unfit.
     pub fn needs_profiles(&self) -> bool {
         self.is_assembling || self.profiles.own.is_announced() || self.profiles.peers().any(Profile::is_announced)
     }
@@ -113,6 +113,11 @@ impl Autopilot {
     /// This member's profile, as reported to its peers.
     pub fn own_profile(&self) -> Profile {
         self.profiles.own
+    }
+
+    /// A peer's last profile, and when it arrived.
+    pub(in crate::log_core) fn last_profile(&self, id: u64) -> Option<&(Profile, Duration)> {
+        self.profiles.last(id)
     }
 
     /// Whether `id` is known to be a read-only replica.
@@ -151,13 +156,9 @@ impl Autopilot {
 
     fn update_assembling(&mut self, members: &Members, may_act: bool, now: Duration) {
         self.applicants.retain(members, now);
-        let is_assembling = self.config.assembles
+        self.is_assembling = self.config.assembles
             && may_act
             && (self.applicants.iter().next().is_some() || members.iter().any(|member| member.is_learner));
-        if std::mem::replace(&mut self.is_assembling, is_assembling) && !self.needs_profiles() {
-            // Nothing updates them any more, so a peer that was stopping would stay unfit.
-            self.profiles = Profiles::new(self.profiles.own);
-        }
     }
 
     /// Records a raft message from a peer.

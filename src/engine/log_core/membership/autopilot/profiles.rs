@@ -50,6 +50,11 @@ impl Profiles {
         peer.or((id == self.own.id).then_some(&self.own))
     }
 
+    /// A peer's last profile, and when it arrived.
+    pub fn last(&self, id: u64) -> Option<&(Profile, Duration)> {
+        self.peers.get(&id)
+    }
+
     /// A peer's profile, if it was reported at or after `since`.
     pub fn reported_since(&self, id: u64, since: Duration) -> Option<&Profile> {
         let (profile, at) = self.peers.get(&id)?;

@@ -20,15 +20,13 @@ const ALARM_PERIOD_US: u64 = 10_000_000;
 const SETTLE_TIMEOUT_US: u64 = 100_000_000;
 
 impl SimulatedCluster {
-    /// Lets members poll their peers' roles and flags, sometimes repairs a slow disk, and adds a learner if the limits
-    /// allow another.
+    /// Lets members poll their peers' profiles. In a run with roles, sometimes repairs a slow disk, and adds a learner
+    /// if the limits allow another.
     pub(in crate::cluster) fn serve_autopilots(&mut self) {
-        if self.plan.roles.is_none() {
-            return;
-        }
+        let has_roles = self.plan.roles.is_some();
         let up: Vec<u64> = self.up().collect();
         for own in &up {
-            if !self.is_scripted && self.one_in(8) {
+            if has_roles && !self.is_scripted && self.one_in(8) {
                 let member = self.members.get_mut(own).expect("the member is up");
                 member.disk.set_delay_us(10..200);
             }
@@ -40,7 +38,7 @@ impl SimulatedCluster {
                 }
             }
         }
-        let Some((leader, members)) = self.membership().filter(|_| self.has_random_faults()) else {
+        let Some((leader, members)) = self.membership().filter(|_| has_roles && self.has_random_faults()) else {
             return;
         };
         self.raise_alarms(leader, &members);
@@ -99,8 +97,8 @@ impl SimulatedCluster {
 
     /// For a running member: whether it polls its peers' profiles, and whether it asks them to poll its own.
     fn autopilot_of(&mut self, id: u64) -> Option<(bool, bool)> {
-        let autopilot = self.members.get_mut(&id)?.core.as_mut()?.autopilot();
-        Some((autopilot.needs_profiles(), autopilot.own_profile().is_announced()))
+        let core = self.members.get_mut(&id)?.core.as_mut()?;
+        Some((core.needs_profiles(), core.autopilot().own_profile().is_announced()))
     }
 
     /// Delivers the profile of `peer` to the member `own`. Returns false if the peer is unreachable.

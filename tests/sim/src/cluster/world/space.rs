@@ -21,6 +21,8 @@ pub(super) struct KeyIndexSizeSample {
     has_write: bool,
     /// Whether the member's own NOSPACE alarm is raised.
     has_alarm: bool,
+    /// Whether that of any member is.
+    knows_alarm: bool,
 }
 
 impl KeyIndexSizeSample {
@@ -32,6 +34,7 @@ impl KeyIndexSizeSample {
             applied: core.state().applied_index(),
             has_write: member.requests.iter().any(needs_space),
             has_alarm: core.state().alarms().is_raised_for(AlarmType::Nospace, member.id),
+            knows_alarm: core.state().alarms().is_raised(AlarmType::Nospace),
         }
     }
 }
@@ -54,7 +57,7 @@ impl SimulatedCluster {
         if before.has_write {
             self.alarms.on_write(id, index_bytes);
         }
-        if before.has_alarm {
+        if before.knows_alarm {
             self.alarms.on_alarm_active(id, index_bytes);
         }
         let member = self.members.get_mut(&id).expect("the member exists");

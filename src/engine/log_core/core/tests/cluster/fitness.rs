@@ -6,12 +6,12 @@ use crate::log_core::storage::space;
 use ringd_proto::etcdserverpb::AlarmType;
 
 impl Cluster {
-    fn member(&mut self, id: u64) -> &mut LogCore {
+    pub(super) fn member(&mut self, id: u64) -> &mut LogCore {
         &mut self.up.get_mut(&id).unwrap().core
     }
 
     /// Lets member `own` poll the profile of `peer`.
-    fn poll_profile(&mut self, own: u64, peer: u64) {
+    pub(super) fn poll_profile(&mut self, own: u64, peer: u64) {
         let core = self.member(peer);
         core.membership
             .update_fitness(&mut core.cx, &core.health, &mut core.storage);
@@ -19,7 +19,7 @@ impl Cluster {
         self.request(own, |_| Request::PeerProfile { profile });
     }
 
-    fn raise(&mut self, leader: u64, alarm: AlarmType, member: u64) {
+    pub(super) fn raise(&mut self, leader: u64, alarm: AlarmType, member: u64) {
         let now = self.up[&leader].now;
         self.member(leader).propose_internal(space::alarm(alarm, member), now);
         self.settle();
