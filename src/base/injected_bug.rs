@@ -56,6 +56,10 @@ pub enum ServerBug {
     IgnoresTerm,
     /// A leader appends repeated proposals.
     IgnoresSequence,
+    /// A follower forwards an overdue proposal again without evidence of its loss.
+    ResendsByTimer,
+    /// A leader sends large entries for each heartbeat response, although earlier ones are in flight.
+    ResendsOnHeartbeat,
     /// A proposal that its client has withdrawn is proposed all the same.
     IgnoresWithdrawals,
     /// A member that was cut off proposes its pending writes again.

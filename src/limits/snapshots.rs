@@ -8,9 +8,7 @@ pub const STREAM_READS: usize = 16;
 /// Socket reads that a receiver collects for one write, however short they are.
 pub const RECEIVED_PARTS_MAX: usize = 1024;
 
-/// The leader is the source of a smaller snapshot: that costs less than a checkpoint of a follower.
-pub const FOLLOWER_SOURCE_BYTES_MIN: u64 = 32 << 20;
-/// Sources in one offer, including the leader.
+/// Sources in one offer. Leaders up to 0.4.0 list two followers before themselves.
 pub const SOURCES_MAX: usize = 3;
 
 /// How long a receiver holds an offer before it responds with its progress.
@@ -25,8 +23,10 @@ pub const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between attempts to reach a source or a receiver.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a receiver retries a source whose transfer has stopped, before it turns to the next.
+/// How long a receiver retries a source whose transfer has stopped.
 pub const SOURCE_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a silent sender keeps a receiver from a snapshot that it could get elsewhere.
+pub const SENDER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How long an interrupted transfer can resume: the leader repeats its offer, and the source keeps its checkpoint.
 pub const RESUME_TIME: Duration = Duration::from_secs(30);
 /// How long a source keeps a checkpoint that it has sent completely, in case the last bytes are lost.

@@ -5,7 +5,6 @@ mod native;
 mod repair;
 
 use super::snapshots::{self, SnapshotSender};
-use crate::limits::snapshots::FOLLOWER_SOURCE_BYTES_MIN;
 use crate::limits::{PEER_LANE, SNAPSHOT_BYTES_PER_SECOND};
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::identity::LocalMemberIdentity;
@@ -85,6 +84,8 @@ struct LogCoreLink {
     compression: CompressionOptions,
     /// Whether a snapshot is being received. Only one is accepted at a time.
     receiving: Cell<bool>,
+    /// Whether a leader's snapshot was refused because of that one, which then ends as soon as its sender falls silent.
+    is_contended: Cell<bool>,
     /// The number of snapshots whose installation has begun. Each may replace the page file.
     installs: Cell<u64>,
     decision_state: Cell<SnapshotInstallWaitState>,
@@ -139,6 +140,7 @@ impl LogCoreLink {
     fn begin_receiving(&self) -> bool {
         let is_free = !self.receiving.replace(true);
         if is_free {
+            self.is_contended.set(false);
             self.send(TransportEvent::SnapshotStarted);
         }
         is_free
@@ -152,7 +154,9 @@ impl LogCoreLink {
         let from = format!("{:x}", message.from);
         let index = message.get_snapshot().get_metadata().index;
         tracing::info!("remote-peer-id" = from, index, "writing incoming snapshot to disk");
-        let (received, bytes) = snapshots::receive(self.directory.clone(), self.compression, message, body).await?;
+        let gives_up = || self.is_contended.get();
+        let (received, bytes) =
+            snapshots::receive(self.directory.clone(), self.compression, message, body, &gives_up).await?;
         self.install(TransportEvent::Snapshot(received)).await.map(|()| bytes)
     }
 
@@ -254,6 +258,7 @@ impl PeerMessageSink for LogCoreSink {
         let link = self.0.clone();
         Box::pin(async move {
             if !link.begin_receiving() {
+                link.is_contended.set(true);
                 return Err("another snapshot is being received".to_string());
             }
             let result = link.receive(message, body).await;
@@ -284,6 +289,7 @@ impl RaftTransportBridge {
             directory: page_file.parent().unwrap_or(Path::new(".")).to_path_buf(),
             compression,
             receiving: Cell::new(false),
+            is_contended: Cell::new(false),
             installs: Cell::new(0),
             decision_state: Cell::default(),
             decision: RefCell::default(),
@@ -323,12 +329,9 @@ impl RaftTransportBridge {
                 TransportCommand::Messages(messages) => self.transport.send(messages),
                 // Only streams carry them.
                 TransportCommand::ProgressHints { .. } => {}
-                TransportCommand::Snapshot {
-                    message,
-                    root,
-                    removed,
-                    followers,
-                } => self.send_snapshot(*message, EtcdDbExporter::new(root, removed), followers),
+                TransportCommand::Snapshot { message, root, removed } => {
+                    self.send_snapshot(*message, EtcdDbExporter::new(root, removed))
+                }
                 TransportCommand::Repair(request) => {
                     serve::spawn(repair::run(self.native.clone(), self.transport.clone(), request));
                 }
@@ -354,10 +357,7 @@ impl RaftTransportBridge {
         }
     }
 
-    fn send_snapshot(&self, message: Message, export: EtcdDbExporter, mut followers: Vec<u64>) {
-        if export.root().bytes_in_use() < FOLLOWER_SOURCE_BYTES_MIN {
-            followers.clear();
-        }
+    fn send_snapshot(&self, message: Message, export: EtcdDbExporter) {
         let (transport, link, path) = (self.transport.clone(), self.link.clone(), self.page_file.clone());
         serve::spawn(async move {
             match PageFileReader::open(&path).await {
@@ -369,7 +369,6 @@ impl RaftTransportBridge {
                         SNAPSHOT_CACHE_BYTES,
                         SNAPSHOT_BYTES_PER_SECOND,
                     )),
-                    followers,
                 ),
                 Err(error) => {
                     tracing::warn!("failed to open the page file to send a snapshot: {error}");

@@ -5,6 +5,7 @@
 //! to a file, import it into a page file and sync that (`snapshot_receiver`); only then is the log core notified
 //! (rule 9 in docs/internals/safety.md). Memory use is bounded on both sides, regardless of the snapshot's size.
 
+use crate::limits::snapshots::SENDER_SILENCE_MAX;
 use crate::limits::{SNAPSHOT_READ_AHEAD_MISSES_MAX, SNAPSHOT_READS_AHEAD};
 use crate::peers::transport::{LocalFuture, SnapshotBody, SnapshotSource};
 use bytes::Bytes;
@@ -213,12 +214,25 @@ impl SnapshotSource for SnapshotSender {
     }
 }
 
+/// Awaits a step of a snapshot's sender. While that is silent, `gives_up` decides whether to wait any longer.
+pub(super) async fn await_sender<T>(step: impl Future<Output = T>, gives_up: &dyn Fn() -> bool) -> Result<T, String> {
+    let mut step = std::pin::pin!(step);
+    loop {
+        match serve::timeout(SENDER_SILENCE_MAX, step.as_mut()).await {
+            Some(result) => return Ok(result),
+            None if gives_up() => return Err("the sender is silent; turning to another".to_string()),
+            None => {}
+        }
+    }
+}
+
 /// Receives a snapshot into `directory` and imports it into a durable page file. Also returns its size in bytes.
 pub async fn receive(
     directory: PathBuf,
     compression: CompressionOptions,
     message: Message,
     mut body: SnapshotBody,
+    gives_up: &dyn Fn() -> bool,
 ) -> Result<(ReceivedSnapshot, u64), String> {
     let started = Instant::now();
     let opened = serve::run_blocking(move || {
@@ -229,7 +243,8 @@ pub async fn receive(
     let (mut disk, mut receiver) = opened.await?;
     let mut buffered: Vec<u8> = Vec::with_capacity(SNAPSHOT_WRITE_BYTES);
     loop {
-        let failed = match body.next_part().await {
+        let part = await_sender(body.next_part(), gives_up).await;
+        let failed = match part.and_then(|part| part.map_err(|error| error.to_string())) {
             Ok(Some(part)) => {
                 buffered.extend_from_slice(&part);
                 if buffered.len() < SNAPSHOT_WRITE_BYTES {
@@ -240,7 +255,7 @@ pub async fn receive(
                 result.err()
             }
             Ok(None) => break,
-            Err(error) => Some(error.to_string()),
+            Err(reason) => Some(reason),
         };
         if let Some(reason) = failed {
             serve::run_long(move || receiver.abandon(&mut disk)).await;

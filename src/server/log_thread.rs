@@ -305,6 +305,7 @@ impl LogThread {
             activity.begin_iteration();
             let now = began.elapsed();
             let was_stopping = self.shutdown.is_in_progress();
+            core.detect_pause(now);
             core.pace_rounds(now, || cpu.is_short(now));
             if postponed_tick.take().is_some_and(|due| due <= now) {
                 core.iterate(reactor.disk(), now)?;

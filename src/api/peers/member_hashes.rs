@@ -48,7 +48,7 @@ pub(super) async fn collect(cx: &PeerTaskContext, members: &[SourceMember], foun
     for revision in found.common_revisions(cx.member_id) {
         let missing = members.iter().filter(|member| found.lacks(member.id, revision));
         let round = serve::join(missing.map(|member| fetch(cx, member, revision))).await;
-        found.hashes.extend(round.into_iter().flatten());
+        found.add_earlier(round.into_iter().flatten());
     }
 }
 

@@ -17,6 +17,7 @@ mod elections;
 mod lost_log;
 mod quiet;
 mod reads;
+mod resends;
 mod rounds;
 mod slow_votes;
 mod stalled_disk;
@@ -130,6 +131,8 @@ pub struct Node {
     voted_in: u64,
     vote_grace: VoteGrace,
     rounds: Rounds,
+    /// The followers that were sent an empty append in place of entries since the last tick.
+    asked_in_tick: Vec<u64>,
     /// Whether the cluster feature `failover` is in use.
     uses_failover: bool,
     is_disk_stalled: bool,
@@ -187,6 +190,7 @@ impl Node {
             voted_in: 0,
             vote_grace: VoteGrace::default(),
             rounds: Rounds::default(),
+            asked_in_tick: Vec::new(),
             uses_failover: false,
             is_disk_stalled: false,
             held_acknowledgement: None,
@@ -211,6 +215,7 @@ impl Node {
     /// unpersisted: otherwise a sole voter would lead with a log that is not durable yet (safety rule 17).
     pub fn tick(&mut self) {
         self.warnings.tick();
+        self.asked_in_tick.clear();
         let raft = &self.raw.raft;
         let would_campaign =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
@@ -307,6 +312,8 @@ impl Node {
             _ if stalled_disk::is_receipt(&message) => self.on_receipt(message),
             MessageType::MsgReadIndex if self.is_leader() => self.step_read_request(message),
             MessageType::MsgHeartbeatResponse if !message.context.is_empty() => self.step_read_acknowledgement(message),
+            MessageType::MsgHeartbeatResponse => self.step_heartbeat_response(message),
+            MessageType::MsgAppendResponse => self.step_append_response(message),
             // An error only means that raft ignored the message, which the sender detects by itself.
             _ => drop(self.raw.step(message)),
         }

@@ -1,10 +1,14 @@
 //! The leader's lease work: renewals, revoking expired leases, and lease checkpoints, which persist the remaining TTL
 //! of long leases.
 
+mod backlog;
+pub(super) mod hold;
+
 use super::counters::LogCoreCounters;
 use super::mailbox::leases::{LeaseAnswer, LeaseCheck, run_checks};
 use super::mailbox::messages::Reply;
 use super::mailbox::replies::{Replies, Waiter};
+use super::options::Options;
 use super::replication::proposals::Proposals;
 use super::replication::read_index::ReadIndexRounds;
 use crate::consensus::node::Node;
@@ -12,6 +16,8 @@ use crate::limits::{
     LEASE_ANSWER_KEY_BYTES, LEASE_CHECKPOINTS_PER_ITERATION, LEASE_CLEAR_RETRY, LEASE_REVOKE_BACKLOG,
     LEASE_REVOKE_SPACING, LEASE_REVOKES_PER_ITERATION,
 };
+use backlog::ApplyBacklog;
+use hold::ExpiryHold;
 use ringd_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
@@ -22,9 +28,6 @@ use ringd_state_machine::state_table::Operation;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The longest that a late core postpones the expiry of leases. A leader without a successor must release locks too.
-pub(super) const LEASE_HOLD_MAX: Duration = Duration::from_secs(60);
 
 /// The leader's lease work in progress.
 #[derive(Default)]
@@ -39,29 +42,17 @@ pub(super) struct Leases {
     /// The permission checks that precede such lists.
     list_checks: Vec<(Waiter, LeaseCheck)>,
     pub hold: ExpiryHold,
-}
-
-/// Postpones expiries while a core is late, since a short lease would end before that core is known to be stuck.
-#[derive(Default)]
-pub(super) struct ExpiryHold {
-    late_since: Option<Duration>,
-    is_active: bool,
-    /// Whether a core has been stuck during this hold.
-    was_stuck: bool,
-}
-
-impl ExpiryHold {
-    /// Returns whether all leases are now to get their full TTL, as under a new leader. They do not after a core was
-    /// merely late, or a slow machine would never expire one.
-    pub fn update(&mut self, is_late: bool, is_stuck: bool, now: Duration) -> bool {
-        self.late_since = is_late.then(|| self.late_since.unwrap_or(now));
-        self.is_active = self.late_since.is_some_and(|since| now < since + LEASE_HOLD_MAX);
-        self.was_stuck |= is_stuck && self.is_active;
-        !self.is_active && std::mem::take(&mut self.was_stuck)
-    }
+    pub backlog: ApplyBacklog,
 }
 
 impl Leases {
+    pub fn new(options: &Options) -> Leases {
+        Leases {
+            hold: ExpiryHold::new(options),
+            ..Leases::default()
+        }
+    }
+
     /// Renews leases; the caller has confirmed leadership. A renewal that needs a log entry first is to be retried, so
     /// that the others never wait for the disk.
     pub fn renew(
@@ -76,8 +67,12 @@ impl Leases {
             self.clearing = HashSet::new();
             self.clearing_since = now;
         }
+        self.hold.on_answer();
         let mut cleared = Vec::new();
         let answers = ids.iter().map(|&id| {
+            if self.backlog.changes(id, state.applied_index()) {
+                return LeaseAnswer::Retry;
+            }
             if state.standby().freezes_lease(id, state.lessor()) {
                 // The lease lives in another cluster (safety rule 49). If only a prefix has moved, it is reported as
                 // ended: an error or a delay would also stop the renewals of the other leases on the client's stream.
@@ -112,7 +107,7 @@ impl Leases {
 
     /// The time before which `expire` does nothing, so that a mass expiry leaves space in the log for clients.
     pub fn revocations_resume_at(&self, proposals: &Proposals) -> Duration {
-        if self.hold.is_active {
+        if self.hold.is_active() {
             Duration::MAX
         } else if proposals.count() < LEASE_REVOKE_BACKLOG {
             Duration::ZERO

@@ -29,6 +29,17 @@ impl MemberHashes {
             .collect()
     }
 
+    /// Adds hashes of earlier revisions. For a revision that it has compacted, a member responds with the hash that it
+    /// stored during that compaction. Such a hash is left out: if the revision has deleted the last key, it covers
+    /// other records than that of a member which has the same data and has not compacted yet.
+    pub fn add_earlier(&mut self, hashes: impl IntoIterator<Item = (u64, KvHash)>) {
+        for (id, hash) in hashes {
+            if self.of(id).all(|known| known.compact_revision <= hash.compact_revision) {
+                self.hashes.push((id, hash));
+            }
+        }
+    }
+
     /// Whether member `id` has responded, but not for `revision`.
     pub fn lacks(&self, id: u64, revision: i64) -> bool {
         self.of(id).next().is_some() && self.of(id).all(|hash| hash.revision != revision)
@@ -63,8 +74,7 @@ impl MemberHashes {
         telling.any(|hash| self.count_voters(hash, true) >= quorum(self.voters.len()))
     }
 
-    /// Whether enough voters for a quorum have compared with member `id`, and do not confirm it. If one of them waits
-    /// for its snapshot, nothing may commit until another voter breaks the tie.
+    /// Whether enough voters for a quorum have compared with member `id`, and do not confirm it. That includes a tie.
     pub fn contradict(&self, id: u64) -> bool {
         let is_refuted = |hash: &KvHash| {
             let others = self.count_voters(hash, false);

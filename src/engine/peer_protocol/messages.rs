@@ -174,13 +174,12 @@ pub enum TransportCommand {
     /// Progress hints or a subscription, which are dropped unless the peer accepts them.
     ProgressHints { to: u64, message: ProgressHintMessage },
     /// Sends a `MsgSnap`, followed by the store's contents as of the B-tree root `root`.
-    /// A peer that takes native snapshots fetches one instead, from one of `followers` or from this member.
+    /// A peer that takes native snapshots fetches one from this member instead.
     Snapshot {
         message: Box<Message>,
         root: Root,
         /// The compacted records that `root` still holds.
         removed: RemovedRecords,
-        followers: Vec<u64>,
     },
     /// Fetches a snapshot that repairs this member.
     Repair(RepairRequest),

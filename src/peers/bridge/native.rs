@@ -152,6 +152,7 @@ impl NativeSnapshots {
             return Some(known.clone());
         }
         if !self.link.begin_receiving() {
+            self.link.is_contended.set(true);
             return None;
         }
         let state = RefCell::new(OfferResponse::Running(TransferProgress::default()));
@@ -216,7 +217,18 @@ impl NativeSnapshots {
                 progress.log(leader);
             }
         };
-        let fetched = fetch::fetch(transport, &self.link.directory, &offer.sources, requirements, &report).await?;
+        let source = offer.sources.iter().find(|source| source.id == leader);
+        let source = source.ok_or_else(|| FetchError::Unsuitable("the leader is not a source".to_string()))?;
+        let gives_up = || self.link.is_contended.get();
+        let fetched = fetch::fetch(
+            transport,
+            &self.link.directory,
+            source,
+            requirements,
+            &report,
+            &gives_up,
+        )
+        .await?;
         let (position, bytes) = (fetched.position, fetched.bytes);
         tracing::info!(index = position.index, bytes, took = ?started.elapsed(), "fetched a native snapshot");
         let message = Box::new(message);

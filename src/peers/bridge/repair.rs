@@ -95,8 +95,18 @@ async fn fetch_from(
             progress.log(source.id);
         }
     };
-    let (directory, sources) = (&native.link.directory, std::slice::from_ref(source));
-    let fetched = fetch(transport, directory, sources, requirements, &report).await;
+    // The streams of a frozen source time out long before its transfer does.
+    let was_active = transport.active_since(source.id).is_some();
+    let gives_up = || native.link.is_contended.get() || was_active && transport.active_since(source.id).is_none();
+    let fetched = fetch(
+        transport,
+        &native.link.directory,
+        source,
+        requirements,
+        &report,
+        &gives_up,
+    )
+    .await;
     counters.set_progress(TransferProgress::default());
     fetched
 }

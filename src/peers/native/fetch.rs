@@ -1,7 +1,7 @@
-//! Pulls a native snapshot from the first source that delivers one, and resumes after interruptions.
+//! Pulls a native snapshot from a source, and resumes after interruptions.
 
-use crate::limits::snapshots::{RECEIVED_PARTS_MAX, RETRY_PAUSE, SOURCE_PATIENCE};
-use crate::peers::snapshots::disk;
+use crate::limits::snapshots::{RECEIVED_PARTS_MAX, RETRY_PAUSE, SENDER_SILENCE_MAX, SOURCE_PATIENCE};
+use crate::peers::snapshots::{await_sender, disk};
 use crate::peers::transport::native::{FetchRequest, PageStreamHead, SourceMember, TransferProgress};
 use crate::peers::transport::{IncomingPageStream, LocalFuture, PageRequestError, Transport};
 use bytes::Bytes;
@@ -21,10 +21,10 @@ pub enum FetchError {
     /// A source's snapshot is invalid, or does not suit this member's flags. A bbolt snapshot may do.
     #[error("{0}")]
     Unsuitable(String),
-    /// This member cannot connect to the last source. A sender that connects to it may still deliver bbolt.
+    /// This member cannot connect to the source. A sender that connects to it may still deliver bbolt.
     #[error("{0}")]
     Unreachable(String),
-    /// No source completed the transfer.
+    /// The source did not complete the transfer.
     #[error("{0}")]
     Unavailable(String),
     /// This member's disk failed or is full.
@@ -33,7 +33,7 @@ pub enum FetchError {
 }
 
 impl FetchError {
-    fn is_of_sources(&self) -> bool {
+    fn is_of_source(&self) -> bool {
         matches!(self, FetchError::Unreachable(_) | FetchError::Unavailable(_))
     }
 }
@@ -56,41 +56,36 @@ pub struct FetchedSnapshot {
 }
 
 /// Fetches a snapshot into `directory`, continuing a partial one there. The caller installs or discards it, and must
-/// not receive another snapshot meanwhile. The partial snapshot is kept if only the sources have failed.
+/// not receive another snapshot meanwhile. The partial snapshot is kept if only the source has failed. While the
+/// source is silent, `gives_up` decides whether to end before the timeouts.
 pub async fn fetch(
     transport: &Transport,
     directory: &Path,
-    sources: &[SourceMember],
+    source: &SourceMember,
     requirements: SnapshotRequirements,
     report: &dyn Fn(TransferProgress),
+    gives_up: &dyn Fn() -> bool,
 ) -> Result<FetchedSnapshot, FetchError> {
     let mut fetch = Fetch {
         transport,
         requirements,
         report,
+        gives_up,
         directory: directory.to_path_buf(),
         writer: None,
         bytes: 0,
     };
-    let mut failure = FetchError::Unavailable("there is no source".to_string());
-    for source in sources {
-        let error = match fetch.try_source(&transport.with_known_urls(source)).await {
-            Ok(position) => {
-                let bytes = fetch.bytes;
-                return Ok(FetchedSnapshot { position, bytes });
-            }
-            Err(error) => error,
-        };
-        tracing::warn!("source-id" = format!("{:x}", source.id), %error, "failed to fetch a native snapshot");
-        if failure.is_of_sources() || !error.is_of_sources() {
-            failure = error;
+    match fetch.try_source(&transport.with_known_urls(source)).await {
+        Ok(position) => {
+            let bytes = fetch.bytes;
+            Ok(FetchedSnapshot { position, bytes })
         }
-        if matches!(failure, FetchError::Disk(_)) {
-            break;
+        Err(error) => {
+            tracing::warn!("source-id" = format!("{:x}", source.id), %error, "failed to fetch a native snapshot");
+            fetch.close(error.is_of_source()).await;
+            Err(error)
         }
     }
-    fetch.close(failure.is_of_sources()).await;
-    Err(failure)
 }
 
 /// Deletes the partial snapshot in `directory`, if there is one.
@@ -126,10 +121,11 @@ struct ReceivedParts {
 }
 
 impl ReceivedParts {
-    async fn read(stream: &mut IncomingPageStream) -> ReceivedParts {
+    async fn read(stream: &mut IncomingPageStream, gives_up: &dyn Fn() -> bool) -> ReceivedParts {
         let (mut parts, mut bytes, mut end) = (Vec::new(), 0, None);
         while bytes < SNAPSHOT_WRITE_BYTES && parts.len() < RECEIVED_PARTS_MAX && end.is_none() {
-            match stream.next_part().await {
+            let part = await_sender(stream.next_part(), gives_up).await;
+            match part.unwrap_or_else(|reason| Err(PageRequestError::Refused(reason))) {
                 Ok(Some(part)) => {
                     bytes += part.len();
                     parts.push(part);
@@ -146,6 +142,7 @@ struct Fetch<'a> {
     transport: &'a Transport,
     requirements: SnapshotRequirements,
     report: &'a dyn Fn(TransferProgress),
+    gives_up: &'a dyn Fn() -> bool,
     directory: PathBuf,
     writer: Option<Writer>,
     bytes: u64,
@@ -154,27 +151,33 @@ struct Fetch<'a> {
 impl Fetch<'_> {
     /// Requests the stream again and again, for as long as this source's transfer advances.
     async fn try_source(&mut self, source: &SourceMember) -> Result<EntryIndexAndTerm, FetchError> {
-        let (mut furthest, mut patience_ends) = (0, None);
+        let (mut furthest, mut advanced_at) = (0, None);
         for attempt in 0.. {
             let request = FetchRequest {
                 index_min: self.requirements.index_min,
                 from: self.open().await?.receiver.position(),
             };
-            let interruption = match self.transport.fetch_pages(source, attempt, &request).await {
+            let response = await_sender(self.transport.fetch_pages(source, attempt, &request), self.gives_up).await;
+            let interruption = match response.map_err(FetchError::Unavailable)? {
                 Ok((head, stream)) => {
                     let Some(interruption) = self.receive(source.id, head, stream).await? else {
                         break;
                     };
                     let reached = self.open().await?.receiver.position().pages;
-                    if reached > furthest || patience_ends.is_none() {
-                        (furthest, patience_ends) = (reached, Some(Instant::now() + SOURCE_PATIENCE));
+                    if reached > furthest || advanced_at.is_none() {
+                        (furthest, advanced_at) = (reached, Some(Instant::now()));
                     }
                     interruption
                 }
                 Err(error) => error,
             };
-            match (interruption, patience_ends) {
-                (PageRequestError::Broken(_), Some(end)) if Instant::now() < end => {}
+            let patience = if (self.gives_up)() {
+                SENDER_SILENCE_MAX
+            } else {
+                SOURCE_PATIENCE
+            };
+            match (interruption, advanced_at) {
+                (PageRequestError::Broken(_), Some(at)) if Instant::now() < at + patience => {}
                 (_, None) if attempt + 1 < source.urls.len() => continue,
                 (PageRequestError::Broken(reason), None) => return Err(FetchError::Unreachable(reason)),
                 (error, _) => return Err(FetchError::Unavailable(error.to_string())),
@@ -209,7 +212,8 @@ impl Fetch<'_> {
         };
         (self.report)(progress);
         (self.call(move |writer| writer.receiver.begin(&mut writer.disk, head))).await?;
-        let mut next = Some(ReceivedParts::read(&mut stream).await);
+        let gives_up = self.gives_up;
+        let mut next = Some(ReceivedParts::read(&mut stream, gives_up).await);
         loop {
             let ReceivedParts { parts, bytes, end } = next.take().expect("the stream has not ended");
             self.bytes += bytes as u64;
@@ -221,7 +225,7 @@ impl Fetch<'_> {
                 Box::pin(async { written = self.call(move |writer| writer.write(&parts, is_last)).await }),
                 Box::pin(async {
                     if !is_last {
-                        next = Some(ReceivedParts::read(&mut stream).await);
+                        next = Some(ReceivedParts::read(&mut stream, gives_up).await);
                     }
                 }),
             ];

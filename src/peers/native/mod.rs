@@ -3,10 +3,10 @@
 //! `source` serves the stream, `fetch` pulls it, and `snapshot_receiver::native` writes it. None of them depends on
 //! raft or on who leads. `transport::native` has the messages, and `bridge` starts a fetch when the leader offers one.
 //!
-//! * **Sources.** From 32 MiB on, the offer lists up to two connected followers that have the snapshot's entries and no
-//!   alarm, learners first, and the leader last. A follower writes a checkpoint if its last one is older than the
-//!   offer, since the leader retains only the entries after that (rule 38). The receiver turns to the next source when
-//!   one refuses, cannot be reached, or has failed for 10 s; a connection fails after 30 s of silence.
+//! * **Sources.** A lagging member fetches from the leader, because raft replaces a leader that fails, and notices no
+//!   other source's failure. A repair may fetch from a follower, which writes a checkpoint if its last one is too old.
+//! * **Giving up.** A transfer ends when its source refuses, cannot be reached, or has failed for 10 s; a connection
+//!   fails after 30 s of silence. Once a leader has another snapshot waiting, a second of silence is enough.
 //! * **Resuming.** After a broken connection the receiver requests the rest. After a restart it first verifies
 //!   `db.ringd.partial`, and keeps the valid part. The leader repeats its offer for 30 s without a response, and raft
 //!   keeps the snapshot in flight meanwhile. Another checkpoint or source serves too, as long as its stream begins with
@@ -14,9 +14,9 @@
 //! * **Pacing.** The transfer is background work under the flow control, and has no rate limit of its own.
 //! * **Disk space** is the source's size in use, and is allocated before the first byte.
 //! * **The receiver declines** a snapshot of format 2 if it runs with `--value-compression=false`, one whose
-//!   dictionaries exceed its share of the budget by more than a quarter, and one that fails verification. If no source
-//!   has a better one, or the receiver cannot connect to any, the leader sends bbolt, which the receiver compresses by
-//!   its own flags. A snapshot of format 1 is migrated after its installation.
+//!   dictionaries exceed its share of the budget by more than a quarter, and one that fails verification. Then, or if
+//!   the receiver cannot connect, the leader sends bbolt, which the receiver compresses by its own flags.
+//!   A snapshot of format 1 is migrated after its installation.
 
 pub mod fetch;
 pub mod source;

@@ -1,11 +1,11 @@
 //! The messages of a native snapshot's transfer. All are JSON.
 //!
 //! The leader repeats an *offer* until the receiver has installed a snapshot. The receiver *fetches* the page stream
-//! from one of the offer's sources.
+//! from the leader, or for a repair from any member.
 //!
 //! * `GET /raft/native` (leader to receiver): The response has `X-Ringd-Accepts: native-snapshots`. etcd and 0.1.0
 //!   respond with 404, and get bbolt.
-//! * `POST /raft/native/offer` (leader to receiver): The `MsgSnap`, with up to three sources as its data. The response,
+//! * `POST /raft/native/offer` (leader to receiver): The `MsgSnap`, with the leader's URLs as its data. The response,
 //!   within half a second, is the progress or the outcome. The leader repeats the offer until it has an outcome.
 //! * `GET /raft/native/pages` (receiver to source): `X-Ringd-Snapshot` has the lowest acceptable index and the position
 //!   to resume from. In the response it has the index, size, format, dictionary memory and position of the page stream
@@ -68,7 +68,7 @@ pub struct SourceMember {
 /// The data of the `MsgSnap` in an offer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
-    /// In the order in which to try them.
+    /// The leader. Releases up to 0.4.0 also list followers, which the receiver ignores.
     pub sources: Vec<SourceMember>,
 }
 

@@ -215,6 +215,41 @@ fn rule_53_lagging_member_breaks_the_tie_between_an_odd_leader_and_a_follower() 
     await_warning(&cluster, &[ODD], 1);
 }
 
+/// Restarts member 1, which needs a snapshot, while member 0 is down. Waits until a write succeeds.
+fn restore_the_quorum_with_a_snapshot(cluster: &mut Cluster) {
+    outrun_the_log(cluster);
+    cluster.members[0].kill();
+    cluster.members[1].spawn().expect("it starts");
+    wait::until("a write succeeds", || {
+        cluster.members[ODD].try_call::<()>(etcd::PUT, &etcd::put("after", ""))
+    });
+    cluster.await_count(&[1], "etcd_network_snapshot_receive_success{", 1);
+}
+
+#[test]
+fn rule_53_tie_withholds_no_snapshot_that_the_quorum_needs() {
+    let mut cluster = diverged_and_running(&SHORT_LOG);
+    block_on(cluster.transfer_leadership(ODD));
+    cluster.members[1].stop();
+    restore_the_quorum_with_a_snapshot(&mut cluster);
+    cluster.members[0].restart();
+    await_warning(&cluster, &[ODD], 1);
+    expect_value(&cluster, &[0], 0, &values().1);
+}
+
+#[test]
+fn rule_53_member_that_stopped_on_an_empty_store_before_its_compaction_does_not_differ() {
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 3], &[STEADY, SHORT_LOG[0], SHORT_LOG[1]]);
+    block_on(cluster.transfer_leadership(ODD));
+    let revision = cluster.members[ODD].put(KEY, "value");
+    compact(&cluster, revision);
+    cluster.members[1].call::<()>(etcd::DELETE_RANGE, &etcd::delete(KEY));
+    cluster.members[1].stop();
+    compact(&cluster, revision + 1);
+    restore_the_quorum_with_a_snapshot(&mut cluster);
+    assert!(!cluster.members[ODD].log().contains("data differs"));
+}
+
 #[test]
 fn rule_53_corrupt_member_waits_while_its_peers_disagree() {
     let mut cluster = diverged_and_running(&[SMALL_BUDGET, SHORT_LOG[0]]);

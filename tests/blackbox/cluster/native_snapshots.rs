@@ -13,7 +13,7 @@ use crate::autopilot::{add_member, arguments};
 use crate::cluster_features::await_failover;
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::corruption::flip_bit_at;
-use support::etcd::{COMPACT, DELETE_RANGE, delete, put};
+use support::etcd::{COMPACT, DELETE_RANGE, PUT, delete, put};
 use support::exited::ProcessOutput;
 use support::http::peer_request;
 use support::proxy::PeerTrafficProxies;
@@ -29,7 +29,7 @@ const FLAGS: [&str; 5] = [
     "--unsafe-no-fsync",
 ];
 const VALUE_BYTES: usize = 200_000;
-/// Values that make a store small enough for the leader to send it, and large enough for a follower to.
+/// The numbers of values in a store.
 const SMALL: usize = 100;
 const LARGE: usize = 360;
 /// Slows a transfer to a few MiB a second.
@@ -90,7 +90,7 @@ fn await_catch_up(cluster: &mut Cluster, proxies: &PeerTrafficProxies) {
 }
 
 /// The bytes that `member` has received from `source`.
-fn received_from(cluster: &Cluster, member: usize, source: usize) -> u64 {
+pub fn received_from(cluster: &Cluster, member: usize, source: usize) -> u64 {
     let id = block_on(cluster.id(source));
     cluster.sum_series(member, &format!("{RECEIVED}From=\"{id:x}\""))
 }
@@ -108,10 +108,12 @@ fn resumed_at(member: &Server) -> Vec<u64> {
 /// The disk space of the files next to a member's page file, whose own first checkpoint allocates a reserve.
 fn snap_bytes(member: &Server) -> u64 {
     let files = fs::read_dir(member.data_directory().join("member/snap")).expect("a directory");
-    (files.flatten().filter(|file| file.file_name() != "db"))
-        .filter_map(|file| file.metadata().ok())
-        .map(|file| file.blocks() * 512)
-        .sum()
+    (files
+        .flatten()
+        .filter(|file| file.file_name() != "db" && file.file_name() != "db.ringd"))
+    .filter_map(|file| file.metadata().ok())
+    .map(|file| file.blocks() * 512)
+    .sum()
 }
 
 #[test]
@@ -152,7 +154,7 @@ fn new_member_receives_only_the_live_pages_of_a_fragmented_store() {
 }
 
 #[test]
-fn follower_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
+fn leader_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
     let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], LARGE);
     let disk_before = snap_bytes(&cluster.members[2]);
     proxies.delay(LATENCY);
@@ -160,7 +162,7 @@ fn follower_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
     await_bytes(&cluster, size / 4);
     let disk = snap_bytes(&cluster.members[2]).saturating_sub(disk_before);
     assert!(disk >= size / 4 && disk <= size * 12 / 10, "{disk} for {size}");
-    assert_eq!(cluster.sum_series(1, "ringd_snapshot_pinned_checkpoints"), 1);
+    assert_eq!(cluster.sum_series(0, "ringd_snapshot_pinned_checkpoints"), 1);
     assert!(cluster.sum_series(2, r#"ringd_snapshot_size_bytes{direction="receive""#) > size * 9 / 10);
     assert!(cluster.sum_series(2, "ringd_snapshot_remaining_seconds{") > 0);
     proxies.sever();
@@ -170,12 +172,12 @@ fn follower_is_the_source_and_a_dropped_connection_resumes_within_the_bounds() {
     assert!(resumed.len() == 2 && resumed[1] >= size / 5, "{resumed:?} of {size}");
     let [leader, follower] = [0, 1].map(|source| received_from(&cluster, 2, source));
     assert!(
-        leader < size / 10 && leader + follower <= size * 12 / 10,
+        follower < size / 10 && leader + follower <= size * 12 / 10,
         "{leader} + {follower} for {size}"
     );
     assert_eq!(cluster.sum_series(0, "etcd_network_snapshot_send_failures{"), 0);
     wait::until("the pin ends", || {
-        cluster.sum_series(1, "ringd_snapshot_pinned_checkpoints") == 0
+        cluster.sum_series(0, "ringd_snapshot_pinned_checkpoints") == 0
     });
 }
 
@@ -216,22 +218,41 @@ fn killed_receiver_resumes_although_the_source_has_moved_on() {
     );
 }
 
-#[test]
-fn leader_takes_over_from_a_source_that_is_killed() {
-    let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], LARGE);
+/// Freezes a member during the transfer. The receiver, which the quorum then needs, must not wait for its timeouts.
+fn writes_resume_after_a_freeze(frozen: usize, keys: usize) {
+    let (mut cluster, proxies, size) = lagging([Program::Ringd; 3], keys);
+    // Whichever member leads must have released the entries.
+    cluster.members[1].with_channel(async |channel| channel.defragment().await);
     proxies.delay(LATENCY);
     respawn(&mut cluster, &proxies);
     await_bytes(&cluster, size / 8);
-    cluster.members[1].kill();
-    await_catch_up(&mut cluster, &proxies);
-    assert!(cluster.members[2].log().contains(FETCHED));
-    assert!(received_from(&cluster, 2, 0) > size / 2);
+    cluster.members[frozen].signal("STOP");
+    proxies.delay(Duration::ZERO);
+    wait::until("a write succeeds", || {
+        cluster.members[1 - frozen].try_call::<()>(PUT, &put("after", ""))
+    });
+    let log = cluster.members[2].log();
+    let mut failures = log
+        .lines()
+        .filter(|line| line.contains("failed to fetch a native snapshot"));
+    assert_eq!(failures.find(|line| !line.contains("turning to another")), None);
+    assert!(log.contains(FETCHED));
     // The cluster features come with the snapshot: with a member down, no leader could turn them on.
     await_failover(&cluster, &[2], true);
 }
 
 #[test]
-fn etcd_follower_is_passed_over_as_a_source() {
+fn frozen_follower_does_not_delay_a_snapshot() {
+    writes_resume_after_a_freeze(1, LARGE);
+}
+
+#[test]
+fn frozen_leader_does_not_delay_the_snapshot_of_its_successor() {
+    writes_resume_after_a_freeze(0, 5 * SMALL / 2);
+}
+
+#[test]
+fn snapshot_is_native_beside_an_etcd_follower() {
     let (mut cluster, proxies, size) = lagging([Program::Ringd, Program::Reference, Program::Ringd], LARGE);
     respawn(&mut cluster, &proxies);
     await_catch_up(&mut cluster, &proxies);

@@ -187,8 +187,8 @@ pub struct RunStats {
     pub known_snapshots: u64,
     /// Native snapshots that were fetched completely.
     pub native_snapshots: u64,
-    /// Those of them whose source was a follower.
-    pub snapshots_from_followers: u64,
+    /// Messages that waited behind others on a narrow link.
+    pub queued_messages: u64,
     /// Connections that continued a native snapshot.
     pub resumed_snapshots: u64,
     /// Offers whose receiver had valid pages on its disk.

@@ -124,7 +124,7 @@ fn cluster_invariants_hold_with_fences() {
 #[test]
 fn cluster_invariants_hold_with_native_snapshots() {
     simulate(12, &[(NativeSnapshots, 100), (ShortLogs, 100)]).covers(counters! {
-        snapshots native_snapshots installed snapshots_from_followers resumed_snapshots partial_snapshots_found
+        snapshots native_snapshots installed resumed_snapshots partial_snapshots_found
     });
 }
 
@@ -163,6 +163,38 @@ fn clients_hardly_notice_a_single_fault() {
     // In this seed, the leader's disk stalls between two segments.
     run(160).expect("the leader keeps serving");
     SUITE.run(3, run).covers(counters! { acknowledged survived reads });
+}
+
+#[test]
+fn cluster_invariants_hold_with_narrow_links() {
+    simulate(6, &[(NarrowLinks, 100)]).covers(counters! { acknowledged queued_messages });
+}
+
+/// The seed selects a lasting fault of the leader or of a follower, and whether member 3 needs a snapshot meanwhile.
+#[test]
+fn healthy_quorum_makes_progress() {
+    use Step::*;
+    let run = |seed: u64| {
+        let sick = 1 + seed % 2;
+        let healthy = 3 - sick;
+        let mut steps = Vec::new();
+        if seed / 2 % 2 == 1 {
+            steps.extend([Crash(3), Write(1, 100), StopLoad, Run(100), Start(3)]);
+            steps.push(Until(|stats| stats.snapshots > 0));
+        }
+        steps.extend(match seed / 4 % 5 {
+            0 => vec![Freeze(sick)],
+            1 => vec![Cut(sick, healthy), Cut(sick, 3)],
+            2 => vec![Cut(healthy, sick), Cut(3, sick)],
+            3 => vec![Narrow(sick, healthy, 256), Narrow(sick, 3, 256)],
+            _ => vec![Narrow(healthy, sick, 256), Narrow(3, sick, 256)],
+        });
+        steps.extend([Run(5_000), ExpectPuts(healthy, 8_000, 500)]);
+        run_script(seed, InjectedBug::None, &[ShortLogs, NativeSnapshots], &steps)
+    };
+    SUITE
+        .run(20, run)
+        .covers(counters! { acknowledged installed queued_messages });
 }
 
 #[test]

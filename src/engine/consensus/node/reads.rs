@@ -65,7 +65,7 @@ impl Node {
     /// raft's queue, because only a quorum of such responses also confirms the requests before it.
     pub(super) fn step_read_acknowledgement(&mut self, response: Message) {
         let context = response.context.clone();
-        let _ = self.raw.step(response);
+        self.step_heartbeat_response(response);
         let queued = self.raw.raft.read_only.pending_read_index.get(&context[..]);
         let is_confirmed = queued.is_some_and(|read| {
             read.req.entries.len() > 1 && self.is_read_quorum(|id| id == read.req.from || read.acks.contains(&id))

@@ -63,14 +63,14 @@ impl Node {
         (self.last_index() - persisted, self.raw.store().bytes_after(persisted))
     }
 
-    /// Remembers the last acknowledgement among `messages`, which wait for the WAL.
+    /// Remembers the highest acknowledgement among `messages`, which wait for the WAL.
     pub(super) fn note_held(&mut self, messages: &[Message]) {
         let is_acknowledgement = |message: &&Message| {
             message.get_msg_type() == MessageType::MsgAppendResponse && !message.reject && message.index != 0
         };
-        if let Some(last) = messages.iter().rfind(is_acknowledgement) {
-            self.held_acknowledgement = Some((last.to, last.term, last.index));
-        }
+        let new = (messages.iter().filter(is_acknowledgement)).map(|held| (held.to, held.term, held.index));
+        let all = new.chain(self.held_acknowledgement);
+        self.held_acknowledgement = all.max_by_key(|(_, term, index)| (*term, *index));
     }
 
     /// On a leader: sends a follower the entries after those that it has received.

@@ -13,7 +13,7 @@ use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::membership::attributes::{AttributePublisher, MemberAttributes};
 use crate::log_core::membership::changes::MemberChanges;
 use crate::log_core::membership::features::FeatureSupport;
-use crate::log_core::replication::conditions::{ConditionChecker, is_administrative};
+use crate::log_core::replication::conditions::{ConditionChecker, is_administrative, is_refusal};
 use crate::log_core::replication::contact::LeaderContact;
 use crate::log_core::replication::proposals::{ClientProposal, Proposals};
 use crate::log_core::replication::read_index::ReadIndexRounds;
@@ -54,7 +54,7 @@ impl Requests {
             contact: LeaderContact::new(options.election_timeout),
             reads: ReadIndexRounds::new(options, member_id),
             changes: MemberChanges::new(options),
-            leases: Leases::default(),
+            leases: Leases::new(options),
             attribute_publisher: AttributePublisher::new(options, member_id),
         }
     }
@@ -97,7 +97,7 @@ impl Requests {
     }
 
     /// Fails the requests that have timed out, writes with `reason`, and the proposals whose leader was replaced (an
-    /// entry of a later term is applied). Resends those that are overdue.
+    /// entry of a later term is applied). Resends those that were lost.
     pub fn tick(&mut self, cx: &mut LogContext, reason: RequestDropReason, now: Duration) {
         self.reads.expire_waiters(&mut cx.replies, &mut cx.counters, now);
         self.sweep_withdrawals(cx);
@@ -112,7 +112,7 @@ impl Requests {
         if cx.state.applied_term() == node.term() {
             self.proposals.expire_before_term(node.term(), &mut cx.replies);
         }
-        self.proposals.resend_overdue(node, self.contact.is_current(now), now);
+        self.proposals.resend_lost(node, self.contact.is_current(now), now);
     }
 
     /// Makes the member's own proposals: lease expiry, auto compaction, alarms and publishing attributes.
@@ -214,6 +214,9 @@ impl Requests {
         self.conditions.record(entry.position.index, is_administrative(request));
         let id = request.header.as_ref().map_or(0, |header| header.id);
         entry.waiter = entry.waiter.or_else(|| self.proposals.take_forwarded(id));
+        if is_refusal(request) {
+            self.proposals.on_no_op(id);
+        }
         self.foreign_entries += u64::from(entry.waiter.is_none());
         request.alarm.is_some() && self.proposals.is_internal_id(id)
     }
@@ -270,6 +273,12 @@ impl LogCore {
     pub fn pace_rounds(&mut self, now: Duration, is_cpu_short: impl FnOnce() -> bool) {
         let node = self.cx.replica.node_ref();
         self.requests.pacer.adjust(node, now, is_cpu_short);
+    }
+
+    /// Keeps the time in which this thread did not run from counting against leases. Call it before every loop
+    /// iteration, unless the clock is simulated and skips idle time.
+    pub fn detect_pause(&mut self, now: Duration) {
+        self.requests.leases.hold.detect_pause(self.cx.ticker.next(), now);
     }
 
     /// The current spacing of raft rounds.

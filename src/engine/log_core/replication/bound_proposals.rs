@@ -6,7 +6,7 @@
 //! A bound `MsgProp` has the term in `commit_term`, the sender's process in `context`, and each proposal's sequence
 //! number in its entry's `index`. `reject_hint` is the lowest number that the sender still waits for.
 //!
-//! The message's type on the wire is 1002, which etcd ignores. It is repeated every half election timeout.
+//! The message's type on the wire is 1002, which etcd ignores. `loss_probes` decides when it is repeated.
 
 use crate::consensus::node::Node;
 use crate::limits::{BOUND_PROPOSAL_GAPS_MAX, BOUND_PROPOSAL_SENDERS_MAX};

@@ -68,7 +68,7 @@ impl ConditionChecker {
             return;
         }
         for entry in &mut message.entries {
-            entry.data = refusal(request_id(entry).unwrap_or(0)).encode_to_vec().into();
+            entry.data = no_op(request_id(entry).unwrap_or(0)).encode_to_vec().into();
             entry.entry_type = EntryType::EntryNormal as i32;
         }
     }
@@ -103,7 +103,7 @@ fn may_be_administrative(entry: &Entry) -> bool {
         || !is_delta_entry(entry) && request_of(entry).is_none_or(|request| is_administrative(&request))
 }
 
-fn request_of(entry: &Entry) -> Option<InternalRaftRequest> {
+pub fn request_of(entry: &Entry) -> Option<InternalRaftRequest> {
     let mut request = InternalRaftRequest::default();
     decode_entry(&entry.data, &mut request).ok().map(|()| request)
 }
@@ -116,7 +116,7 @@ fn request_id(entry: &Entry) -> Option<u64> {
 }
 
 /// A checkpoint of no leases, which every version of etcd applies without effect.
-fn refusal(id: u64) -> InternalRaftRequest {
+pub fn no_op(id: u64) -> InternalRaftRequest {
     InternalRaftRequest {
         header: Some(RequestHeader {
             id,
@@ -127,7 +127,7 @@ fn refusal(id: u64) -> InternalRaftRequest {
     }
 }
 
-/// Whether the leader has put this request in the place of a conditional proposal.
+/// Whether the leader has put this request in the place of a conditional proposal. A loss probe looks the same.
 pub fn is_refusal(request: &InternalRaftRequest) -> bool {
-    request.lease_checkpoint.is_some() && (request.header.as_ref()).is_some_and(|header| *request == refusal(header.id))
+    request.lease_checkpoint.is_some() && (request.header.as_ref()).is_some_and(|header| *request == no_op(header.id))
 }

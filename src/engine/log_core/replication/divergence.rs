@@ -1,4 +1,4 @@
-//! The warning that the members' data differs, and the choice of a snapshot's sources by hash (safety rule 53).
+//! The warning that the members' data differs, and the check of a snapshot's source by hash (safety rule 53).
 //!
 //! A difference alone replaces no store. A snapshot that had to be taken without a quorum may have given the wrong data
 //! a majority, and the odd member would then have the last right copy.
@@ -12,6 +12,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Divergence {
     member_id: u64,
+    election_timeout: Duration,
     patience: Duration,
     /// The warning, which the transport keeps in a file.
     pub is_raised: bool,
@@ -23,12 +24,15 @@ pub struct Divergence {
     current_until: Duration,
     /// When the comparison in progress began, and this member's revision at that time.
     running: Option<(Duration, i64)>,
+    /// The term and the commit index when a voter last needed a snapshot, and since when they have been the same.
+    last_commit: Option<((u64, u64), Duration)>,
 }
 
 impl Divergence {
     pub fn new(member_id: u64, election_timeout: Duration) -> Divergence {
         Divergence {
             member_id,
+            election_timeout,
             patience: HASH_WAIT_ELECTIONS * election_timeout,
             ..Divergence::default()
         }
@@ -65,24 +69,35 @@ impl Divergence {
             .voters
             .iter()
             .all(|id| hashes.of(*id).any(|hash| hash.revision >= revision));
-        self.is_outvoted = hashes.outvote(self.member_id);
+        // The loss of a witness turns the verdict into a tie, but does not refute it.
+        self.is_outvoted = hashes.outvote(self.member_id) || self.is_outvoted && hashes.contradict(self.member_id);
         self.current_until = now + self.patience.max(HASH_PAUSE_FACTOR * took);
         self.hashes = hashes;
         differ
     }
 
-    /// Whether this leader may send a snapshot. The cluster may need the receiver for its quorum, so a slow comparison
-    /// delays it for long only under the warning.
-    pub fn may_send_snapshot(&self, now: Duration) -> bool {
+    /// Whether a leader that has uncommitted entries has committed none for an election timeout. Unlike the state of
+    /// the connections, that also reveals a follower that responds but cannot write.
+    pub fn is_commit_stalled(&mut self, term: u64, commit_index: u64, now: Duration) -> bool {
+        self.last_commit.take_if(|(last, _)| *last != (term, commit_index));
+        let (_, since) = self.last_commit.get_or_insert(((term, commit_index), now));
+        now >= *since + self.election_timeout
+    }
+
+    /// Whether this leader may send a snapshot. One that the quorum needs waits neither for a comparison nor for the
+    /// end of a tie. For any other, a slow comparison is awaited only under the warning.
+    pub fn may_send_snapshot(&self, is_needed: bool, now: Duration) -> bool {
         let has_waited = self
             .running
             .is_none_or(|(since, _)| now >= since + self.patience && !self.is_raised);
-        has_waited && !self.hashes.contradict(self.member_id)
+        !self.is_outvoted && (is_needed || has_waited && !self.hashes.contradict(self.member_id))
     }
 
-    /// Whether to refuse the snapshot of a `leader`, which compares no hashes if it runs etcd or an older release.
-    pub fn distrusts(&self, leader: u64) -> bool {
-        self.is_raised && (self.hashes.hashes.is_empty() || self.hashes.contradict(leader))
+    /// Whether to refuse the snapshot of a `leader`, which compares no hashes if it runs etcd or an older release. A
+    /// receiver cannot tell whether the quorum needs it, so it waits only briefly for its first comparison.
+    pub fn distrusts(&self, leader: u64, now: Duration) -> bool {
+        let is_early = self.running.is_some_and(|(since, _)| now < since + self.patience);
+        self.is_raised && (self.hashes.outvote(leader) || is_early && self.current_until.is_zero())
     }
 
     /// Records that a snapshot is taken or sent on the strength of the last comparison.
@@ -91,11 +106,47 @@ impl Divergence {
         self.owes_comparison |= self.hashes.voters.iter().any(is_silent);
     }
 
-    /// The only peers whose snapshots this member may take or recommend: those that a quorum confirms. `None` allows
+    /// The only peers whose snapshots may repair this member: those that a quorum confirms. `None` allows
     /// all, if too few could compare and no difference is known. A corrupt or outdated store is no copy worth keeping.
     pub fn sources(&self) -> Option<Vec<u64>> {
         let ids = self.hashes.hashes.iter().map(|(id, _)| *id);
         let confirmed = Vec::from_iter(ids.filter(|id| *id != self.member_id && self.hashes.confirm(*id)));
         ((self.is_raised || !confirmed.is_empty()) && !is_injected!(IgnoresHashes)).then_some(confirmed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringd_state_machine::mvcc::compactions::KvHash;
+
+    #[test]
+    fn rule_53_tie_withholds_only_an_unneeded_snapshot_and_a_quorums_verdict_any() {
+        let mut leader = Divergence::new(1, Duration::from_secs(1));
+        let mut now = Duration::ZERO;
+        // The hashes of the members from 1 on, and whether an unneeded and a needed snapshot may then be sent.
+        for (values, expected) in [
+            (&[7, 8][..], [false, true]),
+            (&[7, 8, 8], [false, false]),
+            (&[7, 8], [false, false]),
+            (&[9, 9], [true, true]),
+        ] {
+            let hash = |&hash| KvHash {
+                hash,
+                compact_revision: 0,
+                revision: 5,
+            };
+            let hashes = MemberHashes {
+                voters: vec![1, 2, 3],
+                hashes: (1..).zip(values.iter().map(hash)).collect(),
+            };
+            now += Duration::from_secs(10);
+            assert!(leader.begin(5, now));
+            leader.finish(hashes, Duration::ZERO, &[2, 3], now);
+            assert_eq!(
+                [false, true].map(|is_needed| leader.may_send_snapshot(is_needed, now)),
+                expected
+            );
+        }
     }
 }

@@ -11,6 +11,7 @@ pub mod leader_change;
 pub mod leader_loss;
 pub mod leadership;
 mod log_loss;
+mod loss_probes;
 mod new_term;
 pub mod outgoing;
 pub mod progress_hints;

@@ -69,7 +69,6 @@ impl PeerTransportCommands {
                 metadata: Some(metadata),
             });
             self.commands.push(TransportCommand::Snapshot {
-                followers: snapshot_sources(node, stored, state, message.to),
                 message: Box::new(message),
                 root,
                 removed: removed.clone(),
@@ -140,13 +139,4 @@ impl PeerTransportCommands {
     pub fn reply_to_snapshot(&mut self, decision: Result<SnapshotInstallDecision, String>) {
         self.commands.push(TransportCommand::SnapshotDecided(decision));
     }
-}
-
-/// The followers that can spare the leader a native snapshot for `receiver`, learners first: no write waits for them.
-fn snapshot_sources(node: &Node, stored: &Root, state: &State, receiver: u64) -> Vec<u64> {
-    let has_entries = |id| (node.progress(id)).is_some_and(|(matched, _)| matched >= stored.fields().applied_index);
-    let is_fit = |id| id != node.id() && id != receiver && has_entries(id) && !state.alarms().names(id);
-    let mut followers: Vec<_> = state.members().iter().filter(|member| is_fit(member.id)).collect();
-    followers.sort_by_key(|member| !member.is_learner);
-    followers.into_iter().map(|member| member.id).collect()
 }

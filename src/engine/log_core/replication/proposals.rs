@@ -2,7 +2,8 @@
 //! is no leader, and forwarded if another member is the leader.
 
 use super::bound_proposals;
-use super::conditions::ConditionChecker;
+use super::conditions::{ConditionChecker, no_op};
+use super::loss_probes::LossProbes;
 use super::waiters::{BoundProposal, ProposalWaiters};
 use super::withdrawals::Withdrawals;
 use crate::consensus::node::{Node, ProposeOutcome};
@@ -60,8 +61,7 @@ pub struct Proposals {
     next_sequence: u64,
     /// No bound proposal with a lower sequence number is still being forwarded.
     sequence_floor: u64,
-    /// The time after which a bound proposal is forwarded again.
-    resend_after: Duration,
+    probes: LossProbes,
     /// The term of the entry that was last begun.
     applying_term: u64,
 }
@@ -83,7 +83,7 @@ impl Proposals {
             uses_deltas: false,
             next_sequence: 0,
             sequence_floor: 0,
-            resend_after: options.election_timeout / 2,
+            probes: LossProbes::new(options.election_timeout),
             applying_term: 0,
         }
     }
@@ -339,12 +339,12 @@ impl Proposals {
             ..
         } in proposals
         {
-            let (sequence, resend_at) = (self.next_sequence, now + self.resend_after);
+            let sequence = self.next_sequence;
             self.next_sequence += 1;
             let bound = BoundProposal {
                 payload,
                 sequence,
-                resend_at,
+                sent: self.probes.transmission(None, now),
                 based_on,
                 wanted_until,
             };
@@ -364,24 +364,39 @@ impl Proposals {
         }
     }
 
-    /// Forwards the bound proposals again that are overdue, since the message may have been lost. Call it every tick,
+    /// Forwards the bound proposals again that were lost, and probes for the other overdue ones. Call it every tick,
     /// after [`Self::sweep_withdrawals`].
-    pub fn resend_overdue(&mut self, node: &mut Node, hears_leader: bool, now: Duration) {
-        let (mut floor, mut overdue) = (self.next_sequence, Vec::new());
-        // While committed entries wait for apply, the proposal is more likely among them than lost.
-        let may_resend = hears_leader && node.leader() != 0 && !node.is_leader() && !node.is_apply_behind();
+    pub fn resend_lost(&mut self, node: &mut Node, hears_leader: bool, now: Duration) {
+        let may_send = hears_leader && node.leader() != 0 && !node.is_leader();
+        let mut lost = Vec::new();
+        let mut needs_probe = false;
+        self.sequence_floor = self.next_sequence;
         for bound in (self.in_flight.bound_to(node.term())).filter(|bound| bound.wanted_until > now) {
-            floor = floor.min(bound.sequence);
-            if may_resend && bound.resend_at <= now {
-                bound.resend_at = now + self.resend_after;
-                overdue.push((entry_of(bound.sequence, bound.payload.clone()), bound.based_on));
+            self.sequence_floor = self.sequence_floor.min(bound.sequence);
+            if !may_send || !bound.sent.is_overdue(now) {
+                continue;
+            }
+            if self.probes.is_lost(bound.sent) {
+                bound.sent = self.probes.transmission(Some(bound.sent), now);
+                lost.push((entry_of(bound.sequence, bound.payload.clone()), bound.based_on));
+            } else {
+                needs_probe = true;
             }
         }
-        self.sequence_floor = floor;
-        overdue.sort_unstable_by_key(|(entry, _)| entry.index);
-        for (entry, based_on) in overdue {
+        lost.sort_unstable_by_key(|(entry, _)| entry.index);
+        for (entry, based_on) in lost {
             self.send_bound(vec![entry], based_on, node);
         }
+        if needs_probe && self.probes.may_send(now) {
+            let id = self.next_internal_id();
+            self.probes.on_sent(id.wrapping_sub(self.first_id), now);
+            node.propose([no_op(id).encode_to_vec().into()]);
+        }
+    }
+
+    /// Records that apply has reached an entry without effect, which may be a probe of this process.
+    pub fn on_no_op(&mut self, id: u64) {
+        self.probes.on_applied(id.wrapping_sub(self.first_id));
     }
 
     /// Sets whether new proposals are bound to their term.

@@ -35,6 +35,10 @@ pub enum ReadWaiter {
 }
 
 impl ReadWaiter {
+    fn is_renewal(&self) -> bool {
+        matches!(self, ReadWaiter::Leases(_, LeaseOperation::Renew, _))
+    }
+
     fn waiter(self) -> Waiter {
         let (ReadWaiter::Reader(waiter) | ReadWaiter::Leases(waiter, ..)) = self;
         waiter
@@ -237,6 +241,21 @@ impl ReadIndexRounds {
     pub fn take_confirmed(&mut self, published: u64) -> Option<impl Iterator<Item = ReadWaiter> + use<>> {
         let (_, waiting) = self.confirmed.pop_front_if(|(index, _)| *index <= published)?;
         Some(waiting.into_iter().map(|(_, waiter)| waiter))
+    }
+
+    /// Takes the renewals of the confirmed rounds whose read index is at most `index_max`.
+    pub fn take_confirmed_renewals(&mut self, index_max: u64) -> Vec<ReadWaiter> {
+        let rounds = self.confirmed.iter_mut().filter(|(index, _)| *index <= index_max);
+        let renewals = rounds.flat_map(|(_, waiting)| waiting.extract_if(.., |(_, waiter)| waiter.is_renewal()));
+        renewals.map(|(_, waiter)| waiter).collect()
+    }
+
+    /// Whether a renewal that arrived by `time` still waits, for a quorum or for apply.
+    pub fn has_renewal_from(&self, time: Duration) -> bool {
+        let confirmed = self.confirmed.iter().flat_map(|(_, waiting)| waiting);
+        let in_flight = self.rounds.iter().flat_map(|round| &round.waiting);
+        let mut all = confirmed.chain(in_flight).chain(&self.waiting);
+        all.any(|(since, waiter)| *since <= time && waiter.is_renewal())
     }
 
     /// While rounds are in flight: when the next one starts, as their retry or for the requests that wait.

@@ -4,6 +4,7 @@
 //! O(1) to add and find, without hashing. Forwarded proposals are looked up by request ID when their entry is applied.
 //! Each waiter gets one reply: the entry's outcome, or `Dropped` if another entry replaced it.
 
+use super::loss_probes::Transmission;
 use super::withdrawals::Withdrawals;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::log_core::mailbox::replies::Waiter;
@@ -40,8 +41,8 @@ pub struct BoundProposal {
     pub payload: Bytes,
     /// Its number among the proposals that this process has bound.
     pub sequence: u64,
-    /// When to forward it to that leader again.
-    pub resend_at: Duration,
+    /// Unused if this member has appended it.
+    pub sent: Transmission,
     /// See [`Proposal::wanted_until`].
     pub wanted_until: Duration,
     pub based_on: Option<NonZeroU64>,
@@ -126,13 +127,12 @@ impl ProposalWaiters {
             self.bytes -= appended.bytes;
             let (id, term) = (proposal.id, appended.position.term);
             self.forwarded(id, term, proposal.waiter, appended.bytes, proposal.deadline);
-            let (payload, sequence, resend_at) = (proposal.payload, *next_sequence, Duration::MAX);
             self.bind(
                 id,
                 BoundProposal {
-                    payload,
-                    sequence,
-                    resend_at,
+                    payload: proposal.payload,
+                    sequence: *next_sequence,
+                    sent: Transmission::default(),
                     wanted_until: proposal.wanted_until,
                     based_on: proposal.based_on,
                 },

@@ -30,6 +30,7 @@ pub use served::SnapshotBody;
 
 use self::connections::ConnectionRegistry;
 use self::peer::Peer;
+use self::served::IncomingConnection;
 use self::startup::StartupGate;
 use super::counters::TransportMetrics;
 use super::identity::LocalMemberIdentity;
@@ -269,8 +270,8 @@ impl Transport {
     }
 
     /// Sends a `MsgSnap` and its database to a peer, and reports the result to the [`PeerMessageSink`]. A peer that
-    /// takes native snapshots is offered one instead, with `followers` as its preferred sources.
-    pub fn send_snapshot(&self, message: Message, source: Box<dyn SnapshotSource>, followers: Vec<u64>) {
+    /// takes native snapshots is offered one instead.
+    pub fn send_snapshot(&self, message: Message, source: Box<dyn SnapshotSource>) {
         assert_eq!(
             message.msg_type(),
             MessageType::MsgSnapshot,
@@ -278,7 +279,7 @@ impl Transport {
             wire::name(message.msg_type())
         );
         match self.find(message.to) {
-            Some(peer) => core::spawn(snapshot::run(peer, message, source, followers)),
+            Some(peer) => core::spawn(snapshot::run(peer, message, source)),
             None => self.inner.sink.snapshot_sent(message.to, false),
         }
     }
@@ -396,15 +397,33 @@ impl Transport {
         serve::is_raft_path(path)
     }
 
-    /// Serves a connection on which the head of the first request has already been read.
-    pub fn serve(&self, stream: SocketStream, connection: Connection, request: Request) {
-        core::spawn(serve::run(self.inner.clone(), stream, connection, Some(request)));
+    /// Serves one request, whose head has been read. `take_back` gets the connection unless it is closed, because a
+    /// proxy may reuse it for any path.
+    pub fn serve(
+        &self,
+        stream: SocketStream,
+        connection: Connection,
+        request: Request,
+        take_back: impl FnOnce(SocketStream, Connection) + 'static,
+    ) {
+        let inner = self.inner.clone();
+        core::spawn(async move {
+            let served = IncomingConnection::new(stream, connection);
+            if let Some(served) = serve::one_request(&inner, served, Some(request)).await {
+                take_back(served.stream, served.connection);
+            }
+        });
     }
 
     /// Serves a new connection. Paths outside `/raft` get a 404.
     pub fn accept(&self, stream: SocketStream) {
-        let connection = Connection::new(MESSAGE_BYTES_MAX as u64, Duration::ZERO);
-        core::spawn(serve::run(self.inner.clone(), stream, connection, None));
+        let inner = self.inner.clone();
+        let mut served = IncomingConnection::new(stream, Connection::new(MESSAGE_BYTES_MAX as u64, Duration::ZERO));
+        core::spawn(async move {
+            while let Some(open) = serve::one_request(&inner, served, None).await {
+                served = open;
+            }
+        });
     }
 
     /// Since when a member has been continuously active (reachable); `None` if it is inactive.

@@ -5,7 +5,7 @@
 
 use super::dial::{DialError, OutgoingConnection};
 use super::peer::Peer;
-use crate::limits::snapshots::{OFFER_WAIT, PROGRESS_LOG_INTERVAL, RESUME_TIME, RETRY_PAUSE, SOURCES_MAX};
+use crate::limits::snapshots::{OFFER_WAIT, PROGRESS_LOG_INTERVAL, RESUME_TIME, RETRY_PAUSE};
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, RAFT_RESPONSE_BYTES_MAX, URLS_MAX};
 use crate::peers::transport::identity::{field, truncated};
 use crate::peers::transport::native::{
@@ -48,15 +48,14 @@ pub(super) async fn is_accepted(peer: &Peer, url: &str) -> Result<bool, DialErro
     }
 }
 
-/// Repeats the offer until it has an outcome. The sources are some of `followers`, and last this member.
-pub(super) async fn run(
-    peer: &Peer,
-    url: &str,
-    message: Message,
-    followers: &[u64],
-) -> Result<OfferOutcome, DialError> {
+/// Repeats the offer until it has an outcome.
+pub(super) async fn run(peer: &Peer, url: &str, message: Message) -> Result<OfferOutcome, DialError> {
     let (number, counters) = (peer.snapshot_number.get(), &peer.counters().snapshots_sent);
-    let mut offer = offer(peer, followers);
+    let source = SourceMember {
+        id: peer.inner.local.member_id,
+        urls: peer.inner.local.peer_urls.iter().take(URLS_MAX).cloned().collect(),
+    };
+    let offer = Offer { sources: vec![source] };
     let (mut exchange, mut responded_at, mut logged_at) = (None, Instant::now(), Instant::now());
     let outcome = loop {
         let response = post(peer, url, &mut exchange, &message, &offer).await;
@@ -70,8 +69,6 @@ pub(super) async fn run(
                     logged_at = Instant::now();
                     progress.log(peer.id);
                 }
-                // A receiver that restarts must return to the source whose pages it has.
-                offer.sources.sort_by_key(|source| source.id != progress.source);
                 // The receiver holds each offer; one that does not must not make this a busy loop.
                 serve::sleep(RETRY_PAUSE.saturating_sub(responded_at.elapsed())).await;
                 responded_at = Instant::now();
@@ -87,20 +84,6 @@ pub(super) async fn run(
     };
     counters.set_progress(TransferProgress::default());
     outcome
-}
-
-fn offer(peer: &Peer, followers: &[u64]) -> Offer {
-    let source = |id: u64, urls: &[String]| SourceMember {
-        id,
-        urls: urls.iter().take(URLS_MAX).cloned().collect(),
-    };
-    let followers = followers.iter().filter_map(|id| peer.inner.member(*id));
-    let active = followers.filter(|follower| follower.active_since().is_some());
-    let mut sources: Vec<_> = (active.take(SOURCES_MAX - 1))
-        .map(|follower| source(follower.id, follower.urls.borrow().urls()))
-        .collect();
-    sources.push(source(peer.inner.local.member_id, &peer.inner.local.peer_urls));
-    Offer { sources }
 }
 
 /// Sends the offer once, on the connection in `idle` if there is one, and leaves it there for the next time.

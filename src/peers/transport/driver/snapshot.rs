@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 /// Sends the snapshot and reports the result to raft.
-pub(super) async fn run(peer: Rc<Peer>, message: Message, source: Box<dyn SnapshotSource>, followers: Vec<u64>) {
+pub(super) async fn run(peer: Rc<Peer>, message: Message, source: Box<dyn SnapshotSource>) {
     let counters = &peer.counters().snapshots_sent;
     let index = message.get_snapshot().get_metadata().index;
     let remote = format!("{:x}", peer.id);
@@ -30,7 +30,7 @@ pub(super) async fn run(peer: Rc<Peer>, message: Message, source: Box<dyn Snapsh
     let url = peer.urls.borrow().pick();
     peer.snapshot_number.set(peer.snapshot_number.get() + 1);
     let sent = match &url {
-        Ok(url) => transfer(&peer, url, message, source, &followers).await,
+        Ok(url) => transfer(&peer, url, message, source).await,
         Err(error) => Err(io::Error::new(error.kind(), error.to_string()).into()),
     };
     drop(in_flight);
@@ -87,15 +87,14 @@ async fn transfer(
     url: &str,
     message: Message,
     mut source: Box<dyn SnapshotSource>,
-    followers: &[u64],
 ) -> Result<OfferOutcome, DialError> {
     let may_offer = !peer.needs_bbolt.take() && peer.inner.sink.native_snapshots().is_some();
     // A proxy may pass only etcd's paths.
     let falls_back = |error: DialError| if error.is_rejection() { Ok(false) } else { Err(error) };
     if may_offer && offer::is_accepted(peer, url).await.or_else(falls_back)? {
-        // Unpin the checkpoint: whichever member becomes the source pins its own.
+        // Unpin the checkpoint: the receiver's request pins the newest one.
         drop(source);
-        return offer::run(peer, url, message, followers).await;
+        return offer::run(peer, url, message).await;
     }
     let bytes = post(peer, url, &message, &mut *source).await?;
     peer.counters().sent_bytes.add_shared(bytes);

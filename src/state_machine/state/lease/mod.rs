@@ -12,6 +12,7 @@ mod delegation;
 mod takeover;
 
 use crate::limits::{LEASE_KEY_SLOT_BYTES, LEASE_REVOKE_RATE_PER_SECOND, LEASE_REVOKE_RETRY, LEASE_TIMER_BUDGET};
+use crate::mvcc::index::{KeyIndexTree, SharedKey};
 use crate::state::error::StateError;
 use attached::AttachedKeys;
 use deadlines::LeaseDeadlineHeap;
@@ -19,7 +20,6 @@ use delegation::DelegatedLeaseExpiry;
 pub use delegation::DelegatedRenewer;
 use indexmap::IndexMap;
 use prost::Message;
-use ringd_base::memory::allocation_bytes;
 use ringd_proto::leasepb;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub struct Lessor {
     outdated_checkpoints: Vec<i64>,
     /// Leases that the next page store checkpoint has to write or delete.
     changed: BTreeSet<i64>,
-    key_bytes: usize,
+    attached_keys: usize,
 }
 
 #[derive(Debug)]
@@ -138,6 +138,11 @@ impl Lease {
             .as_ref()
             .and_then(DelegatedLeaseExpiry::reclaim)
             .or(self.expiry);
+    }
+
+    /// When the granted TTL ends if it begins at `now`.
+    fn full_expiry(&self, now: Duration) -> Duration {
+        now.saturating_add(Duration::from_secs(self.ttl_s.max(0) as u64))
     }
 
     /// The checkpointed remaining TTL if there is one, otherwise the granted TTL.
@@ -257,20 +262,20 @@ impl Lessor {
     }
 
     /// Detaches and returns the keys of a lease, in order. The caller deletes them before `revoke`.
-    pub(crate) fn take_keys(&mut self, id: i64) -> Option<impl Iterator<Item = Box<[u8]>> + Send + use<>> {
+    pub(crate) fn take_keys(&mut self, id: i64) -> Option<impl Iterator<Item = SharedKey> + Send + use<>> {
         self.leases
             .get_mut(&id)
             .map(|lease| std::mem::take(&mut lease.keys).into_iter())
     }
 
     /// Stops counting a key that [`Lessor::take_keys`] has returned.
-    pub(crate) fn release_key(&mut self, key: &[u8]) {
-        self.key_bytes -= attached_bytes(key);
+    pub(crate) fn release_key(&mut self) {
+        self.attached_keys -= 1;
     }
 
-    /// The memory of the leases' copies of their keys.
+    /// The memory of the leases' references to their keys.
     pub fn key_bytes(&self) -> usize {
-        self.key_bytes
+        self.attached_keys * LEASE_KEY_SLOT_BYTES
     }
 
     /// Removes a lease, whose keys are gone already.
@@ -307,12 +312,22 @@ impl Lessor {
         }
     }
 
-    /// Attaches a key. Ignores an unknown lease, which a key-value restored at startup may refer to.
-    pub fn attach(&mut self, id: i64, key: &[u8]) {
+    /// Attaches a key of `index`. Ignores an unknown lease, which a key-value restored at startup may refer to.
+    pub fn attach(&mut self, id: i64, key: &[u8], index: &KeyIndexTree) {
         if let Some(lease) = self.leases.get_mut(&id) {
             let before = lease.keys.len();
-            lease.keys.insert(key);
-            self.key_bytes += (lease.keys.len() - before) * attached_bytes(key);
+            lease.keys.insert(index.share(key));
+            self.attached_keys += lease.keys.len() - before;
+        }
+    }
+
+    /// Replaces attached keys that the index has moved.
+    pub(crate) fn replace_keys(&mut self, moved: Vec<(i64, SharedKey)>) {
+        for (id, key) in moved {
+            if let Some(lease) = self.leases.get_mut(&id) {
+                debug_assert_eq!(lease.keys.first_from(&key), Some(&key[..]), "only leases share keys");
+                lease.keys.insert(key);
+            }
         }
     }
 
@@ -321,7 +336,7 @@ impl Lessor {
         if let Some(lease) = self.leases.get_mut(&id) {
             let before = lease.keys.len();
             lease.keys.remove(key);
-            self.key_bytes -= (before - lease.keys.len()) * attached_bytes(key);
+            self.attached_keys -= before - lease.keys.len();
         }
     }
 
@@ -341,6 +356,8 @@ impl Lessor {
             return LeaseRenewalResult::AwaitRevoke;
         }
         if lease.remaining_ttl_s > 0 && self.config.checkpoint_interval.is_some() {
+            // The lease must not expire while that entry waits for a disk.
+            lease.expiry = lease.expiry.map(|expiry| expiry.max(lease.full_expiry(now)));
             return LeaseRenewalResult::ClearCheckpoint;
         }
         let ttl_s = lease.ttl_s;
@@ -428,10 +445,24 @@ impl Lessor {
         }
         for (id, lease) in &mut self.leases {
             if lease.remaining_ttl_s > 0 && lease.expiry.is_none() {
-                let expiry = now.saturating_add(Duration::from_secs(lease.ttl_s.max(0) as u64));
+                let expiry = lease.full_expiry(now);
                 (lease.expiry, lease.wake_at) = (Some(expiry), Some(expiry));
                 self.expiries.push(expiry, *id);
                 self.outdated_checkpoints.push(*id);
+            }
+        }
+    }
+
+    /// Gives the primary's leases back the `time` before `now`, up to their full TTL. Like [`Self::restart_ttls`], it
+    /// skips those whose revocation is proposed. The timers fire early, and are then set again.
+    pub fn postpone_expiries(&mut self, time: Duration, now: Duration) {
+        if let Some(takeover) = &mut self.takeover {
+            takeover.extend += time;
+        }
+        for lease in self.leases.values_mut() {
+            lease.reclaim();
+            if let Some(expiry) = lease.expiry.filter(|expiry| lease.wake_at <= Some(*expiry)) {
+                lease.expiry = Some(expiry.saturating_add(time).min(lease.full_expiry(now)).max(expiry));
             }
         }
     }
@@ -605,10 +636,6 @@ impl Lessor {
             self.checkpoints.push(now + interval, id);
         }
     }
-}
-
-fn attached_bytes(key: &[u8]) -> usize {
-    allocation_bytes(key.len()) + LEASE_KEY_SLOT_BYTES
 }
 
 fn seconds(duration: Duration) -> i64 {

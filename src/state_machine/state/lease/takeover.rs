@@ -13,7 +13,7 @@ pub(super) struct NewLeaderLeaseRefresh {
     /// When leadership began.
     pub began: Duration,
     /// The extra time that every lease gets after a leader change.
-    extend: Duration,
+    pub extend: Duration,
     /// The leases at positions below this in the lessor's map still wait for the new leader to assign their expiry.
     pub left: usize,
     seconds: Option<LeaseExpirySchedule>,

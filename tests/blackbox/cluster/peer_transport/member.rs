@@ -416,7 +416,7 @@ async fn run(
                 }
                 TestMemberCommand::ProgressHints(to, message) => streams.send_progress_hints(to, &message),
                 TestMemberCommand::Snapshot { to, bytes } => {
-                    transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)), Vec::new());
+                    transport.send_snapshot(snapshot(&replica, to), Box::new(MockSnapshot(bytes)));
                 }
             }
         }

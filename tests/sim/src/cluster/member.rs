@@ -114,8 +114,8 @@ pub struct Member {
 pub struct LoopIterationOutput {
     pub replies: Vec<Reply>,
     pub messages: Vec<Message>,
-    /// Snapshots to send: the raft message, the export of its checkpoint, and the followers that could send it.
-    pub snapshots: Vec<(Message, EtcdDbExporter, Vec<u64>)>,
+    /// Snapshots to send: the raft message, and the export of its checkpoint.
+    pub snapshots: Vec<(Message, EtcdDbExporter)>,
     pub repairs: Vec<RepairRequest>,
     /// Requests for the values of a key.
     pub queries: Vec<VersionQuery>,
@@ -553,12 +553,9 @@ impl Member {
         for command in core.take_to_peers() {
             match command {
                 TransportCommand::Messages(some) => messages.extend(some),
-                TransportCommand::Snapshot {
-                    message,
-                    root,
-                    removed,
-                    followers,
-                } => snapshots.push((*message, EtcdDbExporter::new(root, removed), followers)),
+                TransportCommand::Snapshot { message, root, removed } => {
+                    snapshots.push((*message, EtcdDbExporter::new(root, removed)))
+                }
                 TransportCommand::SnapshotDecided(decision) => self.decision = Some(decision),
                 TransportCommand::Repair(request) => repairs.push(request),
                 TransportCommand::FetchVersions(query) => queries.push(query),

@@ -1,10 +1,11 @@
 //! The simulated network: it delays, loses, duplicates and reorders messages, and can be partitioned in one or both
-//! directions.
+//! directions. A direction can also have a bandwidth.
 //!
 //! Like the real transport, it never duplicates a forwarded proposal, unless that is bound to a term.
 
 use raft::eraftpb::{Message, MessageType};
 use ringd_base::io::medium::SeededRng;
+use ringd_engine::peer_protocol::wire::encoded_length;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -43,12 +44,23 @@ impl NetworkConditions {
     }
 }
 
+/// A direction with a bandwidth. As in the real transport, appends and other messages have a stream each, which keeps
+/// their order. Only a leader's appends and a follower's proposals are large, so the two need not share the bandwidth.
+struct NarrowLink {
+    kbit_per_second: u64,
+    /// When each stream has sent all that it has queued.
+    idle_at_us: [u64; 2],
+}
+
 pub struct Network {
     conditions: NetworkConditions,
     /// Blocked directions, as (from, to).
     cut: BTreeSet<(u64, u64)>,
     /// The extra latency of some directions.
     delayed_us: BTreeMap<(u64, u64), u64>,
+    narrow: BTreeMap<(u64, u64), NarrowLink>,
+    /// The number of messages that waited behind others on a narrow link.
+    pub queued: u64,
     /// Messages in flight, keyed by arrival time and a random tiebreaker.
     in_flight: BTreeMap<(u64, u64), Message>,
     random: SeededRng,
@@ -65,6 +77,8 @@ impl Network {
             conditions: NetworkConditions::healthy(),
             cut: BTreeSet::new(),
             delayed_us: BTreeMap::new(),
+            narrow: BTreeMap::new(),
+            queued: 0,
             in_flight: BTreeMap::new(),
             random: SeededRng::new(seed),
             lost: 0,
@@ -93,9 +107,25 @@ impl Network {
         self.delayed_us.insert((from, to), by_us);
     }
 
-    /// Removes all partitions and extra latencies.
+    /// Limits the bandwidth from `from` to `to`.
+    pub fn narrow(&mut self, from: u64, to: u64, kbit_per_second: u64) {
+        let link = NarrowLink {
+            kbit_per_second,
+            idle_at_us: [0; 2],
+        };
+        self.narrow.insert((from, to), link);
+    }
+
+    /// The time for which `bytes` occupy the direction from `from` to `to`.
+    pub fn sending_us(&self, from: u64, to: u64, bytes: usize) -> u64 {
+        let link = self.narrow.get(&(from, to));
+        link.map_or(0, |link| (bytes as u64 * 8_000).div_ceil(link.kbit_per_second))
+    }
+
+    /// Removes all partitions, extra latencies and limits of bandwidth.
     pub fn heal(&mut self) {
         self.cut.clear();
+        self.narrow.clear();
         self.delayed_us.clear();
     }
 
@@ -124,7 +154,16 @@ impl Network {
     }
 
     fn put(&mut self, message: Message, now_us: u64) {
-        let delay = self.delay_us() + self.delayed_us.get(&(message.from, message.to)).unwrap_or(&0);
+        let direction = (message.from, message.to);
+        let mut delay = self.delay_us();
+        let sending_us = self.sending_us(message.from, message.to, encoded_length(&message));
+        if let Some(link) = self.narrow.get_mut(&direction) {
+            let idle_at_us = &mut link.idle_at_us[usize::from(message.get_msg_type() == MessageType::MsgAppend)];
+            self.queued += u64::from(*idle_at_us > now_us);
+            *idle_at_us = now_us.max(*idle_at_us) + sending_us;
+            delay = *idle_at_us - now_us + self.conditions.delay_us.start;
+        }
+        delay += self.delayed_us.get(&direction).unwrap_or(&0);
         let order = self.random.bits();
         self.in_flight.insert((now_us + delay, order), message);
     }

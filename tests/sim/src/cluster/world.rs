@@ -16,6 +16,7 @@ pub(super) mod mix;
 mod native;
 pub(super) mod nemesis;
 pub(super) mod pods;
+mod progress;
 mod quotas;
 mod rewrites;
 pub(super) mod script;
@@ -207,6 +208,7 @@ impl SimulatedCluster {
         report.leaders = self.leaders.len() as u64;
         (report.expired, report.renewed) = (self.leases.expired, self.leases.renewed);
         (report.messages, report.lost) = (self.network.arrived, self.network.lost);
+        report.queued_messages = self.network.queued;
         for member in self.members.values() {
             report.replaced_wals += member.replaced_wals;
             report.watch_messages += member.watchers.messages;
@@ -459,9 +461,9 @@ impl SimulatedCluster {
             return self.handle_exit(id, end);
         }
         let lifetime = self.members[&id].lifetimes;
-        for (message, export, followers) in output.snapshots {
+        for (message, export) in output.snapshots {
             self.report.snapshots += 1;
-            let transfer = match self.native_transfer(&message, &followers) {
+            let transfer = match self.native_transfer(&message) {
                 Some(native) => SnapshotTransfer::native(message, native, lifetime, self.now_us),
                 None => SnapshotTransfer::bbolt(message, export, lifetime, self.now_us),
             };

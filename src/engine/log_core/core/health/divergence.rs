@@ -45,26 +45,23 @@ impl Health {
         }
     }
 
-    /// Holds back this leader's snapshots until the hashes allow them. Raft tries again after the next heartbeat.
+    /// Holds back this leader's snapshots until the hashes allow them, or the quorum needs them. Raft tries again after
+    /// the next heartbeat.
     pub fn screen_snapshots(&mut self, cx: &mut LogContext, now: Duration) {
-        for mut command in cx.outgoing.take_snapshots() {
-            let TransportCommand::Snapshot {
-                message,
-                root,
-                followers,
-                ..
-            } = &mut command
-            else {
+        for command in cx.outgoing.take_snapshots() {
+            let TransportCommand::Snapshot { message, root, .. } = &command else {
                 continue;
             };
             if self.divergence.is_raised || root.bytes_in_use() <= HASHED_SNAPSHOT_BYTES_MAX {
                 self.compare_hashes(cx, now);
-                if !self.divergence.may_send_snapshot(now) {
+                let node = cx.replica.node_ref();
+                let could_help =
+                    node.commit_index() < node.last_index() && node.conf_state().voters.contains(&message.to);
+                let is_needed = could_help && self.divergence.is_commit_stalled(node.term(), node.commit_index(), now);
+                if !self.divergence.may_send_snapshot(is_needed, now) {
                     cx.replica.node().snapshot_sent(message.to, false);
                     continue;
                 }
-                let sources = self.divergence.sources();
-                followers.retain(|id| sources.as_ref().is_none_or(|sources| sources.contains(id)));
                 self.divergence.record_transfer();
             }
             cx.outgoing.push(command);

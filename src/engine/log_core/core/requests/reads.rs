@@ -3,6 +3,7 @@
 
 use super::Requests;
 use crate::log_core::core::LogContext;
+use crate::log_core::leases::hold::RenewalObstacles;
 use crate::log_core::leases::times_to_live;
 use crate::log_core::mailbox::leases::{LeaseAnswer, LeaseCheck, LeaseOperation};
 use crate::log_core::mailbox::messages::Reply;
@@ -58,16 +59,28 @@ impl Requests {
         }
     }
 
-    /// Keeps leases from expiring because their renewals wait for one of this member's cores (safety rule 67).
-    pub fn hold_leases_if_late(&mut self, cx: &mut LogContext, leadership: &Leadership, now: Duration) {
-        let status = leadership.raft_status();
-        let owes_ttls = self
-            .leases
-            .hold
-            .update(status.has_late_core(), status.has_stuck_core(), now);
-        if owes_ttls && leadership.is_established_leader() {
-            cx.state.lessor_mut().restart_ttls(now);
+    /// Answers the renewals that a slow apply delays, and keeps leases from expiring while this leader cannot renew
+    /// them. Call it every tick.
+    pub fn protect_leases(&mut self, cx: &mut LogContext, leadership: &Leadership, now: Duration) {
+        let node = cx.replica.node_ref();
+        let has_advanced = self.leases.backlog.follow(cx.views.index());
+        let is_established =
+            leadership.is_established_leader() && node.is_leader() && cx.state.applied_term() == node.term();
+        let mut are_renewals_waiting = self.reads.has_renewal_from(now.saturating_sub(cx.ticker.interval()));
+        if is_established && !node.is_sole_voter() && (are_renewals_waiting || !has_advanced) {
+            let index = self.leases.backlog.scan(node);
+            // The renewals of a follower that has applied a change of users do not even get here (safety rule 31).
+            are_renewals_waiting |= index < node.commit_index();
+            for renewal in self.reads.take_confirmed_renewals(index) {
+                self.answer(cx, renewal, is_established, now);
+            }
         }
+        let obstacles = RenewalObstacles {
+            has_late_core: leadership.raft_status().has_late_core(),
+            has_stuck_core: leadership.raft_status().has_stuck_core(),
+            are_renewals_waiting,
+        };
+        (self.leases.hold).update(obstacles, cx.replica.node_ref(), cx.state.lessor_mut(), now);
     }
 
     /// The time before which no expired lease is revoked.

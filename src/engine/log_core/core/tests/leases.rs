@@ -55,6 +55,36 @@ fn remaining_ttl_survives_a_restart_and_a_renewal_resets_it() {
 }
 
 #[test]
+fn rule_20_lease_outlives_the_wait_for_the_entry_that_clears_its_checkpoint() {
+    let mut boot = boot();
+    boot.lessor.checkpoint_interval = Some(Duration::from_secs(5));
+    let mut harness = LogCoreHarness::new(boot);
+    harness.apply(grant_entry(5, 8));
+    harness.pass(Duration::from_secs(6));
+    harness.is_stalled = true;
+    harness.core.handle(0, renewal_of(8, 5), harness.now);
+    assert_eq!(renewed_ttls(harness.settle()), [None]);
+    harness.pass(Duration::from_secs(3));
+    harness.is_stalled = false;
+    harness.settle();
+    assert!(harness.core.state().lessor().contains(5));
+}
+
+#[test]
+fn rule_20_pause_revives_no_lease_whose_revocation_is_proposed() {
+    let mut harness = LogCoreHarness::new(boot());
+    harness.apply(grant_entry(5, 2));
+    harness.is_stalled = true;
+    harness.pass(Duration::from_millis(1_950));
+    harness.pass(Duration::from_millis(50));
+    harness.now += Duration::from_secs(1);
+    harness.core.detect_pause(harness.now);
+    harness.settle();
+    harness.core.handle(0, renewal_of(8, 5), harness.now);
+    assert_eq!(renewed_ttls(harness.settle()), [None]);
+}
+
+#[test]
 fn mass_expiry_on_a_stalled_disk_fills_no_queue_and_holds_no_renewal() {
     let mut harness = LogCoreHarness::new(boot());
     harness.apply(grant_entry(1, 1000));

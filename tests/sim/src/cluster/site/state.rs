@@ -227,6 +227,6 @@ impl Site {
             self.send(host, message);
         }
         let mut snapshots = output.snapshots.into_iter();
-        snapshots.try_for_each(|(message, export, _)| self.send_snapshot(host, message, export))
+        snapshots.try_for_each(|(message, export)| self.send_snapshot(host, message, export))
     }
 }

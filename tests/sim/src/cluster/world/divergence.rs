@@ -204,7 +204,7 @@ impl SimulatedCluster {
         };
         for revision in hashes.common_revisions(id) {
             let missing = Vec::from_iter(asked().filter(|member| hashes.lacks(member.id, revision)));
-            (hashes.hashes).extend(missing.into_iter().filter_map(|member| hash_at(member, revision)));
+            hashes.add_earlier(missing.into_iter().filter_map(|member| hash_at(member, revision)));
         }
         let (took, now_us) = (Duration::ZERO, self.now_us);
         self.member(id).requests.push(Request::Hashes { hashes, took });

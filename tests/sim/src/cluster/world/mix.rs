@@ -60,6 +60,8 @@ pub enum Feature {
     /// They also have `--initial-root-password-file`, so there are no clients.
     RootPassword,
     SlowDisks,
+    /// Links become narrow instead of being cut.
+    NarrowLinks,
     /// Clients cancel writes, or give them a deadline.
     CancelledCalls,
     /// A member gets another value for a key.
@@ -212,6 +214,7 @@ impl SimulatedCluster {
     pub(super) fn mix_in(&mut self, features: &[Feature], seed: u64) {
         let has = |feature| features.contains(&feature);
         self.nemesis.membership = has(Membership) && !has(Assembly);
+        self.nemesis.narrows_links = has(NarrowLinks);
         self.next_quota_change_us = has(Quotas).then_some(0);
         self.next_fence_change_us = has(Fences).then_some(0);
         self.rewrites = has(Rewrites).then(BTreeMap::new);

@@ -106,20 +106,15 @@ fn export(exporter: &mut PageStreamExporter, disk: &FaultyDisk) -> Result<PageSt
 
 impl SimulatedCluster {
     /// The transfer of a snapshot from the leader, if it is to be native.
-    pub(super) fn native_transfer(&mut self, message: &Message, followers: &[u64]) -> Option<NativeTransfer> {
+    pub(super) fn native_transfer(&mut self, message: &Message) -> Option<NativeTransfer> {
         let supports = |id: &u64| self.members.get(id).is_some_and(|member| !member.features().is_empty());
         if !self.plan.has_native_snapshots || !supports(&message.from) || !supports(&message.to) {
             return None;
         }
-        let mut sources: Vec<u64> = followers.iter().copied().filter(supports).take(2).collect();
         if std::mem::take(&mut self.members.get_mut(&message.to)?.needs_bbolt) {
             return None;
         }
-        if !self.is_scripted && self.transfer_random.below(3) == 0 {
-            sources.clear();
-        }
-        sources.push(message.from);
-        Some(NativeTransfer::new(sources, self.now_us))
+        Some(NativeTransfer::new(vec![message.from], self.now_us))
     }
 
     /// The startup count of a member that is up.
@@ -356,7 +351,10 @@ impl SimulatedCluster {
             Err(NativeReceiveError::Page(error)) if !is_altered => {
                 Err(format!("member {} refused an intact page stream: {error}", message.to))
             }
-            written => Ok(written.map(|_| NativeStep::Continue(self.network.delay_us()))),
+            written => {
+                let sending_us = self.network.sending_us(transfer.sources[0], message.to, part.len());
+                Ok(written.map(|_| NativeStep::Continue(sending_us + self.network.delay_us())))
+            }
         }
     }
 
@@ -391,7 +389,6 @@ impl SimulatedCluster {
             }
         }
         self.report.native_snapshots += 1;
-        self.report.snapshots_from_followers += u64::from(transfer.sources[0] != message.from);
         Ok(Ok(NativeStep::Fetched(position)))
     }
 }

@@ -52,6 +52,8 @@ pub struct FaultSchedule {
     clocks: bool,
     /// Whether members are added and removed during the simulation.
     pub membership: bool,
+    /// Whether a partition leaves its links some bandwidth.
+    pub narrows_links: bool,
     /// The last reported connectivity of each pair of members.
     connected: BTreeMap<(u64, u64), bool>,
 }
@@ -72,6 +74,7 @@ impl FaultSchedule {
             only_holders: None,
             clocks: random.below(3) == 0,
             membership: false,
+            narrows_links: false,
             connected: BTreeMap::new(),
         }
     }
@@ -293,7 +296,9 @@ impl SimulatedCluster {
                     1 => side(*to),
                     _ => true,
                 };
-                if is_cut {
+                if is_cut && self.nemesis.narrows_links {
+                    self.network.narrow(*from, *to, 16 << self.random.below(6));
+                } else if is_cut {
                     self.network.cut(*from, *to);
                 }
             }

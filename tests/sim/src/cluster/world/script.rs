@@ -44,6 +44,10 @@ pub enum Step {
     Cut(u64, u64),
     /// Delays the messages from the first member to the second.
     Delay(u64, u64, u64),
+    /// Limits the bandwidth from the first member to the second, in kbit/s.
+    Narrow(u64, u64, u64),
+    /// Stops a member's process until the script ends.
+    Freeze(u64),
     Isolate(u64),
     Latency(u64),
     DuplicateMessages,
@@ -88,6 +92,8 @@ pub enum Step {
     Checkpoint(u64),
     /// Transfers the leadership to a member.
     Lead(u64),
+    /// Only begins that.
+    BeginTransfer(u64),
     /// Adds a learner, and runs until it has started.
     Add(u64),
     Promote(u64),
@@ -102,6 +108,8 @@ pub enum Step {
     Failover(Fault),
     /// Checks that the cluster makes the progress that its quorum's sync times allow.
     ExpectProgress,
+    /// Checks that a member keeps up with puts of this length, at this interval.
+    ExpectPuts(u64, usize, u64),
     /// Checks that the leader stays if its followers' syncs take this time, and its own twice as long.
     ExpectLeaderStays(u64),
     /// Compacts at the current revision.
@@ -178,9 +186,12 @@ impl SimulatedCluster {
             }
             Step::Checkpoint(_) if self.plan.is_standalone => self.await_checkpoints()?,
             Step::Checkpoint(id) => self.await_checkpoint(id)?,
-            Step::Lead(to) => {
+            Step::BeginTransfer(to) => {
                 let leader = self.leader()?;
                 self.send_admin_request(leader, |token| Request::MoveLeader { token, to });
+            }
+            Step::Lead(to) => {
+                self.take_step(&Step::BeginTransfer(to))?;
                 self.wait("the leadership has moved", |world| world.leading() == [to])?;
             }
             Step::Add(id) => {
@@ -196,10 +207,19 @@ impl SimulatedCluster {
                 let leader = self.leader()?;
                 self.request_change(leader, MemberChange::Remove(id));
             }
+            _ => return self.take_compound_step(step),
+        }
+        Ok(())
+    }
+
+    /// Takes a step that another module carries out.
+    fn take_compound_step(&mut self, step: &Step) -> Result<(), String> {
+        match *step {
             Step::Quota(max_bytes) => self.propose_quota(1, "key".to_string(), max_bytes, 0),
             Step::Fence => self.propose_fence(1, Action::Fence, ""),
             Step::RecoverFromNospace => self.recover_from_nospace()?,
             Step::ExpectProgress => self.await_progress()?,
+            Step::ExpectPuts(id, bytes, ms) => self.expect_puts(id, bytes, ms * 1_000)?,
             Step::ExpectLeaderStays(ms) => self.watch_slow_leader(ms * 1_000)?,
             Step::Failover(fault) => self.run_episode(fault)?,
             Step::Diverge(odd, via) => self.diverge([odd, via, via])?,
@@ -221,6 +241,8 @@ impl SimulatedCluster {
         match *step {
             Step::Cut(from, to) => self.network.cut(from, to),
             Step::Delay(from, to, ms) => self.network.delay(from, to, ms * 1_000),
+            Step::Narrow(from, to, kbit_per_second) => self.network.narrow(from, to, kbit_per_second),
+            Step::Freeze(id) => self.member(id).paused_us = u64::MAX,
             Step::Isolate(id) => self.members.keys().for_each(|other| self.network.separate(id, *other)),
             Step::Latency(ms) => {
                 conditions.delay_us = ms * 1_000..ms * 1_000 + 1;

@@ -1,7 +1,7 @@
-//! Members whose watchdog reports a late or stuck serve core.
+//! Members whose watchdog reports a late or stuck serve core, and other leaders that cannot renew leases.
 
 use super::*;
-use crate::log_core::leases::LEASE_HOLD_MAX;
+use crate::log_core::leases::hold::LEASE_HOLD_MAX;
 use ringd_state_machine::state_table::{MemberState, MemberStates};
 
 const LEASE: i64 = 77;
@@ -33,6 +33,22 @@ impl Cluster {
 
     fn tick_for(&mut self, time: Duration) {
         (0..time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
+    }
+
+    /// Keeps member 1 from applying and from handing over, and has its followers commit `request`.
+    fn commit_unapplied(&mut self, request: &InternalRaftRequest) {
+        self.lost.push(MessageType::MsgTimeoutNow);
+        self.up.get_mut(&1).unwrap().is_stalled = true;
+        self.request(1, |token| proposal(token, request, 0));
+        self.settle();
+        assert!(self.up[&1].core.cx.replica.node_ref().is_apply_behind());
+    }
+
+    /// The answer to a renewal at member 1 after two ticks.
+    fn renew_within_ticks(&mut self) -> Vec<Option<i64>> {
+        let token = self.request(1, |token| renewal_of(token, LEASE));
+        self.tick_for(2 * TICK);
+        renewed_ttls(self.take_reply(token))
     }
 
     fn has_short_lease(&self) -> bool {
@@ -98,15 +114,18 @@ fn rule_67_stuck_follower_with_the_longest_log_passes_it_on() {
 }
 
 #[test]
-fn rule_67_leases_get_their_full_ttl_after_a_stuck_core_but_not_after_a_late_one() {
+fn rule_67_leases_get_their_full_ttl_after_a_stuck_core_and_their_remaining_ttl_after_a_late_one() {
     for is_stuck in [false, true] {
         let mut cluster = Cluster::with_short_lease(&[1]);
+        cluster.tick_for(3 * SECOND / 2);
         cluster.set_late(1, true);
         if is_stuck {
             cluster.set_stuck(1);
         }
         cluster.tick_for(10 * SECOND);
         cluster.set_late(1, false);
+        cluster.tick_for(3 * TICK);
+        assert!(cluster.has_short_lease());
         cluster.tick_for(SECOND);
         assert_eq!(cluster.renews_short_lease(1), is_stuck);
         cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
@@ -119,5 +138,43 @@ fn rule_67_stuck_leader_without_a_successor_expires_leases_in_the_end() {
     cluster.set_stuck(1);
     cluster.tick_for(LEASE_HOLD_MAX);
     assert!(cluster.has_short_lease());
+    cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
+}
+
+#[test]
+fn rule_20_renewal_overtakes_unapplied_entries_unless_they_revoke_its_lease() {
+    let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+    for (id, expected) in [(LEASE + 1, Some(2)), (LEASE, None)] {
+        cluster.commit_unapplied(&InternalRaftRequest {
+            lease_revoke: Some(ringd_proto::etcdserverpb::LeaseRevokeRequest { id }),
+            ..Default::default()
+        });
+        assert_eq!(cluster.renew_within_ticks(), [expected]);
+    }
+}
+
+#[test]
+fn rule_20_time_behind_an_unapplied_change_of_roles_does_not_count() {
+    let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+    cluster.commit_unapplied(&InternalRaftRequest {
+        auth_role_add: Some(Default::default()),
+        ..Default::default()
+    });
+    cluster.tick_for(5 * SECOND);
+    assert_eq!(cluster.renew_within_ticks(), []);
+    cluster.up.get_mut(&1).unwrap().is_stalled = false;
+    cluster.tick_for(SECOND);
+    assert!(cluster.renews_short_lease(1));
+}
+
+#[test]
+fn rule_20_time_without_a_quorum_does_not_count() {
+    let mut cluster = Cluster::with_short_lease(&[1, 2, 3]);
+    cluster.tick_for(3 * SECOND / 2);
+    cluster.isolate(1);
+    cluster.tick_for(8 * TICK);
+    cluster.cut.clear();
+    cluster.tick_for(3 * TICK);
+    assert!(cluster.renews_short_lease(1));
     cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
 }
