@@ -106,7 +106,7 @@ fn scan(database: &EtcdDatabase, progress: Progress<'_>) -> Result<(StoreEstimat
             let is_new = keys.insert(hasher.hash_one(&record.key));
             estimate.index_bytes += if is_new {
                 let length = allocation_bytes(record.key.len());
-                INDEX_KEY_BYTES + (length + usize::from(record.lease != 0) * (length + LEASE_KEY_SLOT_BYTES)) as u64
+                INDEX_KEY_BYTES + (length + usize::from(record.lease != 0) * LEASE_KEY_SLOT_BYTES) as u64
             } else {
                 INDEX_REVISION_BYTES
             };

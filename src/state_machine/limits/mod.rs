@@ -41,7 +41,7 @@ pub const DELETION_BYTES: usize = 112;
 /// A lease keeps up to this many keys in a list, and more in a tree.
 pub const LEASE_KEYS_IN_LIST: usize = 32;
 /// The memory of a key's place in that list or tree, which may be half empty.
-pub const LEASE_KEY_SLOT_BYTES: usize = 32;
+pub const LEASE_KEY_SLOT_BYTES: usize = 16;
 /// Stale lease timer entries are not purged while there are fewer than this.
 pub const LEASE_STALE_ENTRIES_MIN: usize = 1024;
 /// Lease timer entries examined per loop iteration.

@@ -261,7 +261,7 @@ impl StateRestorer {
         if self.has_leases {
             for_each(&self.keys, b"", b"\0", NEWEST, |key, meta| {
                 if meta.lease != 0 {
-                    self.lessor.attach(meta.lease, key);
+                    self.lessor.attach(meta.lease, key, &self.keys);
                 }
                 ControlFlow::Continue(())
             });

@@ -196,6 +196,7 @@ impl State {
         }
         if let RemovalMethod::WalkIndex { next_key, removed } = &mut self.compaction.method {
             let next = self.index.prune_from(next_key, budget, target, removed);
+            self.lessor.replace_keys(self.index.take_moved_keys());
             let Some(next) = next else {
                 return self.compaction.finish(target);
             };
@@ -210,6 +211,7 @@ impl State {
         for record in records.by_ref().take(budget) {
             self.index.prune(record.key(), target, &mut self.compaction.removed);
         }
+        self.lessor.replace_keys(self.index.take_moved_keys());
         match records.next() {
             Some(next) => {
                 self.compaction.position = next.revision;
@@ -242,6 +244,7 @@ impl State {
                 self.index.prune(key.as_ref(), target, &mut self.compaction.removed);
             }
         }
+        self.lessor.replace_keys(self.index.take_moved_keys());
         self.compaction.position = next;
     }
 }

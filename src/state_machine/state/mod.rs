@@ -163,6 +163,11 @@ impl State {
         &mut self.lessor
     }
 
+    /// Attaches a live key to the lease that its newest version names.
+    pub fn attach_key(&mut self, lease: i64, key: &[u8]) {
+        self.lessor.attach(lease, key, self.index.tree());
+    }
+
     /// The raised alarms.
     pub fn alarms(&self) -> &Alarms {
         &self.alarms

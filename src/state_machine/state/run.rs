@@ -8,6 +8,7 @@ pub(super) mod replicated;
 pub(super) mod txn;
 
 use crate::limits::{APPLY_SLICE_COST, APPLY_SLICE_KEY_BYTES, APPLY_SLICE_KEYS};
+use crate::mvcc::index::SharedKey;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::state::State;
@@ -48,7 +49,7 @@ pub(crate) enum PendingApplyWork {
     Replicate(Box<PendingChanges>),
     Revoke {
         id: i64,
-        keys: Box<dyn Iterator<Item = Box<[u8]>> + Send>,
+        keys: Box<dyn Iterator<Item = SharedKey> + Send>,
     },
 }
 
@@ -202,7 +203,7 @@ impl State {
         let before = put.previous.map_or(0, |previous| previous.lease);
         if before != lease {
             self.lessor.detach(before, &request.key);
-            self.lessor.attach(lease, &request.key);
+            self.attach_key(lease, &request.key);
         }
         PutOutcome {
             revision: revision.main,
@@ -285,7 +286,7 @@ impl State {
         &mut self,
         writing: &mut WriteRevisionTracker,
         id: i64,
-        keys: &mut dyn Iterator<Item = Box<[u8]>>,
+        keys: &mut dyn Iterator<Item = SharedKey>,
         budget: &mut usize,
     ) -> Option<ApplyResponse> {
         while *budget > 0 {
@@ -295,7 +296,7 @@ impl State {
                 let deleted = writing.changes as usize;
                 return Some(ApplyResponse::LeaseRevoke { id, deleted });
             };
-            self.lessor.release_key(&key);
+            self.lessor.release_key();
             self.run_delete(writing, &key);
         }
         None

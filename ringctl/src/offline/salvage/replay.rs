@@ -87,7 +87,7 @@ impl<'f> Replay<'f> {
         });
         for (lease, key) in orphans {
             self.regrant(lease);
-            self.state.lessor_mut().attach(lease, &key);
+            self.state.attach_key(lease, &key);
         }
     }
 

@@ -8,6 +8,7 @@ use super::sync::{AtomicPtr, AtomicU32, Ordering};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::mem::offset_of;
 use std::ptr::null_mut;
+use std::sync::atomic;
 
 #[repr(C)]
 struct IndexEntryHeader {
@@ -15,8 +16,12 @@ struct IndexEntryHeader {
     list: AtomicPtr<RevisionListHeader>,
     /// The length of the key's newest value. The writer stores it after it has appended that value's revision.
     value_length: AtomicU32,
-    key_length: u32,
+    /// The key's length, and [`SHARED`]. The key follows directly, so this cannot be one of loom's larger atomics.
+    key_length: atomic::AtomicU32,
 }
+
+/// Set while both the tree and a [`super::SharedKey`] own the entry.
+const SHARED: u32 = 1 << 31;
 
 /// The byte offset of the key in an index entry: directly after the last field of `IndexEntryHeader`.
 const KEY: usize = offset_of!(IndexEntryHeader, key_length) + size_of::<u32>();
@@ -40,7 +45,7 @@ impl Entry {
     }
 
     fn allocate(key: &[u8], list: *mut RevisionListHeader) -> Entry {
-        let key_length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB: requests are bounded");
+        let key_length = i32::try_from(key.len()).expect("a key is far shorter than 2 GiB: requests are bounded");
         let layout = layout(key.len());
         // SAFETY: the layout is never of size zero.
         let head = unsafe { alloc(layout) }.cast::<IndexEntryHeader>();
@@ -52,7 +57,7 @@ impl Entry {
         unsafe {
             (&raw mut (*head).list).write(AtomicPtr::new(list));
             (&raw mut (*head).value_length).write(AtomicU32::new(0));
-            (&raw mut (*head).key_length).write(key_length);
+            (&raw mut (*head).key_length).write(atomic::AtomicU32::new(key_length.cast_unsigned()));
             head.cast::<u8>()
                 .add(KEY)
                 .copy_from_nonoverlapping(key.as_ptr(), key.len());
@@ -71,7 +76,7 @@ impl Entry {
     pub unsafe fn key<'a>(self) -> &'a [u8] {
         // SAFETY: the caller guarantees that the entry is alive; length and key never change.
         unsafe {
-            let length = (&raw const (*self.0).key_length).read();
+            let length = (*self.0).key_length.load(Ordering::Relaxed) & !SHARED;
             std::slice::from_raw_parts(self.0.cast::<u8>().add(KEY), length as usize)
         }
     }
@@ -137,13 +142,34 @@ impl Entry {
         layout(unsafe { self.key() }.len()).size()
     }
 
-    /// Frees the entry, not its list.
+    /// Adds a second owner, and returns false if there is one already.
     ///
     /// # Safety
-    /// Once per entry, when nobody can read it any more.
+    /// The entry is in the writer's tree.
+    pub unsafe fn share(self) -> bool {
+        // SAFETY: the tree keeps the entry alive.
+        unsafe { (*self.0).key_length.fetch_or(SHARED, Ordering::Relaxed) & SHARED == 0 }
+    }
+
+    /// # Safety
+    /// The entry must not be freed.
+    pub unsafe fn is_shared(self) -> bool {
+        // SAFETY: the caller guarantees that the entry is alive.
+        unsafe { (*self.0).key_length.load(Ordering::Acquire) & SHARED != 0 }
+    }
+
+    /// Frees the entry, not its list, unless it has another owner.
+    ///
+    /// # Safety
+    /// Once per owner, when nobody can read the entry through that owner any more.
     pub unsafe fn free(self) {
-        // SAFETY: the caller guarantees that the entry is alive until here; the layout is the one it was made with.
-        unsafe { dealloc(self.0.cast(), layout(self.key().len())) };
+        // SAFETY: the caller's ownership keeps the entry alive until here. Only one owner clears the bit, and the other
+        // acquires that owner's reads before it frees. The layout is the one that the entry was made with.
+        unsafe {
+            if !self.is_shared() || (*self.0).key_length.fetch_and(!SHARED, Ordering::AcqRel) & SHARED == 0 {
+                dealloc(self.0.cast(), layout(self.key().len()));
+            }
+        }
     }
 
     unsafe fn list_field<'a>(self) -> &'a AtomicPtr<RevisionListHeader> {

@@ -4,6 +4,7 @@ use super::cell::RcuCell;
 use super::garbage::RetiredAllocation;
 use super::node::IndexTreeNode;
 use super::read::IndexTreeRoot;
+use super::shared_key::SharedKey;
 use super::sync::{Guard, pin};
 use super::tree::KeyIndexTree;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
@@ -316,6 +317,11 @@ impl<V: Send + Sync + 'static> IndexWriter<V> {
         removed: &mut impl Extend<(Revision, bool)>,
     ) -> Option<ResumeKey> {
         self.tree.prune_from(start, budget, compact_main, removed)
+    }
+
+    /// The shared keys that pruning has moved, each with its lease, which holds the old memory until it gets the new.
+    pub(crate) fn take_moved_keys(&mut self) -> Vec<(i64, SharedKey)> {
+        std::mem::take(&mut self.tree.moved_keys)
     }
 
     /// The writer's tree, for reads that include unpublished changes.

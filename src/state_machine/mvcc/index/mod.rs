@@ -43,6 +43,7 @@ mod node;
 mod read;
 mod reader;
 mod restore;
+mod shared_key;
 mod sync;
 mod tree;
 
@@ -52,6 +53,7 @@ pub use meta::{IndexPutResult, KeyVersionMetadata, NEWEST};
 pub use reader::KeyIndexReader;
 pub use restore::IndexRebuildBatch;
 use ringd_base::io::corruption::REMEDY;
+pub use shared_key::SharedKey;
 pub use tree::KeyIndexTree;
 
 /// The first key that a paused index scan has not visited, where the next call resumes.

@@ -2,7 +2,7 @@
 //!
 //! All memory that two threads access concurrently goes through this file: two atomics, a cell that an atomic guards,
 //! and the epoch that determines when memory may be freed. `cell`, `list` and their models use no other primitives, so
-//! loom sees every access.
+//! loom sees every access. The exception is the bit that gives an entry a second owner, which readers ignore.
 
 #[cfg(not(loom))]
 pub use real::*;

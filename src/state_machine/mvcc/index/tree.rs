@@ -14,6 +14,7 @@ use super::list::{CompactedKeyOrigin, RevisionList};
 use super::node::{INNER_CHILDREN, IndexTreeNode, InnerTreeNode, LEAF_KEYS, LeafTreeNode, NodeKind, common_prefix};
 use super::read::IndexTreeRoot;
 use super::read::prefetch::ALLOCATION_LINES;
+use super::shared_key::SharedKey;
 use super::{IndexPutResult, KeyIndexReader, KeyVersionMetadata, ResumeKey};
 use crate::limits::INDEX_FREE_PIECES;
 use crate::mvcc::record::KeyValueView;
@@ -37,6 +38,8 @@ pub struct KeyIndexTree {
     garbage: Vec<RetiredAllocation>,
     /// Lists that a larger one has replaced. Unlike the other garbage, the published root does not lead to them.
     pub(super) outgrown: Vec<RetiredAllocation>,
+    /// The shared keys that pruning has moved to new entries, each with its lease.
+    pub(super) moved_keys: Vec<(i64, SharedKey)>,
     entry_cache: IndexEntryCache,
     bytes: usize,
     nodes: usize,
@@ -107,6 +110,7 @@ impl KeyIndexTree {
             shared: false,
             garbage: Vec::new(),
             outgrown: Vec::new(),
+            moved_keys: Vec::new(),
             entry_cache: IndexEntryCache::new(),
             bytes: NODE_COST,
             nodes: 1,
@@ -236,6 +240,15 @@ impl KeyIndexTree {
     /// Whether the tree has any revision of a key, even a deleted one.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.entry(key).is_some()
+    }
+
+    /// The tree's own bytes of `key`, or a copy if it does not have the key.
+    pub(crate) fn share(&self, key: &[u8]) -> SharedKey {
+        match self.entry(key) {
+            // SAFETY: the entry was found in the writer's tree.
+            Some(entry) => unsafe { SharedKey::of(entry) },
+            None => SharedKey::copy_of(key),
+        }
     }
 
     /// The revision of a key's newest version and the length of its value; `None` if the key does not exist.
@@ -436,6 +449,14 @@ impl KeyIndexTree {
             self.account_list(kept);
             let (leaf, at) = self.writable_leaf(key, None);
             leaf.keys.replace(at, copy);
+            // SAFETY: the entry is not retired yet, and the copy is in the tree.
+            unsafe {
+                if entry.is_shared()
+                    && let Some(newest) = revisions.newest()
+                {
+                    self.moved_keys.push((newest.lease, SharedKey::of(copy)));
+                }
+            }
             Some(copy)
         };
         self.retire_key_entry(entry, replacement);

@@ -3,6 +3,7 @@
 //! Most leases have one key or none, and there may be a million leases; a few have very many keys.
 
 use crate::limits::LEASE_KEYS_IN_LIST;
+use crate::mvcc::index::SharedKey;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
@@ -10,9 +11,9 @@ use std::ops::Bound;
 #[derive(Debug)]
 pub enum AttachedKeys {
     /// A sorted list of keys, for a lease that has few.
-    Few(Vec<Box<[u8]>>),
+    Few(Vec<SharedKey>),
     /// A tree, for a lease that had more than [`LEASE_KEYS_IN_LIST`] keys at some point.
-    Many(BTreeSet<Box<[u8]>>),
+    Many(BTreeSet<SharedKey>),
 }
 
 impl Default for AttachedKeys {
@@ -22,24 +23,25 @@ impl Default for AttachedKeys {
 }
 
 impl AttachedKeys {
-    /// Adds a key, unless it is already attached.
-    pub fn insert(&mut self, key: &[u8]) {
+    /// Adds a key, or replaces an equal one.
+    pub fn insert(&mut self, key: SharedKey) {
         match self {
             AttachedKeys::Few(list) => {
-                let Err(at) = list.binary_search_by(|other| other[..].cmp(key)) else {
-                    return;
+                let at = match list.binary_search(&key) {
+                    Ok(at) => return list[at] = key,
+                    Err(at) => at,
                 };
                 if list.len() < LEASE_KEYS_IN_LIST {
                     list.reserve_exact(1);
-                    list.insert(at, key.into());
+                    list.insert(at, key);
                 } else {
                     let mut tree = BTreeSet::from_iter(std::mem::take(list));
-                    tree.insert(key.into());
+                    tree.insert(key);
                     *self = AttachedKeys::Many(tree);
                 }
             }
             AttachedKeys::Many(tree) => {
-                tree.insert(key.into());
+                tree.replace(key);
             }
         }
     }
@@ -87,8 +89,8 @@ impl AttachedKeys {
 }
 
 impl IntoIterator for AttachedKeys {
-    type Item = Box<[u8]>;
-    type IntoIter = Box<dyn Iterator<Item = Box<[u8]>> + Send>;
+    type Item = SharedKey;
+    type IntoIter = Box<dyn Iterator<Item = SharedKey> + Send>;
 
     fn into_iter(self) -> Self::IntoIter {
         match self {
@@ -109,7 +111,7 @@ mod tests {
             let (mut attached, mut model) = (AttachedKeys::default(), BTreeSet::new());
             for (insert, key) in steps {
                 if insert {
-                    attached.insert(&[key]);
+                    attached.insert(SharedKey::copy_of(&[key]));
                     model.insert(vec![key]);
                 } else {
                     attached.remove(&[key]);
@@ -118,7 +120,7 @@ mod tests {
                 prop_assert_eq!(attached.len(), model.len());
                 prop_assert!(attached.iter().eq(model.iter().map(|key| &key[..])));
             }
-            prop_assert!(attached.into_iter().eq(model.into_iter().map(Vec::into_boxed_slice)));
+            prop_assert!(attached.into_iter().map(|key| key.to_vec()).eq(model));
         }
     }
 }

@@ -45,8 +45,8 @@ fn remaining_ttl_is_truncated_toward_zero() {
     assert_eq!(left(&lessor, at(110) + Duration::from_millis(999)), Some(0));
     assert_eq!(left(&lessor, at(111)), Some(-1));
     assert_eq!(lessor.time_to_live(2, true, at(0)), None);
-    lessor.attach(1, b"b");
-    lessor.attach(1, b"a");
+    lessor.attach(1, b"b", &KeyIndexTree::new());
+    lessor.attach(1, b"a", &KeyIndexTree::new());
     let with_keys = lessor.time_to_live(1, true, at(100)).unwrap();
     assert_eq!(with_keys.keys, [b"a"[..].into(), b"b"[..].into()]);
     lessor.detach(1, b"b");

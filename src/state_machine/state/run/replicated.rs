@@ -1,6 +1,7 @@
 //! Executes a replicator's changes with bounded work per call: verifies all records, writes them, and then applies the
 //! leases, the users and the compaction. Each of these passes reads the encoded changes, which are never decoded whole.
 
+use crate::auth::AccountsReplacement;
 use crate::limits::standby::STANDBY_UNKNOWN_LEASE_TTL_S;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
@@ -22,6 +23,7 @@ pub(crate) struct PendingChanges {
     /// How far the records and the leases are applied.
     records: ChangesCursor,
     leases: ChangesCursor,
+    accounts: Option<AccountsReplacement>,
     digest: u32,
     now: Duration,
 }
@@ -98,8 +100,12 @@ impl State {
                 ttl_s => self.lessor.set_ttl(lease.id, ttl_s, pending.now),
             }
         }
-        let is_done = pending.leases.is_at_end(changes);
-        Ok(is_done.then(|| self.conclude_changes(&pending.summary, pending.digest)))
+        if let Some(set) = pending.summary.accounts.take() {
+            pending.accounts = Some(AccountsReplacement::new(set, &self.accounts));
+        }
+        let is_done = pending.leases.is_at_end(changes)
+            && (pending.accounts.as_mut()).is_none_or(|accounts| accounts.step(&self.accounts, budget));
+        Ok(is_done.then(|| self.conclude_changes(pending)))
     }
 
     /// Writes a verified record of `changes`, and returns it as the index has it.
@@ -123,7 +129,9 @@ impl State {
             self.count_write(key, new, &writing);
             self.index.adopt(revision, &record, is_deletion);
             self.window.append(revision, None, is_deletion, &record);
-            self.lessor.attach(record.lease, key);
+            if !is_deletion {
+                self.attach_key(record.lease, key);
+            }
         } else if is_deletion {
             self.run_delete(&mut writing, key);
         } else {
@@ -140,9 +148,10 @@ impl State {
         record
     }
 
-    fn conclude_changes(&mut self, changes: &ChangesSummary, digest: u32) -> i64 {
+    fn conclude_changes(&mut self, pending: &mut PendingChanges) -> i64 {
+        let (changes, digest) = (&pending.summary, pending.digest);
         let revision = self.revision.max(changes.revision);
-        if let Some(accounts) = &changes.accounts {
+        if let Some(accounts) = pending.accounts.take() {
             self.accounts.replace(accounts);
         }
         if changes.bump_marker != 0 {

@@ -363,6 +363,12 @@ impl MemberAndModel {
         }
         let keys = self.member.state.keys();
         assert_eq!(keys.revisions(), expected.len(), "the index has what the store has");
+        let lessor = self.member.state.lessor();
+        for attached in lessor.ids().into_iter().flat_map(|id| lessor.keys(id)) {
+            keys.walk_value_lengths(attached, 1, |key, _| {
+                assert!(std::ptr::eq(key, attached), "a lease holds its own copy of {key:?}");
+            });
+        }
     }
 }
 
