@@ -137,9 +137,10 @@ def metrics(address: str, timeout: float = 60) -> dict[str, float]:
 
 def allocated_bytes(directory: Path, counts: Callable[[Path], bool] = lambda _: True) -> int:
     """The disk space of the files that count. They may disappear meanwhile."""
-    total = 0
+    by_inode = {}
     for folder, _, names in os.walk(directory):
         for path in filter(counts, map(Path(folder).joinpath, names)):
             with contextlib.suppress(FileNotFoundError):
-                total += path.lstat().st_blocks * 512
-    return total
+                status = path.lstat()
+                by_inode[status.st_ino] = status.st_blocks * 512
+    return sum(by_inode.values())

@@ -1,5 +1,6 @@
 //! Common calls, as methods of [`Server`], [`Channel`] and [`Stream`]. Those that return no `Result` must succeed.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -63,11 +64,23 @@ impl Server {
         self.http_body("/metrics").expect("metrics")
     }
 
+    /// Removes both names of ringd's page file.
+    pub fn remove_page_file(&self) {
+        let path = self.page_file();
+        std::fs::remove_file(&path).expect("a page file");
+        let _ = std::fs::remove_file(path.with_file_name("db.ringd"));
+    }
+
     /// The path of ringd's page file.
     pub fn page_file(&self) -> PathBuf {
         let [new, old] = ["db", "db.ringd"].map(|name| self.data_directory().join("member/snap").join(name));
         // The directory may be that of an earlier release.
-        if old.is_file() && !old.is_symlink() { old } else { new }
+        let inode = |path: &PathBuf| path.metadata().ok().map(|found| found.ino());
+        if old.is_file() && !old.is_symlink() && inode(&old) != inode(&new) {
+            old
+        } else {
+            new
+        }
     }
 }
 

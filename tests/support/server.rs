@@ -603,6 +603,7 @@ fn allocated_bytes(directory: &Path) -> u64 {
     entries
         .flatten()
         .filter_map(|entry| entry.metadata().ok())
-        .map(|file| file.blocks() * 512)
+        // The page file has two names.
+        .map(|file| file.blocks() * 512 / file.nlink().max(1))
         .sum()
 }

@@ -180,7 +180,8 @@ fn directory_bytes(path: &Path) -> u64 {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
+        // The page file has two names.
+        Ok(metadata) => metadata.blocks() * 512 / metadata.nlink().max(1),
         Err(_) => 0,
     });
     bytes.sum()

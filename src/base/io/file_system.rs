@@ -20,6 +20,8 @@ pub struct FileStatus {
     pub device: u64,
     pub inode: u64,
     pub length: u64,
+    /// When the inode was created, if the file system records that.
+    pub created: Option<SystemTime>,
     pub modified: Option<SystemTime>,
 }
 

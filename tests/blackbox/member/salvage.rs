@@ -192,7 +192,7 @@ fn directories_of_formats_1_and_2_are_salvaged() {
                 .for_each(|node| pages[node..][..PAGE].fill(0));
         });
         expect_complete("from the checkpoint");
-        fs::remove_file(server.page_file()).expect("the page file is removed");
+        server.remove_page_file();
         expect_complete("from an empty store");
     }
 }

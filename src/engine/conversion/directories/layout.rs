@@ -1,18 +1,22 @@
 //! Moves the page file between its two names in `member/snap`.
 //!
-//! * Layout 2, which a server runs on: `db` is the page file, and `db.ringd` a symbolic link to it, for scripts.
+//! * Layout 2, which a server runs on: `db` is the page file, and `db.ringd` a hard link to it, for scripts.
+//!   0.4.0 made a symbolic link, of which `tar` and `cp -a` copy no data.
 //! * Layout 1, which releases up to 0.3.0 need and conversions pass through: `db.ringd` is the page file, and `db` a
 //!   guard file that keeps etcd out.
 //!
 //! One rule covers both, every crash between them, and copies that have followed or dropped the link: `db.ringd` is the
-//! page file if it is a file of its own, and otherwise `db` is.
+//! page file if it is a file of its own, and otherwise `db` is. The exception is a page file that an operator has put
+//! in the place of `db`, which leaves the previous one under the other name.
 
 use super::SnapAndWalDirs;
 use crate::conversion::error::ConversionError;
 use crate::conversion::files::unless_absent;
 use crate::log_core::boot::database::{DatabaseKind, GUARD_BYTES, GUARD_MARK, OLD_PAGE_FILE, PAGE_FILE};
-use ringd_base::io::file_system::FileSystem;
+use ringd_base::io::disk::{Disk, Operation};
+use ringd_base::io::file_system::{FileStatus, FileSystem};
 use ringd_storage::limits::pages::PAGE_BYTES;
+use ringd_storage::pages::is_page_file;
 use std::path::{Path, PathBuf};
 
 /// The guard file's name while it is being written.
@@ -23,7 +27,7 @@ This is not an etcd database. The data is in db.ringd beside this file and in th
 ringd: start ringd on this directory, not etcd. This file is here so that an etcd started by mistake ends with an error
 instead of beginning with an empty store. Do not remove it. `ringctl export` converts the directory for etcd.
 ";
-/// The page file that a different `db.ringd` has replaced.
+/// The page file that an operator has replaced under one of its names.
 const REPLACED_FILE: &str = "db.ringd.replaced";
 /// The two meta pages, which every page file has, and which identify its commit.
 const META_BYTES: u64 = 2 * PAGE_BYTES as u64;
@@ -37,7 +41,14 @@ pub fn guard() -> Vec<u8> {
 
 /// Links `db.ringd` to the page file in `snap`, if the name is free and the file system has links.
 pub fn link_old_name(system: &dyn FileSystem, snap: &Path) {
-    let _ = system.symlink(Path::new(PAGE_FILE), &snap.join(OLD_PAGE_FILE));
+    let (from, to) = (snap.join(PAGE_FILE), snap.join(OLD_PAGE_FILE));
+    if system.disk().call(Operation::Link { from, to: to.clone() }).is_err() {
+        let _ = system.symlink(Path::new(PAGE_FILE), &to);
+    }
+}
+
+fn is_same_file(one: &FileStatus, other: &FileStatus) -> bool {
+    (one.device, one.inode) == (other.device, other.inode)
 }
 
 impl SnapAndWalDirs {
@@ -49,13 +60,26 @@ impl SnapAndWalDirs {
             // In layout 1, an operator may have linked the page file to another volume.
             (Some(found), DatabaseKind::Guard) => found.length != self.files.status(&self.database())?.length,
             (Some(found), DatabaseKind::Missing) => found.length >= META_BYTES,
-            // Some tools copy a link as an empty file, or as its text.
-            (Some(found), _) => !found.is_link && found.length >= META_BYTES,
+            (Some(found), _) => self.is_separate_file(&found)? && !self.is_superseded(&found)?,
         };
         Ok(match has_old_name {
             true => Some(old),
             false => (kind == DatabaseKind::PageFile).then(|| self.database()),
         })
+    }
+
+    /// Whether `db.ringd` has contents of its own. Some tools copy a link as an empty file, or as its text.
+    fn is_separate_file(&self, old: &FileStatus) -> Result<bool, ConversionError> {
+        Ok(!old.is_link && old.length >= META_BYTES && !is_same_file(old, &self.files.status(&self.database())?))
+    }
+
+    /// Whether `db` is a page file that is younger than `db.ringd` and differs, or was moved to another volume.
+    fn is_superseded(&self, old: &FileStatus) -> Result<bool, ConversionError> {
+        let database = self.database();
+        let found = self.files.status(&database)?;
+        let is_replacement = found.is_link || (found.created > old.created && !self.have_same_commit());
+        let start = || self.files.read(&database, META_BYTES);
+        Ok(is_replacement && matches!(start(), Ok(Some(start)) if is_page_file(&start)))
     }
 
     /// Gives a directory layout 2, unless it is etcd's or has no page file.
@@ -64,37 +88,41 @@ impl SnapAndWalDirs {
         let Some(pages) = self.page_file()?.filter(|_| kind != DatabaseKind::Etcd) else {
             return Ok(());
         };
+        // Nothing proves that the chosen file is the better one, so the other is kept.
+        let kept = self.snap.join(REPLACED_FILE);
+        let warn = || tracing::warn!(used = %pages.display(), kept = %kept.display(), "db.ringd differs from db");
         if pages == old {
-            if kind == DatabaseKind::PageFile {
-                self.keep_unless_same_commit(&old)?;
+            if kind == DatabaseKind::PageFile && !self.have_same_commit() {
+                warn();
+                self.give_second_name(&kept)?;
             }
             files.rename(&old, &self.database())?;
             files.sync_directory(&self.snap)?;
         }
-        // What is left is a second hard link, which a rename keeps, or a link that a copy has mangled.
-        let inode = files.status(&self.database())?.inode;
-        if unless_absent(files.status(&old))?.is_some_and(|found| !found.is_link || found.inode != inode) {
-            files.remove(&old)?;
+        if let Some(found) = unless_absent(files.status(&old))? {
+            if pages != old && self.is_separate_file(&found)? {
+                warn();
+                files.remove(&kept)?;
+                files.rename(&old, &kept)?;
+                files.sync_directory(&self.snap)?;
+            } else if found.is_link || !is_same_file(&found, &files.status(&self.database())?) {
+                files.remove(&old)?;
+            }
         }
         files.remove(&self.snap.join(GUARD_TEMPORARY))?;
         link_old_name(&*files.system, &self.snap);
         Ok(())
     }
 
-    /// Keeps the page file that `other` is about to replace, because nothing proves that `other` is the better one.
-    fn keep_unless_same_commit(&self, other: &Path) -> Result<(), ConversionError> {
+    /// Whether both names lead to the same commit.
+    fn have_same_commit(&self) -> bool {
         let commit = |path: &Path| {
             Some((
                 self.files.status(path).ok()?.length,
                 self.files.read(path, META_BYTES).ok()?,
             ))
         };
-        if commit(other).is_some_and(|other| Some(other) == commit(&self.database())) {
-            return Ok(());
-        }
-        let kept = self.snap.join(REPLACED_FILE);
-        tracing::warn!(kept = %kept.display(), "db.ringd is a file that differs from db; using it as the page file");
-        self.give_second_name(&kept)
+        commit(&self.snap.join(OLD_PAGE_FILE)).is_some_and(|old| Some(old) == commit(&self.database()))
     }
 
     /// Gives ringd's directory layout 1.

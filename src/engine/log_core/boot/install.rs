@@ -3,6 +3,7 @@
 //! `replication::snapshot_install` lists the steps. Startup performs the last two: it restarts the WAL from the
 //! snapshot, and renames the snapshot's page file over the old one.
 
+use super::database::unlink_old_name;
 use super::directory::{EMPTY_PAGE_FILE, PAGE_FILE, snap_directory};
 use super::repair::set_page_file_aside;
 use super::{BootError, BootOptions, applied};
@@ -41,6 +42,7 @@ pub(in crate::log_core) fn finish<D: Disk>(disk: &mut D, boot: &BootOptions) -> 
     if boot.repair.replaces_corrupt {
         set_page_file_aside(disk, &snap)?;
     }
+    unlink_old_name(disk, &snap)?;
     rename_durably(disk, &path, &snap.join(PAGE_FILE))?;
     tracing::info!(index = applied.position.index, "applied snapshot");
     Ok(())

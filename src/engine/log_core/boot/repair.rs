@@ -2,10 +2,10 @@
 //! cluster. See `docs/operating/repair.md`. Each step can be repeated after a crash, and none deletes the only copy of
 //! anything.
 
-use super::database::{DatabaseKind, has_files_of_ringd};
+use super::database::{DatabaseKind, has_files_of_ringd, unlink_old_name};
 use super::directory::{CORRUPT_FILE, PAGE_FILE, refuse_etcd_data, snap_directory};
 use super::options::{BootOptions, LostState};
-use super::{BootError, applied, lost_term};
+use super::{BootError, applied, lost_term, pairing};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::ReplicaError;
 use crate::log_core::boot::directory::INSTALLING_FILE;
@@ -82,21 +82,25 @@ fn corrupt_file<D: Disk>(
         BootError::LogWithoutPages { .. } => own.is_some(),
         _ => false,
     };
+    let snap = snap_directory(&boot.data_directory);
+    // Another member's intact WAL may also begin too late or end too early.
+    let is_own =
+        |disk: &mut D| pairing::is_own_wal(disk, &boot.data_directory, &snap.join(PAGE_FILE), &boot.wal_directory);
     let is_wal = match error {
-        BootError::Replica(Replica::Wal(Wal::Corrupt { .. } | Wal::Trimmed { .. }) | Replica::WalTooShort { .. }) => {
-            true
-        }
+        BootError::Replica(Replica::Wal(Wal::Corrupt { .. })) => true,
+        BootError::Replica(Replica::Wal(Wal::Trimmed { .. }) | Replica::WalTooShort { .. }) => is_own(disk),
         BootError::Replica(Replica::Wal(Wal::Disk(error))) | BootError::Disk(error) => {
             // The error names the file by its resolved path, which may not begin with `--wal-dir`.
             is_unreadable(error) && error.path.extension().is_some_and(|extension| extension == "wal")
         }
-        BootError::WalLost { .. } => {
-            match wal::NewestSegmentFile::open(disk, &snap_directory(&boot.data_directory), &boot.wal_directory) {
-                Err(IncompleteWalError::SegmentMissing { .. } | IncompleteWalError::HeadCorrupt { .. }) => true,
-                Err(IncompleteWalError::Foreign { metadata, .. }) => own.is_some_and(|own| own.metadata == metadata),
-                _ => false,
+        BootError::WalLost { .. } => match wal::NewestSegmentFile::open(disk, &snap, &boot.wal_directory) {
+            Err(IncompleteWalError::HeadCorrupt { .. }) => true,
+            Err(IncompleteWalError::SegmentMissing { .. }) => is_own(disk),
+            Err(IncompleteWalError::Foreign { metadata, .. }) => {
+                own.is_some_and(|own| own.metadata == metadata) && is_own(disk)
             }
-        }
+            _ => false,
+        },
         _ => false,
     };
     (is_page_file.then_some(CorruptFile::PageFile)).or(is_wal.then_some(CorruptFile::Wal))
@@ -184,6 +188,7 @@ pub fn prepare<D: Disk>(disk: &mut D, boot: &mut BootOptions, plan: RepairPlan) 
         RepairPlan::SkipRetainedEntries => boot.replica.catchup_entries = 0,
         RepairPlan::ReplayEverything => empty_page_file(disk, boot)?,
         RepairPlan::FetchState(lost) => {
+            unlink_old_name(disk, &snap)?;
             // The WAL may already continue this snapshot, and then no longer fits the previous page file.
             if rename_if_present(disk, snap.join(INSTALLING_FILE), snap.join(PAGE_FILE))? {
                 disk.call(Operation::SyncDirectory { path: snap })?;
@@ -240,6 +245,7 @@ fn replace_wal<D: Disk>(
 /// Replaces the page file by an empty one.
 fn empty_page_file<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<(), BootError> {
     let snap = snap_directory(&boot.data_directory);
+    unlink_old_name(disk, &snap)?;
     rename_if_present(disk, snap.join(INSTALLING_FILE), snap.join(PAGE_FILE))?;
     set_page_file_aside(disk, &snap)?;
     let file = PageStore::create(disk, &snap.join(PAGE_FILE), boot.pages.clone())?.file();

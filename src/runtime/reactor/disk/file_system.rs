@@ -65,6 +65,7 @@ impl FileSystem for OsFileSystem {
             device: found.dev(),
             inode: found.ino(),
             length: found.len(),
+            created: found.created().ok(),
             modified: found.modified().ok(),
         })
     }

@@ -159,17 +159,21 @@ fn torn_copy_is_restored_as_one_commit_or_refused() {
 #[test]
 fn member_keeps_its_data_whatever_became_of_the_link() {
     let mut server = Server::start(Program::Ringd, &[]);
-    let has_one_file = "test ! -L db; test $(readlink db.ringd) = db; test $(stat -c %h db) = 1";
+    let has_one_file = "test ! -L db; test db -ef db.ringd; test $(stat -c %h db) = 2";
     for (script, is_replaced) in [
-        (
-            "cd ../..; cp -r member copy; rm -r member; mv copy member; test -L member/snap/db.ringd",
-            false,
-        ),
+        ("cd ../..; cp -r member copy; rm -r member; mv copy member", false),
         ("cd ../..; cp -rL member copy; rm -r member; mv copy member", false),
         ("cp db.ringd ../saved; : >db; cp ../saved db.ringd", false),
         ("rm db.ringd", false),
         ("rm db.ringd; : >db.ringd", false),
-        ("rm db.ringd; ln db db.ringd", false),
+        ("ln -sf db db.ringd", false),
+        ("rm db", false),
+        ("tar cf ../tar db.ringd; rm db db.ringd; tar xf ../tar", false),
+        ("cp -a db.ringd ../kept; rm db db.ringd; mv ../kept db.ringd", false),
+        (
+            "tar cf ../tar db; dd if=/dev/zero of=db bs=8192 count=2 conv=notrunc; tar xf ../tar",
+            true,
+        ),
         ("ln -sf ../saved db.ringd", false),
         ("rm db.ringd; mv db db.ringd", false),
         ("rm db.ringd; mv db db.ringd; ln -s db.ringd db", false),

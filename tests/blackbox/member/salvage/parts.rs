@@ -211,7 +211,8 @@ fn lost_wal_entries_are_reported_and_bring_back_no_user_unasked() {
         store.server.page_file().with_extension("ringd.corrupt"),
         segment(&store.server),
     );
-    fs::rename(store.server.page_file(), &aside).expect("the page file is set aside");
+    fs::copy(store.server.page_file(), &aside).expect("the page file is set aside");
+    store.server.remove_page_file();
     store.salvage(&[]).expect(0, "");
     salvage(&aside, &["--wal-dir", text(wal.parent().expect("a directory"))]).expect(0, "");
     let expect_lost_end = |salvaged: super::store::Salvaged| {
