@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-/// Logins that may wait for password hashing, per serve core.
+/// Logins that may wait for password hashing, per serve core and lane.
 pub const LOGINS_WAITING_MAX: usize = 20_000;
 /// How long they wait at most: about a thousand hashes of the default cost. etcd has no such limit.
 pub const LOGIN_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The highest bcrypt cost of a stored hash that is verified, unless `--bcrypt-cost` is higher. It is 64 times the work
-/// of the default. Logins share a thread, which one hash of cost 31 would occupy for days.
-pub const STORED_HASH_COST_MAX: u32 = 16;
 /// The encoded size of all users and roles at which additions are refused. They are outside the memory budget and the
 /// quota, and each must fit one value of the page file.
 pub const ACCOUNT_BYTES_MAX: usize = 64 << 20;

@@ -86,15 +86,41 @@ fn alarms_are_bounded() {
 }
 
 #[test]
-fn password_hash_of_excessive_cost_is_refused() {
-    start(&[]).with_channel(async |channel| {
-        accept(&channel, etcd::USER_ADD, &users::user("ann", "secret")).await;
-        let change = |cost: u32| pb::AuthUserChangePasswordRequest {
-            hashed_password: STANDARD.encode(format!("$2a${cost}${}", ".".repeat(53))),
-            ..users::change_password("ann", "")
+fn costly_password_hash_logs_in_and_delays_no_other_user() {
+    let server = start(&[]);
+    server.with_channel(async |channel| {
+        // The first takes days to verify. The second is that of "secret".
+        let endless = format!("$2a$31${}", ".".repeat(53));
+        for (name, hash) in [
+            ("ann", &endless[..]),
+            ("bob", "$2a$17$abcdefghijklmnopqrstuuv7ukzgikHCJRq88kHG2Qk1WHE1OdTzO"),
+        ] {
+            accept(&channel, etcd::USER_ADD, &users::user(name, "first")).await;
+            let change = pb::AuthUserChangePasswordRequest {
+                hashed_password: STANDARD.encode(hash),
+                ..users::change_password(name, "")
+            };
+            accept(&channel, etcd::USER_CHANGE_PASSWORD, &change).await;
+        }
+        accept(&channel, etcd::USER_ADD, &users::user("eve", "secret")).await;
+        users::enable(&channel).await;
+        let login = async || AuthTokenClient::login(&channel, "bob", "secret").await;
+        wait::within_async(std::time::Duration::from_secs(600), "a login of cost 17", login).await;
+        let guess = pb::AuthenticateRequest {
+            name: "ann".into(),
+            password: "guess".into(),
         };
-        accept(&channel, etcd::USER_CHANGE_PASSWORD, &change(16)).await;
-        refuse(&channel, etcd::USER_CHANGE_PASSWORD, &change(31), "too high").await;
+        let reply = channel
+            .unary(
+                etcd::AUTHENTICATE,
+                guess.encode_to_vec().into(),
+                &[("grpc-timeout", "500m")],
+            )
+            .await;
+        assert_eq!(reply.status.message, "context deadline exceeded");
+        AuthTokenClient::login(&channel, "eve", "secret")
+            .await
+            .expect("a token");
     });
 }
 

@@ -3,17 +3,21 @@
 //! bcrypt is deliberately slow. Verified passwords are therefore cached in memory as keyed digests, so that thousands
 //! of clients of one user that reconnect after a restart cost a single hash.
 
-use crate::limits::auth::{PASSWORD_CACHE_ENTRIES, STORED_HASH_COST_MAX};
+use crate::limits::auth::PASSWORD_CACHE_ENTRIES;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::{HashParts, Version};
 use ringd_config::limits::PASSWORD_MAX_BYTES;
+use ringd_runtime::reactor::serve::HEAVY_LANES;
 use std::collections::HashSet;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// The error text of Go's bcrypt for a password that is too long.
 const TOO_LONG: &str = "bcrypt: password length exceeds 72 bytes";
+
+/// The lane of all work that costs no more than a hash of `--bcrypt-cost`.
+pub const COMMON_LANE: usize = 0;
 
 /// One serve core's bcrypt hasher and cache of verified passwords. Its methods are slow and must run on a worker
 /// thread.
@@ -51,22 +55,18 @@ impl PasswordHasher {
         Ok(hash.format_for_version(Version::TwoA))
     }
 
-    /// The cost of `hash`, if verifying it would keep other logins waiting for too long. This method is fast.
-    pub fn excessive_cost(&self, hash: &[u8]) -> Option<u32> {
-        let parts: HashParts = str::from_utf8(hash).ok()?.parse().ok()?;
-        Some(parts.get_cost()).filter(|cost| *cost > self.cost.max(STORED_HASH_COST_MAX))
+    /// The lane in which to verify `hash`. Anybody can ask for that, and it can take days, so each cost above
+    /// `--bcrypt-cost` has its own. This method is fast.
+    pub fn lane(&self, hash: Option<&[u8]>) -> usize {
+        let parts = hash.and_then(|hash| str::from_utf8(hash).ok()?.parse::<HashParts>().ok());
+        let cost = parts.map(|parts| parts.get_cost() as usize);
+        // bcrypt rejects a cost beyond the lanes at once.
+        cost.filter(|cost| (self.cost as usize + 1..HEAVY_LANES).contains(cost))
+            .unwrap_or(COMMON_LANE)
     }
 
     /// Whether `password` matches `hash`. Without a hash the result is false, and takes just as long.
     pub fn verify(&self, password: &str, hash: Option<&[u8]>) -> bool {
-        let excessive_cost = hash.and_then(|hash| self.excessive_cost(hash));
-        if let Some(cost) = excessive_cost {
-            tracing::warn!(
-                cost,
-                "refused a login whose password hash is too costly; change the password, or raise --bcrypt-cost"
-            );
-        }
-        let hash = hash.filter(|_| excessive_cost.is_none());
         let Some(hash) = hash.and_then(|hash| std::str::from_utf8(hash).ok()) else {
             let hash = self.dummy_hash.get_or_init(|| self.hashed("").unwrap_or_default());
             // Verify and discard the result, so that an unknown user takes as long as a known one.
@@ -119,11 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn stored_hash_cannot_choose_an_excessive_cost() {
+    fn each_cost_above_the_configured_one_has_its_own_lane() {
         let hash = |cost: u32| format!("$2a${cost}${}", ".".repeat(53)).into_bytes();
-        assert_eq!(PasswordHasher::new(4).excessive_cost(&hash(16)), None);
-        assert_eq!(PasswordHasher::new(4).excessive_cost(&hash(17)), Some(17));
-        assert_eq!(PasswordHasher::new(17).excessive_cost(&hash(17)), None);
-        assert!(!PasswordHasher::new(4).verify("secret", Some(&hash(31))));
+        let lanes = [10, 11, 12, 31, 32].map(|cost| PasswordHasher::new(11).lane(Some(&hash(cost))));
+        assert_eq!(lanes, [COMMON_LANE, COMMON_LANE, 12, 31, COMMON_LANE]);
     }
 }

@@ -111,9 +111,10 @@ async fn authorize_without_certificate(
     let password = password.ok_or_else(|| Response::error(NEEDS_PASSWORD, NO_PASSWORD))?;
     let hash = (permissions.user(ROOT).account()).and_then(|account| account.password.clone());
     let passwords = connections.with(|core, _| core.authenticator.passwords());
+    let lane = passwords.lane(hash.as_deref());
     let verify = move || passwords.verify(&password, hash.as_deref());
     let timeout = serve::sleep(connections.with(|core, _| core.settings.request_timeout));
-    if run_password_job(connections, timeout, verify)
+    if run_password_job(connections, lane, timeout, verify)
         .await
         .map_err(unavailable)?
     {

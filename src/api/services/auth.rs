@@ -1,16 +1,15 @@
 //! The Auth service. Users and roles are replicated state, so apply validates everything except passwords.
 
+use crate::api::auth::passwords::COMMON_LANE;
 use crate::api::core::{Context, run_password_job};
 use crate::api::error;
 use crate::api::method::Permission;
 use crate::api::peers::versions;
 use crate::limits::auth::ACCOUNT_BYTES_MAX;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use ringd_engine::log_core::mailbox::rpc;
 use ringd_proto::etcdserverpb::*;
 use ringd_rpc::grpc::{Code, Status};
-use ringd_state_machine::auth::{AuthError, AuthResponse};
+use ringd_state_machine::auth::{AuthError, AuthResponse, ROOT};
 use ringd_state_machine::state::outcome::ApplyResponse;
 use ringd_storage::limits::pages::KEY_MAX_BYTES;
 use std::sync::Arc;
@@ -69,22 +68,14 @@ async fn check_space(cx: &Context) -> Result<(), Status> {
     Err(Status::new(Code::ResourceExhausted, text))
 }
 
-/// Rejects a client's own hash if logins would not verify it.
-async fn check_hash(cx: &Context, encoded: &str) -> Result<(), Status> {
-    let passwords = cx.authenticator(|authenticator| authenticator.passwords());
-    if let Some(cost) = passwords.excessive_cost(&STANDARD.decode(encoded).unwrap_or_default()) {
-        require_root(cx).await?;
-        let text = format!("etcdserver: bcrypt cost {cost} of the password hash is too high; see --bcrypt-cost");
-        return Err(Status::new(Code::InvalidArgument, text));
-    }
-    check_space(cx).await
-}
-
 /// The hash of a new password. A caller who may not set one takes no worker's time from logins.
 async fn hash(cx: &Context, password: String) -> Result<String, Status> {
     require_root(cx).await?;
     let passwords = cx.authenticator(|authenticator| authenticator.passwords());
-    let hash = run_password_job(&cx.connections, cx.closed(), move || passwords.hash(&password)).await?;
+    let hash = run_password_job(&cx.connections, COMMON_LANE, cx.closed(), move || {
+        passwords.hash(&password)
+    })
+    .await?;
     hash.map_err(|reason| Status::new(Code::Unknown, reason))
 }
 
@@ -99,9 +90,29 @@ fn check_name(name: &str) -> Result<(), Status> {
     }
 }
 
+/// A user without the role `root`. It is read through the log, because views have no users while authentication is off.
+async fn find_restricted_user(cx: &Context) -> Result<Option<String>, Status> {
+    // Apply checks the user root itself, with the error on which etcdctl grants it the role.
+    for name in user_list(cx, AuthUserListRequest {})
+        .await?
+        .users
+        .into_iter()
+        .filter(|name| name != ROOT)
+    {
+        let user = user_get(cx, AuthUserGetRequest { name: name.clone() }).await?;
+        if !user.roles.iter().any(|role| role == ROOT) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
 pub(super) async fn enable(cx: &Context, request: AuthEnableRequest) -> Result<AuthEnableResponse, Status> {
     require_root(cx).await?;
-    if let Some(reason) = versions::auth_blocker(&cx.connections).await {
+    if let Some(version) = versions::find_lax_version(&cx.connections).await
+        && let Some(user) = find_restricted_user(cx).await?
+    {
+        let reason = versions::divergence_risk(&version, &user);
         return Err(Status::new(Code::FailedPrecondition, format!("etcdserver: {reason}")));
     }
     let request = entry!(auth_enable, request);
@@ -143,7 +154,8 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             cx.authenticator(|authenticator| authenticator.passwords()),
             password.clone(),
         );
-        if !run_password_job(&cx.connections, cx.closed(), move || {
+        let lane = passwords.lane(hash.as_deref());
+        if !run_password_job(&cx.connections, lane, cx.closed(), move || {
             passwords.verify(&given, hash.as_deref())
         })
         .await?
@@ -174,6 +186,7 @@ pub(super) async fn authenticate(cx: &Context, request: AuthenticateRequest) -> 
             (Some(signed), _) => {
                 let token = run_password_job(
                     &cx.connections,
+                    COMMON_LANE,
                     cx.closed(),
                     signed.signer(name, permissions.revision()),
                 )
@@ -235,7 +248,7 @@ pub(super) async fn user_change_password(
     mut request: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Status> {
     if request.password.is_empty() {
-        check_hash(cx, &request.hashed_password).await?;
+        check_space(cx).await?;
     } else {
         request.hashed_password = hash(cx, std::mem::take(&mut request.password)).await?;
     }

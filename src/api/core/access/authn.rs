@@ -69,8 +69,8 @@ pub(in crate::api) struct Authenticator {
     /// The JWT provider; set only with `--auth-token=jwt`.
     jwt: Option<Rc<JwtProvider>>,
     passwords: Arc<PasswordHasher>,
-    /// Password hashes and JWT signatures that are queued or running on worker threads.
-    password_jobs: usize,
+    /// For each lane, a ticket of which every queued password hash and JWT signature holds a clone.
+    password_jobs: [Arc<()>; serve::HEAVY_LANES],
 }
 
 impl Authenticator {
@@ -81,7 +81,7 @@ impl Authenticator {
             log_core_epoch: settings.log_core_epoch,
             jwt: None,
             passwords: Arc::new(PasswordHasher::new(settings.auth.bcrypt_cost)),
-            password_jobs: 0,
+            password_jobs: std::array::from_fn(|_| Arc::new(())),
         }
     }
 
@@ -100,15 +100,10 @@ impl Authenticator {
         self.passwords.clone()
     }
 
-    /// Counts a new password or signing job for a worker thread. Returns false if there are too many already.
-    pub fn try_start_password_job(&mut self) -> bool {
-        let is_admitted = self.password_jobs < LOGINS_WAITING_MAX;
-        self.password_jobs += usize::from(is_admitted);
-        is_admitted
-    }
-
-    pub fn finish_password_job(&mut self) {
-        self.password_jobs -= 1;
+    /// A ticket for a password or signing job, unless too many wait in its lane already.
+    pub fn admit_password_job(&self, lane: usize) -> Option<Arc<()>> {
+        let ticket = &self.password_jobs[lane];
+        (Arc::strong_count(ticket) <= LOGINS_WAITING_MAX).then(|| ticket.clone())
     }
 
     pub(in crate::api::core) fn set_time(&mut self, now: Duration) {

@@ -7,33 +7,36 @@ use ringd_engine::log_core::mailbox::messages::RequestDropReason;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Connections;
 use ringd_runtime::reactor::serve::{self, Either};
-use std::pin::pin;
-use std::sync::Arc;
-use std::time::Instant;
+use std::future::pending;
+use std::sync::{Arc, Mutex, PoisonError};
 
-/// Runs `compute` on a worker thread. The work is skipped if `abandoned` completes before its turn, or else clients
-/// that retry would keep the worker busy with the logins that they have given up.
+/// Runs `compute` on the worker thread of `lane`. The work is skipped if `abandoned` completes before its turn, or
+/// else clients that retry would keep the worker busy with the logins that they have given up.
 pub async fn run_password_job<T: Send + 'static>(
     connections: &Connections<ApiCore>,
+    lane: usize,
     abandoned: impl Future<Output = ()>,
     compute: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let deadline = Instant::now() + LOGIN_WAIT_MAX;
-    if !connections.with(|core, _| core.authenticator.try_start_password_job()) {
-        return Err(error::dropped(RequestDropReason::TooManyRequests));
-    }
-    let interest = Arc::new(());
-    let wanted = Arc::downgrade(&interest);
-    let mut job = pin!(serve::run_heavy(move || (wanted.strong_count() > 0
-        && Instant::now() < deadline)
-        .then(compute)));
-    let computed = match serve::either(job.as_mut(), abandoned).await {
-        Either::Left(computed) => computed,
-        Either::Right(()) => {
-            drop(interest);
-            job.await
+    let ticket = connections.with(|core, _| core.authenticator.admit_password_job(lane));
+    let ticket = ticket.ok_or_else(|| error::dropped(RequestDropReason::TooManyRequests))?;
+    // A costly hash can occupy its lane for days, so the queue must not own the password.
+    let waiting = Arc::new(Mutex::new(Some(compute)));
+    let take = |job: &Mutex<Option<_>>| job.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let queued = Arc::downgrade(&waiting);
+    let job = serve::run_heavy(lane, move || {
+        drop(ticket);
+        let compute = take(&*queued.upgrade()?)?;
+        Some(compute())
+    });
+    let expired = async {
+        serve::sleep(LOGIN_WAIT_MAX).await;
+        if take(&waiting).is_none() {
+            pending::<()>().await;
         }
     };
-    connections.with(|core, _| core.authenticator.finish_password_job());
-    computed.ok_or_else(error::timed_out)
+    match serve::either(job, serve::either(abandoned, expired)).await {
+        Either::Left(Some(computed)) => Ok(computed),
+        _ => Err(error::timed_out()),
+    }
 }

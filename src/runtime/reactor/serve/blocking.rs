@@ -1,5 +1,5 @@
 //! The helper threads to which an event loop offloads blocking or CPU-heavy calls: one each for short calls, long
-//! calls, TLS handshakes and password hashing.
+//! calls and TLS handshakes, and one for each lane of password hashing.
 
 use crate::reactor::roles::CpuSet;
 use std::cell::{Cell, OnceCell};
@@ -7,9 +7,12 @@ use std::io;
 use std::sync::mpsc;
 use std::thread;
 
+/// The number of independent queues for CPU-heavy calls: one for each bcrypt cost.
+pub const HEAVY_LANES: usize = 32;
+
 type Call = Box<dyn FnOnce() + Send>;
 
-/// An event loop's four helper threads, each spawned on first use. They exit with it, after their queued calls.
+/// An event loop's helper threads, each spawned on first use. They exit with it, after their queued calls.
 pub(super) struct BlockingThreadPool {
     /// The helper thread for short blocking calls.
     pub short: BlockingWorkerThread,
@@ -17,8 +20,8 @@ pub(super) struct BlockingThreadPool {
     pub long: BlockingWorkerThread,
     /// The helper thread for TLS handshakes, each of which costs as much CPU as many requests.
     pub handshakes: BlockingWorkerThread,
-    /// The helper thread for password hashing, which takes about 100 ms of CPU.
-    pub heavy: BlockingWorkerThread,
+    /// The helper threads for password hashing, by lane.
+    pub heavy: [BlockingWorkerThread; HEAVY_LANES],
 }
 
 /// One helper thread and its queue.
@@ -35,7 +38,7 @@ impl BlockingThreadPool {
             short: BlockingWorkerThread::new(format!("{core}-blocking")),
             long: BlockingWorkerThread::new(format!("{core}-long")),
             handshakes: BlockingWorkerThread::new(format!("{core}-tls")),
-            heavy: BlockingWorkerThread::new(format!("{core}-heavy")),
+            heavy: std::array::from_fn(|_| BlockingWorkerThread::new(format!("{core}-heavy"))),
         }
     }
 }

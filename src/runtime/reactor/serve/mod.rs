@@ -26,6 +26,7 @@ mod tasks;
 mod timers;
 mod waits;
 
+pub use self::blocking::HEAVY_LANES;
 pub use self::core::{ReactorThreadOptions, ServeCore};
 pub use self::corruption::next_corruption;
 pub use self::doorbell_waiter::DoorbellWaiter;

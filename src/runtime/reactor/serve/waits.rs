@@ -181,9 +181,10 @@ pub async fn run_long<T: Send + 'static>(function: impl FnOnce() -> T + Send + '
     run(function, |pool| &pool.long).await
 }
 
-/// Like [`run_blocking`], for a function that uses about 100 ms of CPU.
-pub async fn run_heavy<T: Send + 'static>(function: impl FnOnce() -> T + Send + 'static) -> T {
-    run(function, |pool| &pool.heavy).await
+/// Like [`run_blocking`], for a function that uses 100 ms of CPU or more. It waits only for the calls of its own
+/// `lane`, which is below `HEAVY_LANES`.
+pub async fn run_heavy<T: Send + 'static>(lane: usize, function: impl FnOnce() -> T + Send + 'static) -> T {
+    run(function, |pool| &pool.heavy[lane]).await
 }
 
 /// Runs a TLS handshake step on the TLS helper thread. Skips the step if the calling task is gone by then.
@@ -198,7 +199,7 @@ pub(super) async fn run_handshake<T: Send + 'static>(function: impl FnOnce() -> 
 
 async fn run<T: Send + 'static>(
     function: impl FnOnce() -> T + Send + 'static,
-    choose: fn(&BlockingThreadPool) -> &BlockingWorkerThread,
+    choose: impl FnOnce(&BlockingThreadPool) -> &BlockingWorkerThread,
 ) -> T {
     let begin = |completer: Completer<T>| {
         let call = move || completer.complete(function());
