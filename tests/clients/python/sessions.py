@@ -26,6 +26,7 @@ ROUTES = {
     "Watch.Watch": "watch",
 }
 UNAVAILABLE = 14
+CERTIFICATES = os.environ.get("RINGD_SESSION_CERTIFICATES")
 
 
 class Failure(Exception):
@@ -37,7 +38,9 @@ class Unavailable(Failure):
 
 
 def failure(code: int, message: str) -> Failure:
-    return (Unavailable if code == UNAVAILABLE else Failure)(f"code {code}: {message}")
+    # nginx ends a stream without a status when it loses the member.
+    is_unavailable = code == UNAVAILABLE or (CERTIFICATES and "END_STREAM" in message)
+    return (Unavailable if is_unavailable else Failure)(f"code {code}: {message}")
 
 
 class Grpc:
@@ -45,7 +48,14 @@ class Grpc:
 
     def __init__(self, endpoints: str, balancer: str) -> None:
         options = [("grpc.lb_policy_name", balancer), ("grpc.use_local_subchannel_pool", 1)]
-        self.channel = grpc.insecure_channel(f"ipv4:{endpoints}", [*options, ("grpc.enable_http_proxy", 0)])
+        options.append(("grpc.enable_http_proxy", 0))
+        if CERTIFICATES:
+            authority, pair = (Path(CERTIFICATES, name).read_bytes() for name in ("ca.crt", "client.pem"))
+            options.append(("grpc.default_authority", "ringd"))
+            credentials = grpc.ssl_channel_credentials(authority, pair, pair)
+            self.channel = grpc.secure_channel(f"ipv4:{endpoints}", credentials, options)
+        else:
+            self.channel = grpc.insecure_channel(f"ipv4:{endpoints}", options)
 
     def call(self, name: str, requests: Iterator[dict], token: str, timeout: float | None) -> Iterator[dict]:
         method = descriptor_pool.Default().FindMethodByName(f"etcdserverpb.{name}")
@@ -53,6 +63,8 @@ class Grpc:
         path = "/etcdserverpb." + name.replace(".", "/")
         messages = (json_format.ParseDict(fields, request()).SerializeToString() for fields in requests)
         metadata = [("token", token)] if token else []
+        if CERTIFICATES and name == "Watch.Watch":
+            metadata.append(("hasleader", "true"))
         try:
             if method.client_streaming:
                 replies = self.channel.stream_stream(path)(messages, None, metadata)
@@ -164,7 +176,8 @@ class Session:
                 self.next_revision = int(event["kv"]["mod_revision"]) + 1
 
     def run(self) -> None:
-        self.log_in()
+        if not CERTIFICATES:
+            self.log_in()
         self.lease = self.retry("Lease.LeaseGrant", {"TTL": self.ttl})["ID"]
         self.report("lease", self.lease)
         for stream in (self.renew, "lease-lost"), (self.watch, "watch-ended"):
@@ -172,6 +185,8 @@ class Session:
         while True:
             self.retry("KV.Put", {"key": self.key})
             self.report("put", "ok")
+            if CERTIFICATES:
+                self.retry("KV.Range", {"key": self.key})
 
 
 def main(kind: str, descriptors: str) -> None:

@@ -7,6 +7,9 @@
 //! * `lease ID`, `put ok` or `event VERSION`;
 //! * `call-failed`, `token-refused`, `lease-lost` or `watch-ended`, with the reason;
 //! * `note`, with anything that helps to explain a failure.
+//!
+//! `RINGD_SESSION_CERTIFICATES` names a directory with `ca.crt` and `client.pem`. Go's client and gRPC's C core then
+//! use mutual TLS instead of the password, alternate puts with gets, and require a leader for the watch.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
