@@ -66,6 +66,7 @@ mod limits;
 mod list;
 mod maintenance;
 pub mod proto;
+mod retry_log;
 mod stream;
 mod task;
 mod transport;
@@ -84,5 +85,7 @@ pub use stream::{RequestSender, ResponseStream};
 pub use tonic::{Code, Status};
 #[cfg(feature = "tls")]
 pub use transport::TlsOptions;
+#[doc(hidden)]
+pub use transport::connect_tcp;
 pub use transport::{Lookup, Preference};
 pub use watch::Watcher;

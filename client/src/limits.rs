@@ -19,6 +19,12 @@ pub const NEARNESS_SLACK: Duration = Duration::from_micros(100);
 pub const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// The first and the longest delay between dials or probes of an endpoint, and between attempts to resume a stream.
 pub const RECONNECT_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// An operation without a deadline logs a warning once it has failed for this long.
+pub const RETRY_WARNING_DELAY: Duration = Duration::from_secs(5);
+/// The interval between its further warnings. Failures that are further apart count as unrelated.
+pub const RETRY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a server gets to end a stream that the client has half-closed.
+pub const STREAM_END_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest interval between two warnings about the same cause of a TLS failure.
 pub const TLS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -36,3 +42,6 @@ pub const QUEUED_REQUESTS: usize = 16;
 
 /// Keys in a page of a streamed list, when the page is read with an ordinary `Range` call.
 pub const LIST_PAGE_KEYS: u32 = 500;
+
+/// The delay before a host's next address is dialed in parallel. Same as Go.
+pub const DIAL_STAGGER: Duration = Duration::from_millis(300);

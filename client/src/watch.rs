@@ -8,7 +8,7 @@ use crate::limits::RECONNECT_DELAYS;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{Event, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, revision_of};
 use crate::transport::{AttemptFailure, ResponseMessages, Route, decode, encode};
-use crate::{Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff};
+use crate::{Code, Error, Method, Reason, ResponseStream, Result, Status, backoff::Backoff, retry_log::RetryLog};
 use bytes::Bytes;
 use futures_util::{Stream, stream::try_unfold};
 use std::{
@@ -55,6 +55,7 @@ impl Watcher {
             progress_requested: progress_requested.clone(),
             awaits_progress: false,
             backoff: Backoff::new(RECONNECT_DELAYS),
+            log: RetryLog::default(),
         };
         let responses = ResponseStream::new(try_unfold(Box::new(driver), |mut driver| async move {
             let response = driver.next().await?;
@@ -246,6 +247,7 @@ struct WatchDriver {
     /// Whether a progress request is unanswered, and so has to be repeated on a new stream.
     awaits_progress: bool,
     backoff: Backoff,
+    log: RetryLog,
 }
 
 impl WatchDriver {
@@ -258,6 +260,7 @@ impl WatchDriver {
                 return Err(error);
             }
             self.backoff.reset();
+            self.log = RetryLog::default();
             let is_requested = response.watch_id == ALL_WATCHES;
             self.awaits_progress &= !is_requested;
             let is_wanted = !response.events.is_empty() || is_requested || self.reports_progress;
@@ -305,6 +308,8 @@ impl WatchDriver {
                     error = status.message(),
                     "watch interrupted; resuming"
                 );
+                self.log
+                    .record("watch", format_args!("{endpoint}: {}", status.message()));
                 Ok(None)
             }
         }

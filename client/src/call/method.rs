@@ -28,8 +28,9 @@ pub struct Method {
     pub(crate) path: &'static str,
     pub(crate) is_repeatable: bool,
     pub(crate) needs_leader: bool,
-    /// Whether a slow call is followed by another, which must reach the next endpoint whatever the preference.
-    pub(crate) is_hedged: bool,
+    /// Whether this renews a lease. A renewal is a stream of one request, and a slow one is followed by another, which
+    /// must reach the next endpoint whatever the preference.
+    pub(crate) is_renewal: bool,
 }
 
 impl Method {
@@ -38,7 +39,7 @@ impl Method {
         Self {
             path,
             is_repeatable: true,
-            is_hedged: false,
+            is_renewal: false,
             needs_leader: true,
         }
     }
@@ -48,7 +49,7 @@ impl Method {
         Self {
             path,
             is_repeatable: false,
-            is_hedged: false,
+            is_renewal: false,
             needs_leader: true,
         }
     }

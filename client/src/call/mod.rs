@@ -91,6 +91,10 @@ impl Channel {
 
     async fn unary_encoded(&self, method: Method, frame: Bytes) -> Result<Bytes> {
         let options = CallOptions::unary(method, self.deadline());
+        if method.is_renewal {
+            // The box keeps the futures of all other calls small.
+            return Box::pin(self.execute(options, |exchange, _| exchange.first_response(frame.clone()))).await;
+        }
         self.execute(options, |exchange, _| exchange.unary(frame.clone())).await
     }
 

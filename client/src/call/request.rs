@@ -37,9 +37,9 @@ requests! {
     "etcdserverpb.Lease" {
         "LeaseGrant": LeaseGrantRequest => LeaseGrantResponse, write;
         "LeaseRevoke": LeaseRevokeRequest => LeaseRevokeResponse, write;
-        // Keep-alive is sent as a unary call (a stream of one request), and retried like a read: that is harmless.
+        // Retried like a read, because a repeated renewal is harmless.
         "LeaseKeepAlive": LeaseKeepAliveRequest => LeaseKeepAliveResponse,
-            |_, path| Method { is_hedged: true, ..Method::read(path) };
+            |_, path| Method { is_renewal: true, ..Method::read(path) };
         "LeaseTimeToLive": LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, read;
         "LeaseLeases": LeaseLeasesRequest => LeaseLeasesResponse, local_read;
     }

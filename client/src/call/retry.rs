@@ -2,12 +2,12 @@
 
 use super::outcome::{Attempt, after_timeout, decide};
 use super::{CallOptions, Channel};
-use crate::limits::{RETRY_DELAYS, STALL_DELAY, STALL_DELAY_MAX};
+use crate::limits::{RETRY_DELAYS, RETRY_WARNING_DELAY, STALL_DELAY, STALL_DELAY_MAX};
 use crate::transport::{AttemptFailure, Exchange, Route};
-use crate::{Error, Reason, Result, Status, backoff::Backoff, task::until};
+use crate::{Error, Reason, Result, Status, backoff::Backoff, retry_log::RetryLog, task::until};
 use http::HeaderValue;
 use std::{convert::Infallible, pin::pin};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Requests a health check if an attempt is dropped, so callers with short timeouts also reveal a stalled endpoint.
 struct HealthCheckOnDrop<'a>(Option<&'a Route>);
@@ -29,10 +29,11 @@ impl Channel {
         F: Future<Output = Result<T, AttemptFailure>>,
     {
         let (mut backoff, mut attempts) = (Backoff::new(RETRY_DELAYS), 0);
+        let mut log = RetryLog::default();
         loop {
-            let route = match self.balancer().pick(attempts == 0 && !options.method.is_hedged) {
+            let route = match self.balancer().pick(attempts == 0 && !options.method.is_renewal) {
                 Some(route) => Some(route),
-                None => Box::pin(until(options.deadline, self.balancer().ready())).await,
+                None => Box::pin(self.wait_for_route(options, &mut log)).await,
             };
             let route = route.ok_or_else(|| Error::Unavailable(timed_out(&self.balancer().describe())))?;
             let mut exchange = route.exchange(options.method.path);
@@ -51,6 +52,12 @@ impl Channel {
                 error = status.message(),
                 "retrying a call"
             );
+            if options.deadline.is_none() {
+                log.record(
+                    options.method.path,
+                    format_args!("{}: {}", route.endpoint(), status.message()),
+                );
+            }
             // Each endpoint is tried once without a delay.
             attempts += 1;
             let is_expired = options.deadline.is_some_and(|deadline| deadline <= Instant::now());
@@ -61,6 +68,19 @@ impl Channel {
                     route.endpoint(),
                     status.message()
                 ))));
+            }
+        }
+    }
+
+    /// Waits for a connection. Returns `None` at the call's deadline.
+    async fn wait_for_route(&self, options: CallOptions, log: &mut RetryLog) -> Option<Route> {
+        if options.deadline.is_some() {
+            return until(options.deadline, self.balancer().ready()).await;
+        }
+        loop {
+            log.record(options.method.path, self.balancer().describe());
+            if let Ok(route) = timeout(RETRY_WARNING_DELAY, self.balancer().ready()).await {
+                return Some(route);
             }
         }
     }

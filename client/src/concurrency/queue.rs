@@ -12,7 +12,7 @@ use crate::limits::RECONNECT_DELAYS;
 use crate::proto::compare::CompareResult::Equal;
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::{watch_create_request::FilterType, *};
-use crate::{Error, Reason, Result, Status, Watcher, backoff::Backoff};
+use crate::{Error, Reason, Result, Status, Watcher, backoff::Backoff, retry_log::RetryLog};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::{sync::OwnedMutexGuard, task::JoinHandle};
@@ -172,11 +172,16 @@ impl LockWaiterKey {
         let channel = self.session.channel.with_timeout(None);
         let watching = async {
             let mut backoff = Backoff::new(RECONNECT_DELAYS);
+            let mut log = RetryLog::default();
             loop {
-                match channel.call(RangeRequest::key(&self.key)).await {
+                let watched = match channel.call(RangeRequest::key(&self.key)).await {
                     Ok(read) if read.kvs.iter().all(|pair| pair.create_revision != self.revision) => return Ok(()),
-                    Ok(read) if wait_for_delete(&channel, &self.key, read.revision()).await.is_ok() => {}
-                    _ => backoff.wait().await,
+                    Ok(read) => wait_for_delete(&channel, &self.key, read.revision()).await,
+                    Err(error) => Err(error),
+                };
+                if let Err(error) = watched {
+                    log.record("watch of a lock or election key", error);
+                    backoff.wait().await;
                 }
             }
         };
@@ -221,11 +226,13 @@ async fn repeat_until_known(session: &SessionState, txn: TxnRequest) -> Result<T
     let channel = session.channel.with_require_leader(false);
     let repeating = async {
         let mut backoff = Backoff::new(RECONNECT_DELAYS);
+        let mut log = RetryLog::default();
         loop {
             match channel.call(txn.clone()).await {
                 Err(Error::OutcomeUnknown(status) | Error::Unavailable(status))
                     if crate::call::is_transient(&status) =>
                 {
+                    log.record("write of a lock or election key", status.message());
                     backoff.wait().await;
                 }
                 result => return result,

@@ -5,7 +5,7 @@
 //! into messages.
 
 use super::{body::RequestBody, describe_error, dialer::Connection};
-use crate::{Error, Reason, Result};
+use crate::{Error, Reason, Result, limits::STREAM_END_TIMEOUT};
 use bytes::{Buf, BufMut, Bytes};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TE, USER_AGENT};
 use http::{Uri, uri::PathAndQuery};
@@ -114,6 +114,19 @@ impl Exchange {
             None => Ok(response),
             Some(_) => Err(violation("the server sent several responses to a unary call")),
         }
+    }
+
+    /// Sends one request on a bidirectional stream, and reads its response. The stream is half-closed only after that,
+    /// because etcd's gRPC proxy cancels a half-closed stream without responding.
+    pub async fn first_response(self, request: Bytes) -> Result<Bytes, AttemptFailure> {
+        let (requests, rest) = mpsc::channel(1);
+        let mut responses = self.open(request, Some(rest)).await?;
+        let ended = || AttemptFailure::Interrupted(Status::unavailable("the server ended the stream"));
+        let response = responses.next().await?.ok_or_else(ended)?;
+        drop(requests);
+        // Dropping the stream before its end would reset it, which servers count as a failed call.
+        tokio::spawn(async move { drop(tokio::time::timeout(STREAM_END_TIMEOUT, responses.next()).await) });
+        Ok(response)
     }
 
     /// Starts the call, and waits for the response headers.

@@ -4,6 +4,7 @@ use super::cli::environment::EnvVarProblems;
 use super::cli::{GlobalFlags, PositionalArgs};
 use super::connect::{Connector, Credentials, TlsFlags, endpoints};
 use super::failure::{Failure, Result};
+use super::log;
 use super::print::{Format, Printer};
 use crate::program::Program;
 use ringd_client::Client;
@@ -66,12 +67,14 @@ impl Invocation {
     /// so only an explicit `--command-timeout` applies.
     pub async fn connect_without_default_timeout(&self) -> Result<(Client, Printer)> {
         let (client, printer) = self.connect().await?;
+        log::enable_client_warnings();
         Ok((client.with_timeout(self.explicit_timeout), printer))
     }
 
     /// Connects for a command that runs until it is stopped.
     pub async fn connect_without_timeout(&self) -> Result<(Client, Printer)> {
         let (client, printer) = self.connect().await?;
+        log::enable_client_warnings();
         Ok((client.with_timeout(None), printer))
     }
 

@@ -2,7 +2,13 @@
 
 use super::json::JsonObjectBuilder;
 use ringd_rpc::http::date::timestamp;
+use std::fmt::Debug;
 use std::time::SystemTime;
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
 
 pub fn info(message: &str, fields: &[(&str, &str)]) {
     write("info", message, fields);
@@ -17,11 +23,38 @@ pub fn fatal(message: &str, fields: &[(&str, &str)]) {
 }
 
 /// Prints the libraries' events up to `level`.
-pub fn enable(level: tracing::Level) {
+pub fn enable(level: Level) {
     let subscriber = tracing_subscriber::fmt().with_max_level(level);
-    let subscriber = subscriber.with_target(level == tracing::Level::DEBUG);
+    let subscriber = subscriber.with_target(level == Level::DEBUG);
     // Fails only if --debug has already installed a logger.
     let _ = subscriber.with_writer(std::io::stderr).try_init();
+}
+
+/// Prints the client's warnings. They alone tell why a call without a timeout does not end.
+pub fn enable_client_warnings() {
+    let filter = Targets::new().with_target("ringd_client", Level::WARN);
+    // Fails only if a logger is installed already.
+    let _ = tracing_subscriber::registry()
+        .with(filter)
+        .with(JsonWarnings)
+        .try_init();
+}
+
+struct JsonWarnings;
+
+impl<S: Subscriber> Layer<S> for JsonWarnings {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut message = String::new();
+        let mut fields = Vec::new();
+        event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+            "message" => message = format!("{value:?}"),
+            name => fields.push((name, format!("{value:?}"))),
+        });
+        warn(
+            &message,
+            &Vec::from_iter(fields.iter().map(|(name, value)| (*name, value.as_str()))),
+        );
+    }
 }
 
 fn write(level: &str, message: &str, fields: &[(&str, &str)]) {

@@ -81,6 +81,7 @@ impl Snapshot {
                 let message = format!("snapshot must be requested to one selected node, not multiple {endpoints}");
                 return Err(Failure::error(message));
             };
+            log::enable_client_warnings();
             let client = connector.connect().await?.with_timeout(invocation.explicit_timeout);
             if is_streamed {
                 return download(&client, endpoint, &mut io::stdout()).await;

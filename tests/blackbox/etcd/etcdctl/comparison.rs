@@ -91,6 +91,12 @@ impl RunningCliProcess {
         });
     }
 
+    pub fn wait_for_log(&self, expected: &str) {
+        wait::until(&format!("{expected:?} is logged"), || {
+            self.read("error").contains(expected)
+        });
+    }
+
     /// Closes standard input and waits for the exit.
     pub fn finish(mut self) -> CommandOutput {
         drop(self.child.stdin.take());

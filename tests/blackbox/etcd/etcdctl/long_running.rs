@@ -6,8 +6,11 @@ use std::process::Command;
 use super::comparison::{CLIS, CliComparison, RunningCliProcess, SERVER_FLAGS, command, prepare, run};
 use super::{CommandOutput, mask_after};
 use support::cli::CliProgram;
-use support::server::{Server, tool};
-use support::wait;
+use support::cluster::Cluster;
+use support::grpc::Channel;
+use support::ports::ReservedPort;
+use support::server::{Program, Server, bound_to_this_thread, tool};
+use support::{block_on, etcd, wait};
 
 /// Runs a scenario with each client on its own server, and compares the outputs. Lease IDs in keys are masked.
 fn compare(
@@ -116,6 +119,61 @@ fn keep_alive_renews_until_the_lease_is_revoked() {
         );
         assert_eq!(output.code, Some(0));
     }
+}
+
+#[test]
+fn leases_locks_and_elections_work_through_the_grpc_proxy() {
+    let server = Server::subject(&SERVER_FLAGS);
+    let port = ReservedPort::reserve();
+    let address = format!("127.0.0.1:{}", port.number());
+    // The other versions are built without the proxy.
+    let mut proxy = bound_to_this_thread(Program::Etcd351.path());
+    proxy
+        .env_clear()
+        .args(["grpc-proxy", "start", "--endpoints", &server.address()]);
+    proxy.args(["--listen-addr", &address, "--advertise-client-url", &address]);
+    let _proxy = RunningCliProcess::start(proxy);
+    let start = |line: &str| RunningCliProcess::start(command(CliProgram::Ringctl, &address, line));
+
+    let leader = start("elect name me");
+    leader.wait_for_output("\nme\n");
+    let waiter = start("lock name --ttl 60 printenv ETCD_LOCK_KEY");
+    wait_for_keys(&server, "name/", 2);
+    leader.signal("-TERM");
+    waiter.wait_for_output("name/");
+    assert_eq!([leader.finish().code, waiter.finish().code], [Some(0); 2]);
+
+    let granted = prepare(&server, "lease grant 12");
+    let lease = granted.split(' ').nth(1).expect("a lease ID");
+    let renewed = format!("lease {lease} keepalived with TTL(12)\n");
+    assert_eq!(start(&format!("lease keep-alive --once {lease}")).finish().out, renewed);
+    start(&format!("lease keep-alive {lease}")).wait_for_output(&renewed.repeat(2));
+    start("lease keep-alive 1").wait_for_output("expired or revoked");
+
+    // The control: this proxy does cancel a renewal whose stream is half-closed at once.
+    block_on(wait::until_async("the proxy cancels a renewal", async || {
+        let channel = Channel::connect(&address).await.expect("a connection");
+        let renewed = channel.call::<()>(etcd::LEASE_KEEP_ALIVE, &()).await;
+        renewed.is_err_and(|status| status.message == "context canceled")
+    }));
+}
+
+#[test]
+fn commands_without_a_timeout_say_why_they_wait() {
+    let mut cluster = Cluster::start(&[Program::Ringd; 2]);
+    cluster.members[1].kill();
+    let start = |member: usize, line: &str| {
+        let mut command = CliProgram::Ringctl.command();
+        command
+            .args(["--endpoints", &cluster.members[member].address()])
+            .args(line.split(' '));
+        RunningCliProcess::start(command)
+    };
+    let without_quorum = start(0, "lease keep-alive 1");
+    for unconnected in ["lock name", "watch key", "user list", "snapshot save file"].map(|line| start(1, line)) {
+        unconnected.wait_for_log("refused");
+    }
+    without_quorum.wait_for_log(r#""msg":"a call keeps failing; retrying""#);
 }
 
 #[test]
