@@ -1,6 +1,6 @@
 //! Peer certificates that open connections outlive.
 
-use super::harness::{DOCTOR, ETCD, RINGD, Ringctl};
+use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, STRICT};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use support::certificates::{CertificateAndKey, CertificateAuthority, LOOPBACK_SANS, TlsFiles, as_args};
 use support::cluster::{Cluster, STEADY};
@@ -84,7 +84,8 @@ fn renewal_that_peers_would_reject_is_found_until_it_is_corrected() {
             pki.members[1].1.write("server.key", "");
             ringctl.finds(&["could not start again", "two: --peer-key-file"]);
         } else {
-            without_ca.prints(DOCTOR, 2, &["peer certificate is not in --cacert"]);
+            without_ca.prints(STRICT, 2, &["peer certificate is not in --cacert"]);
+            without_ca.prints(DOCTOR, 0, &["peer-certificates"]);
         }
     }
 }
@@ -110,5 +111,5 @@ fn separate_certificates_for_serving_and_dialing_are_no_finding() {
     Ringctl::at(&cluster.members[0]).finds_nothing();
     let cluster = super::harness::start(&[ETCD, RINGD, RINGD], &as_args(&flags));
     let expected = ["No findings", "one: its --peer-client-cert-file is not visible"];
-    Ringctl::at(&cluster.members[0]).prints(DOCTOR, 2, &expected);
+    Ringctl::at(&cluster.members[0]).prints(STRICT, 2, &expected);
 }

@@ -10,6 +10,7 @@ use support::wait;
 pub const RINGD: Program = Program::Ringd;
 pub const ETCD: Program = Program::Reference;
 pub const DOCTOR: &str = "doctor --duration=200ms";
+pub const STRICT: &str = "doctor --duration=200ms --strict";
 pub const PATIENT: &str = "--command-timeout=60s";
 
 /// Why checks do not run on a healthy etcd.
@@ -101,7 +102,7 @@ impl Ringctl {
     #[track_caller]
     pub fn finds_nothing(&self) {
         wait::until("the doctor finds nothing", || {
-            let output = self.with("--write-out=json").run(DOCTOR);
+            let output = self.with("--write-out=json").run(STRICT);
             let report: Value = serde_json::from_str(&output.out).map_err(|_| format!("{output:?}"))?;
             let list = |name: &str| report[name].as_array().expect("a list");
             let has_etcd = || self.with(PATIENT).run("status").out.contains(" etcd 3.");

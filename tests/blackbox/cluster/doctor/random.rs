@@ -119,7 +119,10 @@ impl Round {
     fn doctor(&mut self) -> Result<(), String> {
         let (ringctl, line) = if self.has_etcd {
             let ringctl = Ringctl::at_all(&self.cluster).with("--skip=disk-space,memory,restart");
-            (ringctl.with(&self.pki.cacert()), "doctor --election-timeout=1s")
+            (
+                ringctl.with(&self.pki.cacert()),
+                "doctor --strict --election-timeout=1s",
+            )
         } else {
             (Ringctl::at_all(&self.cluster), "doctor --duration=200ms")
         };

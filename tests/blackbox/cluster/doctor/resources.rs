@@ -1,6 +1,6 @@
 //! What is about to run out, and what etcd does not show.
 
-use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, start};
+use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, STRICT, start};
 use ringd::io::file_system::FileSystem;
 use ringd::reactor::disk::OsFileSystem;
 use ringd_runtime::limits::DESCRIPTORS_RESERVED;
@@ -128,7 +128,8 @@ fn what_etcd_does_not_show_is_neither_passed_nor_guessed() {
         "UNCHECKED disk-space",
         "its election timeout is not visible",
     ];
-    ringctl.prints(DOCTOR, 2, &hidden);
+    ringctl.prints(STRICT, 2, &hidden);
+    ringctl.prints(DOCTOR, 2, &["UNCHECKED disk-latency"]);
     ringctl.prints("status", 0, &["not all disks are visible"]);
     let passed = ringctl.json(DOCTOR)["passed"].to_string();
     for check in ["disk-space", "memory", "restart", "disk-latency"] {
@@ -136,5 +137,18 @@ fn what_etcd_does_not_show_is_neither_passed_nor_guessed() {
     }
     ringctl.with("--election-timeout=1s").finds(&["A disk is slow"]);
     let informed = ringctl.with("--election-timeout=10s");
-    informed.with("--skip=disk-space,memory,restart").prints(DOCTOR, 0, &[]);
+    informed.with("--skip=disk-space,memory,restart").prints(STRICT, 0, &[]);
+}
+
+#[test]
+fn healthy_etcd_exits_with_0_unless_the_doctor_is_strict() {
+    for programs in [&[ETCD][..], &[ETCD, RINGD, ETCD]] {
+        // Without flags, the election timeout is not visible either.
+        let cluster = Cluster::start(programs);
+        let ringctl = Ringctl::at(&cluster.members[0]).with("--skip=elections");
+        let line = "Not visible on etcd or an older ringd: disk-space,";
+        let report = ringctl.prints(DOCTOR, 0, &[line, "No findings"]);
+        assert!(!report.contains("UNCHECKED"), "{report}");
+        ringctl.prints(STRICT, 2, &["UNCHECKED disk-space", "No findings"]);
+    }
 }

@@ -44,8 +44,8 @@ fn open_ports_are_found_until_they_need_a_login_or_a_certificate() {
             let plain = Ringctl::at(&cluster.members[0]);
             plain.finds(&both);
             let root = plain.enable_authentication("secret");
-            root.with("--skip=Peer-Port,disk_space,memory,restart")
-                .prints(DOCTOR, 0, &["checks passed, 4 skipped"]);
+            root.with("--skip=Peer-Port,disk_space")
+                .prints(DOCTOR, 0, &["checks passed, 2 skipped"]);
 
             let mut cluster = Cluster::unstarted(&[program], &[]);
             listen_everywhere(&mut cluster.members[0], "https", &one_way);

@@ -1,6 +1,6 @@
 //! Clusters that serve, but are several, or would not survive a failure or a restart.
 
-use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, start};
+use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, STRICT, start};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use support::cluster::{Cluster, STEADY};
@@ -78,7 +78,7 @@ fn link_between_followers_costs_the_margin_until_it_is_healed() {
         proxies.cut(2, 1);
         // No retry: the members have not noticed it yet.
         assert_ne!(
-            ringctl.with("--skip=disk-space,memory,restart").run(DOCTOR).code,
+            ringctl.with("--skip=disk-space,memory,restart").run(STRICT).code,
             Some(0)
         );
         let margin = "3 of 3 voters healthy; 0 more members may fail";
@@ -104,7 +104,7 @@ fn leftover_force_new_cluster_is_found_or_not_visible() {
         if program == RINGD {
             ringctl.finds(&expected);
         } else {
-            ringctl.prints(DOCTOR, 2, &["one: --force-new-cluster is not on its command line"]);
+            ringctl.prints(STRICT, 2, &["one: --force-new-cluster is not on its command line"]);
         }
         member.stop();
         member.set_overrides(&["--force-new-cluster".to_string()]);

@@ -82,6 +82,9 @@ pub struct Doctor {
     /// Comma-separated checks to leave out, such as hashes or peer-port
     #[arg(long)]
     skip: Vec<String>,
+    /// Also exit with 2 if a check needs more than etcd or an older ringd shows
+    #[arg(long)]
+    strict: bool,
 }
 
 impl Doctor {
@@ -105,7 +108,7 @@ impl Doctor {
         let survey = Survey::take(&access, plan.timeout).await?;
         let bundle = self.bundle.as_deref().map(Bundle::create).transpose()?;
         let mut exam = Examination::run(&access, &survey, plan).await;
-        let report = checks::run(&exam, skipped.clone());
+        let report = checks::run(&exam, skipped.clone(), self.strict);
         let printed = terminal::write(if is_json {
             format!("{}\n", json!(report))
         } else {
@@ -114,7 +117,7 @@ impl Doctor {
         if let Some(bundle) = bundle {
             let space = Space::fetch(&survey, invocation.explicit_timeout.unwrap_or(SPACE_TIMEOUT)).await;
             space.conceal_other_names(&mut exam);
-            bundle.write(&exam, &checks::run(&exam, skipped), &space)?;
+            bundle.write(&exam, &checks::run(&exam, skipped, self.strict), &space)?;
         }
         printed?;
         match (report.findings.len(), report.unchecked.len()) {

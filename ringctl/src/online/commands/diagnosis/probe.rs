@@ -28,6 +28,8 @@ pub struct Unknown {
     pub reason: Option<Reason>,
     /// Whether the server responds, but for another cluster.
     pub is_other_cluster: bool,
+    /// Whether the member's program never shows this, however healthy it is.
+    pub is_hidden: bool,
     message: String,
 }
 
@@ -36,6 +38,7 @@ impl Unknown {
         Unknown {
             reason: None,
             is_other_cluster: false,
+            is_hidden: false,
             message: message.into(),
         }
     }
@@ -47,11 +50,19 @@ impl Unknown {
         }
     }
 
-    pub fn unreported() -> Unknown {
-        Unknown::new("only a current ringd reports this")
+    pub fn hidden(message: impl Into<String>) -> Unknown {
+        Unknown::new(message).hidden_if(true)
     }
 
-    /// Names the URL that the cause concerns.
+    pub fn hidden_if(self, is_hidden: bool) -> Unknown {
+        Unknown { is_hidden, ..self }
+    }
+
+    pub fn unreported() -> Unknown {
+        Unknown::hidden("only a current ringd reports this")
+    }
+
+    /// Names the URL or the member that the cause concerns.
     pub fn at(self, url: &str) -> Unknown {
         Unknown {
             reason: None,
@@ -77,7 +88,7 @@ impl From<Error> for Unknown {
         let message = match (reason, error.status()) {
             (Some(Reason::UserEmpty), _) => "this needs a login, which takes --user and a quorum".to_string(),
             (Some(Reason::PermissionDenied), _) => "this needs the role root".to_string(),
-            _ if error.code() == Code::Unimplemented => Unknown::unreported().message,
+            _ if error.code() == Code::Unimplemented => return Unknown::unreported(),
             (_, Some(status)) => clean(status.message()),
             (_, None) => clean(&error),
         };

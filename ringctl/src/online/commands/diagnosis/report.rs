@@ -3,6 +3,8 @@
 use super::text::{counted, wrap};
 use serde::Serialize;
 
+pub const HIDDEN_TITLE: &str = "Not visible on etcd or an older ringd";
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
@@ -49,6 +51,8 @@ pub struct Report {
     /// Worst first.
     pub findings: Vec<Finding>,
     pub unchecked: Vec<Gap>,
+    /// The checks that need more than a member's program ever shows. They have not passed.
+    pub hidden: Vec<&'static str>,
     pub passed: Vec<&'static str>,
     pub skipped: Vec<&'static str>,
 }
@@ -91,6 +95,9 @@ impl Report {
             text += &wrap("UNCHECKED   ", &gap.checks.join(", "));
             text += &wrap("  cause     ", &gap.cause);
             text += "\n";
+        }
+        if !self.hidden.is_empty() {
+            text += &wrap("", &format!("{HIDDEN_TITLE}: {}.", self.hidden.join(", ")));
         }
         text + &wrap("", &self.summary())
     }

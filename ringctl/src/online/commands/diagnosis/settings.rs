@@ -15,6 +15,9 @@ const SETTINGS: Method = Method::read("/ringdpb.Diagnostics/Settings").local();
 pub struct Settings {
     /// If not, these are from the command line, and variables or a config file may set others.
     pub is_complete: bool,
+    /// Whether the member has no call for its settings, as opposed to having refused or failed it.
+    #[serde(skip)]
+    is_hidden: bool,
     pub flags: BTreeMap<String, String>,
 }
 
@@ -29,8 +32,14 @@ impl Settings {
             ),
             Settings::of_command_line(access, contact, deadline),
         );
-        let Ok(reported) = reported else {
-            return command_line.unwrap_or_default();
+        let reported = match reported {
+            Ok(reported) => reported,
+            Err(cause) => {
+                return Settings {
+                    is_hidden: cause.is_hidden,
+                    ..command_line.unwrap_or_default()
+                };
+            }
         };
         let flags = reported
             .settings
@@ -38,6 +47,7 @@ impl Settings {
             .map(|flag| (clean(&flag.name), clean(&flag.value)));
         Settings {
             is_complete: true,
+            is_hidden: false,
             flags: flags.collect(),
         }
     }
@@ -76,7 +86,8 @@ impl Settings {
         match self.get(name) {
             None if !self.is_complete => Err(Unknown::new(format!(
                 "--{name} is not on its command line; only ringd shows its other settings, to root"
-            ))),
+            ))
+            .hidden_if(self.is_hidden)),
             value => Ok(value),
         }
     }

@@ -236,7 +236,7 @@ impl Dashboard {
         };
         let survey = self.survey().await?;
         let exam = Examination::run(&self.access, &survey, plan).await;
-        let html = page::findings(&checks::run(&exam, vec!["hashes"]));
+        let html = page::findings(&checks::run(&exam, vec!["hashes"], false));
         let time = page::time();
         let note = format!("<p class='empty'>As of {time}. Only <code>ringctl doctor</code> compares hashes.</p>");
         Ok(kept.insert(html + &note).clone())

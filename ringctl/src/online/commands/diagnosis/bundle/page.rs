@@ -5,7 +5,7 @@ use super::space::Space;
 use crate::online::commands::diagnosis::examination::{Examination, Observation};
 use crate::online::commands::diagnosis::metrics::{Scrape, WAL_SYNCS, now};
 use crate::online::commands::diagnosis::overview::{MemberOverview, Overview};
-use crate::online::commands::diagnosis::report::Report;
+use crate::online::commands::diagnosis::report::{HIDDEN_TITLE, Report};
 use crate::online::commands::diagnosis::survey::Survey;
 use crate::online::commands::diagnosis::text::{bytes, counted, seconds};
 use crate::online::commands::top::report::{LoadReport, SortOrder, rate};
@@ -91,6 +91,13 @@ pub fn findings(report: &Report) -> String {
     }
     for gap in &report.unchecked {
         card("unchecked", &gap.cause, format!("<p>{}</p>", gap.checks.join(", ")));
+    }
+    if !report.hidden.is_empty() {
+        card(
+            "unchecked",
+            HIDDEN_TITLE,
+            format!("<p>{}</p>", report.hidden.join(", ")),
+        );
     }
     if !report.passed.is_empty() {
         card("passed", "", format!("<p>{}</p>", report.passed.join(", ")));

@@ -71,7 +71,7 @@ fn role_of(exam: &Examination) -> Fact<ClusterRole> {
 
 pub fn role(exam: &Examination, outcome: &mut Outcome) {
     let (condition, role) = match role_of(exam) {
-        Err(cause) => return outcome.gaps.push(cause.to_string()),
+        Err(cause) => return outcome.add_gap(&cause),
         Ok(ClusterRole::Open) => return,
         Ok(role @ ClusterRole::Fenced) => (FENCED, role),
         Ok(role @ ClusterRole::Standby) => (STANDBY, role),

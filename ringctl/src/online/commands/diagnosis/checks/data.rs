@@ -215,7 +215,9 @@ fn history(seen: &Observation) -> Verdict {
         _ if is_large && is_overdue => format!("last compacted at {compacted}, more than a day ago"),
         _ => return Ok(None),
     };
-    seen.settings.find("auto-compaction-retention")?;
+    // This much history is suspect, so the missing setting is no routine gap.
+    let retention = seen.settings.find("auto-compaction-retention");
+    retention.map_err(|cause| cause.hidden_if(false))?;
     Ok(Some(format!(
         "revision {revision} with {keys} keys in {}; {last}",
         bytes(probe.size_in_use())

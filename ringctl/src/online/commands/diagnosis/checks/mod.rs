@@ -51,15 +51,21 @@ pub fn names() -> Vec<&'static str> {
     CHECKS.iter().map(|(name, _)| *name).collect()
 }
 
-pub fn run(exam: &Examination, skipped: Vec<&'static str>) -> Report {
+/// With `is_strict`, what a member's program never shows is a gap like any other.
+pub fn run(exam: &Examination, skipped: Vec<&'static str>, is_strict: bool) -> Report {
     let mut report = Report::default();
     for (check, run) in CHECKS.into_iter().filter(|(name, _)| !skipped.contains(name)) {
         let mut outcome = Outcome::default();
         run(exam, &mut outcome);
+        if is_strict {
+            outcome.gaps.append(&mut outcome.hidden);
+        }
         if exam.survey.best().is_none() {
             outcome.gaps = vec!["no member responds".to_string()];
         }
-        if outcome.found.is_empty() && outcome.gaps.is_empty() && !outcome.has_no_subject {
+        if !outcome.hidden.is_empty() {
+            report.hidden.push(check);
+        } else if outcome.found.is_empty() && outcome.gaps.is_empty() && !outcome.has_no_subject {
             report.passed.push(check);
         }
         for (condition, evidence) in outcome.found {

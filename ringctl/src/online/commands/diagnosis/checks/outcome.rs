@@ -1,7 +1,7 @@
 //! What one check has found, and what it could not examine.
 
 use crate::online::commands::diagnosis::examination::{Examination, Observation};
-use crate::online::commands::diagnosis::probe::Fact;
+use crate::online::commands::diagnosis::probe::{Fact, Unknown};
 use crate::online::commands::diagnosis::report::Condition;
 
 /// The evidence against a member, if there is any.
@@ -11,6 +11,8 @@ pub type Verdict = Fact<Option<String>>;
 pub struct Outcome {
     pub found: Vec<(Condition, Vec<String>)>,
     pub gaps: Vec<String>,
+    /// The gaps that etcd or an older ringd always leaves.
+    pub hidden: Vec<String>,
     /// Whether there was nothing to check, so that nothing has passed.
     pub has_no_subject: bool,
 }
@@ -23,13 +25,22 @@ impl Outcome {
         }
     }
 
+    pub fn add_gap(&mut self, cause: &Unknown) {
+        let gaps = if cause.is_hidden {
+            &mut self.hidden
+        } else {
+            &mut self.gaps
+        };
+        gaps.push(cause.to_string());
+    }
+
     /// Tests each member for a condition.
     pub fn each(&mut self, exam: &Examination, condition: Condition, test: impl Fn(&Observation) -> Verdict) {
         for seen in &exam.members {
             match test(seen) {
                 Ok(None) => {}
                 Ok(Some(evidence)) => self.add(condition, format!("{}: {evidence}", seen.member.name())),
-                Err(cause) => self.gaps.push(format!("{}: {cause}", seen.member.name())),
+                Err(cause) => self.add_gap(&cause.at(&seen.member.name())),
             }
         }
     }

@@ -51,7 +51,7 @@ fn inspect(exam: &Examination, seen: &Observation, others: &[&Observation]) -> V
         let verifies_nothing = |other: &&Observation| {
             other.settings.get("peer-auto-tls") == Some("true") && other.settings.get("peer-cert-file").is_none()
         };
-        let unknown = Unknown::new("its peers do not show which CAs they trust");
+        let unknown = Unknown::hidden("its peers do not show which CAs they trust");
         return others.iter().all(verifies_nothing).then_some(None).ok_or(unknown);
     }
     let problems = [
@@ -74,7 +74,7 @@ fn usage(seen: &Observation, leaf: &Certificate) -> Verdict {
     // TLS files are configured in one place, so a command line with one of them has them all.
     seen.settings.find("peer-cert-file")?;
     if seen.settings.get("peer-client-cert-file").is_some() {
-        return Err(Unknown::new("its --peer-client-cert-file is not visible"));
+        return Err(Unknown::hidden("its --peer-client-cert-file is not visible"));
     }
     Ok((!leaf.has_client_auth).then(|| "lacks the extended key usage clientAuth".to_string()))
 }
@@ -103,7 +103,7 @@ fn issuer_name(own: &Handshake, verifiers: &[(String, &Handshake)]) -> Verdict {
     };
     for (name, theirs) in verifiers {
         if theirs.trusted.is_empty() {
-            return Err(Unknown::new(format!("{name} does not show which CAs it trusts")));
+            return Err(Unknown::hidden(format!("{name} does not show which CAs it trusts")));
         }
         if !is_listed(theirs) {
             let issuer = own.chain.last().map(|link| link.issuer.as_str()).unwrap_or_default();
@@ -138,5 +138,5 @@ fn issuer_key(exam: &Examination, own: &Handshake, others: &[&Observation]) -> V
             "is from another CA than its peers', with the same name".to_string(),
         ));
     }
-    Err(Unknown::new("the CA of its peer certificate is not in --cacert"))
+    Err(Unknown::hidden("the CA of its peer certificate is not in --cacert"))
 }

@@ -45,7 +45,7 @@ pub fn disk_space(exam: &Examination, outcome: &mut Outcome) {
         Ok(reported.or(is_full.then(|| "ringd_disk_full is 1".to_string())))
     });
     outcome.each(exam, DISK_NEARLY_FULL, |seen| {
-        seen.window()?;
+        let (_, last) = seen.window()?;
         // A scrape lacks these series if the disk was slow just then.
         let mut samples = seen.samples.iter().rev().map(Usage::of_disks);
         let disks = samples.find(|disks| !disks.is_empty());
@@ -54,7 +54,10 @@ pub fn disk_space(exam: &Examination, outcome: &mut Outcome) {
         let is_near = |disk: &&Usage| {
             disk.share() >= LARGE_DISK_SHARE || (disk.share() >= LIMIT_SHARE && disk.limit - disk.used < quota)
         };
-        let disks = disks.ok_or_else(Unknown::unreported)?;
+        let disks = disks.ok_or_else(|| match last.value("ringd_member_state") {
+            Some(_) => Unknown::new("its disk did not respond"),
+            None => Unknown::unreported(),
+        })?;
         let near = Vec::from_iter(disks.iter().filter(is_near).map(Usage::to_string));
         Ok((!near.is_empty()).then(|| near.join("; ")))
     });

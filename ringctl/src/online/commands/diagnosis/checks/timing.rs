@@ -30,14 +30,18 @@ const SKEW: Condition = Condition {
     runbook: "docs/runbooks/clock-skew.md",
 };
 
+const DEFAULT_ELECTION_SECONDS: f64 = 1.0;
+
 fn against_timeout(timeout: f64, evidence: String) -> String {
     format!("{evidence}; its election timeout is {}", seconds(timeout))
 }
 
-/// Without the timeout there is no verdict, so the cause has the measurement.
-fn election_timeout(seen: &Observation, measurement: &str) -> Fact<f64> {
+/// Without the timeout there is no verdict, so the cause has the measurement. That gap is routine only if the default
+/// timeout covers the `needed` seconds.
+fn election_timeout(seen: &Observation, measurement: &str, needed: f64) -> Fact<f64> {
     let cause = format!("{measurement}, but its election timeout is not visible; pass --election-timeout");
-    seen.election_timeout.clone().map_err(|_| Unknown::new(cause))
+    let timeout = seen.election_timeout.clone();
+    timeout.map_err(|unknown| Unknown::new(cause).hidden_if(unknown.is_hidden && needed < DEFAULT_ELECTION_SECONDS))
 }
 
 pub fn disk_latency(exam: &Examination, outcome: &mut Outcome) {
@@ -49,10 +53,11 @@ fn slow_syncs(seen: &Observation) -> Verdict {
     let syncs = last.histogram(WAL_SYNCS, Some(first));
     let syncs = syncs.ok_or(Unknown::new("it completed no sync during the samples"))?;
     let mean = format!("a WAL sync takes {} on average", seconds(syncs.mean));
-    let timeout = election_timeout(seen, &mean)?;
     let (longest, _) = syncs.quantile(1.0);
     // The mean is exact, and the median keeps one outlier from counting.
-    let evidence = if syncs.mean.min(syncs.quantile(0.5).1) > SYNC_SHARE * timeout {
+    let typical = syncs.mean.min(syncs.quantile(0.5).1);
+    let timeout = election_timeout(seen, &mean, longest.max(typical / SYNC_SHARE))?;
+    let evidence = if typical > SYNC_SHARE * timeout {
         mean
     } else if longest >= timeout {
         format!("a WAL sync took more than {}", seconds(longest))
@@ -71,7 +76,7 @@ pub fn peer_latency(exam: &Examination, outcome: &mut Outcome) {
         let probe = seen.probe()?;
         let time = seen.confirmation.clone()?;
         let evidence = format!("a quorum takes at least {} to confirm a read", seconds(time));
-        let timeout = election_timeout(seen, &evidence)?;
+        let timeout = election_timeout(seen, &evidence, time / CONFIRMATION_SHARE)?;
         if time <= CONFIRMATION_SHARE * timeout {
             return Ok(None);
         }

@@ -82,7 +82,7 @@ fn link(exam: &Examination, seen: &Observation, peer: &Observation) -> Verdict {
         Ok(None) => Ok(None),
         Err(cause) if last.value("ringd_member_state").is_some() => Err(cause),
         Err(_) if exam.plan.duration >= SILENT_LINK_TIMEOUT => Ok(None),
-        Err(_) => Err(Unknown::new(format!(
+        Err(_) => Err(Unknown::hidden(format!(
             "it notices a silent peer only after {SILENT_LINK_TIMEOUT:?} (see --duration)"
         ))),
     }
