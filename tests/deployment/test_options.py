@@ -52,9 +52,13 @@ class Options(unittest.TestCase):
             second = Release(node, "ringd-second")
             # Its password is generated, and replaces the backup's.
             auth = {"client": {"secureTransport": True}}
-            second.apply(auth=auth, startFromBackup=target | {"identitySecret": "own"})
+            second.apply(auth=auth, backup=first.values["backup"], startFromBackup=target | {"identitySecret": "own"})
             self.assertIn("seccomp", second[0].log())
             self.assertEqual(second[2].ringctl("get", "key"), "key\nkept\n")
+            backup = second.start_backup()
+            backup.await_probes("readinessProbe")
+            self.assertIn("taking over the abandoned backup", backup.log())
+            backup.delete()
             # A member that has data restarts without the backup.
             del node.claims["backups"]
             node.provision("backups")

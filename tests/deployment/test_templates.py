@@ -120,6 +120,20 @@ class Templates(unittest.TestCase):
             self.assertEqual([each["value"] for each in variables if each["name"] == f"ETCD_{name}"], [value])
         self.assertEqual(json.loads(objects["ConfigMap/ringd-dashboard"]["data"]["grafana-ringd.json"])["uid"], "ringd")
 
+    def test_backup_adopts_only_the_target_that_the_release_starts_from(self) -> None:
+        bucket = {"enabled": True, "url": "s3://bucket/a"}
+        claim = {"enabled": True, "existingClaim": "a"}
+        for backup, source, adopts in (
+            (bucket, bucket | {"url": "s3://bucket/a/"}, True),
+            (claim, claim, True),
+            (bucket, bucket | {"url": "s3://bucket/b"}, False),
+            (bucket, bucket | {"enabled": False}, False),
+            (bucket, claim, False),
+        ):
+            pod = pod_templates(render({"backup": backup, "startFromBackup": source}))["Deployment/ringd-backup"]
+            names = [each["name"] for each in pod["spec"]["containers"][0]["env"]]
+            self.assertEqual("RINGCTL_ADOPT_ABANDONED_BACKUP" in names, adopts, (backup, source))
+
     def test_longest_release_name_gives_valid_names(self) -> None:
         for each in render({}, "--values", ALL_OPTIONS, release="a.b" + 50 * "c").values():
             self.assertRegex(each["metadata"]["name"], "^[-a-z0-9]{1,63}$")

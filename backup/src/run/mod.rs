@@ -58,6 +58,8 @@ pub struct Options {
     pub timeline_retention: Option<Duration>,
     /// The IDs of earlier clusters, whose backup this process may take over and expire.
     pub replaced_clusters: Vec<u64>,
+    /// Whether to take over the backup of any cluster, provided that no process writes it any more.
+    pub adopts_abandoned: bool,
     pub recipients: Recipients,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,

@@ -12,10 +12,12 @@ use crate::catalog::{self, newest_position};
 use crate::format::BackupPosition;
 use crate::limits::{OWNER_ACTIVE_AGE, OWNER_WAIT_FLUSHES, POLL_INTERVAL, RECONNECT_DELAY};
 use crate::{Error, Result};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
-/// Fails if the target holds the backup of a cluster that the operator has not named as replaced.
+/// Fails if the target holds the backup of a cluster that the operator has not named as replaced, unless that backup
+/// is abandoned and may be adopted.
 pub async fn check(context: &BackupContext) -> Result<()> {
     let timelines = match catalog::load_any(&context.target).await {
         // The directory of a first backup does not exist yet.
@@ -35,9 +37,11 @@ pub async fn check(context: &BackupContext) -> Result<()> {
     context.metrics.target_up.set(1);
     scheduler::correct_age(context, &timelines).await?;
     let (url, owner) = (context.target.url(), end.cluster_id);
+    let flushes = OWNER_ACTIVE_AGE.min(OWNER_WAIT_FLUSHES * context.options.flush_interval);
     let problem = match compare(context, end).await {
+        Cluster::Other(_) if context.options.adopts_abandoned => return adopt(context, end, flushes).await,
         Cluster::Other(id) => format!("{url} holds the backup of cluster {owner:x}, but this is cluster {id:x}"),
-        Cluster::Diverged if is_being_written(context, end).await? => {
+        Cluster::Diverged if is_being_written(context, end, flushes).await? => {
             format!("another process is backing up a cluster with the same ID, but other keys or recipients, to {url}")
         }
         Cluster::Diverged | Cluster::Same => return Ok(()),
@@ -46,6 +50,31 @@ pub async fn check(context: &BackupContext) -> Result<()> {
         "{problem}; give each cluster its own URL. If this one replaces the other, as after a restore or a \
          switchover, add --replaces-cluster={owner:x}"
     )))
+}
+
+/// Returns once another cluster's backup has proved abandoned. It is observed for at least `flushes`, because its age
+/// rests on two clocks.
+async fn adopt(context: &BackupContext, end: &BackupPosition, flushes: Duration) -> Result<()> {
+    let cluster = format!("{:x}", end.cluster_id);
+    if !is_being_written(context, end, flushes.max(time_until_abandoned(context, end))).await? {
+        warn!(cluster, "taking over the abandoned backup of another cluster");
+        return Ok(());
+    }
+    // After an exit, this process would be restarted until it happens to meet a pause of the other.
+    loop {
+        error!(
+            "{} holds the backup of cluster {cluster}, which is still running; writing nothing. Give each cluster its \
+             own URL, or add --replaces-cluster={cluster}",
+            context.target.url()
+        );
+        sleep(OWNER_ACTIVE_AGE).await;
+    }
+}
+
+/// How much longer the process that wrote `end` may be running without another write.
+fn time_until_abandoned(context: &BackupContext, end: &BackupPosition) -> Duration {
+    let age = context.clock.read().time.since(end.synced);
+    (OWNER_ACTIVE_AGE + context.options.flush_interval).saturating_sub(age)
 }
 
 /// How the followed cluster relates to the backed-up one.
@@ -80,7 +109,7 @@ async fn compare_member(context: &BackupContext, end: &BackupPosition) -> Result
     if first.status.cluster_id != end.cluster_id {
         return Ok(Cluster::Other(first.status.cluster_id));
     }
-    if context.clock.read().time.since(end.synced) > OWNER_ACTIVE_AGE + context.options.flush_interval {
+    if time_until_abandoned(context, end).is_zero() {
         return Ok(Cluster::Same);
     }
     if proof::check_history(end, &first).is_err() {
@@ -97,8 +126,7 @@ async fn compare_member(context: &BackupContext, end: &BackupPosition) -> Result
 }
 
 /// Whether the backup moves on from `end`. Every flush advances its time, even for an idle cluster.
-async fn is_being_written(context: &BackupContext, end: &BackupPosition) -> Result<bool> {
-    let wait = OWNER_ACTIVE_AGE.min(OWNER_WAIT_FLUSHES * context.options.flush_interval);
+async fn is_being_written(context: &BackupContext, end: &BackupPosition, wait: Duration) -> Result<bool> {
     info!(
         ?wait,
         "the backup has another history; checking that no process still writes it"

@@ -31,6 +31,13 @@ spec:
             - {{ quote . }}
             {{- end }}
           env: {{- include "ringd.clientEnv" (list . (include "ringd.endpoints" .)) | indent 12 }}
+            {{- /* A release that starts from its own target succeeds the cluster that wrote it, under a new ID. */}}
+            {{- $source := .Values.startFromBackup }}
+            {{- $from := $source.url | default $source.existingClaim | toString | trimSuffix "/" }}
+            {{- $to := $backup.url | default $backup.existingClaim | toString | trimSuffix "/" }}
+            {{- if and $source.enabled (eq $from $to) }}
+            - {name: RINGCTL_ADOPT_ABANDONED_BACKUP, value: "true"}
+            {{- end }}
           {{- with $backup.existingSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}

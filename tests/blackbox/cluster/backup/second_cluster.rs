@@ -3,7 +3,7 @@
 use super::harness::*;
 use ringd_client::proto::StatusRequest;
 use support::server::{Program, Server};
-use support::wait;
+use support::{clock, wait};
 
 fn cluster_id(server: &Server) -> u64 {
     call(server, StatusRequest {}).header.unwrap().cluster_id
@@ -81,4 +81,37 @@ fn timelines_of_another_cluster_expire_only_while_it_is_named() {
     );
     backup.start(&second.address(), &[&short[..], &[&flag]].concat());
     wait::until("the expiry", || backup.timelines().len() == 1);
+}
+
+#[test]
+fn restored_cluster_adopts_an_abandoned_backup_but_not_a_running_one() {
+    let first = Server::subject(&[]);
+    let second = Server::subject(&["--initial-cluster-token=other"]);
+    let mut backup = BackupFixture::of(&first, &[]);
+    let mut successor = BackupFixture::new();
+    successor.url = backup.url.clone();
+    successor
+        .environment
+        .push(("RINGCTL_ADOPT_ABANDONED_BACKUP", "true".into()));
+    successor
+        .environment
+        .extend(clock::environment(successor.scratch.path()));
+
+    // The first process is only being restarted.
+    backup.stop();
+    successor.start(&second.address(), &[]);
+    successor.wait_for_log("checking that no process still writes it");
+    backup.start(&first.address(), &[]);
+    successor.wait_for_log("which is still running");
+    backup.wait_for_revision(put(&first, "key", "first"));
+    assert_ne!(successor.get("/readyz"), "ok\n");
+    successor.stop();
+    backup.stop();
+    assert_eq!(backup.ranges(), [(1, 2)]);
+
+    clock::set_offset(successor.scratch.path(), 600);
+    successor.start(&second.address(), &[]);
+    wait::until("the successor is ready", || successor.get("/readyz") == "ok\n");
+    put(&second, "key", "second");
+    wait::until("both timelines", || backup.ranges() == [(1, 2), (1, 2)]);
 }

@@ -11,6 +11,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Lets the process take over another cluster's backup that is no longer written. It is a variable, because a chart's
+/// image may be too old for a flag.
+const ADOPT_VARIABLE: &str = "RINGCTL_ADOPT_ABANDONED_BACKUP";
+
 #[derive(clap::Args)]
 pub struct BackupRunArgs {
     /// How long each point in time stays restorable; 0 keeps everything
@@ -54,6 +58,7 @@ impl BackupRunArgs {
             retention: retention("retention", &self.retention)?,
             timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
             replaced_clusters: cluster_ids(&self.replaces_cluster)?,
+            adopts_abandoned: adopts_abandoned()?,
             recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(temporary),
             metrics_address: self.listen_metrics,
@@ -67,6 +72,14 @@ impl BackupRunArgs {
         let mut signals = StopSignals::install()?;
         Ok(ringd_backup::run::run(client, target, options, signals.received()).await?)
     }
+}
+
+fn adopts_abandoned() -> Result<bool> {
+    let Some(value) = std::env::var_os(ADOPT_VARIABLE).filter(|value| !value.is_empty()) else {
+        return Ok(false);
+    };
+    ringd_config::values::boolean(&value.to_string_lossy())
+        .map_err(|cause| Failure::bad_arguments(format!("invalid {ADOPT_VARIABLE}: {cause}")))
 }
 
 fn cluster_ids(lists: &[String]) -> Result<Vec<u64>> {
