@@ -48,6 +48,9 @@ const REQUIREMENTS: &[(&str, &str, &[&str])] = &[
     ("usage", "to-revision", &["from", "data-dir", "file"]),
 ];
 
+/// Those of these flags that select neither data nor credentials, so that they only cause a warning.
+const DISPENSABLE: &[&str] = &["quota-backend-bytes", "stage-pause"];
+
 /// Checks the flags of a command of ringctl's own, and resolves `revert --key`.
 pub fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Result {
     let names = path.names();
@@ -69,10 +72,11 @@ pub fn check<'a>(path: &CommandPath<'a>, scanned: &mut ScannedArgs<'a>) -> Resul
     }
     for (_, flag, others) in REQUIREMENTS.iter().filter(|(name, ..)| *name == command) {
         if scanned.has(flag) && !others.iter().any(|other| scanned.has(other)) {
-            return Err(Failure::bad_arguments(format!(
-                "--{flag} needs --{}",
-                others.join(" or --")
-            )));
+            let others = others.join(" or --");
+            if !DISPENSABLE.contains(flag) {
+                return Err(Failure::bad_arguments(format!("--{flag} needs --{others}")));
+            }
+            stderr_line!("Warning: --{flag} has no effect, because it needs --{others}");
         }
     }
     check_s3_flags(&command, scanned)?;
@@ -116,6 +120,11 @@ fn check_s3_flags(command: &str, scanned: &ScannedArgs) -> Result {
     };
     let is_s3 = url.is_some_and(|url| url.trim_start().to_ascii_lowercase().starts_with("s3:"));
     match S3_FLAGS.iter().find(|flag| scanned.has(flag)) {
+        // These only read the given directory. `backup run` would take a bucket without its scheme for a new one.
+        Some(flag) if !is_s3 && matches!(command, "backup list" | "backup restore" | "backup verify") => {
+            stderr_line!("Warning: --{flag} has no effect, because the backup is a directory");
+            Ok(())
+        }
         Some(flag) if !is_s3 => Err(Failure::bad_arguments(format!(
             "--{flag} needs a backup at an s3:// URL"
         ))),
@@ -141,6 +150,10 @@ fn check_output_flags(command: &str, scanned: &ScannedArgs) -> Result {
     let format = scanned.values("write-out").pop().unwrap_or("simple".to_string());
     let problem = match (command, format.as_str()) {
         ("get", _) => return Ok(()),
+        ("backup run", format) if format != "simple" || scanned.has("hex") => {
+            stderr_line!("Warning: --write-out and --hex have no effect, because backup run only logs");
+            return Ok(());
+        }
         _ if scanned.has("hex") => format!("{command} does not support --hex"),
         ("revert", "yaml") if scanned.has("dry-run") => return Ok(()),
         ("revert", "yaml") => "--write-out=yaml needs --dry-run".to_string(),

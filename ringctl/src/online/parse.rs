@@ -157,16 +157,13 @@ mod tests {
         revert --prefix=/a --to-revision=2 --identity=FILE | 128 | --identity needs --from
         revert --prefix=/a --to-revision=2 --s3-platform-credentials | 128 | needs a backup at an s3
         revert --prefix=/a --to-revision=1 --to-revision=2 | 128 | --to-revision is given more than once
-        revert --prefix=/a --to-revision=2 --stage-pause=1s | 128 | needs --namespace
         revert --prefix=/a --to-revision=2 -w json | 4 | does not support --write-out=json
         revert --prefix=/a --to-revision=2 -w yaml | 4 | needs --dry-run
         revert --prefix=/a --to-revision=2 --hex | 4 | --hex
         revert -n a -n b | 128 | --namespace is given more than once
-        backup list URL --s3-platform-credentials | 128 | needs a backup at an s3
+        backup run URL --s3-platform-credentials | 128 | needs a backup at an s3
         backup restore URL --output=FILE -w table | 4 | does not support
         backup restore URL --output=FILE.1 --output=FILE.2 | 128 | more than once
-        backup run URL --retention=week -w json | 4 | does not support
-        usage --quota-backend-bytes=1000 | 128 | needs --from or --data-dir or --file
         usage --to-revision=2 | 128 | needs --from
         get key --from=A --from=B | 128 | more than once
         usage --depth=1 --depth=2 | 128 | more than once

@@ -16,6 +16,22 @@ const CASES: &[(&str, i32, &str)] = &[
     ("history /a --from=URL --user=ann:secret", 0, "--user has no effect"),
     ("backup list URL --user=ann:secret", 0, "the cluster is not contacted"),
     ("usage --dial-timeout=50s --dial-timeout=60s", 0, "the last one applies"),
+    (
+        "revert --prefix=/a --to-revision=2 --stage-pause=1s",
+        0,
+        "--stage-pause has no effect",
+    ),
+    (
+        "usage --quota-backend-bytes=1000",
+        0,
+        "--quota-backend-bytes has no effect",
+    ),
+    (
+        "backup list URL --s3-endpoint=http://127.0.0.1:1",
+        0,
+        "the backup is a directory",
+    ),
+    ("backup run URL -w json --retention=week", 128, "invalid --retention"),
     ("dump-db FILE -w table", 4, "does not support --write-out=table"),
     ("import --data-dir=URL --data-dir=FILE", 128, "more than once"),
 ];
