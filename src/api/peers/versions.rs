@@ -33,9 +33,11 @@ pub async fn monitor(connections: Connections<ApiCore>, leader_changed: Rc<serve
             continue;
         };
         let versions = fetch_all(&cx, &status).await;
-        if cx.connections.with(|core, _| core.reads.is_auth_enabled()) {
-            let unfit = auth_incompatibilities(&real_versions(&versions));
-            unfit.iter().for_each(|problem| tracing::error!("{problem}"));
+        if let Some(version) = lax_version(&versions)
+            && let Some(permissions) = cx.connections.with(|core, _| core.reads.permissions())
+            && let Some(user) = permissions.restricted_users().min()
+        {
+            tracing::error!("{}", divergence_risk(version, user));
         }
         let members: Vec<Option<MinorVersion>> = versions
             .iter()
@@ -58,13 +60,11 @@ pub async fn monitor(connections: Connections<ApiCore>, leader_changed: Rc<serve
     }
 }
 
-/// The reason why authentication must not be enabled, if that would make the data of an older etcd member diverge.
-pub(in crate::api) async fn auth_blocker(connections: &Connections<ApiCore>) -> Option<String> {
+/// The version of a member that skips permission checks which the others make, if there is one.
+pub(in crate::api) async fn find_lax_version(connections: &Connections<ApiCore>) -> Option<String> {
     let cx = PeerTaskContext::with_timeout(connections, MEMBER_PROBE_TIMEOUT);
     let status = cx.status().await?;
-    auth_incompatibilities(&real_versions(&fetch_all(&cx, &status).await))
-        .into_iter()
-        .next()
+    lax_version(&fetch_all(&cx, &status).await).map(str::to_string)
 }
 
 /// The cluster version to propose when members with imported etcd data keep the cluster at that etcd's version; `None`
@@ -94,25 +94,29 @@ pub(in crate::api) async fn version_after_hold(
     Ok(Some(lowest))
 }
 
-fn real_versions(responses: &[Option<VersionResponse>]) -> Vec<Option<String>> {
-    let real = |response: &Option<VersionResponse>| Some(response.as_ref()?.real().to_string());
-    responses.iter().map(real).collect()
+fn lax_version(responses: &[Option<VersionResponse>]) -> Option<&str> {
+    responses
+        .iter()
+        .flatten()
+        .map(VersionResponse::real)
+        .find(|version| is_lax(version))
 }
 
-/// Describes each etcd version that applies transactions which later versions reject as unauthorized.
-fn auth_incompatibilities(versions: &[Option<String>]) -> Vec<String> {
-    let is_unfit = |version: &&String| match parse_version(version) {
+/// Whether this etcd skips some permission checks when it applies a transaction. The role `root` passes them all.
+fn is_lax(version: &str) -> bool {
+    match parse_version(version) {
         Some([3, 5, patch]) => patch < 30,
         Some([3, 6, patch]) => patch < 11,
         _ => false,
-    };
-    let problem = |version: &String| {
-        format!(
-            "a member runs etcd {version}, whose data would diverge from the others' with authentication enabled; \
-             upgrade it to 3.5.30, 3.6.11 or later"
-        )
-    };
-    versions.iter().flatten().filter(is_unfit).map(problem).collect()
+    }
+}
+
+/// Explains why a member with a lax `version` does not fit a `user` without the role `root`.
+pub(in crate::api) fn divergence_risk(version: &str, user: &str) -> String {
+    format!(
+        "a member runs etcd {version}, whose data would diverge from the others' with authentication enabled, because \
+         the user {user:?} lacks the role root; upgrade it to 3.5.30, 3.6.11 or later"
+    )
 }
 
 /// The version of each member; `None` for one that does not respond.
@@ -149,12 +153,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_etcd_versions_are_incompatible_with_auth() {
-        let versions =
-            ["3.5.29", "3.5.30", "3.6.10", "3.6.11", "3.7.0", "3.6.0-rc.1"].map(|version| Some(version.to_string()));
-        let unfit = auth_incompatibilities(&versions);
-        assert_eq!(unfit.len(), 3, "{unfit:?}");
-        assert!(unfit[0].contains("3.5.29") && unfit[1].contains("3.6.10") && unfit[2].contains("3.6.0-rc.1"));
-        assert!(auth_incompatibilities(&[None]).is_empty());
+    fn etcd_is_lax_until_its_last_permission_fix() {
+        assert!(["3.5.29", "3.6.10", "3.6.0-rc.1"].into_iter().all(is_lax));
+        assert!(!["3.5.30", "3.6.11", "3.7.0"].into_iter().any(is_lax));
+        assert_eq!(lax_version(&[None]), None);
     }
 }

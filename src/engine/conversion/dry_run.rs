@@ -8,12 +8,17 @@ use super::rehearsal::{StoreEstimate, rehearse};
 use super::{checks, switch};
 use crate::limits::conversion::{LIVE_READ_ATTEMPTS, LOCK_RETRY_INTERVAL};
 use ringd_config::cluster::CONVERSION_DIRECTORY;
+use ringd_state_machine::auth::ROOT;
+use ringd_state_machine::state::backend::{Row, names};
 use ringd_state_machine::state::version::MinorVersion;
 use ringd_storage::limits::WAL_SEGMENT_BYTES;
 use ringd_storage::pages::CompressionOptions;
 use ringd_storage::wal::Metadata;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+/// The most users that a warning names.
+const NAMED_USERS_MAX: usize = 10;
 
 /// What an import would do, unless it fails.
 #[derive(Debug)]
@@ -81,6 +86,7 @@ pub fn dry_run(
     let (mut member, reading) = read_member(directories)?;
     let store = rehearse(&member.inputs(compression), progress)?;
     member.warn_of_skipped(&store.skipped);
+    member.warnings.extend(restricted_users_warning(&member)?);
     let (volumes, export) = check_space(directories, &member, &store)?;
     Ok(DryRunOutcome::Imports(Box::new(ImportForecast {
         identity: member.log.identity,
@@ -106,6 +112,38 @@ fn read_member(directories: &SnapAndWalDirs) -> Result<(EtcdMember, Duration), C
         }
         std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
+}
+
+/// Names the users whose transactions an early etcd 3.5 or 3.6 may apply while ringd denies them. The files do not
+/// record etcd's patch version.
+fn restricted_users_warning(member: &EtcdMember) -> Result<Option<String>, ConversionError> {
+    if member.version >= MinorVersion::ours() || member.database.state.members.len() < 2 {
+        return Ok(None);
+    }
+    let mut is_enabled = false;
+    let mut users = Vec::new();
+    for bucket in [names::AUTH, names::AUTH_USERS] {
+        member.database.for_each(bucket, |key, value| {
+            match Row::decode(bucket, key, value) {
+                Ok(Some(Row::AuthEnabled(enabled))) => is_enabled = enabled,
+                Ok(Some(Row::User(user))) if !user.roles.iter().any(|role| role == ROOT) => {
+                    users.push(format!("\"{}\"", key.escape_ascii()));
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+    }
+    if users.len() > NAMED_USERS_MAX {
+        let others = users.drain(NAMED_USERS_MAX..).count();
+        users.push(format!("and {others} more"));
+    }
+    Ok((is_enabled && !users.is_empty()).then(|| {
+        format!(
+            "the other members must run etcd 3.5.30, 3.6.11 or later, because these users lack the role root: {}",
+            users.join(", ")
+        )
+    }))
 }
 
 fn check_space(

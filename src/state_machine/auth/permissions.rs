@@ -43,12 +43,17 @@ impl User {
     pub(super) fn new(user: &authpb::User, roles: &BTreeMap<String, EncodedRole>) -> User {
         let mut seen = BTreeSet::new();
         let distinct = user.roles.iter().filter(|role| seen.insert(*role));
+        User::with_roles(user, distinct.filter_map(|role| roles.get(role).cloned()).collect())
+    }
+
+    /// `roles` are those of `user` that exist, each once.
+    pub(super) fn with_roles(user: &authpb::User, roles: Vec<EncodedRole>) -> User {
         User {
             password: has_password(user).then(|| user.password.clone()),
             since: user.changed_revision,
             known_since: user.changed_revision,
             is_root: user.roles.iter().any(|role| role == ROOT),
-            roles: distinct.filter_map(|role| roles.get(role).cloned()).collect(),
+            roles,
             reads: OnceLock::new(),
             writes: OnceLock::new(),
         }
@@ -135,6 +140,14 @@ impl Permissions {
     /// Looks up a user.
     pub fn account(&self, name: &str) -> Option<Arc<User>> {
         self.users.get(name).cloned()
+    }
+
+    /// The names of the users without the role `root`, in no particular order.
+    pub fn restricted_users(&self) -> impl Iterator<Item = &str> {
+        self.users
+            .iter()
+            .filter(|(_, user)| !user.is_root)
+            .map(|(name, _)| &**name)
     }
 
     /// The principal of a caller without credentials.

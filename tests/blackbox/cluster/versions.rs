@@ -2,8 +2,10 @@
 
 use support::{
     block_on,
-    cluster::{Cluster, LOOSE},
+    cluster::{Cluster, LOOSE, STEADY},
+    conversion,
     etcd::{PUT, get_prefix, put},
+    exited::ProcessOutput,
     http,
     server::Program,
     wait,
@@ -136,6 +138,57 @@ fn etcd_3_5_member_works_with_ringd_members() {
     write(&cluster, 1, "key/3");
     block_on(cluster.settle());
     expect(&cluster, "3.5.0");
+}
+
+#[test]
+fn old_etcd_with_authentication_migrates_if_all_users_have_the_role_root() {
+    let mut cluster = Cluster::start_with(&[Program::Etcd351; 3], &[STEADY, "--bcrypt-cost=4"]);
+    expect(&cluster, "3.5.0");
+    let run = |cluster: &Cluster, member: usize, line: &str| {
+        ProcessOutput::of(cluster.members[member].ringctl(&format!("--user=root:secret {line}")))
+    };
+    let await_forecast = |cluster: &Cluster, text: &str| {
+        wait::until(text, || {
+            let forecast = ProcessOutput::of(conversion::ringctl(&cluster.members[0], &["import", "--dry-run"]));
+            forecast.output.contains(text).then_some(()).ok_or(forecast.output)
+        });
+    };
+    let migrate = |cluster: &mut Cluster, member: usize| {
+        cluster.members[member].stop();
+        cluster.members[member].set_program(Program::Ringd);
+        cluster.members[member].restart();
+        run(cluster, member, &format!("put key/{member} value --prev-kv")).expect(0, &[]);
+    };
+    for line in ["user add root:secret", "user add app:secret", "auth enable"] {
+        run(&cluster, 0, line).expect(0, &[]);
+    }
+    await_forecast(&cluster, "these users lack the role root: \"app\"");
+    run(&cluster, 0, "user grant-role app root").expect(0, &[]);
+    await_forecast(&cluster, "will succeed.");
+
+    migrate(&mut cluster, 0);
+    run(&cluster, 0, "auth disable").expect(0, &[]);
+    block_on(cluster.transfer_leadership(0));
+    run(&cluster, 0, "auth enable").expect(0, &[]);
+    run(&cluster, 0, "user add late:secret").expect(0, &[]);
+    let complaint = wait::until("the leader reports the new user", || {
+        let log = cluster.members[0].log();
+        log.lines()
+            .find(|line| line.contains("would diverge"))
+            .map(str::to_string)
+    });
+    assert!(complaint.contains(r#"\"late\" lacks the role root"#), "{complaint}");
+    run(&cluster, 0, "auth disable").expect(0, &[]);
+    run(&cluster, 0, "auth enable").expect(1, &["etcd 3.5.1", "lacks the role root"]);
+    run(&cluster, 0, "user delete late").expect(0, &[]);
+    run(&cluster, 0, "auth enable").expect(0, &[]);
+
+    migrate(&mut cluster, 1);
+    migrate(&mut cluster, 2);
+    for member in 0..3 {
+        run(&cluster, member, "get key/ --prefix").expect(0, &["key/0", "key/1", "key/2"]);
+        ProcessOutput::of(cluster.members[member].ringctl("get key/0")).expect(1, &["user name is empty"]);
+    }
 }
 
 /// The cluster version cannot be decided while the version of one initial member is unknown.

@@ -8,6 +8,7 @@ use crate::api::read::records::{PageReader, SHARED_PAGE_BYTES};
 use crate::api::read::scan_queue::ScanQueue;
 use ringd_base::injected_bug::is_injected;
 use ringd_proto::etcdserverpb::RangeRequest;
+use ringd_state_machine::auth::Permissions;
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
 use ringd_state_machine::state_table::ClusterRole;
@@ -74,8 +75,9 @@ impl ReadPath {
         self.index.pin().view().role
     }
 
-    pub fn is_auth_enabled(&self) -> bool {
-        self.index.pin().view().permissions.is_some()
+    /// The users of the newest view; `None` while authentication is disabled.
+    pub fn permissions(&self) -> Option<Arc<Permissions>> {
+        self.index.pin().view().permissions.clone()
     }
 
     /// The auth revision of the newest view; 0 while authentication is disabled.
