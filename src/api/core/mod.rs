@@ -49,6 +49,7 @@ use observers::CallObservers;
 use observers::audit::AuditCounters;
 use observers::call_metrics::LocalMetrics;
 use observers::load::LoadMeasurementRequest;
+use observers::slow_log::SlowLog;
 use observers::spans::Tracer;
 use peer_link::PeerLink;
 use reads::pins::ReadPins;
@@ -105,6 +106,8 @@ pub struct ApiServerSettings {
     pub request_timeout: Duration,
     /// `--warning-apply-duration`: a request that takes longer is logged.
     pub slow_request_threshold: Duration,
+    /// `--warning-unary-request-duration`.
+    pub slow_unary_threshold: Duration,
     /// Time between progress notifications of a watch.
     pub progress_interval: Duration,
     /// `--watch-eager-progress`.
@@ -264,7 +267,10 @@ impl ApiCore {
                 settings.max_txn_operations,
             ),
             delayed: DelayedRequests::default(),
-            calls: Calls::new(settings.slow_request_threshold, metrics.clone()),
+            calls: Calls::new(
+                SlowLog::new(settings.slow_request_threshold, settings.slow_unary_threshold),
+                metrics.clone(),
+            ),
             authenticator: Authenticator::new(&settings),
             watches: Watches::new(&settings, number, revision),
             hints: ProgressHintOutbox::default(),
@@ -349,7 +355,8 @@ impl ApiCore {
 
     /// Whether a shutdown has lasted so long that calls no longer wait for other members.
     pub fn has_given_up(&self) -> bool {
-        (self.stopping_since).is_some_and(|since| since.elapsed() >= ringd_engine::limits::SHUTDOWN_COMMIT)
+        let limit = ringd_engine::limits::shutdown_commit_time(self.settings.election_timeout);
+        self.stopping_since.is_some_and(|since| since.elapsed() >= limit)
     }
 
     /// Ends a shutdown once the last connection has closed.

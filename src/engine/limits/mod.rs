@@ -261,8 +261,15 @@ pub const DICTIONARIES_SMALL_BUDGET_BYTES: usize = 384 << 20;
 pub const SERVE_CORE_CACHE_BYTES: usize = 32 << 20;
 /// Bytes by which a gRPC message may exceed `--max-request-bytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
-/// Time allowed at shutdown for pending proposals to commit.
+/// The least time allowed at shutdown for pending proposals to commit.
 pub const SHUTDOWN_COMMIT: Duration = Duration::from_secs(1);
+/// The most such time. Calls must fail before their connections are closed.
+const SHUTDOWN_COMMIT_MAX: Duration = Duration::from_secs(4);
+
+/// That time includes the leadership transfer, so it grows with the delays that the election timeout is set for.
+pub fn shutdown_commit_time(election_timeout: Duration) -> Duration {
+    election_timeout.clamp(SHUTDOWN_COMMIT, SHUTDOWN_COMMIT_MAX)
+}
 
 /// A read that pins an old page store commit for longer is aborted, if it also holds over [`PIN_OLD_BYTES_MAX`].
 pub const PIN_AGE_MAX: Duration = Duration::from_secs(600);

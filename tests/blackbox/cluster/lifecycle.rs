@@ -1,6 +1,7 @@
 //! Startup, shutdown and removal of members while the quorum is missing or at risk.
 
 use ringd::proto::etcdserverpb as pb;
+use std::time::Duration;
 use support::cluster::{Cluster, STEADY};
 use support::etcd::{self, MEMBER_ADD, MEMBER_REMOVE, MOVE_LEADER, PUT};
 use support::grpc::{Channel, Status};
@@ -45,6 +46,33 @@ fn shutdown_without_a_quorum_does_not_hang() {
         .expect("the writer does not panic")
         .expect_err("there is no quorum");
     assert!(refused.message.contains("server stopped"), "{refused:?}");
+}
+
+#[test]
+fn shutdown_waits_for_a_quorum_that_pauses_for_less_than_the_election_timeout() {
+    let mut cluster = Cluster::start_with(&[Program::Ringd; 2], &["--election-timeout=5000"]);
+    block_on(cluster.transfer_leadership(1));
+    cluster.members[0].put("a", "before");
+    let puts = r#"grpc_server_started_total{grpc_method="Put""#;
+    let before = cluster.sum_series(0, puts);
+    let address = cluster.members[0].address();
+    cluster.members[1].signal("STOP");
+    let writer = std::thread::spawn(move || {
+        block_on(async {
+            let channel = Channel::connect(&address).await.expect("a connection");
+            channel.try_put("a", "during").await
+        })
+    });
+    wait::until("the put arrives", || cluster.sum_series(0, puts) > before);
+    cluster.members[0].signal("TERM");
+    // The pause outlasts the default election timeout.
+    std::thread::sleep(Duration::from_millis(1300));
+    cluster.members[1].signal("CONT");
+    writer
+        .join()
+        .expect("the writer does not panic")
+        .expect("the put commits");
+    assert!(cluster.members[0].wait_for_exit().success());
 }
 
 /// Removing the live member would lose the quorum permanently. The dead member's connection state may be older than the

@@ -9,7 +9,6 @@
 use super::health::ShutdownStage;
 use super::storage::StorageHandoff;
 use super::{Health, LogCore, Membership, Requests};
-use crate::limits::SHUTDOWN_COMMIT;
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Replies;
@@ -39,8 +38,7 @@ impl LogCore {
     /// fit follower. Returns true once this member is not the leader, no transferee exists, or an election timeout has
     /// passed.
     pub fn prepare_shutdown(&mut self, now: Duration) -> bool {
-        let since = self.health.begin_shutdown(now);
-        if now >= since + SHUTDOWN_COMMIT {
+        if now >= self.health.begin_shutdown(now) {
             self.fail_pending_requests();
         }
         self.membership
