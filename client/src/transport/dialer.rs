@@ -4,6 +4,7 @@ use super::body::RequestBody;
 use super::describe_error;
 use super::endpoint::{Address, Endpoint};
 use super::first_read::{FirstRead, ObservedSocket};
+use super::tcp::connect_tcp;
 use super::tls::{TlsContext, TlsOptions, TlsTarget};
 use crate::Result;
 use crate::limits::{CONNECTION_WINDOW, STREAM_WINDOW, TLS_WARNING_INTERVAL};
@@ -17,7 +18,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::{net::TcpStream, task::JoinHandle};
+use tokio::{net::lookup_host, task::JoinHandle};
 
 /// The longest keep-alive time passed to hyper, which panics if a timer overflows.
 const KEEP_ALIVE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -84,10 +85,11 @@ impl Dialer {
     pub(super) async fn dial(&self, target: &DialTarget) -> io::Result<(Connection, JoinHandle<()>)> {
         match &target.endpoint.address {
             Address::Tcp { host, port } => {
-                let socket = match self.options.resolver {
-                    Some(resolve) => TcpStream::connect(&*resolve(host, *port).await?).await?,
-                    None => TcpStream::connect((host.as_str(), *port)).await?,
+                let addresses = match self.options.resolver {
+                    Some(resolve) => resolve(host, *port).await?,
+                    None => lookup_host((host.as_str(), *port)).await?.collect(),
                 };
+                let socket = connect_tcp(&addresses).await?;
                 socket.set_nodelay(true)?;
                 self.secure(socket, target).await
             }

@@ -11,6 +11,7 @@ mod monitor;
 mod pem_source;
 mod preference;
 mod slot;
+mod tcp;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 
@@ -21,6 +22,7 @@ pub(crate) use exchange::{AttemptFailure, Exchange, ResponseMessages, decode, en
 pub(crate) use monitor::{EMPTY_REQUEST, HEALTH_CHECK};
 pub use preference::Preference;
 pub(crate) use slot::Route;
+pub use tcp::connect_tcp;
 #[cfg(feature = "tls")]
 pub use tls::TlsOptions;
 

@@ -11,7 +11,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -88,7 +88,7 @@ impl Origin {
             return Ok(Box::new(UnixStream::connect(path).await?));
         }
         let addresses = lookup::addresses(self.dialed_host().to_string(), self.port).await?;
-        let socket = TcpStream::connect(&*addresses).await?;
+        let socket = ringd_client::connect_tcp(&addresses).await?;
         socket.set_nodelay(true)?;
         Ok(Box::new(socket))
     }

@@ -3,6 +3,7 @@
 pub mod resolver;
 
 use std::net::{TcpListener, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use rcgen::KeyPair;
@@ -11,7 +12,9 @@ use self::resolver::{DnsAnswer, with_resolver};
 use crate::versions::write;
 use support::{
     certificates::{CertificateAndKey, CertificateAuthority, TlsFiles, as_args},
+    cli::ringctl_path,
     cluster::Cluster,
+    exited::ProcessOutput,
     http::status_with_tls,
     server::{Program, Server},
     wait,
@@ -79,6 +82,58 @@ fn every_address_of_a_name_is_dialled() {
             cluster
         });
         clusters.iter_mut().for_each(Cluster::wait);
+    });
+}
+
+/// Starts two members that know each other as `host`, and writes through that name with ringctl. Their ports on
+/// `dropping` drop packets.
+fn expect_reachable_as(host: &str, dropping: &str) {
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 2], &[]);
+    set_peer_urls(
+        &mut cluster,
+        &[("http://127.0.0.1:PORT", &*format!("http://{host}:PORT")); 2],
+    );
+    let addresses = cluster
+        .members
+        .iter()
+        .flat_map(|member| [member.address(), member.peer_address()]);
+    let _holes = Vec::from_iter(addresses.map(|address| black_hole(&address.replace("127.0.0.1", dropping))));
+    cluster.spawn_all();
+    cluster.wait();
+    let endpoint = cluster.members[0].address().replace("127.0.0.1", host);
+    let mut put = Command::new(ringctl_path());
+    put.args([
+        "--endpoints",
+        &endpoint,
+        "--dial-timeout=20s",
+        "--command-timeout=20s",
+        "put",
+        "key",
+        "value",
+    ]);
+    ProcessOutput::of(put).expect(0, &["OK"]);
+}
+
+#[test]
+fn ipv6_address_that_drops_packets_is_passed_over() {
+    with_resolver(|resolver| {
+        // A kernel without IPv6 still shows that the first address is given up.
+        let has_ipv6 = TcpListener::bind("[::1]:0").is_ok();
+        let dropping = if has_ipv6 { "[::1]" } else { "127.0.0.9" };
+        let first = dropping.trim_matches(['[', ']']);
+        resolver.set_hosts(&format!("{first} dual.test\n127.0.0.1 dual.test\n"));
+        expect_reachable_as("dual.test", dropping);
+    });
+}
+
+#[test]
+fn refused_search_domain_is_passed_over() {
+    with_resolver(|resolver| {
+        resolver.set_search("refusing.test serving.test last.test");
+        resolver.set("member.refusing.test", DnsAnswer::Refused);
+        resolver.set("member.serving.test", LOOPBACK);
+        resolver.set("member.last.test", DnsAnswer::Addresses(&["127.0.0.9"]));
+        expect_reachable_as("member", "127.0.0.9");
     });
 }
 

@@ -26,8 +26,10 @@ const HEADER: usize = 12;
 /// An SRV record. Also holds the target of a PTR record, with all numbers 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SrvRecord {
-    priority: u16,
-    weight: u16,
+    /// Targets with a lower number are preferred.
+    pub priority: u16,
+    /// The share among the targets of one priority.
+    pub weight: u16,
     /// The port.
     pub port: u16,
     /// The target host, without a trailing dot.
@@ -116,6 +118,13 @@ impl Resolver {
             }
         }
         Err(problem)
+    }
+
+    /// The absolute names that the search domains make of a name, in order. Empty if there is nothing to search.
+    pub(super) fn search_list(&self, name: &str) -> Vec<String> {
+        let names = Some(self.names(name)).filter(|names| names.len() > 1);
+        let absolute = |name: String| format!("{}.", name.trim_end_matches('.'));
+        names.into_iter().flatten().map(absolute).collect()
     }
 
     /// The candidates for a name after applying the search domains, in order.

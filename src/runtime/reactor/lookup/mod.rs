@@ -156,13 +156,23 @@ fn forward(host: &str) -> io::Result<Vec<SocketAddr>> {
     if !listed.is_empty() && hosts_file::precedes_dns() {
         return Ok(listed);
     }
-    let problem = match (host, 0).to_socket_addrs().map(Vec::from_iter) {
-        Ok(found) if !found.is_empty() => return Ok(found),
-        _ if !listed.is_empty() => return Ok(listed),
-        Ok(_) => "no such host".to_string(),
-        Err(error) => error.to_string(),
-    };
-    Err(io::Error::other(format!("lookup {host}: {problem}")))
+    let found = addresses_by_libc(host).or_else(|error| {
+        // The C library ends its search at a domain that is refused or gets no response. Go's resolver tries the rest.
+        let names = dns::Resolver::of_system().search_list(host);
+        names.iter().find_map(|name| addresses_by_libc(name).ok()).ok_or(error)
+    });
+    match found {
+        Err(_) if !listed.is_empty() => Ok(listed),
+        found => found.map_err(|error| io::Error::other(format!("lookup {host}: {error}"))),
+    }
+}
+
+fn addresses_by_libc(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let found = Vec::from_iter((host, 0).to_socket_addrs()?);
+    if found.is_empty() {
+        return Err(io::Error::other("no such host"));
+    }
+    Ok(found)
 }
 
 /// Reverse lookup. Blocks until the name servers respond or time out. The C library returns only one name, so it is the

@@ -30,6 +30,8 @@ pub enum DnsAnswer {
     Service(&'static str, u16),
     /// The name server drops queries for the name.
     Silent,
+    /// The name server responds with REFUSED.
+    Refused,
 }
 
 /// The mock name server's zone, and the hosts file.
@@ -94,6 +96,12 @@ impl MockDnsZone {
         fs::write(self.etc.path().join("hosts"), text).expect("the hosts file is written");
     }
 
+    /// Sets the search domains, which are separated by spaces.
+    pub fn set_search(&self, domains: &str) {
+        let (name, text) = FILES[0];
+        fs::write(self.etc.path().join(name), format!("{text}search {domains}\n")).expect("the file is written");
+    }
+
     /// Replaces the records of a name, which is in lower case and has no trailing dot.
     pub fn set(&self, name: &str, records: DnsAnswer) {
         self.zone.lock().unwrap().insert(name.to_string(), records);
@@ -131,9 +139,13 @@ impl MockDnsZone {
             Some(DnsAnswer::Addresses(addresses)) => addresses.iter().copied().map(address_record).collect(),
             Some(DnsAnswer::Pointers(names)) => names.iter().copied().map(pointer_record).collect(),
             Some(DnsAnswer::Service(target, port)) => vec![service_record(target, port)],
-            None => Vec::new(),
+            Some(DnsAnswer::Refused) | None => Vec::new(),
         };
-        let code = if records.is_some() { 0 } else { 3 };
+        let code = match records {
+            Some(DnsAnswer::Refused) => 5,
+            Some(_) => 0,
+            None => 3,
+        };
         data.retain(|(found, _)| *found == kind);
         let header = [
             query[0],
