@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use support::server::{Program, Server};
 use support::wait;
 use tungstenite::client::IntoClientRequest;
+use tungstenite::protocol::frame::FrameSocket;
 use tungstenite::{Message, WebSocket, client};
 
 /// Opens a WebSocket, optionally with a bearer token.
@@ -85,6 +86,26 @@ fn websocket_streams_events_until_either_side_closes() {
     server.signal("TERM");
     let left: Vec<Message> = std::iter::from_fn(|| socket.read().ok()).collect();
     assert!(matches!(left.last(), Some(Message::Close(Some(_)))), "{left:?}");
+}
+
+/// Some clients parse each frame by itself.
+#[test]
+fn large_event_is_one_frame_as_from_etcd() {
+    let [ours, theirs] = [Server::start(Program::subject(), &[]), Server::reference(&[])].map(|server| {
+        let mut socket = open(&server, "/v3/watch", None);
+        socket
+            .send(Message::text(r#"{"create_request":{"key":"a2V5"}}"#))
+            .expect("send");
+        assert!(next(&mut socket, &server).contains("\"created\":true"));
+        let mut frames = FrameSocket::new(socket.get_ref());
+        [50_000, 1_000_000, 10].map(|length| {
+            server.put("key", vec![7; length]);
+            let frame = frames.read(None).expect("an open socket").expect("a frame");
+            assert!(frame.header().is_final, "a value of {length} bytes is fragmented");
+            normalize_text(frame.to_text().expect("text"), &server)
+        })
+    });
+    assert!(ours == theirs);
 }
 
 /// A web page without a token sends only `Bearer`. A browser fails the connection unless the server accepts it.

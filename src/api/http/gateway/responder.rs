@@ -22,7 +22,7 @@ use ringd_runtime::reactor::serve;
 use std::time::{Duration, Instant};
 
 /// The JSON around each message of a stream.
-const LINE_START: &str = "{\"result\":";
+pub(super) const LINE_START: &str = "{\"result\":";
 const LINE_END: &str = "}\n";
 
 /// Why a response did not complete.
@@ -166,48 +166,19 @@ impl HttpResponseWriter {
             self.out.push_str(LINE_END);
             return self.send_part().await;
         }
-        let mut message = Vec::with_capacity(length);
-        while message.len() < length {
-            message.extend_from_slice(&next_part(call).await?);
-        }
+        let message = whole_message(call, length).await?;
         if !is_long {
-            return write_line(schema, &message, async |text| self.send(text).await).await;
+            return write_line(schema, &message, LINE_END, async |text| self.send(text).await).await;
         }
-        let mut total = 0;
-        let count = async |text: &str| {
-            total += text.len();
-            serve::yield_now().await;
-            Ok(())
-        };
-        write_line(schema, &message, count).await?;
+        let total = line_length(schema, &message, LINE_END).await?;
         self.begin()?;
         self.connections
             .with(|_, net| net.begin_response_chunk(self.exchange, total))?;
         // From here on only the connection can fail, so the HTTP chunk cannot be left incomplete.
-        write_line(schema, &message, async |text| {
-            self.send_buffered(text, &mut grant).await
+        write_line(schema, &message, LINE_END, async |text| {
+            send_buffered(&self.connections, self.exchange, text, &mut grant).await
         })
         .await
-    }
-
-    /// Sends a part of a message that `grant` buffers. Watches have no stall timeout, so this gives up on a stalled
-    /// client if such clients would otherwise keep the memory from reads.
-    async fn send_buffered(&self, text: &str, grant: &mut ReadMemoryReservation) -> Result<(), StreamError> {
-        self.connections
-            .with(|_, net| net.send_response_part(self.exchange, text.as_bytes()))?;
-        let (stall, mut kept) = (Duration::from_secs(HTTP_STALL_SECONDS), None);
-        while (serve::timeout(stall, drained(&self.connections, self.exchange)).await).is_none() {
-            grant.end_overdraft();
-            kept = kept.or_else(|| grant.keep_stalled());
-            if kept.is_none() {
-                tracing::warn!(
-                    "closed connection to a JSON client that is not reading: buffered messages exceed their share of \
-                     --memory-budget"
-                );
-                return Err(StreamError::Aborted);
-            }
-        }
-        Ok(())
     }
 
     fn begin(&mut self) -> Result<(), ResponseError> {
@@ -263,10 +234,56 @@ impl JsonSink for HttpResponseWriter {
     }
 }
 
+/// Sends a part of a message that `grant` buffers. Watches have no stall timeout, so this gives up on a stalled
+/// client if such clients would otherwise keep the memory from reads.
+pub(super) async fn send_buffered(
+    connections: &Connections<ApiCore>,
+    exchange: HttpExchangeId,
+    text: &str,
+    grant: &mut ReadMemoryReservation,
+) -> Result<(), StreamError> {
+    connections.with(|_, net| net.send_response_part(exchange, text.as_bytes()))?;
+    let (stall, mut kept) = (Duration::from_secs(HTTP_STALL_SECONDS), None);
+    while (serve::timeout(stall, drained(connections, exchange)).await).is_none() {
+        grant.end_overdraft();
+        kept = kept.or_else(|| grant.keep_stalled());
+        if kept.is_none() {
+            tracing::warn!(
+                "closed connection to a JSON client that is not reading: buffered messages exceed their share of \
+                 --memory-budget"
+            );
+            return Err(StreamError::Aborted);
+        }
+    }
+    Ok(())
+}
+
+/// Buffers the gRPC response message that is being received.
+pub(super) async fn whole_message(call: &mut InProcessGrpcCall<ApiCore>, length: usize) -> Result<Vec<u8>, Status> {
+    let mut message = Vec::with_capacity(length);
+    while message.len() < length {
+        message.extend_from_slice(&next_part(call).await?);
+    }
+    Ok(message)
+}
+
+/// The number of bytes that [`write_line`] produces.
+pub(super) async fn line_length(schema: &'static Schema, message: &[u8], end: &str) -> Result<usize, StreamError> {
+    let mut total = 0;
+    let count = async |text: &str| {
+        total += text.len();
+        serve::yield_now().await;
+        Ok(())
+    };
+    write_line(schema, message, end, count).await?;
+    Ok(total)
+}
+
 /// Passes a message's JSON line to `take`, in one piece unless the message is longer than `API_PART_BYTES`.
-async fn write_line(
+pub(super) async fn write_line(
     schema: &'static Schema,
     message: &[u8],
+    end: &str,
     mut take: impl AsyncFnMut(&str) -> Result<(), StreamError>,
 ) -> Result<(), StreamError> {
     let mut text = String::from(LINE_START);
@@ -281,12 +298,12 @@ async fn write_line(
     if !writer.end(&mut text) {
         return Err(StreamError::Aborted);
     }
-    text.push_str(LINE_END);
+    text.push_str(end);
     take(&text).await
 }
 
 /// Waits a bounded time for memory to buffer a message. Returns whether it was reserved.
-async fn reserve(grant: &mut ReadMemoryReservation, bytes: usize) -> bool {
+pub(super) async fn reserve(grant: &mut ReadMemoryReservation, bytes: usize) -> bool {
     let deadline = Instant::now() + JSON_BUFFER_WAIT;
     loop {
         match grant.grow(bytes) {

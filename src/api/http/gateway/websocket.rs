@@ -1,12 +1,18 @@
 //! The gateway over WebSocket, for browsers and other clients without bidirectional HTTP streaming. Each client message
 //! is parsed like a request body, and each response is sent as a text message.
+//!
+//! A stream's message is one frame, because some clients parse each frame by itself. It is buffered like
+//! [a chunk](super::responder), and fragmented only if there is no memory for that.
 
-use super::responder::{JsonSink, StreamError, drained};
+use super::responder::{
+    JsonSink, LINE_START, StreamError, drained, line_length, reserve, send_buffered, whole_message, write_line,
+};
 use super::{invalid, messages, metadata, method, schemas, status_json};
 use crate::api::core::ApiCore;
 use crate::api::error;
 use crate::api::http::response::{AllowedOrigin, Response, respond};
 use crate::api::method::Method;
+use crate::limits::API_PART_BYTES;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::{Buf, Bytes};
 use ringd_proto::schema::Schema;
@@ -22,12 +28,14 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::rc::Rc;
 use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
-use tungstenite::protocol::frame::{CloseFrame, Frame};
+use tungstenite::protocol::frame::{CloseFrame, Frame, FrameHeader};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 
 /// The GUID that RFC 6455 appends to the client's key.
 const KEY_END: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// The JSON after each message of a stream.
+const MESSAGE_END: &str = "}";
 const BUFFER_BYTES: usize = 4096;
 /// The header size of a client's control frame.
 const CONTROL_HEAD_BYTES: usize = 6;
@@ -282,10 +290,33 @@ impl UpgradedConnection {
         schema: &'static Schema,
         length: usize,
     ) -> Result<(), StreamError> {
-        self.out.push_str(if self.is_stream { "{\"result\":" } else { "" });
-        self.write(call, schema, length).await?;
-        self.out.push_str(if self.is_stream { "}" } else { "" });
-        self.send_text(true).await
+        let mut grant = self.connections.with(|core, _| core.settings.read_memory.grant());
+        let is_long = length > API_PART_BYTES;
+        if !self.is_stream || is_long && !reserve(&mut grant, length).await {
+            self.out.push_str(if self.is_stream { LINE_START } else { "" });
+            self.write(call, schema, length).await?;
+            self.out.push_str(if self.is_stream { MESSAGE_END } else { "" });
+            return self.send_text(true).await;
+        }
+        let message = whole_message(call, length).await?;
+        if !is_long {
+            let send = async |text: &str| {
+                self.out.push_str(text);
+                self.send_text(true).await
+            };
+            return write_line(schema, &message, MESSAGE_END, send).await;
+        }
+        let total = line_length(schema, &message, MESSAGE_END).await?;
+        let header = FrameHeader {
+            opcode: OpCode::Data(Data::Text),
+            ..FrameHeader::default()
+        };
+        (header.format(total as u64, &mut self.wire.output)).map_err(|error| invalid(error.to_string()))?;
+        self.flush()?;
+        let send = async |text: &str| send_buffered(&self.connections, self.exchange, text, &mut grant).await;
+        let sent = write_line(schema, &message, MESSAGE_END, send).await;
+        // The client would take a close frame for the rest of this one.
+        sent.inspect_err(|_| self.connections.with(|_, net| net.abort_response(self.exchange)))
     }
 
     /// Sends the buffered JSON text as a WebSocket frame.
