@@ -73,9 +73,11 @@ pub const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const RAFT_RESPONSE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum response body of peer requests outside the raft endpoints. Must fit a lease with many keys.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 64 << 20;
-/// Concurrent peer requests per serve core, apart from those about leases. As many idle connections are kept for good,
-/// and further ones for [`CONNECTION_IO_TIMEOUT`].
+/// Concurrent peer requests per serve core, apart from those about leases.
 pub const PEER_CLIENT_CONNECTIONS: usize = 16;
+/// How long their connections are kept idle. The peer closes them after [`CONNECTION_IO_TIMEOUT`], and on one that a
+/// firewall has forgotten, a request would time out.
+pub const PEER_CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The padding of the last of several pipelined requests: the size of Go's read buffer. After a response, etcd's peer
 /// listener may wait 5 s for one more byte from its socket, although the next request is in that buffer.
 pub const PIPELINE_PADDING_BYTES: usize = 4096;

@@ -43,10 +43,16 @@ impl PeerLink {
         self.transport.is_some() && Transport::serves(request.path())
     }
 
-    /// Passes a peer's HTTP connection to the raft transport.
-    pub(super) fn hand_over(&self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
+    /// Passes a peer's HTTP connection to the raft transport for one request, and then to `take_back`.
+    pub(super) fn hand_over(
+        &self,
+        stream: SocketStream,
+        connection: http1::Connection,
+        request: http1::Request,
+        take_back: impl FnOnce(SocketStream, http1::Connection) + 'static,
+    ) {
         if let Some(transport) = &self.transport {
-            transport.serve(stream, connection, request);
+            transport.serve(stream, connection, request, take_back);
         }
     }
 

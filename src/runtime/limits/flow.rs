@@ -14,6 +14,11 @@ pub const DEFERRED_UPLOADS_BYTES_MAX: usize = 32 << 20;
 /// of 2 048 throttled streams.
 pub const UPLOAD_TURN_BYTES: usize =
     HTTP_CONNECTION_WINDOW as usize + HTTP_GRANT_BYTES + 2048 * HTTP_THROTTLED_WINDOW as usize;
+/// A connection that takes longer than this for so many bytes of its requests is slow. That is about 40 Mbit/s.
+pub const UPLOAD_FAST_TIME: Duration = Duration::from_millis(100);
+pub const UPLOAD_FAST_BYTES: usize = 512 << 10;
+/// What connections have sent before they proved slow may exceed the share by this much, and at most double it.
+pub const UPLOAD_SLOW_STARTS_BYTES_MAX: usize = DEFERRED_UPLOADS_BYTES_MAX / 2;
 /// The next upload waits no longer than this for a slow one, if there is memory for both.
 pub const UPLOAD_TURN_TIME: Duration = Duration::from_millis(200);
 /// If there is not, a connection that sends nothing for this long in its turn is closed.

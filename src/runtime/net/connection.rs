@@ -2,8 +2,9 @@
 
 use super::ids::ClientInfo;
 use super::memory::ClientBufferUsage;
+use super::pace::UploadPace;
 use super::plain::NonGrpcHttp2Requests;
-use super::protocol::ConnectionProtocol;
+use super::protocol::{ConnectionProtocol, Http1ResponseState};
 use crate::reactor::serve::{Notify, SocketStream};
 use ringd_rpc::grpc::CallId;
 use std::rc::Rc;
@@ -83,6 +84,7 @@ pub(super) struct Connection {
     pub(super) paused: bool,
     /// Backpressure on its large requests.
     pub(super) upload: UploadState,
+    pub(super) pace: UploadPace,
     /// The bytes of partial requests at the end of its last turn.
     pub(super) held_after_turn: usize,
     /// Wakes the connection's read task when it may read from the socket again.
@@ -95,6 +97,26 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn buffered_bytes(&self) -> usize {
         self.writing.map_or(0, |writing| writing.left) + self.protocol.buffered_bytes()
+    }
+
+    /// Records a read of the socket, before its bytes are parsed.
+    pub(super) fn record_read(&mut self, bytes: usize, now: Duration) {
+        let is_awaited = self.counted.requests > 0 && self.upload != UploadState::HeldBack;
+        self.pace
+            .record(bytes, is_awaited.then(|| now.saturating_sub(self.received)));
+        self.received = now;
+        self.moves.work += bytes;
+    }
+
+    /// How long an HTTP/1.1 connection has been silent between two requests. Call it on every tick of the timer.
+    pub(super) fn idle_time(&mut self, now: Duration) -> Duration {
+        let ConnectionProtocol::Http1(http1) = &mut self.protocol else {
+            return Duration::ZERO;
+        };
+        if http1.incoming.is_some() || http1.response != Http1ResponseState::None || self.writing.is_some() {
+            http1.busy_at = now;
+        }
+        now.saturating_sub(http1.busy_at.max(self.received))
     }
 
     /// Returns the state of a gRPC call on this connection.

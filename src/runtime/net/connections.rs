@@ -5,6 +5,7 @@ use super::handler::RequestHandler;
 use super::ids::{ClientInfo, ConnectionKey};
 use super::local_events;
 use super::options::ConnectionOptions;
+use super::protocol::{ConnectionProtocol, Http1State};
 use super::shutdown;
 use super::table::Net;
 use super::uploads::UploadQueue;
@@ -13,6 +14,7 @@ use crate::limits::{NET_TASK_EXIT_TIMEOUT, NET_TICK};
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
 use crate::reactor::serve::{self, DoorbellWaiter, Either, Notify, SocketStream};
 use crate::tls::{Acceptor, HANDSHAKE_RECORD, TlsContext, common_name};
+use ringd_rpc::http::http1;
 use std::cell::RefCell;
 use std::io;
 use std::net::Shutdown;
@@ -141,6 +143,30 @@ impl<H: RequestHandler> Connections<H> {
         let interrupt = net.connections[key.slot()].moves.interrupt.clone();
         serve::spawn_input(self.clone().read(key, stream, resume, interrupt));
         key
+    }
+
+    /// Returns the function that takes a connection back after [`RequestHandler::take_over`], once its response is
+    /// written. That function does not keep the handler alive, because a response may never end.
+    pub fn take_back(&self, listener: usize) -> impl FnOnce(SocketStream, http1::Connection) + use<H> {
+        let shared = Rc::downgrade(&self.shared);
+        move |stream, mut connection| {
+            let Some(shared) = shared.upgrade() else { return };
+            let core = Connections { shared };
+            core.drive(|driver| {
+                let net = &mut driver.net;
+                if net.closing {
+                    return;
+                }
+                let slot = core.begin(net, stream, listener).slot();
+                connection.set_max_body(net.options.max_body);
+                net.connections[slot].protocol = ConnectionProtocol::Http1(Box::new(Http1State {
+                    connection,
+                    ..Http1State::new(net.options.max_body, net.now())
+                }));
+                // The next request may have arrived with the last one.
+                driver.handle_input(slot);
+            });
+        }
     }
 
     /// The distinct TLS configurations of the listeners that have a certificate revocation list (CRL).

@@ -48,8 +48,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
     pub(super) fn receive(&mut self, slot: usize, bytes: Bytes) {
         let now = self.net.tick();
         self.net.statistics.received_bytes += bytes.len() as u64;
-        self.net.connections[slot].received = now;
-        self.net.connections[slot].moves.work += bytes.len();
+        self.net.connections[slot].record_read(bytes.len(), now);
         match &mut self.net.connections[slot].protocol {
             ConnectionProtocol::Grpc(grpc) => grpc.receive(bytes, now),
             ConnectionProtocol::Http1(http1) => http1.connection.receive(&bytes, now),
@@ -402,8 +401,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 .writing
                 .is_some_and(|writing| now >= writing.progressed + unread_max)
                 && !connection.protocol.has_endless();
-            let silent = matches!(connection.protocol, ConnectionProtocol::Unknown(_))
-                && now >= connection.opened + Duration::from_secs(HTTP_PREFACE_SECONDS);
+            let silent = is_silent(connection, self.handler.idle_timeout(connection.info.listener), now);
             // Under memory pressure, drop stalled partial requests to free memory for other clients.
             let request_stalled = request_pressure
                 && connection.upload == UploadState::Free
@@ -420,7 +418,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
                 self.net.mark(slot);
             }
         }
-        if let Some(slot) = self.uploads.blocker(&self.net) {
+        for slot in self.uploads.blockers(&self.net).into_iter().flatten() {
             tracing::warn!(
                 peer = ?self.net.connections[slot].info.address,
                 "closed connection to a client that does not finish its requests: others wait for their memory"
@@ -529,20 +527,18 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         true
     }
 
-    /// Hands a connection to the handler if `RequestHandler::takes_over` claimed it. If earlier responses are still
-    /// being written, the connection is closed instead, and the peer retries.
+    /// Hands a connection to the handler if `RequestHandler::takes_over` claimed it, once the earlier responses are
+    /// written.
     pub(super) fn hand_off(&mut self, slot: usize) {
         let Some(Connection {
             protocol: ConnectionProtocol::Http1(http1),
+            writing: None,
             ..
         }) = self.net.connections.get_mut(slot)
         else {
             return;
         };
         let Some(request) = http1.takeover.take() else { return };
-        if self.net.connections[slot].writing.is_some() {
-            return self.disconnect(slot);
-        }
         self.net.handed_off.push(self.net.key_of(slot));
         let connection = self.net.connections.remove(slot);
         self.net.memory.change(connection.counted, ClientBufferUsage::default());
@@ -550,7 +546,8 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         // A reader that waits for the socket would take the new owner's input, and keep it from detaching the socket.
         connection.moves.interrupt.notify();
         if let ConnectionProtocol::Http1(http1) = connection.protocol {
-            self.handler.take_over(connection.stream, http1.connection, request);
+            self.handler
+                .take_over(connection.info.listener, connection.stream, http1.connection, request);
         }
     }
 
@@ -614,6 +611,14 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             }
         }
         woken
+    }
+}
+
+/// Whether a connection has taken too long to begin its first request, or its next one.
+fn is_silent(connection: &mut Connection, idle_timeout: Option<Duration>, now: Duration) -> bool {
+    match connection.protocol {
+        ConnectionProtocol::Unknown(_) => now >= connection.opened + Duration::from_secs(HTTP_PREFACE_SECONDS),
+        _ => idle_timeout.is_some_and(|timeout| connection.idle_time(now) >= timeout),
     }
 }
 

@@ -64,16 +64,29 @@ pub trait RequestHandler: 'static {
         false
     }
 
-    /// Whether the handler wants to own the connection from this HTTP/1.1 request on. If so, `take_over` receives it.
+    /// Whether the handler wants to own the connection for this HTTP/1.1 request. If so, `take_over` receives it.
     fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
         let (_, _) = (listener, request);
         false
     }
 
     /// Takes ownership of a connection whose request headers were just read. The body and later requests are unread.
-    fn take_over(&mut self, stream: SocketStream, connection: http1::Connection, request: http1::Request) {
-        let (_, _) = (connection, request);
+    /// `Connections::take_back` serves the later ones.
+    fn take_over(
+        &mut self,
+        listener: usize,
+        stream: SocketStream,
+        connection: http1::Connection,
+        request: http1::Request,
+    ) {
+        let (_, _, _) = (listener, connection, request);
         stream.shutdown(Shutdown::Both);
+    }
+
+    /// How long a listener's HTTP/1.1 connections may be idle between requests; `None` for any time.
+    fn idle_timeout(&self, listener: usize) -> Option<Duration> {
+        let _ = listener;
+        None
     }
 
     /// Whether large requests must wait, because the handler lacks space once `arriving` more bytes have reached it.

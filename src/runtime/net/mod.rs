@@ -24,6 +24,7 @@ mod local_events;
 mod memory;
 mod moves;
 mod options;
+mod pace;
 mod plain;
 mod protocol;
 mod shutdown;

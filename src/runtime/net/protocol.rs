@@ -26,6 +26,8 @@ pub(super) struct Http1State {
     /// The number of this connection's HTTP/1.1 requests that were dispatched to the request handler.
     pub(super) number: u32,
     pub(super) response: Http1ResponseState,
+    /// When the timer last found a request or a response in progress.
+    pub(super) busy_at: Duration,
     /// The peer has half-closed, so the current response is the last.
     pub(super) input_ended: bool,
     /// After a protocol upgrade, wakes the task that reads the new protocol.
@@ -53,6 +55,7 @@ impl Http1State {
             takeover: None,
             number: 0,
             response: Http1ResponseState::None,
+            busy_at: now,
             input_ended: false,
             upgrade_input: None,
             unfinished: 0,

@@ -8,6 +8,7 @@ use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator, OriginatingCl
 use super::local_calls::{self, InProcessCallState, InProcessGrpcCalls};
 use super::memory::{ClientBufferUsage, ConnectionMemoryBudget, ResponseMemoryPermit};
 use super::options::{ConnectionOptions, Gate};
+use super::pace::UploadPace;
 use super::plain::NonGrpcHttp2Requests;
 use super::protocol::ConnectionProtocol;
 use super::sink::ResponseSink;
@@ -93,6 +94,11 @@ impl Net {
     /// The time since the first serve core started, as of the last event.
     pub fn now(&self) -> Duration {
         self.now
+    }
+
+    /// Reads the clock of [`Net::now`], for a task that has taken a connection over.
+    pub fn clock() -> Duration {
+        EPOCH.elapsed()
     }
 
     /// [`Net::now`] as an [`Instant`].
@@ -432,6 +438,7 @@ impl Net {
             is_input_backlog: false,
             paused: false,
             upload: UploadState::Free,
+            pace: UploadPace::default(),
             held_after_turn: 0,
             resume: resume.clone(),
             expendable_since: None,

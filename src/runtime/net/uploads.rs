@@ -5,13 +5,20 @@
 //!
 //! Partial requests could fill the memory and wait for each other. To prevent that, the connection that has the turn
 //! may *overdraw* by as much as it needs to complete a message, and keeps the turn until the overdraft is returned or
-//! fits the share. So a serve core has at most one overdraft, and never waits for another core.
+//! fits the share. So a serve core never waits for another core.
+//!
+//! A slow client keeps its turn for seconds. So fast and [slow](super::pace) connections wait in two *lanes*, each with
+//! its own turn and overdraft. A connection that proves slow in the fast lane gives up that turn.
 
 use super::connection::{Connection, UploadState};
 use super::handler::RequestHandler;
 use super::ids::ConnectionKey;
+use super::memory::ConnectionMemoryBudget;
 use super::table::Net;
-use crate::limits::flow::{UPLOAD_BYTES_MIN, UPLOAD_SILENCE_MAX, UPLOAD_TURN_BYTES, UPLOAD_TURN_TIME};
+use crate::limits::flow::{
+    UPLOAD_BYTES_MIN, UPLOAD_FAST_BYTES, UPLOAD_SILENCE_MAX, UPLOAD_SLOW_STARTS_BYTES_MAX, UPLOAD_TURN_BYTES,
+    UPLOAD_TURN_TIME,
+};
 use ringd_rpc::limits::HTTP_THROTTLED_WINDOW;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,10 +26,16 @@ use std::time::Duration;
 /// The uploading connections of one serve core.
 #[derive(Default)]
 pub(super) struct UploadQueue {
+    /// The fast lane, and the slow one.
+    lanes: [UploadLane; 2],
+    blocker_checked_at: Duration,
+}
+
+#[derive(Default)]
+struct UploadLane {
     /// Each connection at most once, and whether it is parked.
     waiting: VecDeque<(ConnectionKey, bool)>,
     turn: Option<UploadTurn>,
-    blocker_checked_at: Duration,
 }
 
 struct UploadTurn {
@@ -45,7 +58,7 @@ impl UploadQueue {
         let must_wait = connection.counted.requests >= UPLOAD_BYTES_MIN
             && connection.counted.requests != connection.held_after_turn
             && !connection.has_backlog
-            && (net.memory.has_request_pressure() || handler.defers_uploads(net.memory.member_requests(), now));
+            && (lacks_memory(&net.memory, connection) || handler.defers_uploads(net.memory.member_requests(), now));
         let http2 = connection.protocol.http2();
         if !must_wait && !http2.as_ref().is_some_and(|http| http.awaits_grant()) {
             return;
@@ -60,7 +73,9 @@ impl UploadQueue {
         } else {
             connection.upload = UploadState::HeldBack;
         }
-        self.waiting.push_back((key, is_parked));
+        self.lanes[usize::from(connection.pace.is_slow())]
+            .waiting
+            .push_back((key, is_parked));
         net.mark(slot);
     }
 
@@ -72,23 +87,53 @@ impl UploadQueue {
         }
     }
 
-    /// Passes the turn on if it is over. Called in every loop iteration, before the flush.
+    /// Passes on the turns that are over. Called in every loop iteration, before the flush.
     pub(super) fn advance(&mut self, net: &mut Net, handler: &mut impl RequestHandler) {
-        let now = net.now();
-        if let Some(turn) = &mut self.turn
-            && let Some(slot) = net.find(turn.connection)
-        {
-            let is_complete = has_completed(&mut net.connections[slot]);
-            if !(is_complete || now >= turn.began + UPLOAD_TURN_TIME) || !may_keep_overdraft(net, slot) {
-                if is_complete && (handler.defers_uploads(0, now) || grant(net, slot)) || net.connections[slot].paused {
-                    turn.awaited_since = now;
-                }
-                return;
+        for is_slow in [false, true] {
+            if let Some(slot) = self.lanes[usize::from(is_slow)].end_turn_if_over(net, handler, is_slow) {
+                self.check_throttled(net, handler, slot);
             }
-            end_turn(net, slot);
-            self.check_throttled(net, handler, slot);
         }
-        self.turn = None;
+        self.lanes
+            .iter_mut()
+            .for_each(|lane| lane.begin_next_turn(net, handler));
+    }
+
+    /// The connections that block their lanes, because they have an overdraft and do not complete their messages.
+    pub(super) fn blockers(&mut self, net: &Net) -> [Option<usize>; 2] {
+        // After a stall of this thread, the client's input may be waiting in the socket.
+        if net.now() > std::mem::replace(&mut self.blocker_checked_at, net.now()) + UPLOAD_SILENCE_MAX / 2 {
+            return [None; 2];
+        }
+        self.lanes.each_ref().map(|lane| lane.blocker(net))
+    }
+}
+
+impl UploadLane {
+    /// Returns the connection whose turn has ended.
+    fn end_turn_if_over(&mut self, net: &mut Net, handler: &impl RequestHandler, is_slow_lane: bool) -> Option<usize> {
+        let now = net.now();
+        let turn = self.turn.as_mut()?;
+        let Some(slot) = net.find(turn.connection) else {
+            self.turn = None;
+            return None;
+        };
+        let is_complete = has_completed(&mut net.connections[slot]);
+        let has_expired = now >= turn.began + UPLOAD_TURN_TIME;
+        let gives_way = !is_slow_lane && !is_complete && leaves_fast_lane(net, slot, has_expired);
+        if gives_way || (is_complete || has_expired) && may_keep_overdraft(net, slot) {
+            self.turn = None;
+            end_turn(net, slot);
+            return Some(slot);
+        }
+        if is_complete && (handler.defers_uploads(0, now) || grant(net, slot)) || net.connections[slot].paused {
+            turn.awaited_since = now;
+        }
+        None
+    }
+
+    fn begin_next_turn(&mut self, net: &mut Net, handler: &mut impl RequestHandler) {
+        let now = net.now();
         while self.turn.is_none()
             && let Some(&(connection, is_parked)) = self.waiting.front()
             && !handler.defers_uploads(0, now)
@@ -101,18 +146,23 @@ impl UploadQueue {
         }
     }
 
-    /// The connection that blocks the others, because it has an overdraft and does not complete its messages.
-    pub(super) fn blocker(&mut self, net: &Net) -> Option<usize> {
-        // After a stall of this thread, the client's input may be waiting in the socket.
-        if net.now() > std::mem::replace(&mut self.blocker_checked_at, net.now()) + UPLOAD_SILENCE_MAX / 2 {
-            return None;
-        }
+    fn blocker(&self, net: &Net) -> Option<usize> {
         let turn = self.turn.as_ref().filter(|_| !self.waiting.is_empty())?;
         let slot = net.find(turn.connection)?;
         let connection = &net.connections[slot];
         let silent_at = connection.received.max(turn.awaited_since) + UPLOAD_SILENCE_MAX;
         let deadline = silent_at.min(turn.awaited_since + net.options.http.stall);
         (connection.counted.overdraft > 0 && net.now() >= deadline).then_some(slot)
+    }
+}
+
+/// Whether memory is too scarce to read a connection without a turn. Turns let fast clients finish, and so free memory.
+/// Slow ones would only wait for each other, so they are read until the share is full.
+fn lacks_memory(memory: &ConnectionMemoryBudget, connection: &Connection) -> bool {
+    if connection.pace.is_slow() {
+        memory.member_requests() > memory.member_requests_share()
+    } else {
+        memory.has_request_pressure()
     }
 }
 
@@ -183,4 +233,13 @@ fn may_keep_overdraft(net: &mut Net, slot: usize) -> bool {
     connection.counted.overdraft == 0
         || memory.member_requests() <= memory.member_requests_share()
         || connection.counted.requests <= first_parts && memory.used.requests <= memory.requests_max()
+}
+
+/// Whether a connection is too slow for its turn in the fast lane, and there is memory for what it has sent so far.
+fn leaves_fast_lane(net: &Net, slot: usize, has_expired: bool) -> bool {
+    let connection = &net.connections[slot];
+    // The pace is measured on input, so it does not show that a client has fallen silent.
+    let is_slow = connection.pace.is_slow() || has_expired && connection.counted.overdraft < UPLOAD_FAST_BYTES / 2;
+    let share = net.memory.member_requests_share();
+    is_slow && net.memory.member_requests() <= share + share.min(UPLOAD_SLOW_STARTS_BYTES_MAX)
 }

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::frames::{self, Frame, RawConnection};
 use support::server::{Program, Server};
@@ -51,19 +52,24 @@ impl InterleavingClient {
     }
 
     /// Reads only when it cannot send, as if the round trip were long.
-    fn finish(mut self) {
+    fn finish(self) {
+        self.finish_paced(|_| FRAME_BYTES);
+    }
+
+    /// `pace` gets the unsent bytes of the first call before each frame, and returns the frame's largest length.
+    fn finish_paced(mut self, pace: impl Fn(usize) -> i64) {
         while !self.calls.is_empty() {
-            while self.send_frame() {}
+            while self.send_frame(pace(self.calls.values().next().map_or(0, |(rest, _)| rest.len()))) {}
             let frame = self.raw.next(Instant::now() + wait::LIMIT).expect("an open connection");
             self.handle(&frame.expect("no deadlock"));
         }
     }
 
-    fn send_frame(&mut self) -> bool {
+    fn send_frame(&mut self, length_max: i64) -> bool {
         let in_turn = (self.calls.range(self.last_sent + 1..)).chain(self.calls.range(..=self.last_sent));
         let mut lengths = in_turn.map(|(stream, (rest, credit))| {
             let window = self.connection_window.min(self.initial_window + credit);
-            (*stream, window.min(FRAME_BYTES).min(rest.len() as i64))
+            (*stream, window.min(length_max).min(rest.len() as i64))
         });
         let Some((stream, length)) = lengths.find(|(_, length)| *length > 0) else {
             return false;
@@ -156,6 +162,35 @@ fn large_puts_on_many_connections_and_cores_succeed() {
     let server = start(&["--cores=4", "--memory-budget=64MiB"]);
     put_interleaved(&server, 12, 16, 300_000);
     put_interleaved(&server, 200, 1, 250_000);
+}
+
+/// The slow clients finish only after the fast one, so it cannot have waited for any of them.
+#[test]
+fn fast_put_overtakes_slow_ones_that_fill_the_share() {
+    const SHARE: usize = 8 << 20;
+    let server = start(&SMALLEST);
+    let message = put_message(1_400_000);
+    let is_overtaken = AtomicBool::new(false);
+    let deadline = Instant::now() + wait::LIMIT;
+    let pace = |unsent| {
+        if is_overtaken.load(Ordering::Relaxed) || Instant::now() > deadline {
+            return FRAME_BYTES;
+        }
+        thread::sleep(Duration::from_millis(20));
+        if unsent > 100_000 { FRAME_BYTES } else { 1 }
+    };
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| InterleavingClient::start(&server, 1, &message).finish_paced(pace));
+        }
+        wait::until("the share is overdrawn", || held_bytes(&server) > SHARE);
+        // On a loaded machine, an attempt may be slow itself.
+        wait::until("a fast put completes", || {
+            let put = scope.spawn(|| put_interleaved(&server, 1, 1, 1_000_000));
+            wait::try_within(Duration::from_secs(2), || put.is_finished()).is_ok()
+        });
+        is_overtaken.store(true, Ordering::Relaxed);
+    });
 }
 
 #[test]

@@ -155,7 +155,7 @@ impl ApiCore {
     pub fn expire_requests(&mut self, net: &mut Net) {
         let now = net.now();
         self.resume_delayed(net);
-        self.peers.client.close_surplus();
+        self.peers.client.close_idle();
         for key in self.log.expired_keys(now, self.reads.compact_revision()) {
             let waiter = self.log.remove(key, now);
             self.metrics.proposals_failed.add(u64::from(waiter.is_write()));

@@ -6,7 +6,8 @@
 use super::connections::ConnectionRegistry;
 use super::dial::{DialError, OutgoingConnection};
 use crate::limits::transport::{
-    CONNECTION_IO_TIMEOUT, PEER_CLIENT_CONNECTIONS, PEER_RESPONSE_BYTES_MAX, PIPELINE_PADDING_BYTES,
+    CONNECTION_IO_TIMEOUT, PEER_CLIENT_CONNECTIONS, PEER_CLIENT_IDLE_TIMEOUT, PEER_RESPONSE_BYTES_MAX,
+    PIPELINE_PADDING_BYTES,
 };
 use crate::peers::transport::identity::LocalMemberIdentity;
 use ringd_runtime::reactor::serve::{self, Notify};
@@ -133,11 +134,10 @@ impl PeerClient {
         responses
     }
 
-    /// Closes the idle connections that a burst has left behind. Called periodically.
-    pub fn close_surplus(&self) {
+    /// Closes the connections that have been idle for too long. Called periodically.
+    pub fn close_idle(&self) {
         let mut idle = self.shared.idle.borrow_mut();
-        let surplus = &idle[..idle.len().saturating_sub(PEER_CLIENT_CONNECTIONS)];
-        let unused = surplus.partition_point(|(.., used_at)| used_at.elapsed() >= CONNECTION_IO_TIMEOUT);
+        let unused = idle.partition_point(|(.., used_at)| used_at.elapsed() >= PEER_CLIENT_IDLE_TIMEOUT);
         idle.drain(..unused);
     }
 
@@ -191,6 +191,7 @@ impl PeerClient {
     }
 
     fn take_idle(&self, url: &str) -> Option<OutgoingConnection> {
+        self.close_idle();
         let mut idle = self.shared.idle.borrow_mut();
         let at = idle.iter().rposition(|(idle_url, ..)| idle_url == url)?;
         Some(idle.remove(at).1)

@@ -17,8 +17,7 @@ use raft::eraftpb::{Message, MessageType};
 use ringd_engine::limits::MESSAGE_BYTES_MAX;
 use ringd_engine::peer_protocol::codec::{MessageDecoder, PeerStreamMessage};
 use ringd_engine::peer_protocol::{validate, wire};
-use ringd_rpc::http::http1::{Connection, Request};
-use ringd_runtime::reactor::serve::SocketStream;
+use ringd_rpc::http::http1::Request;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet, StoredFeature};
 use std::cell::Cell;
 use std::io;
@@ -30,13 +29,12 @@ pub(super) fn is_raft_path(path: &str) -> bool {
     path == "/raft" || path.starts_with("/raft/")
 }
 
-/// Serves a connection, starting with `request` if its head has already been read.
-pub(super) async fn run(
-    inner: Rc<TransportState>,
-    stream: SocketStream,
-    connection: Connection,
+/// Serves `request`, or else reads the next one. Returns the connection if it can be reused.
+pub(super) async fn one_request(
+    inner: &Rc<TransportState>,
+    mut served: IncomingConnection,
     request: Option<Request>,
-) {
+) -> Option<IncomingConnection> {
     // At the limit, close the oldest incoming connection. It is unlikely to be a member's: members need few
     // connections, and their raft streams are tracked per peer instead.
     if inner.served.evict_oldest(SERVED_CONNECTIONS_MAX) {
@@ -46,28 +44,15 @@ pub(super) async fn run(
             &"too many open connections",
         );
     }
-    let Some(registration) = inner.served.register(&stream) else {
-        return;
-    };
+    let registration = inner.served.register(&served.stream)?;
     if !inner.startup.wait().await {
-        return;
+        return None;
     }
-    let mut served = IncomingConnection::new(stream, connection);
-    let mut next = request;
-    loop {
-        let request = match next.take() {
-            Some(request) => request,
-            None => match served.request().await {
-                Ok(Some(request)) => request,
-                // The client closed the connection, or it failed.
-                Ok(None) | Err(_) => return,
-            },
-        };
-        served = match route(&inner, served, &request, &registration).await {
-            Some(served) => served,
-            None => return,
-        };
-    }
+    let request = match request {
+        Some(request) => request,
+        None => served.request().await.ok()??,
+    };
+    route(inner, served, &request, &registration).await
 }
 
 /// Handles a request. Returns the connection if it can be reused.
@@ -436,8 +421,9 @@ async fn snapshot(
             ShortHttpResponse::error(500, &format!("failed to save KV snapshot ({error})"))
         }
     };
-    served.respond(with_cluster_id(inner, response)).await.ok()?;
-    None
+    // The response announces the close, so that a proxy does not reuse the connection.
+    served.connection.shutdown();
+    finish(served, with_cluster_id(inner, response)).await
 }
 
 /// Reads the `MsgSnap` at the start of a snapshot body, and the bytes after it. `None` if it is another message type.

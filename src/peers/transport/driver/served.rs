@@ -4,17 +4,17 @@ use super::wait;
 use crate::limits::transport::{CONNECTION_IO_TIMEOUT, SNAPSHOT_IO_TIMEOUT, SPARE_OUTPUT_BYTES_MAX};
 use bytes::Bytes;
 use ringd_rpc::http::http1::{Connection, Event, Request};
+use ringd_runtime::net::Net;
 use ringd_runtime::reactor::serve::SocketStream;
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// An incoming connection and its HTTP/1.1 state.
 pub(super) struct IncomingConnection {
     pub stream: SocketStream,
     pub connection: Connection,
-    clock: Instant,
     /// The buffer of the previous output, if it is small.
     spare: Vec<u8>,
     /// How long a read or write may make no progress.
@@ -54,11 +54,9 @@ impl ShortHttpResponse {
 
 impl IncomingConnection {
     pub fn new(stream: SocketStream, connection: Connection) -> IncomingConnection {
-        let clock = Instant::now();
         IncomingConnection {
             stream,
             connection,
-            clock,
             spare: Vec::new(),
             idle_timeout: CONNECTION_IO_TIMEOUT,
         }
@@ -78,7 +76,7 @@ impl IncomingConnection {
             if bytes.is_empty() {
                 return Ok(None);
             }
-            self.connection.receive(&bytes, self.clock.elapsed());
+            self.connection.receive(&bytes, Net::clock());
         }
     }
 
@@ -140,7 +138,7 @@ impl IncomingConnection {
 
     async fn flush(&mut self) -> io::Result<()> {
         let spare = std::mem::take(&mut self.spare);
-        let mut output = self.connection.take_output(spare, self.clock.elapsed());
+        let mut output = self.connection.take_output(spare, Net::clock());
         wait::send(&self.stream, &output, self.idle_timeout).await?;
         if output.capacity() <= SPARE_OUTPUT_BYTES_MAX {
             output.clear();

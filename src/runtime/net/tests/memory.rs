@@ -155,8 +155,9 @@ fn partial_requests_beyond_their_share_wait_and_then_complete() {
         }
         tokio::time::sleep(2 * NET_TICK).await;
         let first_parts = CLIENTS * (UPLOAD_BYTES_MIN + RECEIVE_BYTES);
+        // Each lane has an overdraft, and the starts of clients that prove slow may double the share.
         assert!(
-            held() <= SHARE + message.len() + first_parts,
+            held() <= 2 * (SHARE + message.len()) + first_parts,
             "{} bytes are held",
             held()
         );

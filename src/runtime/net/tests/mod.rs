@@ -157,7 +157,13 @@ impl RequestHandler for EchoHandler {
         listener == 0 && request.path() == "/take"
     }
 
-    fn take_over(&mut self, stream: SocketStream, connection: http::http1::Connection, request: http::http1::Request) {
+    fn take_over(
+        &mut self,
+        _: usize,
+        stream: SocketStream,
+        connection: http::http1::Connection,
+        request: http::http1::Request,
+    ) {
         assert_eq!(request.path(), "/take");
         spawn(http1::count_body(stream, connection));
     }

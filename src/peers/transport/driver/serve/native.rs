@@ -106,6 +106,8 @@ async fn pages(
         return Ok(());
     };
     served.set_idle_timeout(SNAPSHOT_IO_TIMEOUT);
+    // The response announces the close, so that a proxy does not reuse the connection.
+    served.connection.shutdown();
     let sent = async {
         served.begin(&[(SNAPSHOT_FIELD, &head.encode())]).await?;
         send_all(served, &mut *source, |bytes| {
