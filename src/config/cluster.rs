@@ -40,6 +40,16 @@ pub fn has_log(wal_directory: &Path) -> bool {
     names.any(|name| name.to_string_lossy().ends_with(".wal") || name == CONVERSION_DIRECTORY)
 }
 
+/// Whether the member has run before, so that the flags of a bootstrap do not apply. If `--wal-dir` misses its WAL, the
+/// file that tracks the last segment still shows that, and startup names the right flag.
+pub(crate) fn has_run(data_directory: &Path, wal_directory: &Path) -> bool {
+    let mut files = std::fs::read_dir(data_directory.join("member/snap"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    has_log(wal_directory) || files.any(|file| file.file_name().as_encoded_bytes().starts_with(b"last-wal-"))
+}
+
 /// How the initial members are discovered if the flags do not list them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discovery {

@@ -267,7 +267,7 @@ impl Config {
 
     fn from_all(mut raw: RawConfig) -> Result<Config, ConfigError> {
         let (data_directory, wal_directory) = directories(&raw, raw.get("name"));
-        let cluster = initial_cluster(&mut raw, &wal_directory)?;
+        let cluster = initial_cluster(&mut raw, cluster::has_run(&data_directory, &wal_directory))?;
         Config::from_parts(raw, (data_directory, wal_directory), cluster)
     }
 
@@ -350,12 +350,8 @@ impl Config {
 }
 
 /// The initial members, or the way to discover them. Adds the warnings about them and about security to `raw`.
-fn initial_cluster(
-    raw: &mut RawConfig,
-    wal_directory: &std::path::Path,
-) -> Result<(InitialCluster, Option<Discovery>), ConfigError> {
+fn initial_cluster(raw: &mut RawConfig, has_log: bool) -> Result<(InitialCluster, Option<Discovery>), ConfigError> {
     let peer_urls = &advertised(raw, "initial-advertise-peer-urls")?;
-    let has_log = cluster::has_log(wal_directory);
     let discovery = Discovery::from_raw(raw, has_log)?;
     let local = LocalMember {
         name: raw.get("name"),

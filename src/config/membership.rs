@@ -85,8 +85,8 @@ impl MembershipConfig {
         if is_read_only && boolean(raw, "force-new-cluster")? {
             problems.push(format!("{role} contradicts --force-new-cluster: a replica never votes"));
         }
-        let (_, wal_directory) = directories(raw, raw.get("name"));
-        let may_be_initial = self.assembles || !cluster::exists(raw)? && !cluster::has_log(&wal_directory);
+        let (data, wal) = directories(raw, raw.get("name"));
+        let may_be_initial = self.assembles || !cluster::exists(raw)? && !cluster::has_run(&data, &wal);
         if self.learner_role.is_some() && may_be_initial {
             let state = raw.get("initial-cluster-state");
             problems.push(format!(

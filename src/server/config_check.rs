@@ -2,15 +2,13 @@
 
 use super::resources::{check_listen_addresses, warn_of_foreign_addresses};
 use super::security::TlsContexts;
-use super::{ServerError, peer_certificates, requested_driver, root_password, system};
+use super::{ServerError, peer_certificates, preflight, requested_driver, root_password, system};
 use crate::api::auth::jwt;
-use ringd_base::io::file_system::FileSystem;
 use ringd_config::Config;
 use ringd_config::cluster::{Discovery, has_log};
 use ringd_config::log::LogOutput;
 use ringd_engine::budget::MemoryBudget;
 use ringd_engine::conversion::{self, SnapAndWalDirs};
-use ringd_engine::log_core::boot::directory::open_tracker;
 use ringd_runtime::backup_hash;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_runtime::reactor::lookup::retry_unresolved;
@@ -30,7 +28,9 @@ pub fn problems(config: &Config) -> Vec<ServerError> {
         jwt::open(&config.auth.tokens).map(drop).map_err(ServerError::from),
         check_listen_addresses(config),
         check_paths(config),
-        check_bootstrap(config),
+        preflight::check_directories(config)
+            .map_err(ServerError::from)
+            .and_then(|()| check_bootstrap(config)),
     ];
     results.into_iter().filter_map(Result::err).collect()
 }
@@ -109,15 +109,13 @@ fn check_bootstrap(config: &Config) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// Refuses a database whose WAL is missing. An assembling member would set its own aside, and join again.
+/// Refuses etcd's database if its WAL is missing.
 fn check_no_wal_is_needed(config: &Config) -> Result<(), ServerError> {
     let (data, wal) = (&config.data_directory, &config.wal_directory);
     let directories = SnapAndWalDirs::new(OsFileSystem, data, wal);
     if directories.needs_import().unwrap_or(false) {
         let compression = MemoryBudget::of(config).compression(config);
         conversion::dry_run(&directories, compression, &mut |_, _| ControlFlow::Continue(()))?;
-    } else if !config.membership.assembles {
-        open_tracker(&mut OsFileSystem.disk(), data, wal)?;
     }
     Ok(())
 }

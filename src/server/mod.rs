@@ -1,8 +1,8 @@
 //! Startup and shutdown: reads the configuration, assigns CPUs and connects all parts.
 //!
-//! Startup order: determine the available resources, bind the sockets (so that a port conflict is found before anything
-//! is written), import etcd's data if there is any, lock the data directory, start the log core, start the serve cores,
-//! and only then accept connections. Shutdown runs in reverse and ends with a checkpoint.
+//! Startup order: determine the available resources, bind the sockets, check the flags against the files, import etcd's
+//! data if there is any, lock the data directory, start the log core, start the serve cores, and only then accept
+//! connections. Shutdown runs in reverse and ends with a checkpoint.
 
 mod assembly;
 mod audit_log;
@@ -18,6 +18,7 @@ mod log_outputs;
 mod log_thread;
 pub mod logging;
 mod peer_certificates;
+mod preflight;
 mod repairs;
 mod resources;
 mod root_password;
@@ -25,6 +26,7 @@ mod security;
 mod spans;
 mod startup_peers;
 mod systemd;
+pub mod tcp_gateway;
 mod thread_stats;
 mod watchdog;
 
@@ -35,7 +37,7 @@ use bootstrap::MemberBootstrapPlan;
 use cores::ServeCores;
 use log_thread::{LogCoreHandles, LogThread, Shutdown};
 use repairs::RepairHistory;
-use resources::{listen, lock};
+use resources::{listen, lock, lock_existing};
 use ringd_base::io::disk::DiskError;
 use ringd_base::io::file_system::FileSystem;
 use ringd_base::memory::Class;
@@ -233,10 +235,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         tracing::warn!("{warning}");
     }
     logging::log_resources(&roles, &budget);
-    let security = TlsContexts::open(config)?;
-    // Each serve core loads the JWT keys itself. Validate them here, before any files are created.
-    jwt::open(&config.auth.tokens)?;
-    let listeners = listen(config)?;
+    let (security, listeners) = try_flags(config)?;
     let (events, event_receiver) = mpsc::channel();
     watch_signals(termination, events.clone())?;
     // Until the raft and serve cores start, signals are the only events.
@@ -281,6 +280,19 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         Some(assembly) => assembly::conclude(assembly, result, &server.event_receiver),
         None => result,
     }
+}
+
+/// Takes the steps that a wrong flag can fail. They come first, so that such a mistake changes no file.
+fn try_flags(config: &Config) -> Result<(TlsContexts, Listeners), ServerError> {
+    let writes_certificate = config.client_tls.generated.is_some() || config.peer_tls.generated.is_some();
+    let security = (!writes_certificate).then(|| TlsContexts::open(config)).transpose()?;
+    // Each serve core loads the JWT keys itself.
+    jwt::open(&config.auth.tokens)?;
+    preflight::check_audit_log(config)?;
+    let listeners = listen(config)?;
+    let _locks = lock_existing(config)?;
+    preflight::check_directories(config)?;
+    Ok((security.map_or_else(|| TlsContexts::open(config), Ok)?, listeners))
 }
 
 /// The allocator's thread wakes every second anyway, so it also follows the container's limit.

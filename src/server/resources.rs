@@ -187,19 +187,36 @@ pub fn listener_kinds(config: &Config) -> Vec<ListenerKind> {
 /// Locks the data directory, and the WAL directory if it is elsewhere, until the returned files are closed. Writes
 /// nothing, because the directory may turn out to be etcd's.
 pub fn lock(config: &Config) -> Result<Vec<File>, ServerError> {
-    let mut locks = vec![lock_one("data-dir", &config.data_directory)?];
-    if !config.wal_directory.starts_with(&config.data_directory) {
-        locks.push(lock_one("wal-dir", &config.wal_directory)?);
-    }
-    Ok(locks)
+    locked_directories(config)
+        .map(|(flag, directory)| lock_one(flag, directory))
+        .collect()
+}
+
+/// Like [`lock`], but only for the directories that can be opened. Creates none.
+pub fn lock_existing(config: &Config) -> Result<Vec<File>, ServerError> {
+    let open = |(flag, directory): (_, &Path)| {
+        let file = File::options()
+            .read(true)
+            .custom_flags(libc::O_DIRECTORY)
+            .open(directory);
+        Some(acquire(flag, directory, file.ok()?))
+    };
+    locked_directories(config).filter_map(open).collect()
+}
+
+fn locked_directories(config: &Config) -> impl Iterator<Item = (&'static str, &Path)> {
+    let is_separate = !config.wal_directory.starts_with(&config.data_directory);
+    let wal = is_separate.then_some(("wal-dir", &*config.wal_directory));
+    [("data-dir", &*config.data_directory)].into_iter().chain(wal)
+}
+
+fn unusable(flag: &'static str, directory: &Path, problem: String) -> ServerError {
+    let path = directory.to_path_buf();
+    ServerError::Directory { flag, path, problem }
 }
 
 fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
-    let failed = |problem: String| ServerError::Directory {
-        flag,
-        path: directory.to_path_buf(),
-        problem,
-    };
+    let failed = |problem| unusable(flag, directory, problem);
     let mut builder = std::fs::DirBuilder::new();
     let created = builder.recursive(true).mode(0o700).create(directory);
     if is_read_only(directory, &created) {
@@ -212,6 +229,11 @@ fn lock_one(flag: &'static str, directory: &Path) -> Result<File, ServerError> {
     created.map_err(|error| failed(format!("failed to create directory: {error}; use a writable path")))?;
     let file = File::open(directory).map_err(|error| failed(format!("failed to open directory: {error}")))?;
     warn_if_accessible(directory, &file);
+    acquire(flag, directory, file)
+}
+
+fn acquire(flag: &'static str, directory: &Path, file: File) -> Result<File, ServerError> {
+    let failed = |problem| unusable(flag, directory, problem);
     let is_in_use = |error: &TryLockError| matches!(error, TryLockError::WouldBlock);
     match retry_while_in_use(flag, || file.try_lock(), is_in_use) {
         Ok(()) => Ok(file),

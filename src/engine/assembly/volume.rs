@@ -84,6 +84,13 @@ impl MemberVolume {
         Ok(VolumeContents::Candidate { has_old_data })
     }
 
+    /// Whether [`Self::open`] will set the member's files aside.
+    pub fn is_leaving(&self, disk: &mut dyn Disk) -> Result<bool, DiskError> {
+        Ok(self.member().has(disk, UNSTARTED)?
+            || self.has(disk, &SetAside::Removed.marker())?
+            || self.has(disk, &SetAside::Unstarted.marker())?)
+    }
+
     /// Whether there are a WAL and a state. They may be on two volumes, of which only one is lost.
     fn parts(&self, disk: &mut dyn Disk) -> Result<[bool; 2], DiskError> {
         let has_log = list(disk, &self.wal)?.iter().any(|name| name.ends_with(".wal"));

@@ -68,7 +68,6 @@ pub fn import(
         directories.files.sync_directory(&directories.snap)?;
         return Ok(EtcdImportOutcome::Empty);
     }
-    release_preallocated_segment(directories)?;
     let before = file_versions(directories)?;
     drop(locked);
     let verify = || {
@@ -85,6 +84,9 @@ pub fn import(
         if let Some(configured) = options.member {
             member.check_owner(directories, configured)?;
         }
+        let locked = verify()?;
+        release_preallocated_segment(directories)?;
+        drop(locked);
         member.convert(directories, options.compression, progress, verify)
     });
     // Files that etcd changed during the import look corrupt, so report such a change instead of the read error.

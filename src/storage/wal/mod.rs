@@ -39,7 +39,7 @@ pub use recovery::{RecoveredWal, WalRecordPayload, create, exists, recover, reco
 pub use scrub::{WalScrubStep, WalScrubber};
 pub use segment::SegmentName;
 pub use term_file::StoredTerm;
-pub use tracker::{IncompleteWalError, NewestSegmentFile};
+pub use tracker::{IncompleteWalError, NewestSegmentFile, owner};
 pub use writer::{AppendDurabilityTicket, DurableSegments, PersistedBatch, RetirementProgress, Writer};
 
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SEGMENT_BYTES};

@@ -19,7 +19,7 @@ use super::Error;
 use super::frame::BatchMarkerSecret;
 use super::name_file::NameFile;
 use super::record::{Metadata, RecordKind};
-use super::segment::{ActiveSegment, SegmentName, scan};
+use super::segment::{ActiveSegment, SegmentName, SegmentScanResult, scan};
 use super::term_file::{StoredTerm, TermFileWriter};
 use ringd_base::io::buffer::ALIGNMENT;
 use ringd_base::io::disk::{Disk, DiskError, DiskOpOutcome, OpenMode, Operation};
@@ -128,26 +128,53 @@ impl NewestSegmentMarkerName {
         name: SegmentName,
         path: PathBuf,
     ) -> Result<(), IncompleteWalError> {
-        let (file, length) = disk.open(&path, OpenMode::ReadOnly)?;
-        let read = disk.read(file, 0, ALIGNMENT);
-        disk.call(Operation::Close { file })?;
-        let (block, filled) = read?;
-        let mut metadata = Metadata::default();
-        let Ok(head) = scan(&block[..filled], name.sequence, None, |_, kind, data| {
-            if kind == RecordKind::Metadata {
-                metadata = Metadata::decode(data).unwrap_or_default();
-            }
-            Ok::<_, Infallible>(())
-        });
+        let (head, metadata, length) = read_head(disk, name, &path)?;
         match head.key {
             Some(key) if NewestSegmentMarkerName::new(name, key) == self => Ok(()),
-            Some(_) => Err(IncompleteWalError::Foreign { path, metadata }),
+            Some(_) => Err(IncompleteWalError::Foreign {
+                path,
+                metadata: metadata.unwrap_or_default(),
+            }),
             None => Err(IncompleteWalError::HeadCorrupt {
                 path,
                 offset: head.end,
                 length,
             }),
         }
+    }
+}
+
+/// Scans a segment's first block. Also returns the IDs in it, and the file's length.
+fn read_head<D: Disk + ?Sized>(
+    disk: &mut D,
+    name: SegmentName,
+    path: &Path,
+) -> Result<(SegmentScanResult, Option<Metadata>, u64), DiskError> {
+    let (file, length) = disk.open(path, OpenMode::ReadOnly)?;
+    let read = disk.read(file, 0, ALIGNMENT);
+    disk.call(Operation::Close { file })?;
+    let (block, filled) = read?;
+    let mut metadata = None;
+    let Ok(head) = scan(&block[..filled], name.sequence, None, |_, kind, data| {
+        if kind == RecordKind::Metadata {
+            metadata = Metadata::decode(data).ok();
+        }
+        Ok::<_, Infallible>(())
+    });
+    Ok((head, metadata, length))
+}
+
+/// The member whose WAL is in `directory`, if its last segment or else its term file tells. Changes nothing.
+pub fn owner<D: Disk + ?Sized>(disk: &mut D, directory: &Path) -> Option<Metadata> {
+    let last = disk
+        .list(directory)
+        .ok()?
+        .iter()
+        .filter_map(|name| SegmentName::parse(name))
+        .max()?;
+    match read_head(disk, last, &directory.join(last.file_name())) {
+        Ok((_, Some(metadata), _)) => Some(metadata),
+        _ => Some(StoredTerm::read(disk, directory).ok()??.metadata),
     }
 }
 

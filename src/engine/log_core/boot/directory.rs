@@ -55,11 +55,22 @@ pub fn open_tracker<D: Disk>(disk: &mut D, data: &Path, wal: &Path) -> Result<wa
     let snap = snap_directory(data);
     wal::NewestSegmentFile::open(disk, &snap, wal).map_err(|error| match error {
         wal::IncompleteWalError::Disk(error) => error.into(),
-        lost => BootError::WalLost {
-            problem: lost.to_string(),
-            pages: snap.join(OLD_PAGE_FILE),
-        },
+        lost => wal_lost(data, lost.to_string()),
     })
+}
+
+pub(super) fn wal_lost(data: &Path, problem: String) -> BootError {
+    let pages = snap_directory(data).join(OLD_PAGE_FILE);
+    BootError::WalLost { problem, pages }
+}
+
+/// For a directory in which no file tracks the last segment: an older release's, or a restored one that never started.
+pub(super) fn untracked_wal_lost(data: &Path, wal: &Path, applied: u64) -> BootError {
+    let problem = format!(
+        "the WAL is missing: {} has no segment, but the page file holds data up to entry {applied}",
+        wal.display()
+    );
+    wal_lost(data, problem)
 }
 
 /// Opens the page store, creating the directories and the page file if they are missing.
@@ -90,13 +101,7 @@ pub(super) fn open_pages<D: Disk>(disk: &mut D, boot: &BootOptions) -> Result<Pa
     log_warnings(&mut store);
     let applied = store.root().fields().applied_index;
     if !has_log && applied > 0 {
-        // No file tracks the last WAL segment: an older release's directory, or a restored one that never started.
-        let problem = format!(
-            "the WAL is missing: {} has no segment, but the page file holds data up to entry {applied}",
-            wal.display()
-        );
-        let pages = snap.join(OLD_PAGE_FILE);
-        return Err(BootError::WalLost { problem, pages });
+        return Err(untracked_wal_lost(&boot.data_directory, &wal, applied));
     }
     Ok(store)
 }

@@ -10,6 +10,7 @@ pub mod directory;
 pub(super) mod install;
 pub mod lost_term;
 mod options;
+pub mod pairing;
 mod recovery;
 pub mod repair;
 mod restore;
@@ -77,8 +78,8 @@ pub enum BootError {
     /// There is a WAL but no page file.
     #[error(
         "{wal} holds a WAL but {pages} is missing: it is etcd's directory, or ringd's database was lost; \
-         ringd leaves it untouched: choose another --data-dir; if only etcd's database is missing and its WAL is \
-         complete, let ringd import it; if ringd's database was lost, {}",
+         ringd leaves it untouched: choose another --data-dir or --wal-dir; if only etcd's database is missing and \
+         its WAL is complete, let ringd import it; if ringd's database was lost, {}",
         REMEDY
     )]
     LogWithoutPages {
