@@ -70,14 +70,17 @@ impl SnapAndWalDirs {
 
     /// Whether `db.ringd` has contents of its own. Some tools copy a link as an empty file, or as its text.
     fn is_separate_file(&self, old: &FileStatus) -> Result<bool, ConversionError> {
-        Ok(!old.is_link && old.length >= META_BYTES && !is_same_file(old, &self.files.status(&self.database())?))
+        let database = self.files.status(&self.database())?;
+        let is_hard_link = !database.is_link && is_same_file(old, &database);
+        Ok(!old.is_link && old.length >= META_BYTES && !is_hard_link)
     }
 
     /// Whether `db` is a page file that is younger than `db.ringd` and differs, or was moved to another volume.
     fn is_superseded(&self, old: &FileStatus) -> Result<bool, ConversionError> {
         let database = self.database();
         let found = self.files.status(&database)?;
-        let is_replacement = found.is_link || (found.created > old.created && !self.have_same_commit());
+        let has_moved = found.is_link && !is_same_file(old, &found);
+        let is_replacement = has_moved || (found.created > old.created && !self.have_same_commit());
         let start = || self.files.read(&database, META_BYTES);
         Ok(is_replacement && matches!(start(), Ok(Some(start)) if is_page_file(&start)))
     }
