@@ -6,7 +6,7 @@ use ringd::config::log::{LogConfig, LogLevel, LogOutput};
 use ringd::config::{self, Config, ConfigError, parse};
 use ringd::log_core::core::FatalError;
 use ringd::reactor::allocator::MiMalloc;
-use ringd::server::{ServerError, config_check, logging};
+use ringd::server::{ServerError, config_check, logging, tcp_gateway};
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -27,11 +27,42 @@ fn main() -> ExitCode {
 }
 
 fn run_action() -> Result<ExitCode, ConfigError> {
+    if std::env::args_os().nth(1).is_some_and(|command| command == "gateway") {
+        return gateway();
+    }
     match parse::read(std::env::args_os().skip(1), std::env::vars_os())? {
         parse::CommandLineAction::Help => print!("{}", config::help()),
         parse::CommandLineAction::Version => print!("{}", config::version()),
         parse::CommandLineAction::Check(raw) => return Ok(check(&Config::from_raw(raw)?)),
-        parse::CommandLineAction::Start(raw) => return Ok(serve(&Config::from_raw(raw)?)),
+        parse::CommandLineAction::Start(raw) => {
+            // Earlier releases started with this value, so etcd's error is only a warning.
+            if raw.get("v2-deprecation") == "not-yet" {
+                let error = r#"invalid value "not-yet" for flag -v2-deprecation: invalid value "not-yet""#;
+                print_error(&format!(
+                    "ringd: {error}; starting without the v2 API, where etcd would exit"
+                ));
+            }
+            return Ok(serve(&Config::from_raw(raw)?));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn gateway() -> Result<ExitCode, ConfigError> {
+    let Some(config) = tcp_gateway::GatewayConfig::parse(std::env::args_os().skip(2))? else {
+        print!("{}", tcp_gateway::HELP);
+        return Ok(ExitCode::SUCCESS);
+    };
+    // Opening standard error cannot fail.
+    let _ = logging::start(&LogConfig {
+        level: LogLevel::Info,
+        is_json: true,
+        outputs: vec![LogOutput::Stderr],
+        rotation: None,
+    });
+    if let Err(error) = tcp_gateway::run(&config) {
+        print_error(&format!("ringd: gateway: {error}"));
+        return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
 }

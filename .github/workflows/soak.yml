@@ -91,5 +91,6 @@ jobs:
           name: logs-${{ matrix.part }}
           path: |
             target/soak.log
+            target/etcd-suites/*/*/*.log
             fuzz/artifacts
             /tmp/ringd-test-*.log

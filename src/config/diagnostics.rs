@@ -1,18 +1,21 @@
-//! `--audit-log` with its related flags, and `--metrics-prefixes`.
+//! `--audit-log` with its related flags, `--metrics-prefixes` and `--warning-unary-request-duration`.
 
 use super::log::LogRotation;
 use super::raw::RawConfig;
-use super::{ConfigError, input};
+use super::{ConfigError, duration, input};
 use ringd_base::limits::METRICS_PATTERNS_MAX;
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// The settings of the audit log and of the per-key-prefix metrics.
+/// The settings of the audit log, of `request stats` and of the per-key-prefix metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiagnosticsConfig {
     /// The audit log, if `--audit-log` is set.
     pub audit: Option<AuditConfig>,
     /// `--metrics-prefixes`, without duplicates.
     pub metrics_prefixes: Vec<String>,
+    /// `--warning-unary-request-duration`.
+    pub slow_unary_threshold: Duration,
 }
 
 /// The settings of the audit log.
@@ -30,6 +33,10 @@ impl DiagnosticsConfig {
     pub(super) fn from_raw(raw: &RawConfig) -> Result<DiagnosticsConfig, ConfigError> {
         Ok(DiagnosticsConfig {
             audit: audit(raw)?,
+            slow_unary_threshold: match duration(raw, "warning-unary-request-duration")? {
+                Duration::ZERO => Duration::from_millis(300),
+                threshold => threshold,
+            },
             metrics_prefixes: metrics_prefixes(raw.get("metrics-prefixes"))
                 .map_err(|problem| ConfigError::new(format!("--metrics-prefixes: {problem}")))?,
         })

@@ -38,6 +38,10 @@ const GATES: &[(&str, FeatureStage)] = &[
     ("TxnModeWriteWithSharedBuffer", FeatureStage::Beta),
 ];
 
+/// etcd 3.8's gate for the only way in which ringd defragments. It is accepted, but like etcd 3.7, ringd does not list
+/// it.
+const NON_BLOCKING_DEFRAG: &str = "NonBlockingDefrag";
+
 /// The feature gates that set all alpha or all beta features at once.
 const STAGES: &[(&str, FeatureStage)] = &[("AllAlpha", FeatureStage::Alpha), ("AllBeta", FeatureStage::Beta)];
 
@@ -64,6 +68,9 @@ impl FeatureGates {
 
     /// Enables or disables the feature gate `name`.
     pub fn set(&mut self, name: &str, value: bool) -> Result<(), ConfigError> {
+        if name == NON_BLOCKING_DEFRAG {
+            return Ok(());
+        }
         let known = GATES.iter().chain(STAGES).map(|(known, _)| *known);
         let Some(name) = known.clone().find(|known| *known == name) else {
             let nearest = known

@@ -129,7 +129,7 @@ pub const FLAGS: &[Flag] = &[
         Word,
         Used,
     ),
-    flag("warning-unary-request-duration", "300ms", Duration, Ignored),
+    flag("warning-unary-request-duration", "300ms", Duration, Used),
     flag("warning-apply-duration", "100ms", Duration, Used),
     flag("enable-distributed-tracing", "false", Boolean, Used),
     flag("distributed-tracing-address", "localhost:4317", Word, Used),

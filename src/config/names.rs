@@ -11,7 +11,7 @@ pub enum FlagOrFeatureGate {
     Gate(&'static str),
 }
 
-/// Removed flags that etcd still accepts and ignores, along with their value.
+/// Removed flags that are ignored along with their value: those that etcd still accepts, and the v2 proxy's timeouts.
 pub const IGNORED: &[&str] = &[
     "cluster-active-size",
     "cluster-remove-delay",
@@ -28,6 +28,11 @@ pub const IGNORED: &[&str] = &[
     "vv",
     "test.coverprofile",
     "test.outputdir",
+    "proxy-dial-timeout",
+    "proxy-failure-wait",
+    "proxy-read-timeout",
+    "proxy-refresh-interval",
+    "proxy-write-timeout",
 ];
 
 /// etcd 3.6's experimental flags: the part after `experimental-`, and the current setting.
@@ -155,6 +160,19 @@ pub fn nested_key(flag: &str) -> Option<&'static str> {
 pub fn is_block(path: &str) -> bool {
     let inside = |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'));
     BLOCKS.iter().any(|(key, _)| inside(key))
+}
+
+/// The line that etcd's users know for a flag that ringd ignores.
+pub fn notice(flag: &str) -> Option<&'static str> {
+    Some(match flag {
+        "max-snapshots" => "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8",
+        "v2-deprecation" => {
+            "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, \
+             ignoring user input"
+        }
+        "bootstrap-defrag-threshold-megabytes" => "Skipping defragmentation at startup; ringd reclaims space online",
+        _ => return None,
+    })
 }
 
 /// The closest flag name, for "did you mean" hints.

@@ -61,6 +61,11 @@ pub fn read(
                     action = CommandLineAction::Check;
                 }
             }
+            "enable-v2" => require_off(&mut raw, &name, !is_switched_on(&name, inline)?)?,
+            "proxy" => {
+                let mode = inline.or_else(|| arguments.next());
+                require_off(&mut raw, &name, mode.is_some_and(|mode| mode == "off"))?;
+            }
             _ => apply_flag(&mut raw, &name, inline, || arguments.next())?,
         }
     }
@@ -82,10 +87,22 @@ pub fn read(
     Ok(action(raw))
 }
 
-/// The value of a boolean flag that selects an action, and so has no variable and no key in the config file.
+/// The value of a boolean flag that has no variable and no key in the config file.
 fn is_switched_on(name: &str, inline: Option<OsString>) -> Result<bool, ConfigError> {
     let value = inline.map_or(Ok(true), |value| values::boolean(&value.to_string_lossy()));
     value.map_err(|problem| ConfigError::new(format!("--{name}: {problem}")))
+}
+
+/// Accepts a flag of etcd 3.5 if it turns off a part of the v2 API.
+fn require_off(raw: &mut RawConfig, name: &str, is_off: bool) -> Result<(), ConfigError> {
+    if !is_off {
+        return Err(ConfigError::new(format!(
+            "--{name}: like etcd 3.6 and later, ringd has no v2 API; move its clients to v3, and remove the flag"
+        )));
+    }
+    raw.warnings
+        .push(format!("--{name} is no longer supported; ignoring it"));
+    Ok(())
 }
 
 /// Splits an argument into the flag name and the value after `=`, if any.
@@ -100,6 +117,10 @@ fn split(argument: &OsStr) -> Option<(String, Option<OsString>)> {
 }
 
 fn stray(argument: &OsStr) -> ConfigError {
+    if argument == "grpc-proxy" {
+        let remedy = "run etcd's own in front of ringd, or use `ringd gateway start` to forward connections";
+        return ConfigError::new(format!("grpc-proxy is not a part of ringd; {remedy}"));
+    }
     ConfigError::new(format!("{argument:?} is not a valid flag"))
 }
 

@@ -4,7 +4,7 @@
 
 use super::feature_gates::FeatureGates;
 use super::flags::{self, FLAGS, Flag, FlagSupportLevel, FlagType};
-use super::names::{FlagOrFeatureGate, is_deprecated};
+use super::names::{FlagOrFeatureGate, is_deprecated, notice};
 use super::{input, pitfalls, values, yaml};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -127,6 +127,7 @@ impl RawConfig {
         let mut ignored = Vec::new();
         let set: Vec<&Flag> = self.changed().collect();
         for flag in set {
+            self.warnings.extend(notice(flag.name).map(String::from));
             match flag.handling {
                 // Whether TLS flags have an effect depends on whether any URL uses https (see `security::warnings`).
                 FlagSupportLevel::Used | FlagSupportLevel::TlsOnly => {}

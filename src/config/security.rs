@@ -236,6 +236,13 @@ impl TlsSettings {
             });
         }
         if let Some(url) = listen_urls.iter().find(|url| url.uses_tls() && key_pair.is_none()) {
+            if side == TlsConnectionKind::Clients && urls(raw, "listen-metrics-urls").into_iter().any(|own| own == *url)
+            {
+                return Err(ConfigError::new(format!(
+                    "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {}",
+                    url.text
+                )));
+            }
             return Err(ConfigError::new(format!(
                 "TLS key/cert (--{}, --{}) must be provided for url {} with HTTPS scheme",
                 flags.certificate, flags.key, url.text

@@ -490,6 +490,7 @@ fn settings(server: &Server<'_>, member: &LogCoreHandles, local: LocalMemberIden
         has_gateway: config.has_gateway,
         gates: config.gates.clone(),
         slow_request_threshold: config.expected_duration,
+        slow_unary_threshold: config.diagnostics.slow_unary_threshold,
         version: ETCD_VERSION,
         version_hold: server.version_hold.clone(),
         request_timeout,

@@ -71,6 +71,7 @@ pub fn log_configuration(config: &Config) {
         "max-concurrent-streams" = config.max_concurrent_streams,
         "pre-vote" = config.pre_vote,
         "unsafe-no-fsync" = config.unsafe_no_fsync,
+        "v2-deprecation" = "write-only",
         cores = config.cores,
         "memory-budget" = config.memory_budget,
         "starting an etcd server"

@@ -6,12 +6,14 @@
 mod auto_compaction;
 mod cluster;
 mod crash;
+mod drop_in;
 mod failures;
 mod hashes;
 mod keys;
 mod leases;
 mod service_limits;
 mod standby_batches;
+mod tcp_gateway;
 mod tls;
 mod users;
 mod waiting_calls;

@@ -499,8 +499,13 @@ impl Connection {
     pub fn finish(&mut self, call: CallId, status: &Status) -> Result<(), SendError> {
         let found = self.forget(call).ok_or(SendError::Gone)?;
         if found.message_left > 0 && !found.prefix_pending {
-            // The client would wait for the rest of the message, so a status cannot be delivered.
-            self.http.reset(call, ErrorCode::INTERNAL_ERROR);
+            // The client would wait for the rest of the message, so a status cannot be delivered. After its
+            // deadline, it reports CANCEL as DEADLINE_EXCEEDED.
+            let code = match status.code {
+                Code::DeadlineExceeded => ErrorCode::CANCEL,
+                _ => ErrorCode::INTERNAL_ERROR,
+            };
+            self.http.reset(call, code);
             return Ok(());
         }
         let header = (!found.header_sent).then_some((200, &found.subtype));

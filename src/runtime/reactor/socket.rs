@@ -115,6 +115,11 @@ impl ListenSocket {
         // Accepted sockets stay in blocking mode: streams pass MSG_DONTWAIT with each call.
         self.socket.accept().map(|(socket, _)| socket.into())
     }
+
+    /// Makes [`ListenSocket::accept`] wait for a connection.
+    pub fn set_blocking(&self) -> io::Result<()> {
+        self.socket.set_nonblocking(false)
+    }
 }
 
 impl AsRawFd for ListenSocket {

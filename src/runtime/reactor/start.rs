@@ -62,11 +62,16 @@ pub enum ReactorStartError {
     System(#[from] io::Error),
 }
 
+/// Raises the limit on open files to its hard limit.
+pub fn raise_descriptor_limit() -> io::Result<()> {
+    raise(libc::RLIMIT_NOFILE).map(drop)
+}
+
 /// Chooses the I/O driver for the log core and `serve_cores` serve cores, and raises resource limits to their
 /// hard limits. If none is requested, prefers io_uring and falls back to epoll with a warning. Call before threads
 /// start.
 pub fn choose(requested: Option<IoBackendKind>, serve_cores: usize) -> Result<IoBackendKind, ReactorStartError> {
-    raise(libc::RLIMIT_NOFILE)?;
+    raise_descriptor_limit()?;
     if requested == Some(IoBackendKind::Epoll) {
         return Ok(IoBackendKind::Epoll);
     }

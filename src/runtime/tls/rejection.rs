@@ -3,7 +3,7 @@
 use super::certificate::MalformedCertificate;
 use crate::limits::tls::{REJECTIONS_LOGGED_MAX, REJECTIONS_WINDOW};
 use rustls::pki_types::UnixTime;
-use rustls::{CertificateError, Error, OtherError};
+use rustls::{AlertDescription, CertificateError, Error, OtherError};
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +30,8 @@ pub(super) enum VerifyError {
     CommonName(String, Vec<String>),
     #[error("certificate is valid for {0:?}, not for any of {1:?}")]
     Hosts(Vec<String>, Vec<String>),
+    #[error("client certificate authentication failed: {0}")]
+    NotAllowed(Box<VerifyError>),
 }
 
 /// rustls displays foreign errors with `Debug`.
@@ -49,6 +51,13 @@ pub fn handshake_error(error: &Error) -> io::Error {
         let date = ASN1Time::from_timestamp(time.as_secs().cast_signed());
         date.map_or_else(|_| time.as_secs().to_string(), |date| date.to_string())
     };
+    if let Error::AlertReceived(AlertDescription::BadCertificate | AlertDescription::CertificateUnknown) = error {
+        // rustls sends the second alert where Go sends the first, whose text operators search for.
+        return io::Error::new(
+            ErrorKind::InvalidData,
+            format!("remote error: tls: bad certificate ({error})"),
+        );
+    }
     let Error::InvalidCertificate(reason) = error else {
         return io::Error::new(ErrorKind::InvalidData, error.to_string());
     };

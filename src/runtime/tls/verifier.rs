@@ -79,15 +79,16 @@ impl CertificateVerifier {
             algorithms: self.algorithms,
         };
         self.expiry.include(search.run(&certificate)?);
-        match &self.allowed {
-            AllowedNames::CommonNames(names) if !names.contains(&certificate.common_name) => Err(certificate_error(
-                VerifyError::CommonName(certificate.common_name, names.clone()),
-            )),
-            AllowedNames::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
-                Err(not_valid_for(&certificate, hosts))
+        let reason = match &self.allowed {
+            AllowedNames::CommonNames(names) if !names.contains(&certificate.common_name) => {
+                VerifyError::CommonName(certificate.common_name, names.clone())
             }
-            AllowedNames::All | AllowedNames::CommonNames(_) | AllowedNames::Hosts(_) => Ok(certificate),
-        }
+            AllowedNames::Hosts(hosts) if !hosts.iter().any(|host| is_valid_for_host(&certificate, host)) => {
+                not_valid_for(&certificate, hosts)
+            }
+            AllowedNames::All | AllowedNames::CommonNames(_) | AllowedNames::Hosts(_) => return Ok(certificate),
+        };
+        Err(certificate_error(VerifyError::NotAllowed(Box::new(reason))))
     }
 
     /// Verifies that the peer has the private key of its certificate, trying at most `max_algorithms` algorithms.
@@ -116,13 +117,10 @@ impl CertificateVerifier {
     }
 }
 
-fn not_valid_for(certificate: &Certificate, hosts: &[String]) -> CertificateError {
+fn not_valid_for(certificate: &Certificate, hosts: &[String]) -> VerifyError {
     let names = &certificate.names;
     let addresses = names.addresses.iter().map(ToString::to_string);
-    certificate_error(VerifyError::Hosts(
-        names.hosts.iter().cloned().chain(addresses).collect(),
-        hosts.to_vec(),
-    ))
+    VerifyError::Hosts(names.hosts.iter().cloned().chain(addresses).collect(), hosts.to_vec())
 }
 
 /// How many verification algorithms to try per signature scheme in TLS 1.3: only the first. In TLS 1.2 a scheme maps to
@@ -179,7 +177,7 @@ impl ServerCertVerifier for CertificateVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let certificate = self.verify(leaf, intermediates, CertificateRole::Server, now)?;
         if self.cas.is_some() && !is_valid_for_host(&certificate, &host.to_str()) {
-            return Err(not_valid_for(&certificate, &[host.to_str().into_owned()]).into());
+            return Err(certificate_error(not_valid_for(&certificate, &[host.to_str().into_owned()])).into());
         }
         Ok(ServerCertVerified::assertion())
     }

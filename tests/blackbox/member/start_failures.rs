@@ -54,7 +54,12 @@ fn https_without_a_certificate_and_invalid_numbers_are_refused() {
         ("--listen-peer-urls", "(--peer-cert-file, --peer-key-file)"),
     ] {
         let url = "https://127.0.0.1:0";
-        let expected = format!("TLS key/cert {certificate} must be provided for url {url}");
+        let kind = if flag == "--listen-metrics-urls" {
+            "metrics secure url"
+        } else {
+            "url"
+        };
+        let expected = format!("TLS key/cert {certificate} must be provided for {kind} {url}");
         refused(&[&format!("{flag}={url}")]).expect(2, &[&expected]);
     }
     // All invalid flags are reported at once.

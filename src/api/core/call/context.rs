@@ -283,13 +283,14 @@ impl Context {
         Ok(())
     }
 
-    /// Fails if the call has closed, or has waited for most of its client's timeout.
+    /// Fails if the call has closed, or has waited for most of its client's timeout. The latter gets the status
+    /// with which it would have ended on etcd.
     fn check_in_time(&self) -> Result<(), TaskExit> {
         self.connections.with(|core, net| {
             let state = core.calls.get(self.caller).ok_or(TaskExit::CallClosed)?;
             match state.deadline {
                 Some(deadline) if is_too_late(state.times.received, deadline, net.now()) => {
-                    Err(error::dropped(RequestDropReason::TooManyRequests).into())
+                    Err(Status::deadline_exceeded().into())
                 }
                 _ => Ok(()),
             }

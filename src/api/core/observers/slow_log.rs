@@ -1,9 +1,10 @@
-//! The slow request log: etcd's "apply request took too long", extended by the time spent in each phase.
+//! The slow request log: etcd's "apply request took too long", extended by the time spent in each phase, and its
+//! warning "request stats".
 //!
 //! A fast call costs one comparison. The log is rate-limited, because a slow disk delays many calls at once.
 
 use super::call_metrics::CallTimestamps;
-use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged};
+use super::request_prefix::{InFlightRequestHeads, has_keys, is_slow_logged, request_text};
 use crate::api::method::Method;
 use crate::limits::API_SLOW_LINES_PER_SECOND;
 use crate::limits::diagnostics::USER_NAME_BYTES_MAX;
@@ -11,7 +12,8 @@ use ringd_base::metrics::CoreMetrics;
 use ringd_flow::WaitReason;
 use ringd_proto::keys::{printable, truncated};
 use ringd_rpc::grpc::Status;
-use std::time::Duration;
+use ringd_rpc::http::date::timestamp;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tracing::field;
 
 /// Whether a call's wait for ReadIndex or for apply has ended, and when.
@@ -120,14 +122,19 @@ pub(in crate::api::core) struct SlowLog {
     threshold: Duration,
     pub prefixes: InFlightRequestHeads,
     limiter: SlowLogLimiter,
+    /// `--warning-unary-request-duration`.
+    unary_threshold: Duration,
+    unary_limiter: SlowLogLimiter,
 }
 
 impl SlowLog {
-    pub fn new(threshold: Duration) -> SlowLog {
+    pub fn new(threshold: Duration, unary_threshold: Duration) -> SlowLog {
         SlowLog {
             threshold,
             prefixes: InFlightRequestHeads::default(),
             limiter: SlowLogLimiter::default(),
+            unary_threshold,
+            unary_limiter: SlowLogLimiter::default(),
         }
     }
 
@@ -139,12 +146,46 @@ impl SlowLog {
     }
 
     pub fn is_slow(&self, times: &CallTimestamps, now: Duration) -> bool {
-        times.took(now) > self.threshold
+        times.took(now) > self.threshold.min(self.unary_threshold)
     }
 
     /// Counts and logs a slow call that completed `now`.
     #[cold]
     pub fn log(&mut self, call: SlowCall<'_>, now: Duration, metrics: &CoreMetrics) {
+        let took = call.times.took(now);
+        // At debug level, every call has a `request stats` line already.
+        if took > self.unary_threshold && call.method.is_unary() && !tracing::enabled!(tracing::Level::DEBUG) {
+            self.log_stats(&call, now);
+        }
+        if took > self.threshold {
+            self.log_phases(call, now, metrics);
+        }
+    }
+
+    /// Omits etcd's counts of operations and keys, because every fast call would have to collect them too.
+    fn log_stats(&mut self, call: &SlowCall<'_>, now: Duration) {
+        let Some(suppressed) = self.unary_limiter.admit(now) else {
+            return;
+        };
+        let took = call.times.took(now);
+        let wall_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let (service, name) = call.method.path();
+        let request = self.prefixes.get(call.tag).filter(|_| has_keys(call.method));
+        let content = request.map(|(start, length)| request_text(call.method, start, length));
+        tracing::warn!(
+            "start time" = timestamp(wall_time.saturating_sub(took)),
+            "time spent" = ?took,
+            remote = (call.remote)(),
+            "response type" = format!("/{service}/{name}"),
+            "request size" = request.map_or(-1, |(_, length)| length as i64),
+            "response size" = request.map_or(-1, |_| call.result.unwrap_or(0) as i64),
+            "request content" = content.unwrap_or_default(),
+            "not-logged" = (suppressed > 0).then_some(suppressed),
+            "request stats"
+        );
+    }
+
+    fn log_phases(&mut self, call: SlowCall<'_>, now: Duration, metrics: &CoreMetrics) {
         let SlowCall {
             tag,
             remote,

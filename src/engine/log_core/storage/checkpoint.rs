@@ -293,7 +293,11 @@ impl CheckpointScheduler {
 
     /// The size that counts against the quota. It omits padding, of which etcd's smaller pages have less.
     pub fn charged_size(&self) -> u64 {
-        self.size().saturating_sub(self.store.padding_bytes)
+        /// Up to this size, a page file consists mostly of nearly empty pages, and etcd's are half as large.
+        const SPARSE_BYTES_MAX: u64 = 128 << 10;
+        let stored = self.store.size();
+        let empty = if stored <= SPARSE_BYTES_MAX { stored / 2 } else { 0 };
+        self.size().saturating_sub(self.store.padding_bytes.max(empty))
     }
 
     /// Counts bytes that apply has added to the state.

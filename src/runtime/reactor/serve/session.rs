@@ -2,6 +2,7 @@
 
 use super::sockets::{receive_from, send_to};
 use crate::limits::tls::{CIPHERTEXT_BYTES_MAX, RECORD_BYTES_MAX};
+use crate::tls::handshake_error;
 use crate::tls::{RevokedSerialNumbers, serial_numbers};
 use bytes::Bytes;
 use rustls::Connection;
@@ -147,7 +148,8 @@ impl TlsSession {
                 break;
             }
             let processed = self.connection.process_new_packets();
-            processed.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
+            // In TLS 1.3, a client learns only after its handshake that its certificate was rejected.
+            processed.map_err(|error| handshake_error(&error))?;
             length += drain(self);
         }
         match length {

@@ -14,7 +14,14 @@ fn lines(server: &Server, message: &str) -> Vec<Value> {
 
 #[test]
 fn slow_request_names_its_client_and_user() {
-    let server = Server::start(Program::Ringd, &["--warning-apply-duration=1ns", "--bcrypt-cost=4"]);
+    let server = Server::start(
+        Program::Ringd,
+        &[
+            "--warning-apply-duration=1ns",
+            "--warning-unary-request-duration=1h",
+            "--bcrypt-cost=4",
+        ],
+    );
     enable_auth(&server);
     printed(&server, "put /ann/k v --user=ann:ann-secret");
     let line = wait::until("the line", || lines(&server, "apply request took too long").pop());
