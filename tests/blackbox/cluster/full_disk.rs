@@ -44,7 +44,9 @@ fn follower_on_a_full_disk_recycles_its_segment_until_a_deletion_frees_space() {
             fill(&mut ballast);
             let delete = etcd::delete(vec![b'k'; VALUE_BYTES]);
             channel.delete(&delete).await;
-            if cluster.sum_series(FOLLOWER, "ringd_wal_segments_recycled_total") > 0 {
+            // Settling after every entry would give the follower the time to free a segment whenever it needs one.
+            let has_recycled = cluster.sum_series(FOLLOWER, "ringd_wal_segments_recycled_total") > 0;
+            if has_recycled && cluster.sum_series(FOLLOWER, "ringd_disk_full") == 1 {
                 cluster.settle().await;
                 // The headroom that the follower gives back meanwhile can be enough for another segment.
                 if cluster.sum_series(FOLLOWER, "ringd_disk_full") == 1 {
