@@ -83,6 +83,11 @@ fn member_with_a_tiny_quota_recovers_from_nospace() {
         let alarm = wait::until_async("the alarm", async || channel.alarms().await.alarms.pop()).await;
         channel.compact(revision, true).await;
         channel.defragment().await;
+        assert_eq!(
+            channel.alarms().await.alarms.len(),
+            1,
+            "the alarm waits for the operator"
+        );
         channel
             .alarm(&etcd::disarm(alarm.member_id, pb::AlarmType::Nospace))
             .await;

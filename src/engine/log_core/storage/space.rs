@@ -314,7 +314,9 @@ impl StorageSpaceTracker {
             return None;
         }
         let index_bytes = charged_index_bytes(state, &self.memory) as u64;
-        let fits_quota = (self.quota_bytes).is_none_or(|quota| has_margin(checkpoints.charged_size(), quota));
+        // A tiny page file counts in full here. The margin of its quota is less than a page, so the alarm would flap.
+        let size = checkpoints.size().saturating_sub(checkpoints.store().padding_bytes);
+        let fits_quota = (self.quota_bytes).is_none_or(|quota| has_margin(size, quota));
         let fits_index = has_margin(index_bytes, self.memory.index_max as u64);
         let has_space = fits_quota && fits_index;
         let is_alone = !has_space
