@@ -15,7 +15,6 @@ const TEST_ONLY: &[&str] = &[
     "peers::transport::driver::active_peers",
     "peers::transport::driver::served_connections",
     "reactor::mailbox::pop_lane",
-    "reactor::socket::from_host",
     "state::plan::decide_read_only",
 ];
 
