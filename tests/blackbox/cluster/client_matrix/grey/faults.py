@@ -130,9 +130,11 @@ def descriptors_short(cluster: Cluster, load: Load) -> Steps:
     leaked = []
 
     def leak() -> None:
-        while len(leaked) < 250 and (connection := cluster.connect(cluster.sick, 1)).request("/version")[0]:
+        while len(leaked) < 250 and (connection := cluster.connect(cluster.sick, 3)).request("/version")[0]:
             leaked.append(connection)
 
+    leak()
+    assert len(leaked) < 250, "the member still accepts connections"
     load.repeat(1, leak)
     yield
     for connection in leaked:
