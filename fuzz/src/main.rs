@@ -21,7 +21,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
 });
 
 // A member's inputs are lists of choices. libFuzzer lengthens them by runs of one byte, which repeat one choice, so
-// half of the mutations keep a prefix and draw all later choices anew.
+// half of the mutations keep a prefix and draw all later choices again.
 libfuzzer_sys::fuzz_mutator!(|input: &mut [u8], length: usize, length_max: usize, seed: u32| {
     if !ENTRY.name.starts_with("member_") || seed.is_multiple_of(2) {
         return libfuzzer_sys::fuzzer_mutate(input, length, length_max);

@@ -110,7 +110,7 @@ impl Server {
         self.main.is_finished()
     }
 
-    /// What a crash would leave now. A clean stop writes a checkpoint, which leaves nothing to replay.
+    /// The files after a crash now. A clean stop writes a checkpoint, which leaves nothing to replay.
     pub fn files(&self) -> Files {
         let root = self.directory.path().join("data");
         wait_for("a pause in the member's writes", || {

@@ -43,9 +43,9 @@ pub struct Wire {
     /// `None` once the connection is closed.
     socket: Option<UnixStream>,
     pub tls: Option<ClientConnection>,
-    /// What the socket has yet to take, after encryption.
+    /// The bytes that the socket has yet to take, after encryption.
     pub outgoing: BytesMut,
-    /// What has arrived, after decryption.
+    /// The bytes that have arrived, after decryption.
     pub incoming: Vec<u8>,
     received: usize,
     has_sent_close_notify: bool,

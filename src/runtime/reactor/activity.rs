@@ -49,7 +49,7 @@ pub struct ThreadActivity {
     watched: Arc<WatchedThread>,
 }
 
-/// What a thread shares with the watchdog. It has a cache line of its own, since each loop iteration writes to it.
+/// The state that the watchdog reads. It has a cache line of its own, since each loop iteration writes to it.
 #[derive(Debug)]
 #[repr(align(64))]
 struct WatchedThread {

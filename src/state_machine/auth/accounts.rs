@@ -2,7 +2,9 @@
 
 mod replace;
 
-use super::encoded::{EncodedRole, EncodedUser};
+pub(crate) use replace::AccountsReplacement;
+
+use super::encoded::{EncodedRole, parse_user};
 use super::error::AuthError;
 use super::permissions::{Permissions, User, has_password};
 use super::stored_key::stored_key;
@@ -35,7 +37,7 @@ pub struct Accounts {
     /// The encoded size of `users` and `roles`.
     stored_bytes: usize,
     /// Each role with each user that has it.
-    grants: BTreeSet<(String, String)>,
+    grants: BTreeSet<(String, Arc<str>)>,
     token_queue: SweepQueue,
     /// The effective permissions; meaningful only while authentication is enabled.
     permissions: Arc<Permissions>,
@@ -155,17 +157,17 @@ impl Accounts {
 
     /// Restores a stored user at startup.
     pub fn restore_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let user = EncodedUser::parse(value).map_err(|_| "user is not a valid authpb.User")?;
-        let name = stored_name(key, user.name).ok_or("user name does not match its key")?;
-        self.users.insert(name, user.to_message());
+        let user = parse_user(value).map_err(|_| "user is not a valid authpb.User")?;
+        let name = stored_name(key, &user.name).ok_or("user name does not match its key")?;
+        self.users.insert(name, user);
         Ok(())
     }
 
     /// Restores a stored role at startup.
     pub fn restore_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        let role = EncodedRole::parse(Bytes::copy_from_slice(value)).map_err(|_| "role is not a valid authpb.Role")?;
+        let role = EncodedRole::parse(&Bytes::copy_from_slice(value)).map_err(|_| "role is not a valid authpb.Role")?;
         let name = stored_name(key, &role.name).ok_or("role name does not match its key")?;
-        self.roles.insert(name, role.canonical());
+        self.roles.insert(name, role);
         Ok(())
     }
 
@@ -434,7 +436,7 @@ impl Accounts {
             return Ok(AuthResponse::Done);
         };
         user.roles.insert(position, request.role.clone());
-        self.grants.insert((request.role.clone(), request.user.clone()));
+        self.grants.insert((request.role.clone(), request.user.as_str().into()));
         self.user_changed(&request.user);
         Ok(AuthResponse::Done)
     }
@@ -449,7 +451,8 @@ impl Accounts {
         if user.roles.len() == before {
             return Err(AuthError::RoleNotGranted);
         }
-        self.grants.remove(&(request.role.clone(), request.name.clone()));
+        self.grants
+            .remove(&(request.role.clone(), request.name.as_str().into()));
         self.user_changed(&request.name);
         Ok(AuthResponse::Done)
     }
@@ -480,7 +483,7 @@ impl Accounts {
                 self.stored_bytes -= before - account.encoded_len();
             }
             self.changed.insert(UserOrRoleName::User(user.clone()));
-            self.grants.remove(&(name.into(), user));
+            self.grants.remove(&(name.into(), user.into()));
         }
         Ok(AuthResponse::Done)
     }
@@ -543,9 +546,9 @@ impl Accounts {
     }
 
     fn users_of(&self, role: &str) -> Vec<String> {
-        let from_role = self.grants.range((role.to_owned(), String::new())..);
+        let from_role = self.grants.range((role.to_owned(), Arc::default())..);
         from_role
-            .map_while(|(granted, user)| (granted == role).then(|| user.clone()))
+            .map_while(|(granted, user)| (granted == role).then(|| user.to_string()))
             .collect()
     }
 
@@ -563,7 +566,8 @@ impl Accounts {
         }
         self.grants.clear();
         for name in Vec::from_iter(self.users.keys().cloned()) {
-            (self.grants).extend(self.users[&name].roles.iter().map(|role| (role.clone(), name.clone())));
+            let user = Arc::<str>::from(name.as_str());
+            (self.grants).extend(self.users[&name].roles.iter().map(|role| (role.clone(), user.clone())));
             self.recompute_permissions(&name);
         }
     }

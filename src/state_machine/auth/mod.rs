@@ -9,14 +9,16 @@ mod encoded;
 mod error;
 mod keys;
 mod permissions;
+mod replicated;
 mod search_tree;
 mod stored_key;
 mod tokens;
 
+pub(crate) use accounts::AccountsReplacement;
 pub use accounts::{AccountChange, Accounts, AuthResponse, check_request, is_change};
-pub(crate) use encoded::EncodedAccounts;
 pub use error::AuthError;
 pub use permissions::{Permissions, Principal, User};
+pub(crate) use replicated::ReplicatedAccounts;
 pub use stored_key::{ORDERED_NAME_BYTES, full_name, stored_key};
 
 /// The name of the superuser and of its role.

@@ -1,7 +1,7 @@
 //! The cost of changes to accounts, and their effect on simple tokens.
 
 use super::*;
-use crate::auth::EncodedAccounts;
+use crate::auth::ReplicatedAccounts;
 use ringd_proto::etcdserverpb::{AuthRoleAddRequest, AuthRoleDeleteRequest, AuthUserDeleteRequest};
 use std::cell::Cell;
 
@@ -61,7 +61,7 @@ fn token_ends_for_good_with_its_user_or_password() {
     };
     accounts.change_password(&change).unwrap();
     let mut restored = Accounts::default();
-    restored.replace(&EncodedAccounts::parse(accounts.export().encode_to_vec().into()).unwrap());
+    replace(&mut restored, &accounts);
     restored.inherit_tokens(&accounts.permissions);
     for accounts in [accounts, restored] {
         assert_eq!(
@@ -135,4 +135,63 @@ fn stored_bytes_follow_changes() {
         let sizes = (set.users.iter().map(Message::encoded_len)).chain(set.roles.iter().map(Message::encoded_len));
         assert_eq!(accounts.stored_bytes(), sizes.sum::<usize>());
     }
+}
+
+/// Copies `source` with the smallest budget. Returns the slices that reading and building took.
+fn replace(accounts: &mut Accounts, source: &Accounts) -> [usize; 2] {
+    let mut set = ReplicatedAccounts::new(source.export().encode_to_vec().into());
+    let reading = (1..usize::MAX).find(|_| set.step(&mut 1).unwrap());
+    let mut replacement = AccountsReplacement::new(set, accounts);
+    let building = (1..usize::MAX).find(|_| replacement.step(accounts, &mut 1));
+    accounts.replace(replacement);
+    [reading.unwrap(), building.unwrap()]
+}
+
+#[test]
+fn replacement_pauses_within_a_role_and_a_user() {
+    let mut source = enabled();
+    let role = EncodedRole::new(b"wide", vec![Permission::default(); 1000]);
+    source.roles.insert("wide".into(), role);
+    source
+        .users
+        .get_mut(ROOT)
+        .unwrap()
+        .roles
+        .extend(vec!["wide".into(); 1000]);
+    let mut copy = Accounts::default();
+    let [reading, building] = replace(&mut copy, &source);
+    assert!(reading > 2000 && building > 1000, "{reading}, {building}");
+    assert_eq!(copy.export(), source.export());
+}
+
+#[test]
+fn replacement_stores_only_the_differences_and_keeps_other_tokens() {
+    let (mut source, mut copy) = (enabled(), Accounts::default());
+    for name in ["ann", "bob"] {
+        add(&mut source, name);
+        source.add_role(name).unwrap();
+        source.users.get_mut(name).unwrap().roles.push("bob".into());
+    }
+    replace(&mut copy, &source);
+    copy.take_changes();
+    let is_valid = ["ann", "bob"].map(|name| log_in(&mut copy, name));
+    replace(&mut copy, &source);
+    assert_eq!(copy.take_changes(), []);
+
+    source.delete_user("ann").unwrap();
+    source.delete_role("ann").unwrap();
+    source.grant_permission(&permit("bob", "key", "")).unwrap();
+    replace(&mut copy, &source);
+    let expected = [
+        AccountChange::User("ann".into(), None),
+        AccountChange::Role("ann".into(), None),
+        AccountChange::Role("bob".into(), Some(source.roles["bob"].bytes.to_vec())),
+        AccountChange::Revision(source.revision),
+        AccountChange::Enabled(true),
+    ];
+    assert_eq!(copy.take_changes(), expected);
+    assert_eq!(is_valid.map(|is_valid| is_valid(&copy)), [false, true]);
+    assert_eq!(copy.permissions.user("bob").may_write(b"key", b""), Ok(()));
+    source.recompute_all_permissions();
+    assert_eq!((copy.grants, copy.stored_bytes), (source.grants, source.stored_bytes));
 }

@@ -1,6 +1,6 @@
 //! Reads `ReplicatedChanges` in slices, one record or lease at a time.
 
-use crate::auth::EncodedAccounts;
+use crate::auth::ReplicatedAccounts;
 use crate::fields::{self, Malformed};
 use crate::limits::APPLY_BYTES_PER_COST;
 use crate::limits::standby::STANDBY_FORECAST_FIELDS_MAX;
@@ -56,7 +56,7 @@ impl ChangesCursor {
     }
 }
 
-/// What the changes hold beside records and leases.
+/// The fields of the changes other than records and leases.
 #[derive(Default)]
 pub struct ChangesSummary {
     pub revision: i64,
@@ -65,7 +65,7 @@ pub struct ChangesSummary {
     pub copy_compact_revision: i64,
     pub completes_copy: bool,
     /// The last set of accounts, which overrides the others.
-    pub accounts: Option<EncodedAccounts>,
+    pub accounts: Option<ReplicatedAccounts>,
     pub has_invalid_lease: bool,
     cursor: ChangesCursor,
 }
@@ -73,7 +73,10 @@ pub struct ChangesSummary {
 impl ChangesSummary {
     /// Reads on within `budget`. Returns true when all of `changes` is read, and known to be well-formed.
     pub fn step(&mut self, changes: &Bytes, budget: &mut usize) -> Result<bool, Malformed> {
-        while let Some(field) = self.cursor.next(changes, budget)? {
+        while self.accounts.as_mut().map_or(Ok(true), |set| set.step(budget))? {
+            let Some(field) = self.cursor.next(changes, budget)? else {
+                return Ok(self.cursor.is_at_end(changes));
+            };
             match field {
                 (RECORDS, Value::Bytes(record)) => _ = parse_record(record)?,
                 (2, Value::Number(revision)) => self.revision = revision as i64,
@@ -81,7 +84,7 @@ impl ChangesSummary {
                     let lease = parse_lease(lease)?;
                     self.has_invalid_lease |= lease.id == 0 || !(0..=MAX_TTL_S).contains(&lease.ttl);
                 }
-                (4, Value::Bytes(set)) => self.accounts = Some(EncodedAccounts::parse(changes.slice_ref(set))?),
+                (4, Value::Bytes(set)) => self.accounts = Some(ReplicatedAccounts::new(changes.slice_ref(set))),
                 (COMPACT_REVISION, Value::Number(revision)) => self.compact_revision = revision as i64,
                 (6, Value::Number(revision)) => self.bump_marker = revision as i64,
                 (7, Value::Number(revision)) => self.copy_compact_revision = revision as i64,
@@ -89,7 +92,7 @@ impl ChangesSummary {
                 _ => {}
             }
         }
-        Ok(self.cursor.is_at_end(changes))
+        Ok(false)
     }
 }
 
@@ -191,12 +194,19 @@ mod tests {
             records: records.collect(),
             revision: summary.revision,
             leases: fields::list(bytes, LEASES).flat_map(parse_lease).collect(),
-            accounts: summary.accounts.iter().map(EncodedAccounts::to_message).collect(),
+            accounts: summary.accounts.iter().map(ReplicatedAccounts::to_message).collect(),
             compact_revision: summary.compact_revision,
             bump_marker: summary.bump_marker,
             copy_compact_revision: summary.copy_compact_revision,
             completes_copy: summary.completes_copy,
         })
+    }
+
+    fn keep_last_by_name<M>(all: &mut Vec<M>, name: fn(&M) -> &[u8]) {
+        let named = all
+            .drain(..)
+            .map(|one| (String::from_utf8_lossy(name(&one)).into_owned(), one));
+        *all = std::collections::BTreeMap::from_iter(named).into_values().collect();
     }
 
     /// Older members decode the whole message, and must reach the same result.
@@ -215,6 +225,10 @@ mod tests {
             let mut expected = ringd_proto::depth::decode::<ReplicatedChanges>(bytes.clone()).ok();
             if let Some(changes) = &mut expected {
                 changes.accounts = Vec::from_iter(changes.accounts.pop());
+                for set in &mut changes.accounts {
+                    keep_last_by_name(&mut set.users, |user| &user.name);
+                    keep_last_by_name(&mut set.roles, |role| &role.name);
+                }
             }
             assert_eq!(read(&bytes), expected, "{bytes:?}");
         }
