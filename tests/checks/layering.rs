@@ -17,7 +17,7 @@ const PACKAGE_LAYERS: &[(&str, &[&str], &str)] = &[
     (
         "client/src",
         &[],
-        "limits backoff task proto error kv transport stream call list watch lease concurrency auth cluster \
+        "limits backoff retry_log task proto error kv transport stream call list watch lease concurrency auth cluster \
          maintenance client",
     ),
     (
