@@ -28,7 +28,16 @@ const ABOUT_FLAGS: &[&str] = &[
     "docs/operating/sizing.md",
 ];
 /// Flags on the `ABOUT_FLAGS` pages that are not ringd server flags.
-const OTHER_FLAGS: &[&str] = &["etcd-servers-overrides", "help", "rev"];
+const OTHER_FLAGS: &[&str] = &[
+    "etcd-servers-overrides",
+    "help",
+    "rev",
+    // This one belongs to the gateway.
+    "retry-delay",
+    // etcd has removed these, and ringd accepts only the value that turns them off.
+    "enable-v2",
+    "proxy",
+];
 
 fn read(page: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
