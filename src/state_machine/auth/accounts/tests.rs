@@ -169,7 +169,6 @@ fn replacement_stores_only_the_differences_and_keeps_other_tokens() {
     let (mut source, mut copy) = (enabled(), Accounts::default());
     for name in ["ann", "bob"] {
         add(&mut source, name);
-        source.add_role(name).unwrap();
         source.users.get_mut(name).unwrap().roles.push("bob".into());
     }
     replace(&mut copy, &source);
