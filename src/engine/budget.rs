@@ -16,7 +16,7 @@ use ringd_storage::pages::CompressionOptions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What the process takes outside its budget, whatever the size of that.
+/// The memory that the process takes outside a budget of any size.
 const PROCESS_BYTES: u64 = 32 << 20;
 
 /// The limits that follow from `--memory-budget`, in bytes. Writes and page caches have memory set aside, because they

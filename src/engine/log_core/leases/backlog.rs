@@ -10,7 +10,7 @@ use raft::eraftpb::{Entry, EntryType};
 use ringd_proto::delta::is_delta_entry;
 use std::collections::BTreeMap;
 
-/// What is known of the committed entries that no published view has yet.
+/// Facts about the committed entries that no published view has yet.
 #[derive(Default)]
 pub struct ApplyBacklog {
     /// The index of the published view at the last tick.

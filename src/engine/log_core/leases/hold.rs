@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The longest that an outage postpones the expiry of leases. A leader without a successor must release locks too.
 pub const LEASE_HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// What may keep the leader from renewing, at one tick.
+/// The conditions that may keep the leader from renewing, at one tick.
 pub struct RenewalObstacles {
     pub has_late_core: bool,
     pub has_stuck_core: bool,

@@ -31,7 +31,7 @@ impl SpaceShortage {
     }
 }
 
-/// What keeps an intact member from serving as well as the others.
+/// A condition that keeps an intact member from serving as well as the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Impairment {
     Space(SpaceShortage),

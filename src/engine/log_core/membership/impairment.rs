@@ -21,7 +21,7 @@ const SPACE_STABLE_TIME: Duration = Duration::from_secs(5);
 /// A peer has more room only if its limit is higher by this part. Equal machines differ a little in their memory.
 const LIMIT_MARGIN: u64 = 16;
 
-/// What is known about another voter.
+/// The last known state of another voter.
 #[derive(Clone, Copy)]
 pub struct PeerFacts<'a> {
     pub connected_since: Option<Duration>,

@@ -206,7 +206,7 @@ impl StorageSpaceTracker {
         charged_index_bytes(state, &self.memory) >= self.memory.index_max
     }
 
-    /// What keeps the cluster from storing `bytes` more.
+    /// The shortage that keeps the cluster from storing `bytes` more.
     fn lack(
         &self,
         bytes: usize,
