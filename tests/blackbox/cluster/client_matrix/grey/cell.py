@@ -37,6 +37,10 @@ def leave_behind(cluster: Cluster) -> None:
     connection = cluster.connect(cluster.healthy)
     for key in range(220):
         connection.insist("kv/txn", puts([f"missed/{key}"], 4000 * cluster.settings.scale))
+    # ringd releases entries only after a checkpoint, which this forces.
+    for member in cluster.members:
+        if member is not cluster.lagging:
+            cluster.connect(member).insist("maintenance/defragment", {})
 
 
 def silent_watches(load: Load, end: float) -> int:

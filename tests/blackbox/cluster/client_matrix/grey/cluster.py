@@ -79,9 +79,14 @@ class Connection:
         return json.loads(text) if status == 200 else {}
 
     def insist(self, route: str, body: dict) -> dict:
-        response: dict = {}
-        wait_until(f"{route} succeeds", lambda: response.update(self.call(route, body)) or response)
-        return response
+        result = [0, ""]
+
+        def succeeds() -> bool:
+            result[:] = self.request(f"/v3/{route}", body)
+            return result[0] == 200
+
+        wait_until(f"{route} succeeds", succeeds)
+        return json.loads(result[1])
 
 
 class Member:
