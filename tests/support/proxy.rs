@@ -35,6 +35,7 @@ use tokio::{
 
 use super::cluster::Cluster;
 use super::server::Server;
+use super::wait;
 
 /// The most bytes that a proxy forwards at once.
 const PIECE: usize = 64 * 1024;
@@ -53,7 +54,8 @@ struct ProxyState {
     /// The ID of the process that held each socket at the last scan, so that a burst of connections shares one.
     sockets: Mutex<BTreeMap<PathBuf, u32>>,
     delay_ms: AtomicU64,
-    severed: watch::Sender<()>,
+    /// Each open connection has a receiver, and ends when this is replaced.
+    severed: Mutex<watch::Sender<()>>,
     /// The members whose proxies respond themselves, and the response.
     interception: Mutex<(Range<usize>, String)>,
     intercepted: AtomicU64,
@@ -70,7 +72,7 @@ impl PeerTrafficProxies {
             processes: (0..count).map(|_| AtomicU32::new(0)).collect(),
             sockets: Mutex::default(),
             delay_ms: AtomicU64::new(0),
-            severed: watch::Sender::new(()),
+            severed: Mutex::default(),
             interception: Mutex::default(),
             intercepted: AtomicU64::new(0),
             events: Mutex::default(),
@@ -121,7 +123,9 @@ impl PeerTrafficProxies {
 
     /// Closes all connections between members. They may open new ones.
     pub fn sever(&self) {
-        self.0.severed.send_replace(());
+        let severed = std::mem::take(&mut *self.0.severed.lock().expect("not poisoned"));
+        severed.send_replace(());
+        wait::until("the connections are closed", || severed.is_closed());
     }
 
     /// Makes the proxies of `members` respond to every request with this HTTP status and body.
@@ -195,7 +199,8 @@ impl PeerTrafficProxy {
                 }
             };
             self.count("accepted".into());
-            let (proxy, mut severed) = (self.clone(), self.state.severed.subscribe());
+            let proxy = self.clone();
+            let mut severed = self.state.severed.lock().expect("not poisoned").subscribe();
             tokio::spawn(async move {
                 tokio::select! {
                     ended = proxy.forward(stream) => match ended {

@@ -1,8 +1,7 @@
 //! Members that restart with different flags, or without their data directory.
 
 use ringd::proto::etcdserverpb::MemberUpdateRequest;
-use std::net::TcpListener;
-use std::time::Duration;
+use std::net::{TcpListener, TcpStream};
 use support::{block_on, cluster::Cluster, etcd::MEMBER_UPDATE, server::Program, wait};
 
 /// Waits until the output of `member list` contains `expected`.
@@ -35,6 +34,14 @@ fn member_with_data_ignores_initial_cluster_flags() {
     block_on(cluster.settle());
 }
 
+/// Whether a running member has requested `/version` on this connection, which is left unread.
+fn asks_for_version(connection: &TcpStream) -> bool {
+    connection.set_nonblocking(true).expect("a connection");
+    let mut request = [0; 1024];
+    let length = connection.peek(&mut request).unwrap_or(0);
+    request[..length].starts_with(b"GET /version?")
+}
+
 /// The leader decides the version only once every member has responded or timed out.
 #[test]
 fn member_that_joins_a_new_cluster_waits_for_its_version() {
@@ -43,10 +50,12 @@ fn member_that_joins_a_new_cluster_waits_for_its_version() {
     let silent = TcpListener::bind(cluster.members[2].peer_address()).expect("the peer port is free");
     (cluster.members[..2].iter_mut()).for_each(|member| member.spawn().expect("a process"));
     (cluster.members[..2].iter_mut()).for_each(|member| member.wait_until_healthy().expect("a quorum"));
-    // By then the leader has requested the third member's version.
-    std::thread::sleep(Duration::from_millis(500));
     silent.set_nonblocking(true).expect("a listener");
-    let unanswered: Vec<_> = silent.incoming().map_while(Result::ok).collect();
+    let mut unanswered = Vec::new();
+    wait::until("the leader requests the third member's version", || {
+        unanswered.extend(silent.incoming().map_while(Result::ok));
+        unanswered.iter().any(asks_for_version)
+    });
     drop(silent);
     cluster.join(2, "three", &[0, 1]);
     cluster.members[2].spawn().expect("a process");

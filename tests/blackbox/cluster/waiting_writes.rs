@@ -143,8 +143,6 @@ async fn response_after_a_partition(member: usize, loses_messages: bool) -> Stri
     write_through(&cluster.members[2].channel().await).await;
     if loses_messages {
         proxies.sever();
-        // The proxies close their connections on other threads.
-        sleep(Duration::from_millis(500)).await;
     }
     proxies.heal();
     let mut response = String::new();
