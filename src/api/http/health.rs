@@ -2,7 +2,7 @@
 
 use super::response::{Response, TEXT};
 use ringd_engine::log_core::mailbox::messages::Status;
-use ringd_engine::log_core::mailbox::profile::MemberRole;
+use ringd_engine::log_core::mailbox::profile::{Impairment, MemberRole};
 use ringd_proto::etcdserverpb::AlarmType;
 
 /// Why a health check failed or could not run.
@@ -169,12 +169,14 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
             });
         }
     }
+    // Liveness probes are serializable or exclude NOSPACE, and a restart frees no space.
+    let ignores_space = excluded.iter().any(|name| name == AlarmType::Nospace.as_str_name());
     match serializable {
         false if status.repair.is_some() => status.repair.clone(),
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
+        false if ignores_space && matches!(status.impairment, Some(Impairment::Space(_))) => None,
         false if !status.is_ready => Some(unreadiness(status)),
-        // Liveness probes are serializable or exclude NOSPACE, and a restart frees no space.
-        false if !excluded.iter().any(|name| name == AlarmType::Nospace.as_str_name()) => status
+        false if !ignores_space => status
             .shortage
             .as_ref()
             .map(|cause| format!("NOSPACE: writes are refused: {cause}")),

@@ -39,6 +39,9 @@ fn assert_out_of_service(cluster: &Cluster, cause: &str) {
     let refusal = member.try_call::<()>(etcd::PUT, &etcd::put("refused", ""));
     assert!(refusal.is_err_and(|status| !status.message.contains("etcdserver")));
     assert!(passes(member, "/livez") && passes(member, "/health?serializable=true"));
+    wait::until("a probe that ignores space passes", || {
+        passes(member, "/health?exclude=NOSPACE")
+    });
     assert_eq!(cluster.sum_series(SICK, "ringd_out_of_service"), 1);
     ringctl(member, "endpoint status").expect(0, &["out of service"]);
     wait::until("another member leads", || block_on(cluster.leader()) != SICK);
