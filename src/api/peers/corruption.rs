@@ -162,6 +162,8 @@ fn find_mismatch(
     {
         return Some((own, "found hash mismatch".to_string()));
     }
+    // The peers may have responded with the hash of that compaction, which is not comparable (`MemberHashes`).
+    let is_overtaken = first.compact_revision < first.revision && first.revision <= second.compact_revision;
     for (id, peer_hash) in peer_hash {
         let (revision, compacted) = (peer_hash.header.revision, peer_hash.compact_revision);
         if revision > newest {
@@ -172,7 +174,7 @@ fn find_mismatch(
             let reason = "compact revision from follower must be less than or equal to leader's";
             return Some((*id, format!("{reason}: {compacted}, {}", second.compact_revision)));
         }
-        if compacted == first.compact_revision && peer_hash.hash != first.hash {
+        if !is_overtaken && compacted == first.compact_revision && peer_hash.hash != first.hash {
             let reason = "same compact revision then hashes must match";
             return Some((*id, format!("{reason}: {}, {}", peer_hash.hash, first.hash)));
         }
@@ -202,9 +204,16 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
     let mut count = 0;
     for own in unchecked {
         count += 1;
-        let results = fetch_all(cx, &status.members, own.revision).await;
+        let mut results = fetch_all(cx, &status.members, own.revision).await;
         if results.is_empty() {
             continue;
+        }
+        let differs = |peer: &PeerHash| peer.compact_revision == own.compact_revision && peer.hash != own.hash;
+        if results.iter().any(|(_, result)| result.as_ref().is_ok_and(differs)) {
+            // In this order, so that a peer which compacts meanwhile is not judged by its earlier response.
+            let newest = fetch_all(cx, &status.members, 0).await;
+            results = fetch_all(cx, &status.members, own.revision).await;
+            discard_uncompacted(&mut results, &newest, own.revision);
         }
         match compare_compaction_hashes(cx.member_id, &own, &results) {
             HashComparison::Skipped => continue,
@@ -222,6 +231,16 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
         break;
     }
     tracing::info!("number-of-hashes-checked" = count, "finished compaction hash check");
+}
+
+/// Discards the hashes of the peers whose `newest` hash shows that they have not compacted at `revision` yet. Theirs
+/// cover other records if that revision has deleted the last key.
+fn discard_uncompacted(results: &mut [PeerResult], newest: &[PeerResult], revision: i64) {
+    for ((_, result), (_, newest)) in results.iter_mut().zip(newest) {
+        if newest.as_ref().is_ok_and(|newest| newest.compact_revision < revision) {
+            *result = Err("the peer has not compacted yet".to_string());
+        }
+    }
 }
 
 /// The result of comparing the hashes of one compaction.
@@ -340,6 +359,24 @@ mod tests {
             find_mismatch(&[(7, other), (8, None)]),
             HashComparison::Differs(vec![0])
         );
+    }
+
+    #[test]
+    fn hashes_from_before_and_after_a_compaction_raise_no_alarm() {
+        let stored = peer_hash(8, 2, 9);
+        assert_eq!(
+            find_mismatch(1, &hash(5, 2, 9), &hash(6, 9, 9), 9, &[(7, &stored)]),
+            None
+        );
+
+        let compare = |newest: Result<PeerHash, String>| {
+            let mut results = [(7, Ok(peer_hash(5, 2, 9))), (8, Ok(peer_hash(6, 2, 9)))];
+            discard_uncompacted(&mut results, &[(7, Ok(peer_hash(1, 9, 9))), (8, newest)], 9);
+            compare_compaction_hashes(1, &hash(5, 2, 9), &results)
+        };
+        assert_eq!(compare(Ok(peer_hash(6, 2, 9))), HashComparison::Skipped);
+        assert_eq!(compare(Ok(peer_hash(2, 9, 9))), HashComparison::Differs(vec![8]));
+        assert_eq!(compare(Err("timed out".to_string())), HashComparison::Differs(vec![8]));
     }
 
     #[test]

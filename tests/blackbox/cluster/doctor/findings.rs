@@ -34,6 +34,25 @@ fn differing_hash_is_found_until_its_member_is_replaced() {
 }
 
 #[test]
+fn member_that_has_missed_the_compaction_of_an_empty_store_does_not_differ() {
+    let mut cluster = Cluster::unstarted(&[RINGD; 3], &[STEADY]);
+    let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
+    block_on(cluster.transfer_leadership(0));
+    let revision = cluster.members[0].put("key", "value");
+    cluster.members[0].compact(revision);
+    cluster.members[2].call::<()>(etcd::DELETE_RANGE, &etcd::delete("key"));
+    proxies.cut(0, 2);
+    cluster.members[0].compact(revision + 1);
+    wait::until("the leader has hashed the compaction", || {
+        cluster.members[0].hash(revision + 1).1 == revision
+    });
+    let [compacted, lagging] = [0, 2].map(|member| cluster.members[member].hash(revision + 1));
+    assert!(compacted.0 != lagging.0 && compacted.1 == lagging.1);
+    let report = Ringctl::at(&cluster.members[0]).finds(&["UNCHECKED hashes cause three:"]);
+    assert!(!report.contains("hashes differ"), "{report}");
+}
+
+#[test]
 fn nearly_full_quota_and_alarms_are_found_until_cured() {
     for program in [RINGD, ETCD, Program::Etcd351] {
         let cluster = start(&[program], &["--quota-backend-bytes=16000000"]);

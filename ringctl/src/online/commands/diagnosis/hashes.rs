@@ -4,7 +4,8 @@ use super::limits::HASH_ATTEMPTS;
 use super::probe::{Fact, Probe, Unknown, by};
 use super::survey::Survey;
 use futures_util::future::join_all;
-use ringd_client::proto::{HashKvRequest, StatusRequest};
+use ringd_client::proto::{HashKvRequest, RangeRequest, StatusRequest};
+use ringd_client::{Bytes, Reason};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -31,9 +32,9 @@ impl Hashes {
         let mut has_differed = false;
         for attempt in 0..HASH_ATTEMPTS {
             hashes.attempt(&probes, attempt % 2 == 1, deadline).await;
-            let known = Vec::from_iter(hashes.by_member.values().flatten());
-            let differs = known.windows(2).any(|pair| pair[0] != pair[1]);
-            if (known.len() == probes.len() && (!differs || has_differed)) || Instant::now() >= deadline {
+            let known = hashes.by_member.values().flatten().count();
+            let differs = hashes.differ();
+            if (known == probes.len() && (!differs || has_differed)) || Instant::now() >= deadline {
                 break;
             }
             has_differed |= differs;
@@ -78,6 +79,35 @@ impl Hashes {
                 Ok(response.hash)
             });
             self.by_member.insert(probe.id, hash);
+        }
+        if revision > 1 && self.differ() {
+            self.discard_uncompacted(probes, deadline).await;
+        }
+    }
+
+    fn differ(&self) -> bool {
+        let known = Vec::from_iter(self.by_member.values().flatten());
+        known.windows(2).any(|pair| pair[0] != pair[1])
+    }
+
+    /// A member that has compacted at the revision responds with the hash of that compaction. If the revision has
+    /// deleted the last key, that covers other records than the hash of a member which has not compacted yet.
+    async fn discard_uncompacted(&mut self, probes: &[&Probe], deadline: Instant) {
+        let earlier = RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            revision: self.revision - 1,
+            serializable: true,
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let clients = probes.iter().map(|probe| &probe.contact.client);
+        let reads = join_all(clients.map(|client| by(deadline, client.call(earlier.clone())))).await;
+        let mut failures = reads.iter().filter_map(|read| read.as_ref().err());
+        if failures.any(|failure| failure.reason == Some(Reason::Compacted)) {
+            for (probe, _) in probes.iter().zip(&reads).filter(|(_, read)| read.is_ok()) {
+                let cause = Unknown::new("it has not applied the others' compaction yet; try again");
+                self.by_member.insert(probe.id, Err(cause));
+            }
         }
     }
 }
