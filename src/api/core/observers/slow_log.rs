@@ -153,8 +153,10 @@ impl SlowLog {
     #[cold]
     pub fn log(&mut self, call: SlowCall<'_>, now: Duration, metrics: &CoreMetrics) {
         let took = call.times.took(now);
+        // `Load` samples for as long as it is asked to, and must not make the doctor set off alerts on slow requests.
+        let is_watched = call.method.is_unary() && call.method != Method::Load;
         // At debug level, every call has a `request stats` line already.
-        if took > self.unary_threshold && call.method.is_unary() && !tracing::enabled!(tracing::Level::DEBUG) {
+        if took > self.unary_threshold && is_watched && !tracing::enabled!(tracing::Level::DEBUG) {
             self.log_stats(&call, now);
         }
         if took > self.threshold {

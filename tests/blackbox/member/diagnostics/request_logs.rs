@@ -2,6 +2,7 @@
 
 use super::{enable_auth, printed, run};
 use ringd::proto::etcdserverpb as pb;
+use ringd::proto::ringdpb::LoadRequest;
 use serde_json::Value;
 use support::server::{Program, Server};
 use support::{etcd, wait};
@@ -33,6 +34,21 @@ fn slow_request_names_its_client_and_user() {
         "{line}"
     );
     assert!(lines(&server, "request stats").is_empty());
+}
+
+#[test]
+fn sampling_the_load_is_no_slow_request() {
+    let server = Server::start(Program::Ringd, &["--warning-unary-request-duration=1ns"]);
+    let request = LoadRequest {
+        duration_ms: 100,
+        depth: 1,
+        by_port: false,
+    };
+    server.call::<()>("/ringdpb.Diagnostics/Load", &request);
+    server.put("key", "value");
+    let is_logged = |method| (lines(&server, "request stats").iter()).any(|line| line["response type"] == method);
+    wait::until("the put is logged", || is_logged(etcd::PUT));
+    assert!(!is_logged("/ringdpb.Diagnostics/Load"));
 }
 
 /// Makes one call of each kind, and returns their `request stats` lines.
