@@ -60,6 +60,8 @@ pub enum ServerBug {
     ResendsByTimer,
     /// A leader sends large entries for each heartbeat response, although earlier ones are in flight.
     ResendsOnHeartbeat,
+    /// A member takes its own limit for the cluster's, although a quorum has more room.
+    ImposesOwnLimit,
     /// A proposal that its client has withdrawn is proposed all the same.
     IgnoresWithdrawals,
     /// A member that was cut off proposes its pending writes again.

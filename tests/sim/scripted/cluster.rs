@@ -176,6 +176,13 @@ fn members_join_and_leave_despite_a_disk_error_and_a_clock_jump() {
 }
 
 #[test]
+fn rule_69_refusal_for_one_members_full_disk_is_detected() {
+    assert_detected(Server(ImposesOwnLimit), "makes no progress", &[ShortLogs], &[
+        FillDisk(1), ExpectPuts(1, 15_000, 200), ExpectPuts(2, 15_000, 200),
+    ]);
+}
+
+#[test]
 fn quorum_with_full_disks_rejects_writes() {
     assert_passes(&[ShortLogs, Deltas], &[FillDisk(1), FillDisk(2), Load(1), Until(|stats| stats.refused > 0)]);
 }

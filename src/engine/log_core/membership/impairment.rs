@@ -10,6 +10,7 @@
 
 use crate::log_core::mailbox::profile::{Impairment, Profile, SpaceReport, SpaceShortage};
 use crate::log_core::storage::space::{LimitScope, LimitScopes};
+use ringd_base::injected_bug::is_injected;
 use std::time::Duration;
 
 /// How long a connected peer's profile is awaited.
@@ -87,7 +88,7 @@ impl<'a, Peers: Iterator<Item = PeerFacts<'a>> + Clone> ImpairmentFacts<Peers> {
 
     fn scope(&self, limit: SpaceShortage, since: Option<Duration>) -> LimitScope {
         let has_room = |peer: PeerFacts<'a>| peer.has_more_room(&self.space, limit, self.now);
-        if self.count(has_room) < self.quorum {
+        if self.count(has_room) < self.quorum || is_injected!(ImposesOwnLimit) {
             return LimitScope::Cluster;
         }
         let Some(since) = since else {
