@@ -186,10 +186,11 @@ impl LogThread {
             let was_repairing = core.is_repairing();
             send_replies(&mut core, &mut ports.cores);
             ports.peers.send(&mut core, began.elapsed());
+            let leader = core.followed_leader();
             let handoff = core.into_handoff();
             // The stand-in would inherit this thread's CPU.
             self.boot_cpus.pin_this_thread();
-            let restarted = ports.peers.during_restart(began, || {
+            let restarted = ports.peers.during_restart(began, leader, || {
                 // Close the files and finish all writes before the restarted log core opens them.
                 drop(reactor);
                 self.boot.prepare_restart(was_repairing);

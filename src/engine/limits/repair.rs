@@ -20,6 +20,8 @@ pub const LOST_ENTRIES_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 pub const READ_ERROR_PERIOD: Duration = Duration::from_secs(60);
 /// How long a leader's snapshot waits for the members' hashes, and how long those stay current at least.
 pub const HASH_WAIT_ELECTIONS: u32 = 2;
+/// A voter's hash is not awaited once that voter has been silent for the election timeout divided by this.
+pub const HASH_SILENCE_DIVISOR: u32 = 3;
 /// Hashes also stay current for this many times as long as they took, which bounds their share of the CPU and the disk.
 pub const HASH_PAUSE_FACTOR: u32 = 10;
 /// Unless a difference is known, a leader sends a larger store without comparing hashes, which would come too late.

@@ -24,4 +24,5 @@ mod storage;
 pub use apply::loader::stored_bytes;
 pub use membership::autopilot::AutopilotAction;
 pub use replication::read_pacer::ReadPacer;
+pub use replication::snapshot_install::FollowedLeader;
 pub use storage::repair::RepairAllowance;

@@ -5,6 +5,8 @@ use crate::limits::{LOG_REQUESTS_PER_ITERATION, PEER_LANE, PEER_MAILBOX};
 use crate::peers::bridge::PeerInput;
 use crate::peers::transport::counters::TransportMetrics;
 use crate::peers::transport::streams::PeerStreams;
+use raft::eraftpb::MessageType;
+use ringd_engine::log_core::FollowedLeader;
 use ringd_engine::log_core::core::LogCore;
 use ringd_engine::peer_protocol::messages::{TransportCommand, TransportEvent};
 use ringd_runtime::reactor::mailbox::{Receiver, SendError, Sender};
@@ -87,12 +89,13 @@ impl PeerPort {
         !self.inputs.is_empty() || self.streams.has_work()
     }
 
-    /// Runs `restart`, which may take longer than the streams' timeout, while another thread keeps them alive.
-    pub fn during_restart<T>(&mut self, began: Instant, restart: impl FnOnce() -> T) -> T {
+    /// Runs `restart`, which may take longer than any timeout, while another thread keeps the streams alive and responds
+    /// to the heartbeats of `leader`.
+    pub fn during_restart<T>(&mut self, began: Instant, leader: FollowedLeader, restart: impl FnOnce() -> T) -> T {
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("streams".to_string());
-            if let Err(error) = thread.spawn_scoped(scope, || self.stand_in(began, &is_done)) {
+            if let Err(error) = thread.spawn_scoped(scope, || self.stand_in(began, leader, &is_done)) {
                 tracing::warn!(%error, "failed to spawn a thread for the peer streams; they may time out");
             }
             let result = restart();
@@ -102,10 +105,21 @@ impl PeerPort {
     }
 
     /// Keeps the events for the next log core. Beyond a mailbox's worth, it drops those that are sent again.
-    fn stand_in(&mut self, began: Instant, is_done: &AtomicBool) {
+    fn stand_in(&mut self, began: Instant, leader: FollowedLeader, is_done: &AtomicBool) {
         let (mut waits, mut early) = (SocketWaits::default(), Vec::new());
+        let mut has_append = false;
         while !is_done.load(Ordering::Acquire) {
+            let mut responses = Vec::new();
             self.receive(began.elapsed(), |event| {
+                if let TransportEvent::Message(message) = &event {
+                    if let Some(response) = leader.respond(message) {
+                        return responses.push(response);
+                    }
+                    // Each response can cause another append, and those are large.
+                    if message.get_msg_type() == MessageType::MsgAppend && std::mem::replace(&mut has_append, true) {
+                        return;
+                    }
+                }
                 let may_drop = matches!(
                     event,
                     TransportEvent::Message(_)
@@ -117,9 +131,23 @@ impl PeerPort {
                     early.push(event);
                 }
             });
+            let unsent = self.streams.send(responses);
+            if !unsent.is_empty()
+                && self
+                    .commands
+                    .push(PEER_LANE, TransportCommand::Messages(unsent))
+                    .is_ok()
+            {
+                self.commands.ring();
+            }
             self.streams.flush(began.elapsed());
             self.streams.take_waits(|wait| waits.add(wait));
-            waits.poll(STREAM_STAND_IN_POLL_INTERVAL * u32::from(!self.has_work()));
+            let timeout = if self.has_work() {
+                Duration::ZERO
+            } else {
+                STREAM_STAND_IN_POLL_INTERVAL
+            };
+            waits.poll(timeout);
         }
         self.early = early;
     }

@@ -13,9 +13,10 @@ use crate::autopilot::{add_member, arguments};
 use crate::cluster_features::await_failover;
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::corruption::flip_bit_at;
-use support::etcd::{COMPACT, DELETE_RANGE, PUT, delete, put};
+use support::etcd::{COMPACT, DELETE_RANGE, PUT, RANGE, delete, get, put};
 use support::exited::ProcessOutput;
 use support::http::peer_request;
+use support::pass_through::PassThroughFuseMount;
 use support::proxy::PeerTrafficProxies;
 use support::server::{Program, Server};
 use support::{block_on, cli::ringctl_path, cluster::Cluster, incompressible, wait};
@@ -249,6 +250,37 @@ fn frozen_follower_does_not_delay_a_snapshot() {
 #[test]
 fn frozen_leader_does_not_delay_the_snapshot_of_its_successor() {
     writes_resume_after_a_freeze(0, 5 * SMALL / 2);
+}
+
+#[test]
+fn leader_keeps_its_quorum_while_the_receiver_installs() {
+    let Some(mount) = PassThroughFuseMount::mount() else {
+        return;
+    };
+    let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &arguments(Program::Ringd, &FLAGS));
+    cluster.members[2].set_overrides(&[format!("--data-dir={}", mount.path().join("data").display())]);
+    let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
+    block_on(cluster.transfer_leadership(0));
+    cluster.members[2].kill();
+    fill(&cluster, SMALL);
+    proxies.cut(0, 2);
+    respawn(&mut cluster, &proxies);
+    wait::until("the receiver has started", || block_on(cluster.status(2)).is_some());
+    let term = |cluster: &Cluster| block_on(cluster.status(0)).expect("a status").raft_term;
+    let before = term(&cluster);
+    cluster.members[1].kill();
+    // An installation syncs its directories at least four times, which then takes over two election timeouts.
+    mount.delay_directory_syncs(Duration::from_secs(3));
+    proxies.heal();
+    let is_logged = |message| cluster.members[2].log().contains(message);
+    wait::until("the installation begins", || is_logged("applying snapshot"));
+    wait::until("the installation ends", || {
+        cluster.members[0].call::<()>(RANGE, &get("absent"));
+        is_logged("applied snapshot")
+    });
+    mount.delay_directory_syncs(Duration::ZERO);
+    cluster.members[0].put("after", "");
+    assert_eq!(term(&cluster), before);
 }
 
 #[test]

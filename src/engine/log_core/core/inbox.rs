@@ -8,7 +8,7 @@ use crate::log_core::replication::progress_hints::HintEndpoint;
 use crate::log_core::replication::proposals::ClientProposal;
 use crate::log_core::replication::read_index::ReadWaiter;
 use crate::log_core::storage::space;
-use crate::peer_protocol::messages::TransportEvent;
+use crate::peer_protocol::messages::{TransportCommand, TransportEvent};
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::{MemberState, Operation};
 use std::time::Duration;
@@ -159,8 +159,12 @@ impl LogCore {
                 | TransportEvent::Versions { .. }
         );
         if self.health.is_installing() && for_state {
-            // Ignore peer messages during a snapshot installation: any response would come from the state that is being
-            // replaced.
+            // Any other response would come from the state that is being replaced.
+            if let TransportEvent::Message(message) = &event
+                && let Some(response) = self.followed_leader().respond(message)
+            {
+                self.cx.outgoing.push(TransportCommand::Messages(vec![response]));
+            }
             return;
         }
         // On an old volume it has committed other entries than its former cluster, so their logs must not meet.

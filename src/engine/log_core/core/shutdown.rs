@@ -12,6 +12,7 @@ use super::{Health, LogCore, Membership, Requests};
 use crate::log_core::counters::LogCoreCounters;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Replies;
+use crate::log_core::replication::snapshot_install::FollowedLeader;
 use ringd_state_machine::auth::Permissions;
 use ringd_state_machine::state_table::Operation;
 use std::sync::Arc;
@@ -34,6 +35,17 @@ pub struct PostSnapshotState {
 }
 
 impl LogCore {
+    /// The leader whose heartbeats get a response until the next log core runs.
+    pub fn followed_leader(&self) -> FollowedLeader {
+        let node = self.cx.replica.node_ref();
+        let is_excluded = self.membership.support(&self.cx).excludes(node.leader());
+        FollowedLeader {
+            member_id: self.cx.member_id(),
+            leader: if is_excluded { 0 } else { node.leader() },
+            term: node.term(),
+        }
+    }
+
     /// Advances the first phase of shutdown; call it repeatedly. A leader transfers leadership to the most up-to-date
     /// fit follower. Returns true once this member is not the leader, no transferee exists, or an election timeout has
     /// passed.

@@ -3,9 +3,11 @@
 //! A difference alone replaces no store. A snapshot that had to be taken without a quorum may have given the wrong data
 //! a majority, and the odd member would then have the last right copy.
 
-use crate::limits::repair::{HASH_PAUSE_FACTOR, HASH_WAIT_ELECTIONS};
+use crate::consensus::node::quorum;
+use crate::limits::repair::{HASH_PAUSE_FACTOR, HASH_SILENCE_DIVISOR, HASH_WAIT_ELECTIONS};
 use crate::peer_protocol::hashes::MemberHashes;
 use ringd_base::injected_bug::is_injected;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// This member's knowledge of differences between the members.
@@ -24,6 +26,8 @@ pub struct Divergence {
     current_until: Duration,
     /// When the comparison in progress began, and this member's revision at that time.
     running: Option<(Duration, i64)>,
+    /// The peers that have sent a raft message since that comparison began.
+    heard: BTreeSet<u64>,
     /// The term and the commit index when a voter last needed a snapshot, and since when they have been the same.
     last_commit: Option<((u64, u64), Duration)>,
 }
@@ -52,7 +56,26 @@ impl Divergence {
 
     /// Returns whether the caller must start a comparison, because none is current or in progress.
     pub fn begin(&mut self, revision: i64, now: Duration) -> bool {
-        self.running.is_none() && !self.is_current(now) && self.running.replace((now, revision)).is_none()
+        if self.running.is_some() || self.is_current(now) {
+            return false;
+        }
+        self.running = Some((now, revision));
+        self.heard.clear();
+        true
+    }
+
+    /// Records a raft message from another voter.
+    pub fn on_message(&mut self, from: u64, voters: &[u64]) {
+        if self.running.is_some() && voters.contains(&from) {
+            self.heard.insert(from);
+        }
+    }
+
+    /// Whether the comparison in progress waits for `voters` that do not respond to heartbeats either. The others are
+    /// then too few to outvote this leader, and to commit without the one that needs a snapshot.
+    pub fn awaits_silent_voters(&self, voters: &[u64], now: Duration) -> bool {
+        let silence = self.election_timeout / HASH_SILENCE_DIVISOR;
+        self.running.is_some_and(|(since, _)| now >= since + silence) && self.heard.len() < quorum(voters.len())
     }
 
     /// Records a comparison. Returns whether the `members` differ, if it proves either.
@@ -119,6 +142,21 @@ impl Divergence {
 mod tests {
     use super::*;
     use ringd_state_machine::mvcc::compactions::KvHash;
+
+    #[test]
+    fn rule_53_comparison_is_awaited_only_while_enough_voters_respond() {
+        let (voters, at) = ([1, 2, 3], Duration::from_millis);
+        let mut leader = Divergence::new(1, at(1000));
+        leader.on_message(2, &voters);
+        assert!(!leader.awaits_silent_voters(&voters, at(5000)));
+        assert!(leader.begin(5, at(5000)));
+        // Member 4 is a learner.
+        [3, 4].into_iter().for_each(|id| leader.on_message(id, &voters));
+        assert!(!leader.awaits_silent_voters(&voters, at(5200)));
+        assert!(leader.awaits_silent_voters(&voters, at(5400)));
+        leader.on_message(2, &voters);
+        assert!(!leader.awaits_silent_voters(&voters, at(5400)));
+    }
 
     #[test]
     fn rule_53_tie_withholds_only_an_unneeded_snapshot_and_a_quorums_verdict_any() {

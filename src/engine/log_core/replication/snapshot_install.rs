@@ -9,10 +9,36 @@
 //!
 //! The log core then restarts, and its startup (`boot::install`) performs steps 3 and 4, exactly as after a crash.
 //!
-//! As in etcd, a request whose entry is covered by the snapshot times out.
+//! As in etcd, a request whose entry is covered by the snapshot times out. Also as in etcd, the member keeps responding
+//! to heartbeats, so that a leader which needs it for a quorum stays in office, and serves reads and lease renewals.
 
 use crate::log_core::fatal::FatalError;
 use crate::peer_protocol::messages::SnapshotStagingResult;
+use raft::eraftpb::{Message, MessageType};
+
+/// The leader that a member follows while it installs a snapshot. The member votes in no later term meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub struct FollowedLeader {
+    pub member_id: u64,
+    /// 0 for none.
+    pub leader: u64,
+    pub term: u64,
+}
+
+impl FollowedLeader {
+    /// The response to `message`, if that is a heartbeat of this leader. It says nothing about the log.
+    pub fn respond(self, message: &Message) -> Option<Message> {
+        let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
+        (is_heartbeat && (message.from, message.term) == (self.leader, self.term)).then(|| Message {
+            msg_type: MessageType::MsgHeartbeatResponse as i32,
+            from: self.member_id,
+            to: self.leader,
+            term: self.term,
+            context: message.context.clone(),
+            ..Message::default()
+        })
+    }
+}
 
 /// The progress of a snapshot installation.
 #[derive(Default)]
@@ -53,5 +79,38 @@ impl SnapshotInstall {
             Some(SnapshotStagingResult::Uncertain(reason)) => Err(FatalError::HalfInstalled(reason.clone())),
             Some(SnapshotStagingResult::Failed(_)) | None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rule_58_installing_member_confirms_only_the_leader_of_its_term() {
+        let followed = FollowedLeader {
+            member_id: 3,
+            leader: 1,
+            term: 7,
+        };
+        let respond = |kind: MessageType, from, term| {
+            followed.respond(&Message {
+                msg_type: kind as i32,
+                from,
+                term,
+                context: b"round".to_vec().into(),
+                ..Message::default()
+            })
+        };
+        let response = respond(MessageType::MsgHeartbeat, 1, 7).expect("a response");
+        assert_eq!(
+            (response.from, response.to, response.term, response.index),
+            (3, 1, 7, 0)
+        );
+        assert_eq!(&response.context[..], b"round");
+        for (from, term) in [(1, 6), (1, 8), (2, 7), (2, 8)] {
+            assert_eq!(respond(MessageType::MsgHeartbeat, from, term), None);
+        }
+        assert_eq!(respond(MessageType::MsgAppend, 1, 7), None);
     }
 }

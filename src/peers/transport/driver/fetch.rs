@@ -2,14 +2,17 @@
 
 use super::TransportState;
 use super::dial::{DialError, OutgoingConnection};
-use crate::limits::snapshots::SKIP_BYTES_PER_SECOND;
+use crate::limits::snapshots::{SKIP_BYTES_PER_SECOND, STREAMLESS_DIAL_TIMEOUT};
 use crate::limits::transport::SNAPSHOT_IO_TIMEOUT;
-use crate::peers::transport::identity::field;
+use crate::peers::transport::identity::{field, truncated};
 use crate::peers::transport::native::{
     FetchRequest, NativeMessage, PAGES_PATH, PageStreamHead, SNAPSHOT_FIELD, SourceMember,
 };
 use bytes::Bytes;
 use ringd_rpc::http::http1::client::ResponseEvent;
+use ringd_runtime::reactor::serve;
+use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -51,6 +54,20 @@ impl IncomingPageStream {
     }
 }
 
+/// Connects to a source. If the streams that this member keeps dialing to it are down too, a firewall probably drops
+/// the attempt. Writes may be waiting for this snapshot, and the leader can deliver one over a connection of its own.
+async fn connect(inner: &TransportState, source: u64, url: &str) -> Result<OutgoingConnection, DialError> {
+    let mut connecting = pin!(OutgoingConnection::connect(url, &inner.local, &inner.fetches, u64::MAX));
+    if let Some(connected) = serve::timeout(STREAMLESS_DIAL_TIMEOUT, connecting.as_mut()).await {
+        return connected;
+    }
+    if inner.member(source).is_some_and(|peer| peer.dialed_streams.get() == 0) {
+        let text = format!("failed to connect to {}: no response", truncated(url));
+        return Err(io::Error::new(io::ErrorKind::TimedOut, text).into());
+    }
+    connecting.await
+}
+
 pub(super) async fn request(
     inner: &Rc<TransportState>,
     source: &SourceMember,
@@ -59,7 +76,7 @@ pub(super) async fn request(
 ) -> Result<(PageStreamHead, IncomingPageStream), PageRequestError> {
     let url = source.urls.iter().cycle().nth(attempt);
     let url = url.ok_or_else(|| PageRequestError::Refused("the source has no URL".to_string()))?;
-    let mut exchange = OutgoingConnection::connect(url, &inner.local, &inner.fetches, u64::MAX).await?;
+    let mut exchange = connect(inner, source.id, url).await?;
     let fields = [
         (field::RAFT_TO, format!("{:x}", source.id)),
         (SNAPSHOT_FIELD, request.encode()),

@@ -26,6 +26,8 @@ pub(super) struct Peer {
     pub pipeline: RefCell<SendQueue>,
     /// Whether the outgoing msgapp stream and message stream are open.
     pub has_stream: [Cell<bool>; 2],
+    /// The number of open streams that this member has dialed.
+    pub dialed_streams: Cell<usize>,
     /// For each stream type, the sequence number of the current stream. A newer stream replaces an older one.
     pub stream_number: [Cell<u64>; 2],
     pub connections: Rc<ConnectionRegistry>,
@@ -53,6 +55,7 @@ impl Peer {
             urls: RefCell::new(UrlPicker::new(urls)),
             pipeline: RefCell::new(SendQueue::new(PeerChannelKind::Pipeline)),
             has_stream: Default::default(),
+            dialed_streams: Cell::new(0),
             stream_number: Default::default(),
             connections: Rc::default(),
             workers: Cell::new(0),

@@ -107,5 +107,8 @@ async fn lend(peer: &Peer, channel: PeerChannelKind, exchange: OutgoingConnectio
         return Ok(());
     };
     let reader = StreamReader::new(socket, response, channel, peer.inner.local.member_id, peer.id);
-    peer.lend(Direction::Incoming(Box::new(reader))).await
+    peer.dialed_streams.update(|count| count + 1);
+    let end = peer.lend(Direction::Incoming(Box::new(reader))).await;
+    peer.dialed_streams.update(|count| count - 1);
+    end
 }

@@ -55,9 +55,11 @@ impl Health {
             if self.divergence.is_raised || root.bytes_in_use() <= HASHED_SNAPSHOT_BYTES_MAX {
                 self.compare_hashes(cx, now);
                 let node = cx.replica.node_ref();
-                let could_help =
-                    node.commit_index() < node.last_index() && node.conf_state().voters.contains(&message.to);
-                let is_needed = could_help && self.divergence.is_commit_stalled(node.term(), node.commit_index(), now);
+                let voters = &node.conf_state().voters;
+                let could_help = node.commit_index() < node.last_index() && voters.contains(&message.to);
+                let is_needed = could_help
+                    && (self.divergence.is_commit_stalled(node.term(), node.commit_index(), now)
+                        || self.divergence.awaits_silent_voters(voters, now));
                 if !self.divergence.may_send_snapshot(is_needed, now) {
                     cx.replica.node().snapshot_sent(message.to, false);
                     continue;
