@@ -33,6 +33,9 @@ pub fn check_directories(config: &Config) -> Result<(), BootError> {
     let snap = snap_directory(data);
     let directories = SnapAndWalDirs::new(OsFileSystem, data, wal);
     let is_without_state = matches!(snap.try_exists(), Ok(false));
+    if is_without_state && data != wal && has_log(data) {
+        return Err(BootError::WalAsDataDirectory(data.clone()));
+    }
     let lacks_plan = is_without_state && wal.join(CONVERSION_DIRECTORY).exists();
     // A conversion has checks of its own. Without its plan, it would discard the staged WAL.
     if !lacks_plan && (snap.join(CONVERSION_DIRECTORY).exists() || directories.needs_import().unwrap_or(true)) {

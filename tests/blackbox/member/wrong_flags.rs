@@ -119,6 +119,18 @@ fn mistyped_directory_is_not_created() {
 }
 
 #[test]
+fn wal_directory_is_not_taken_for_a_new_data_directory() {
+    let volume = tempfile::tempdir().expect("a directory");
+    let mut server = Server::start(Program::Ringd, &[&flag("wal-dir", volume.path())]);
+    server.put("key", "value");
+    server.kill();
+    let data = flag("data-dir", volume.path());
+    for wal in [server.data_directory(), volume.path().join("member/wal")] {
+        expect_refusal(&server, &[&data, &flag("wal-dir", &wal)], volume.path(), "exchanged");
+    }
+}
+
+#[test]
 fn mistyped_data_directory_keeps_the_staged_wal_of_a_conversion() {
     let volume = tempfile::tempdir().expect("a directory");
     let staging = volume.path().join("converting");

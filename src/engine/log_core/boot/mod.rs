@@ -88,6 +88,12 @@ pub enum BootError {
         /// The page file.
         pages: PathBuf,
     },
+    /// The data directory has no member's files, but WAL segments at its top.
+    #[error(
+        "{} holds a WAL, and is no data directory; check that --data-dir and --wal-dir are not exchanged",
+        .0.display()
+    )]
+    WalAsDataDirectory(PathBuf),
     /// The WAL, or its last segments, are missing.
     #[error(
         "{problem}; refusing to start without acknowledged writes. Check --wal-dir and that its volume is mounted. If \
