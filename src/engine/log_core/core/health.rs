@@ -217,7 +217,7 @@ impl Health {
     /// Passes a peer's message to raft if it is valid (safety rule 22).
     pub fn step(&mut self, cx: &mut LogContext, message: Message, now: Duration) {
         let voters = &cx.replica.node_ref().conf_state().voters;
-        self.divergence.on_message(message.from, voters);
+        self.divergence.on_message(message.from, voters, now);
         self.incoming.step(message, cx.replica.node(), cx.state.members(), now);
     }
 

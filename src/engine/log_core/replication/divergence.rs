@@ -7,7 +7,7 @@ use crate::consensus::node::quorum;
 use crate::limits::repair::{HASH_PAUSE_FACTOR, HASH_SILENCE_DIVISOR, HASH_WAIT_ELECTIONS};
 use crate::peer_protocol::hashes::MemberHashes;
 use ringd_base::injected_bug::is_injected;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// This member's knowledge of differences between the members.
@@ -26,8 +26,8 @@ pub struct Divergence {
     current_until: Duration,
     /// When the comparison in progress began, and this member's revision at that time.
     running: Option<(Duration, i64)>,
-    /// The peers that have sent a raft message since that comparison began.
-    heard: BTreeSet<u64>,
+    /// The other voters that have sent a raft message during that comparison, and when they last did.
+    heard: BTreeMap<u64, Duration>,
     /// The term and the commit index when a voter last needed a snapshot, and since when they have been the same.
     last_commit: Option<((u64, u64), Duration)>,
 }
@@ -65,9 +65,9 @@ impl Divergence {
     }
 
     /// Records a raft message from another voter.
-    pub fn on_message(&mut self, from: u64, voters: &[u64]) {
+    pub fn on_message(&mut self, from: u64, voters: &[u64], now: Duration) {
         if self.running.is_some() && voters.contains(&from) {
-            self.heard.insert(from);
+            self.heard.insert(from, now);
         }
     }
 
@@ -75,7 +75,8 @@ impl Divergence {
     /// then too few to outvote this leader, and to commit without the one that needs a snapshot.
     pub fn awaits_silent_voters(&self, voters: &[u64], now: Duration) -> bool {
         let silence = self.election_timeout / HASH_SILENCE_DIVISOR;
-        self.running.is_some_and(|(since, _)| now >= since + silence) && self.heard.len() < quorum(voters.len())
+        let responsive = self.heard.values().filter(|at| now < **at + silence).count();
+        self.running.is_some_and(|(since, _)| now >= since + silence) && responsive < quorum(voters.len())
     }
 
     /// Records a comparison. Returns whether the `members` differ, if it proves either.
@@ -147,15 +148,19 @@ mod tests {
     fn rule_53_comparison_is_awaited_only_while_enough_voters_respond() {
         let (voters, at) = ([1, 2, 3], Duration::from_millis);
         let mut leader = Divergence::new(1, at(1000));
-        leader.on_message(2, &voters);
         assert!(!leader.awaits_silent_voters(&voters, at(5000)));
         assert!(leader.begin(5, at(5000)));
-        // Member 4 is a learner.
-        [3, 4].into_iter().for_each(|id| leader.on_message(id, &voters));
-        assert!(!leader.awaits_silent_voters(&voters, at(5200)));
-        assert!(leader.awaits_silent_voters(&voters, at(5400)));
-        leader.on_message(2, &voters);
-        assert!(!leader.awaits_silent_voters(&voters, at(5400)));
+        // The time, the members that have just responded, and the verdict. Member 4 is a learner.
+        for (now, heard, expected) in [
+            (5200, &[3, 4][..], false),
+            (5400, &[3, 4], true),
+            (5500, &[2, 3], false),
+            (5800, &[3], false),
+            (5900, &[3], true),
+        ] {
+            heard.iter().for_each(|id| leader.on_message(*id, &voters, at(now)));
+            assert_eq!(leader.awaits_silent_voters(&voters, at(now)), expected, "{now}");
+        }
     }
 
     #[test]
