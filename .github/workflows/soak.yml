@@ -92,5 +92,6 @@ jobs:
           path: |
             target/soak.log
             target/etcd-suites/*/*/*.log
+            target/releases/*/logs
             fuzz/artifacts
             /tmp/ringd-test-*.log
