@@ -47,6 +47,16 @@ impl MemoryBudget {
         self
     }
 
+    /// This budget with room for an index that filled the share of releases up to 0.3.0. That share was the same in
+    /// any container, and each 1000 bytes of it are now charged as `permille`.
+    #[must_use]
+    pub(crate) fn with_former_index_limit(mut self, permille: usize) -> MemoryBudget {
+        let former = usize::try_from(self.total).unwrap_or(usize::MAX) / 16 * INDEX_SIXTEENTHS;
+        let limit = former.saturating_add((former / 1000).saturating_mul(permille - 1000));
+        self.log_core.index_max = self.log_core.index_max.max(limit);
+        self
+    }
+
     /// The page store's options for compressing large values.
     pub fn compression(&self, config: &Config) -> CompressionOptions {
         CompressionOptions {
@@ -285,6 +295,16 @@ mod tests {
         assert_eq!([10, 70, 100].map(|index| index_max(0, index, 700)), [88, 154, 154]);
         assert_eq!([44, 120].map(|previous| index_max(0, 100, previous)), [88, 120]);
         assert_eq!(index_max(128, 100, 700), 88);
+    }
+
+    #[test]
+    fn former_index_limit_ignores_the_container_and_follows_the_charge() {
+        let index_max = |flag: u64, permille: usize| {
+            let budget = MemoryBudget::within(256 << 20, flag << 20, REQUEST);
+            budget.with_former_index_limit(permille).log_core.index_max >> 20
+        };
+        assert_eq!([0, 64, 208].map(|flag| index_max(flag, 1000)), [88, 44, 143]);
+        assert_eq!(index_max(64, 1200), 52);
     }
 
     #[test]

@@ -73,7 +73,12 @@ pub fn prepare(
 
 /// Gives the page file of an earlier release, or of a copied directory, the name of etcd's database. Needs the lock.
 pub fn upgrade_layout(config: &Config) -> Result<(), ConversionError> {
-    SnapAndWalDirs::new(OsFileSystem, &config.data_directory, &config.wal_directory).upgrade_layout()
+    let directories = SnapAndWalDirs::new(OsFileSystem, &config.data_directory, &config.wal_directory);
+    // A member must start on a full disk too.
+    if let Err(error) = directories.mark_former_index_limit() {
+        tracing::warn!(%error, "failed to record the key index's former limit; using the current one");
+    }
+    directories.upgrade_layout()
 }
 
 fn log_outcome(outcome: &EtcdImportOutcome, quota_bytes: Option<u64>, took: Duration) {

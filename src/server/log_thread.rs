@@ -19,7 +19,7 @@ use checkpoints::CheckpointThread;
 use ringd_base::io::disk::{Disk, DiskError};
 use ringd_engine::budget::LiveBudget;
 use ringd_engine::consensus::replica::Identity;
-use ringd_engine::conversion::link_old_name;
+use ringd_engine::conversion::{FORMER_INDEX_LIMIT_FILE, link_old_name};
 use ringd_engine::limits::repair::STARTUP_REPAIRS_MAX;
 use ringd_engine::log_core::boot::repair::RepairPlan;
 use ringd_engine::log_core::boot::{self, BootError, BootOptions};
@@ -221,13 +221,13 @@ impl LogThread {
         self.boot.options.memory = self.memory.current().log_core;
         let mut reactor = self.reactor()?;
         let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
-        link_old_name(
-            &OsFileSystem,
-            &boot::directory::snap_directory(&self.boot.data_directory),
-        );
+        let snap = boot::directory::snap_directory(&self.boot.data_directory);
+        link_old_name(&OsFileSystem, &snap);
         let store = MvccStoreHandle::open(core.state().index(), core.pages().path())?;
         reactor.pin(&self.role.cpus);
-        core.share_memory(self.memory.pool(), &self.memory.current());
+        let budget = self.memory.current();
+        core.keep_former_index_limit(&budget, snap.join(FORMER_INDEX_LIMIT_FILE).exists());
+        core.share_memory(self.memory.pool(), &budget);
         core.set_wal_buffer(huge_page::buffer());
         if self.boot_cpus.cpus().len() == 1 {
             // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice.

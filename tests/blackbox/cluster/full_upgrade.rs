@@ -119,6 +119,26 @@ fn keys_still_fit_the_index() {
     });
 }
 
+/// The allocator rounds these keys up by a fifth, which 0.3.0 did not count.
+#[test]
+#[ignore = "needs an earlier release, which `scripts/soak upgrade` builds"]
+fn long_keys_still_fit_the_index() {
+    fill_and_upgrade(&Limit { step: 200, ..INDEX }, async |channel, number| {
+        channel.put(key(number, 1020), "").await;
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier release, which `scripts/soak upgrade` builds"]
+fn short_keys_of_one_lease_still_fit_the_index() {
+    fill_and_upgrade(&Limit { step: 20, ..INDEX }, async |channel, number| {
+        let puts = (0..100).map(|offset| etcd::leased_put(key(number * 100 + offset, 20), "", LEASE));
+        channel
+            .txn(&etcd::txn(puts.map(pb::request_op::Request::RequestPut)))
+            .await;
+    });
+}
+
 #[test]
 #[ignore = "needs an earlier release, which `scripts/soak upgrade` builds"]
 fn keys_of_one_lease_still_fit_the_index() {

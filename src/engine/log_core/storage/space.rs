@@ -72,6 +72,8 @@ pub struct AppliedWrite {
 pub struct StorageSpaceTracker {
     quota_bytes: Option<u64>,
     pub memory: MemoryLimits,
+    /// Set if the index keeps the limit of 0.3.0; see [`index_permille_of_former`].
+    pub former_index_permille: Option<usize>,
     pub scopes: LimitScopes,
     /// A member that is gone and has left its NOSPACE alarm.
     pub abandoned_alarm: Option<u64>,
@@ -102,6 +104,7 @@ impl StorageSpaceTracker {
         StorageSpaceTracker {
             quota_bytes: options.quota_bytes,
             memory: options.memory,
+            former_index_permille: None,
             scopes: LimitScopes::default(),
             abandoned_alarm: None,
             alarm_timeout: options.proposal_timeout(),
@@ -524,9 +527,20 @@ pub fn charged_index_bytes(state: &State, memory: &MemoryLimits) -> usize {
 /// One entry can delete all keys, and is applied whole. The budget allows for twice the share at that peak, so short
 /// keys, whose deletion takes more than they do, count as half of it.
 fn charged_within(state: &State, index_max: usize) -> usize {
-    let held = index_bytes(state) - exempt_index_bytes(state, index_max);
+    with_room_to_delete(index_bytes(state) - exempt_index_bytes(state, index_max), state)
+}
+
+fn with_room_to_delete(held: usize, state: &State) -> usize {
     let deletion = state.keys().live_keys() * DELETION_BYTES + state.keys().live_key_bytes();
     held.max(held.midpoint(deletion))
+}
+
+/// What the index is charged for each 1000 bytes that releases up to 0.3.0 counted, and at least that. They left out
+/// the allocator's rounding, the leases' references to their keys, and the room to delete. It visits every key.
+pub fn index_permille_of_former(state: &State) -> usize {
+    let held = index_bytes(state);
+    let former = held - state.lessor().key_bytes() - state.keys().bytes() + state.keys().former_bytes();
+    (with_room_to_delete(held, state) * 1000).div_ceil(former).max(1000)
 }
 
 /// How much of the tombstones that the last compaction kept does not count against a share of `index_max` bytes. They

@@ -46,18 +46,40 @@ impl Storage {
 }
 
 impl LogCore {
+    /// Gives the index the limit of releases up to 0.3.0, so that what fitted then still fits. Call it at startup,
+    /// before [`Self::share_memory`]. `is_marked` is whether such a release has run on this directory. Otherwise only
+    /// an inherited index that needs the limit gets it, as when this member replaces one that had it.
+    pub fn keep_former_index_limit(&mut self, budget: &MemoryBudget, is_marked: bool) {
+        if !is_marked && !self.is_index_inherited() {
+            return;
+        }
+        let permille = space::index_permille_of_former(&self.cx.state);
+        let limits = budget.with_former_index_limit(permille).log_core;
+        if is_marked || space::charged_index_bytes(&self.cx.state, &limits) < limits.index_max {
+            self.storage.space.former_index_permille = Some(permille);
+        }
+    }
+
+    /// An index that exceeds its limit without the alarm was built under a higher one, as before a restart.
+    fn is_index_inherited(&self) -> bool {
+        let (state, limits) = (&self.cx.state, &self.storage.space.memory);
+        space::charged_index_bytes(state, limits) >= limits.index_max && !state.alarms().is_raised(AlarmType::Nospace)
+    }
+
     /// Resizes all shares to `budget`, and moves the index and the caches into the pool that the serve cores use.
     /// During startup they have their own.
     pub fn share_memory(&mut self, pool: &Pool, budget: &MemoryBudget) {
         let previous = &self.storage.space.memory;
         let index_bytes = space::charged_index_bytes(&self.cx.state, previous);
-        // An index that exceeds its limit without the alarm was built in a larger container, as before a restart.
-        let is_inherited = index_bytes >= previous.index_max && !self.cx.state.alarms().is_raised(AlarmType::Nospace);
+        let is_inherited = self.is_index_inherited();
         let previous_max = if is_inherited { usize::MAX } else { previous.index_max };
-        let budget = &budget.keeping_index(index_bytes, previous_max);
+        let mut budget = budget.keeping_index(index_bytes, previous_max);
+        if let Some(permille) = self.storage.space.former_index_permille {
+            budget = budget.with_former_index_limit(permille);
+        }
         let limits = budget.log_core;
         self.storage.caches = CachePlanner::new(pool, limits.window);
-        self.storage.checkpoints.set_budget(budget);
+        self.storage.checkpoints.set_budget(&budget);
         self.storage.space.memory = limits;
         self.storage.loader.resize_cache(limits.cache);
         self.requests.set_pending_max(limits.pending_max);
