@@ -10,7 +10,7 @@ use ringd_proto::etcdserverpb::{
     request_op::Request, response_op::Response,
 };
 
-pub fn put(key: &'static str, value: &'static str) -> PutRequest {
+pub fn put(key: impl Into<Bytes>, value: &'static str) -> PutRequest {
     PutRequest {
         key: key.into(),
         value: value.into(),

@@ -111,7 +111,7 @@ fn interrupted_index_walk_is_completed_after_a_restart() {
         let mut member = Member::new();
         let name = |key: i64| format!("{:03}", key * 7 % KEYS);
         for key in 0..2 * KEYS {
-            member.put(put(name(key).leak(), "v")).unwrap();
+            member.put(put(name(key), "v")).unwrap();
         }
         // Deletes the first half of the keys at revision 402.
         member.delete(delete("000", "100"));
@@ -123,7 +123,7 @@ fn interrupted_index_walk_is_completed_after_a_restart() {
         assert_eq!(progress[0], CompactionProgress::More, "the walk needs no records");
         assert_eq!(progress.contains(&CompactionProgress::Finished(403)), steps > 6);
         for key in 0..later_keys {
-            member.put(put(format!("later{key}").leak(), "v")).unwrap();
+            member.put(put(format!("later{key}"), "v")).unwrap();
         }
         member.checkpoint();
         member.restart();
