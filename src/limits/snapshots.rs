@@ -27,7 +27,7 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub const SOURCE_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a silent sender keeps a receiver from a snapshot that it could get elsewhere.
 pub const SENDER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How long a receiver dials a source that it has no stream from. That allows for the round trips of TLS between regions.
+/// How long a receiver dials a source that it has no stream from. That allows for a TLS handshake between regions.
 pub const STREAMLESS_DIAL_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long an interrupted transfer can resume: the leader repeats its offer, and the source keeps its checkpoint.
 pub const RESUME_TIME: Duration = Duration::from_secs(30);

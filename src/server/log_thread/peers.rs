@@ -89,8 +89,8 @@ impl PeerPort {
         !self.inputs.is_empty() || self.streams.has_work()
     }
 
-    /// Runs `restart`, which may take longer than any timeout, while another thread keeps the streams alive and responds
-    /// to the heartbeats of `leader`.
+    /// Runs `restart`, which may take longer than any timeout, while another thread keeps the streams alive and
+    /// responds to the heartbeats of `leader`.
     pub fn during_restart<T>(&mut self, began: Instant, leader: FollowedLeader, restart: impl FnOnce() -> T) -> T {
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {

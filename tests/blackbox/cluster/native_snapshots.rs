@@ -269,15 +269,19 @@ fn leader_keeps_its_quorum_while_the_receiver_installs() {
     let term = |cluster: &Cluster| block_on(cluster.status(0)).expect("a status").raft_term;
     let before = term(&cluster);
     cluster.members[1].kill();
-    // An installation syncs its directories at least four times, which then takes over two election timeouts.
-    mount.delay_directory_syncs(Duration::from_secs(3));
+    // The log core's restart syncs a directory several times before the snapshot counts as applied.
+    mount.delay_directory_syncs(Duration::from_secs(5));
     proxies.heal();
     let is_logged = |message| cluster.members[2].log().contains(message);
-    wait::until("the installation begins", || is_logged("applying snapshot"));
-    wait::until("the installation ends", || {
-        cluster.members[0].call::<()>(RANGE, &get("absent"));
-        is_logged("applied snapshot")
+    let threads = format!("/proc/{}/task", cluster.members[2].process_id());
+    let read = || cluster.members[0].call::<()>(RANGE, &get("absent"));
+    wait::until("a thread stands in for the restarting log core", || {
+        read();
+        let mut threads = fs::read_dir(&threads).expect("a process").flatten();
+        threads.any(|thread| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"streams\n"))
     });
+    read();
+    assert!(is_logged("applying snapshot") && !is_logged("applied snapshot"));
     mount.delay_directory_syncs(Duration::ZERO);
     cluster.members[0].put("after", "");
     assert_eq!(term(&cluster), before);
