@@ -38,9 +38,20 @@ fn put_and_verify(server: &Server, keys: Range<usize>) {
     });
 }
 
+/// Before Linux 6.19, ext4 mounts no device with sectors above a memory page. `scripts/soak kernels` has a newer one.
+fn sector_sizes() -> &'static [u32] {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("the kernel's version");
+    let numbers = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
+    if numbers.lt([6, 19]) {
+        eprintln!("Linux {} allows only sectors of up to 4 KiB", release.trim());
+        return &[4 << 10];
+    }
+    &[4 << 10, 16 << 10, 64 << 10]
+}
+
 #[test]
 fn data_on_large_sectors_survives_a_kill_and_the_offline_commands() {
-    for sector_bytes in [4 << 10, 16 << 10, 64 << 10] {
+    for &sector_bytes in sector_sizes() {
         let Some(mount) = MountedFileSystem::ext4_with_sectors(1 << 30, sector_bytes) else {
             return;
         };
