@@ -15,7 +15,8 @@ mod watch_cache;
 
 use crate::audit::Nanos;
 use crate::flags::{CommandError, parse, require};
-use crate::resource::APISERVERS;
+use crate::objects::generator::PODS_MAX;
+use crate::resource::{APISERVERS, KubeResourceKind};
 use options::Options;
 use serde_json::Value;
 
@@ -36,6 +37,10 @@ enum InFlightCallTag {
 pub fn main(scenario: &str, arguments: &[String]) -> Result<(), CommandError> {
     let options: Options = parse(scenario, arguments, &[])?;
     require(matches!(options.endpoints.len(), 1 | 3), "--endpoints: one or three")?;
+    require(
+        options.objects(KubeResourceKind::Pods) <= PODS_MAX,
+        format!("--nodes times --pods-per-node must be at most {PODS_MAX}"),
+    )?;
     let report = run::run(&options)?;
     eprint!("{}", summary(&report));
     println!("{report}");

@@ -8,12 +8,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 const NODES_MAX: u64 = 3_000_000;
-pub const PODS_PER_NODE: u64 = 4;
-const _: () = assert!(NODES_MAX * PODS_PER_NODE <= crate::objects::generator::PODS_MAX);
 
 /// Creates the objects of a Kubernetes cluster that the store lacks, then behaves as its three apiservers: per node a
-/// Lease renewal every 10 s and a Node update every 5 minutes, 4 pods per node with one pod write per 100 nodes and
-/// second, Events on leases, consistent reads, watches with progress requests, and compactions.
+/// Lease renewal every 10 s and a Node update every 5 minutes, one pod write per 100 nodes and second, Events on
+/// leases, consistent reads, watches with progress requests, and compactions.
 /// Prints JSON on stdout and a summary on stderr. Exits with 1 when a connection failed, a read was stale, or an event
 /// was lost, out of order or wrong. After a late or failed request it exits with 0, and "aborted" has the reason.
 #[derive(Debug, clap::Parser)]
@@ -30,6 +28,9 @@ pub struct Options {
     pub data_dir: Option<PathBuf>,
     #[arg(long, default_value = "5000", value_parser = within(3..=NODES_MAX))]
     pub nodes: u64,
+    /// Enlarges the store and the lists, but not the rate of requests
+    #[arg(long, default_value = "4", value_parser = within(1..=1000_u64))]
+    pub pods_per_node: u64,
     /// Reads only probe the revision; with 1.37 they get the object, watches have prev_kv, and each Txn has a get in
     /// its failure branch
     #[arg(long, default_value = "1.38", value_parser = KubernetesVersion::parse)]
@@ -100,7 +101,7 @@ impl Options {
             KubeResourceKind::Leases => self.nodes,
             _ if self.heartbeats_only => 0,
             KubeResourceKind::Nodes => self.nodes,
-            KubeResourceKind::Pods => self.nodes * PODS_PER_NODE,
+            KubeResourceKind::Pods => self.nodes * self.pods_per_node,
             KubeResourceKind::Events => 0,
         }
     }
@@ -158,10 +159,18 @@ mod tests {
     }
 
     #[test]
+    fn more_pods_per_node_add_objects_but_no_writes() {
+        let options = parse("--nodes 50000 --pods-per-node 40").unwrap();
+        assert_eq!(options.objects(KubeResourceKind::Pods), 2_000_000);
+        assert_eq!(options.write_rate(KubeResourceKind::Pods).round(), 500.0);
+    }
+
+    #[test]
     fn invalid_flags_are_rejected() {
         for flags in [
             "--nodes 0",
             "--nodes",
+            "--pods-per-node 0",
             "--nodes --relist",
             "--seconds nan",
             "--relist maybe",

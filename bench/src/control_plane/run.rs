@@ -52,6 +52,8 @@ struct ControlPlane<'a> {
     metrics: Metrics,
     relist: Option<ApiserverRestart>,
     aborted: Option<String>,
+    /// The first failed call aborts the run, so this counts it and those that were in flight beside it.
+    failed: u64,
 }
 
 pub fn run(options: &Options) -> io::Result<Value> {
@@ -103,6 +105,7 @@ impl<'a> ControlPlane<'a> {
             metrics: Metrics::new(start..start + nanos(options.seconds)),
             relist: None,
             aborted: None,
+            failed: 0,
             began: Instant::now(),
         }
     }
@@ -202,6 +205,7 @@ impl<'a> ControlPlane<'a> {
                 .record_event(delivery.resource, delivery.write.due, delivery.arrived);
         }
         if let Some(error) = error {
+            self.failed += 1;
             self.abort(format!("a request failed: {error}"), now);
         }
         Ok(())
@@ -274,6 +278,7 @@ impl<'a> ControlPlane<'a> {
         report["node_count"] = json!(self.options.nodes);
         report["pod_count"] = json!(self.options.objects(KubeResourceKind::Pods));
         report["aborted"] = json!(self.aborted);
+        report["failed"] = json!(self.failed);
         report["refused"] = json!(self.traffic.refused);
         report["conflicts"] = json!(self.traffic.conflicts);
         report["compactions"] = json!(self.compactor.compactions);

@@ -1,6 +1,6 @@
 //! The command line of the `objects` scenarios.
 
-use super::generator::MEAN_BYTES;
+use super::generator::VALUE_BYTES;
 use crate::flags::{ADDRESS, or_zero, seconds, within};
 use crate::kubernetes::KubernetesVersion;
 use crate::process::ServerProcessIds;
@@ -34,8 +34,8 @@ pub struct Options {
     /// Pods
     #[arg(long, default_value = "30000", value_parser = within(1..=10_000_000_u64))]
     pub keys: u64,
-    /// Their mean size, 5000 to 1000000
-    #[arg(long, default_value = "10000", value_parser = within(MEAN_BYTES))]
+    /// Their mean size, up to 1000000; below 5000, each value is that many random bytes
+    #[arg(long, default_value = "10000", value_parser = within(VALUE_BYTES))]
     pub value_bytes: usize,
     /// Random bytes in every version, as with encryption at rest
     #[arg(long)]
@@ -105,7 +105,7 @@ mod tests {
     fn invalid_flags_are_rejected() {
         for flags in [
             "--keys 0",
-            "--value-bytes 256",
+            "--value-bytes 7",
             "--rate 0",
             "--seconds nan",
             "--address ,",

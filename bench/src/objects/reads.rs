@@ -55,6 +55,7 @@ pub fn get(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Val
     let mut latency = histogram();
     let (mut noise, mut key) = (SeededRng::of(&[options.seed]), Vec::new());
     let (mut sent, mut bytes, mut refused) = (0, 0, 0);
+    let bytes_min = options.value_bytes.min(*MEAN_BYTES.start()) as u64 / 2;
     let (start, began) = (options.sample_usage()?, Instant::now());
     loop {
         let now = Instant::now();
@@ -75,7 +76,7 @@ pub fn get(options: &Options, generator: &KubeObjectGenerator) -> io::Result<Val
                 refused += 1;
                 return Ok(());
             }
-            if found.rows != 1 || key_hash(&found.key) != hash || found.value_bytes < *MEAN_BYTES.start() as u64 / 2 {
+            if found.rows != 1 || key_hash(&found.key) != hash || found.value_bytes < bytes_min {
                 return Err(io::Error::other(
                     "a pod is missing: run objects-load with the same --keys and --seed",
                 ));

@@ -31,6 +31,8 @@ const NAME_FACTOR: u64 = 8_868_113;
 const NAME_FACTOR_INVERSE: u64 = 7925777;
 /// The range of mean pod sizes that the generator supports.
 pub const MEAN_BYTES: RangeInclusive<usize> = 5000..=1_000_000;
+/// Values that are too small for a pod are random, and have exactly the size that was asked for.
+pub const VALUE_BYTES: RangeInclusive<usize> = 8..=*MEAN_BYTES.end();
 const REPLICAS: u64 = 30;
 /// Pods are numbered as concurrent rollouts create them: a burst from each Deployment in turn.
 const CONCURRENT_ROLLOUTS: u64 = 4;
@@ -78,6 +80,8 @@ const STAGES: [PodLifecycleStage; 8] = [
 pub struct KubeObjectGenerator {
     seed: u64,
     incompressible: bool,
+    /// The size of all values, if it is below [`MEAN_BYTES`].
+    small_bytes: Option<usize>,
     deployments: Vec<Deployment>,
     /// The managedFields JSON of a pod's status.
     kubelet_fields: String,
@@ -111,6 +115,7 @@ impl KubeObjectGenerator {
         KubeObjectGenerator {
             seed,
             incompressible,
+            small_bytes: (mean_bytes < *MEAN_BYTES.start()).then_some(mean_bytes),
             deployments: (0..count).map(deployment).collect(),
             kubelet_fields: format!(r#"{{"f:conditions":{{{}}},"f:status":{rest}}}"#, conditions.join(",")),
             nodes: NodeTemplates::new(seed),
@@ -142,7 +147,13 @@ impl KubeObjectGenerator {
 
     /// Appends a pod's value.
     pub fn value(&self, object: u64, version: u64, out: &mut Vec<u8>) {
-        let (start, pod) = (out.len(), self.pod(object, version));
+        let start = out.len();
+        if let Some(bytes) = self.small_bytes {
+            out.resize(start + bytes, 0);
+            SeededRng::of(&[self.seed, 4, object, version]).fill(&mut out[start..]);
+            return;
+        }
+        let pod = self.pod(object, version);
         let Deployment { metadata, spec, .. } = pod.deployment;
         out.extend_from_slice(b"k8s\0");
         out.pair(1, "v1", "Pod");

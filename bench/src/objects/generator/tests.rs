@@ -122,6 +122,14 @@ fn incompressible_values_share_nothing() {
 }
 
 #[test]
+fn values_too_small_for_a_pod_have_the_exact_size_and_differ() {
+    let generator = KubeObjectGenerator::new(1, OBJECTS, 512, false);
+    let values = [(0, 0), (0, 1), (1, 0)].map(|(object, version)| value(&generator, object, version));
+    assert!(values.iter().all(|value| value.len() == 512));
+    assert_eq!(HashSet::from(values).len(), 3);
+}
+
+#[test]
 fn values_depend_on_seed_object_and_version_only() {
     let generate = |seed, objects, version| value(&KubeObjectGenerator::new(seed, objects, 10_000, false), 5, version);
     assert_eq!(generate(1, 10, 3), generate(1, 1000, 3));
