@@ -19,6 +19,8 @@ class Benchmark:
     program: str
     summary: str
     tools: tuple[str, ...] = ("taskset",)
+    # The arguments that make it an alias of another benchmark.
+    preset: tuple[str, ...] = ()
 
 
 BENCHMARKS = {
@@ -44,9 +46,9 @@ BENCHMARKS = {
     "inspect": Benchmark("inspecting", "ringctl on large snapshots, and the first screen of its page"),
     "accounting": Benchmark("accounting", "the CPU cost of load accounting and of the audit log"),
     "stages": Benchmark("stages", "CPU time per call, by stage", ("taskset", "perf")),
-    "builds": Benchmark("builds", "two ringd binaries on small values"),
-    "replication": Benchmark("replication", "two ringd binaries and etcd on writes", ("taskset", "openssl")),
-    "commits": Benchmark("commits", "two commits on the microbenchmarks", ("git", "cargo")),
+    "builds": Benchmark("builds.command", "a build against an older one and etcd; fails if it is worse"),
+    "replication": Benchmark("builds.command", "`builds --set writes`", ("taskset", "openssl"), ("--set=writes",)),
+    "commits": Benchmark("builds.command", "`builds --set micro`", ("git", "cargo"), ("--set=micro",)),
     "clients": Benchmark("bench/clients.sh", "ringd-client against the etcd-client crate", ("cargo",)),
     "cross-check": Benchmark("crosscheck", "ringd-bench against other load generators", ("taskset", "go")),
     "executors": Benchmark("scripts/executors", "ringd's reactor against other runtimes, at commit 0d3650a", ()),
@@ -58,7 +60,7 @@ HELP_FLAGS = {"-h", "--help"}
 
 
 def usage() -> str:
-    rows = "".join(f"  {name:15}{benchmark.summary}\n" for name, benchmark in BENCHMARKS.items())
+    rows = "".join(f"  {name:17}{benchmark.summary}\n" for name, benchmark in BENCHMARKS.items())
     return (
         f"usage: scripts/bench NAME [ARGUMENTS]\n\n{rows}\n"
         f"`scripts/bench NAME --help` lists a benchmark's arguments. Without a name, `{DEFAULT}` runs.\n"
@@ -77,7 +79,8 @@ def parse(name: str, words: list[str]) -> argparse.Namespace:
     for option in plan.OPTIONS:
         option.add_to(parser)
     command = " ".join([parser.prog, *words]).replace(f"{ROOT}/", "")
-    arguments = argparse.Namespace(**ABSENT | vars(parser.parse_args(words)), run=plan.run, command=command)
+    given = parser.parse_args([*BENCHMARKS[name].preset, *words])
+    arguments = argparse.Namespace(**ABSENT | vars(given), run=plan.run, command=command)
     for option in plan.OPTIONS:
         option.complete(arguments)
     return arguments
