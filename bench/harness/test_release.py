@@ -1,6 +1,5 @@
 """Tests of `scripts/bench release`: the choice of sizes on model servers, the runner, and what is published."""
 
-import argparse
 import json
 import re
 import unittest
@@ -9,11 +8,14 @@ from dataclasses import replace
 from unittest import mock
 from xml.etree import ElementTree
 
-from .figures import Json
+from . import repeatable
+from .__main__ import parse
+from .figures import Figure, Json
 from .machine import ROOT, Failure
 from .network import ISOLATED
 from .release import ladder, plan, publish, report, saturation, steps
 from .release.publish import update_perf
+from .runner import Runner
 from .test_support import InDirectory
 
 ETCD = "etcd 3.7.5"
@@ -99,7 +101,7 @@ class Ladder(unittest.TestCase):
 class Running(InDirectory):
     def run_steps(self, results: Json, rounds: mock.Mock, minutes: float = 0) -> Json:
         runner = replace(self.runner(minutes=minutes), results=results)
-        arguments = argparse.Namespace(quick=False, probe=False, apiserver_bench=None, three_nodes=(1000, 1000))
+        arguments = parse("release", ["--three-nodes=1000,1000", "--steal-retries=0"])
         trials = mock.MagicMock()
         trials().__enter__().run = lambda nodes, is_long: trial(nodes, is_long, nodes / 25)
         measure = mock.Mock(side_effect=lambda _, step, name: getattr(rounds, step.name)(name))
@@ -131,12 +133,12 @@ class Saturation(InDirectory):
         results = model_results() | {"steps": {}, "finished": []}
         with mock.patch.object(steps, "measure_round", measure):
             chosen = [step for step in plan.STEPS if step.name == "everyday"]
-            steps.Steps(replace(self.runner(), results=results), argparse.Namespace()).run(chosen)
+            steps.Steps(replace(self.runner(), results=results), parse("release", ["--steal-retries=0"])).run(chosen)
         return results, rates
 
     def test_both_servers_get_the_highest_rate_that_saturates_neither(self) -> None:
         results, rates = self.run_paced(lambda rate: rate / 60)
-        self.assertEqual(rates, [100] * 2 + [50] * 2 + [25] * 6)
+        self.assertEqual(rates, [100] * 2 + [50] * 2 + [25] * 10)
         self.assertIn("25 updates/s | 0.025 ms | 0.025 ms |", report.headline_table(results))
         self.assertIn("| CPU | 0 % (0–0) | 41.7 % (41.7–41.7) |", report.perf_regions(results)["load"])
         self.assertNotIn("saturated", report.machine_list(results))
@@ -179,6 +181,48 @@ class Saturation(InDirectory):
         members = [mock.Mock(cpu_seconds=lambda: now / 8)] * 3
         with mock.patch.object(saturation, "time", mock.Mock(monotonic=lambda: now)):
             self.assertEqual(saturation.with_server_busy(members, 5, load), {"reads": 1, "server_busy": 0.375})
+
+
+class Headlines(InDirectory):
+    def run_steps(self, *words: str) -> tuple[Json, set[tuple[object, ...]]]:
+        """Returns the results, and the step, server, seconds and last flag of the rounds."""
+        rounds = set()
+
+        def measure(runner: Runner, step: plan.Short, name: str) -> Json:
+            rounds.add((step.name, name, runner.settings.seconds, *getattr(step.workloads.get(""), "flags", ())[-1:]))
+            return {"rate": 1}
+
+        def probe(_runner: Runner, name: str, _workload: object) -> Json:
+            return {"streams": 16 if name == ETCD else 256}
+
+        results = model_results() | {"steps": {}, "finished": []}
+        chosen = [step for step in plan.STEPS if step.name in ("pods", "mixed", "killed")]
+        with mock.patch.object(steps, "measure_round", measure), mock.patch.object(repeatable, "probe_streams", probe):
+            steps.Steps(replace(self.runner(), results=results), parse("release", list(words))).run(chosen)
+        return results, rounds
+
+    def test_headline_has_five_long_rounds_at_each_servers_best_concurrency(self) -> None:
+        results, rounds = self.run_steps()
+        self.assertEqual([len(results["steps"][step][ETCD]) for step in ("pods", "mixed", "killed")], [5, 3, 5])
+        expected = {("pods", "ringd", 20, 256), ("pods", ETCD, 20, 16), ("mixed", ETCD, 4, 1), ("killed", ETCD, 4)}
+        self.assertLessEqual(expected, rounds)
+        self.assertIn(f"chosen by probes: ringd 768, {ETCD} 48", report.machine_list(results))
+
+    def test_options_shorten_the_headlines(self) -> None:
+        results, rounds = self.run_steps("--rounds=2", "--seconds=3", "--no-probes")
+        self.assertEqual(len(results["steps"]["pods"][ETCD]), 2)
+        self.assertIn(("pods", ETCD, 3), rounds)
+
+    def test_lead_is_the_range_of_the_rounds_and_is_never_rounded_up(self) -> None:
+        runs = [[{"value": value} for value in each] for each in ((799, 2000), (100, 200))]
+        cells = [report.lead_cell(runs, Figure("", "value", unit)) for unit in ("/s", "ms")]
+        self.assertEqual(cells, ["7.9–10×", "0.1–0.12×"])
+        self.assertIn("| 800/s | 200/s | 4–4× |", report.headline_table(model_results()))
+
+    def test_round_that_kept_its_steal_time_is_named(self) -> None:
+        results = model_results()
+        results["steps"]["put"] = {"ringd": [{"steal": 0.05}, {"steal": 0.01}]}
+        self.assertIn("2 % steal time: put (1 of 2, up to 5.0 %)", report.machine_list(results))
 
 
 class Publishing(InDirectory):

@@ -1,8 +1,11 @@
-"""Measures every published comparison with etcd in one run of about an hour, on an otherwise idle machine.
+"""Measures every published comparison with etcd in one run of about 90 minutes, on an otherwise idle machine.
 
 A complete run is written into PERF.md, README.md and docs/images/headlines.svg. Every run leaves results.json, which is
 saved after each round, tables.md and headlines.svg in target/release-figures/<time>/. A round that ends in an error is
 repeated once, and PERF.md names it; if it fails again, the other steps still run.
+
+Headlines have --rounds of --seconds, and the other steps three short rounds. At full load, probes find each server's
+best number of requests in flight. A round with over 2 % steal time is repeated, and PERF.md says if it stayed above.
 
 A step that measures latencies starts again with a lighter load if a server uses over 70 % of its core or falls behind.
 If the lightest load saturates a server too, PERF.md says so, and the step has no headline.
@@ -18,7 +21,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from .. import options
+from .. import options, repeatable
 from ..figures import OURS, Json
 from ..large_cluster.command import node_counts
 from ..machine import Failure, results_folder
@@ -45,6 +48,10 @@ OPTIONS = (
         Option(f"--{step.name}-nodes", step.first_nodes, "of the first probes: RINGD,ETCD", QUICK_NODES, type=size_pair)
         for step in plan.LARGE
     ),
+    Option("--rounds", repeatable.ROUNDS, "of a headline", type=options.at_least(1)),
+    Option("--seconds", repeatable.SECONDS, "of a headline's round", type=options.at_least(1.0)),
+    repeatable.NO_PROBES,
+    repeatable.STEAL_RETRIES,
     Option("--minutes", 0.0, "skips what would end later"),
     Option("--only", None, "a step; may be repeated", action="append", choices=[step.name for step in plan.STEPS]),
     Option("--probe", False, "only probes the sizes of the large clusters"),

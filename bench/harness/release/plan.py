@@ -1,4 +1,4 @@
-"""The steps of a release run. Budgets are in seconds on two slow cores, for all servers and with their setup."""
+"""The steps of a release run. Budgets are in seconds on two slow cores, for three rounds of all servers, with setup."""
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
@@ -47,6 +47,11 @@ class Short:
     # Only a step that must not saturate a server names its load. If it does saturate one, `lighter` replaces it.
     load: str = ""
     lighter: "Short | None" = None
+    # A headline has the rounds of --rounds. If its `seconds` are mere measuring time, --seconds replaces them.
+    is_headline: bool = False
+    is_timed: bool = True
+    # Whether each server gets the number of requests in flight that suits it best.
+    is_probed: bool = False
 
 
 @dataclass(frozen=True)
@@ -99,12 +104,12 @@ class Paced(Updates):
 
 def reads(members: int, load: str) -> Short:
     case = partial(Reads, title="", shown=(), at_follower=False, family="reads", members=members, tls=True)
-    return Short("reads", 125, {name: case(name, case=name) for name in ("get", "many")}, load=load)
+    return Short("reads", 125, {name: case(name, case=name) for name in ("get", "many")}, load=load, is_headline=True)
 
 
 def paced(rate: int) -> Short:
     updates = Paced("everyday", "", (), NO_HEARTBEATS, compacts=False, members=3, tls=True, rate=rate)
-    return Short("everyday", 65, {"": updates}, FEW_PODS, load=f"{rate} updates/s")
+    return Short("everyday", 65, {"": updates}, FEW_PODS, load=f"{rate} updates/s", is_headline=True)
 
 
 def first_unsaturated(*steps: Short) -> Short:
@@ -126,21 +131,25 @@ WATCHED = replace(
     objects.CLUSTER, name="watches", flags=("--watchers", WATCHES, "--streams", 16, *NO_HEARTBEATS), compacts=False
 )
 INCOMPRESSIBLE = replace(objects.CLUSTER, flags=objects.INCOMPRESSIBLE)
+KILLED = clients(Fault(kill_and_restart, ("follower", "own")))
+STORE: dict[str, Workload[Any]] = {"": objects.STORE, "import": objects.IMPORT}
 THREE = Large("three", 1510, "Three members, mutual TLS, ten minutes", 3, 600, 120, (50_000, 1_500))
 SINGLE = Large("single", 465, "One member, two minutes", 1, 120, 40, (130_000, 4_500))
 LARGE = (THREE, SINGLE)
 STEPS: tuple[Short | Large, ...] = (
     first_unsaturated(reads(3, "three members"), reads(1, "one member")),
-    Short("pods", 200, {"": objects.CLUSTER}, PODS, seconds=8, has_epoll=True),
+    Short("pods", 200, {"": objects.CLUSTER}, PODS, seconds=8, has_epoll=True, is_headline=True, is_probed=True),
     Short("mixed", 65, {"": MIXED}, FEW_PODS, seconds=4),
     Short("watches", 50, {"": WATCHED}, FEW_PODS, seconds=4),
     first_unsaturated(*map(paced, PACED_RATES)),
-    Short("killed", 60, clients(Fault(kill_and_restart, ("follower", "own"))), seconds=DOWN_SECONDS + 1),
+    Short("killed", 60, KILLED, seconds=DOWN_SECONDS + 1, is_headline=True, is_timed=False),
     Short("frozen", 55, clients(Fault(freeze))),
     Short("rolling", 80, clients(Fault(restart_all, ("all",))), seconds=7),
     Short("flood", 125, FLOODS, FLOOD_PODS),
-    Short("store", 120, {"": objects.STORE, "import": objects.IMPORT}, STORED_PODS, seconds=0),
-    Short("put", 45, {"": SinglePuts("put", "", ())}),
+    Short("store", 120, STORE, STORED_PODS, seconds=0, is_headline=True, is_timed=False),
+    Short("put", 45, {"": SinglePuts("put", "", ())}, is_headline=True),
     *LARGE,
-    Short("incompressible", 150, {"": INCOMPRESSIBLE}, PODS, seconds=8, is_optional=True),
+    Short(
+        "incompressible", 150, {"": INCOMPRESSIBLE}, PODS, seconds=8, is_optional=True, is_headline=True, is_probed=True
+    ),
 )

@@ -2,10 +2,12 @@
 
 import statistics
 from dataclasses import dataclass, replace
+from decimal import ROUND_DOWN, Context
 
 from .. import charts, figures, tables
 from ..figures import OURS, OURS_ON_EPOLL, SCALES, Figure, Json, digits, markdown_table
 from ..large_cluster.search import is_sustained
+from ..repeatable import CONNECTIONS, paired_ratios, steal_note
 from . import ladder, plan
 from .saturation import is_saturated
 
@@ -89,6 +91,7 @@ LARGE_FIGURES = (
     Figure("peak RSS", "rss_bytes", "MiB"),
     Figure("peak disk", "data_bytes", "MiB"),
 )
+LEAD = "ringd's lead"
 WITH_TLS = "three members, mutual TLS"
 NODES = Figure("Simulated nodes of four pods", "node_count", "")
 HEADLINES = (
@@ -155,12 +158,26 @@ def medians(results: Json) -> dict[Headline, list[float]]:
     return found
 
 
+def lead_cell(runs: list[list[Json]], figure: Figure) -> str:
+    """The range of ringd's lead in the rounds, which is below 1 where it loses. A single run has none."""
+    ours, theirs = runs
+    # Only rates are better when they are higher.
+    ratios = paired_ratios(*((ours, theirs) if figure.unit == "/s" else (theirs, ours)), figure.path)
+    return f"{cut(min(ratios))}–{cut(max(ratios))}×" if len(ratios) > 1 else "–"
+
+
+def cut(ratio: float) -> str:
+    """Two significant digits, never rounded up."""
+    return digits(float(Context(prec=2, rounding=ROUND_DOWN).create_decimal(f"{ratio:.6g}")))
+
+
 def headline_table(results: Json) -> str:
-    rows = [
-        [each.figure.title, each.condition, *(figures.median_and_range([value], each.figure.unit) for value in values)]
-        for each, values in medians(results).items()
-    ]
-    return markdown_table(["figure", "condition", *servers(results)], rows)
+    rows = []
+    for each, values in medians(results).items():
+        cells = [figures.median_and_range([value], each.figure.unit) for value in values]
+        runs = [headline_runs(results, each, name) for name in servers(results)]
+        rows.append([each.figure.title, each.condition, *cells, lead_cell(runs, each.figure)])
+    return markdown_table(["figure", "condition", *servers(results), LEAD], rows)
 
 
 def headline_image(results: Json) -> str:
@@ -173,7 +190,7 @@ def headline_image(results: Json) -> str:
         ]
         panels.append(replace(charts.bars(headline.figure.title, "", {about: drawn}, width=420), legend={}))
     title = f"{' and '.join(servers(results))} on one machine with {results['machine']['cores']} cores"
-    about = "Node counts are single runs, the rest medians of three. "
+    about = "Node counts are single runs, the rest medians of rounds. "
     about += "Members share one core, or two for the nodes and the first start."
     return charts.image(title, about, panels, columns=2)
 
@@ -184,8 +201,8 @@ def group_table(results: Json, groups: tuple[Group, ...]) -> str:
         runs = [counted_runs(results, group.step, name) for name in (group.ours, servers(results)[-1])]
         title = with_load(results, group.step, group.title)
         for figure in group.figures if all(runs) else ():
-            rows.append([title, figure.title, *(figures.cell(each, figure) for each in runs)])
-    return markdown_table(["workload", "figure", *servers(results)], rows)
+            rows.append([title, figure.title, *(figures.cell(each, figure) for each in runs), lead_cell(runs, figure)])
+    return markdown_table(["workload", "figure", *servers(results), LEAD], rows)
 
 
 def failure_cell(trials: list[Json]) -> str:
@@ -218,6 +235,11 @@ def machine_list(results: Json) -> str:
     machine = results["machine"]
     run = f"{machine['time'][:10]}, {results['version']}, {tables.commit_of(results)}"
     lines = [*tables.hardware_lines(results)[:2], run]
+    for step, found in results.get("probes", {}).items():
+        chosen = ", ".join(f"{name} {CONNECTIONS * each['streams']}" for name, each in found.items())
+        lines.append(f"requests in flight for {step}, chosen by probes: {chosen}")
+    if note := steal_note({step: sum(runs.values(), []) for step, runs in results["steps"].items()}):
+        lines.append(note)
     if saturated := saturated_steps(results):
         lines.append(f"latencies of a saturated server: {', '.join(saturated)}")
     if unfinished := [step.name for step in plan.STEPS if step.name not in results["finished"]]:

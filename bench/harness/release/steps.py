@@ -7,10 +7,12 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from .. import repeatable
 from ..figures import OURS, OURS_ON_EPOLL, ROUNDS_MIN, Json
 from ..large_cluster.search import describe
 from ..machine import Failure, say
-from ..runner import Runner
+from ..object_runs import Pods
+from ..runner import Runner, Settings
 from ..runs import clock
 from ..workloads import Round
 from . import ladder
@@ -39,15 +41,37 @@ class Steps:
         self.runner, self.arguments = runner, arguments
         self.results: Json = runner.results
         self.etcd: str = self.results["references"][-1]
+        self.guard = repeatable.StealGuard(0 if runner.settings.quick else arguments.steal_retries)
 
     def log(self, message: str) -> None:
         say(f"[{clock(time.monotonic() - self.runner.settings.began)}] {message}")
 
+    def settings(self, step: Short) -> Settings:
+        if self.runner.settings.quick:
+            return self.runner.settings
+        rounds = self.arguments.rounds if step.is_headline else ROUNDS_MIN
+        seconds = self.arguments.seconds if step.is_headline and step.is_timed else step.seconds
+        return replace(self.runner.settings, seconds=seconds, rounds=rounds, keys=step.pods)
+
+    def names(self, step: Short) -> list[str]:
+        return [OURS, self.etcd, *([OURS_ON_EPOLL] if step.has_epoll else [])]
+
+    def has_probes(self, step: Short) -> bool:
+        return step.is_probed and not self.arguments.no_probes and not self.runner.settings.quick
+
+    def budget(self, step: Short | Large) -> float:
+        """With the rounds of this run and the probes, but without the rounds that steal time repeats."""
+        if isinstance(step, Large) or self.runner.settings.quick:
+            return step.budget
+        settings = self.settings(step)
+        longer = (settings.seconds - step.seconds) * len(self.names(step)) * len(step.workloads)
+        return settings.rounds * (step.budget / ROUNDS_MIN + longer) + step.budget * self.has_probes(step)
+
     def run(self, steps: list[Short | Large]) -> None:
         steps = [step for step in steps if step.name not in self.results["finished"]]
         for index, step in enumerate(steps):
-            remaining = sum(each.budget for each in steps[index:])
-            self.log(f"{step.name}: budget {clock(step.budget)}, of {clock(remaining)} for the remaining steps")
+            remaining = sum(map(self.budget, steps[index:]))
+            self.log(f"{step.name}: budget {clock(self.budget(step))}, of {clock(remaining)} for the remaining steps")
             if self.run_short(step) if isinstance(step, Short) else self.run_large(step):
                 self.results["finished"].append(step.name)
             self.runner.save()
@@ -71,25 +95,40 @@ class Steps:
         finally:
             signal.alarm(0)
 
+    def repeated(self, title: str, seconds_max: float, work: Callable[[], Json]) -> Json | None:
+        return next(filter(None, (self.attempt(title, seconds_max, work) for _ in range(ATTEMPTS))), None)
+
+    def tuned(self, runner: Runner, step: Short, name: str) -> Short | None:
+        """The step at the concurrency that suits the server best. None if the probes failed."""
+        if not self.has_probes(step):
+            return step
+        workload = step.workloads[""]
+        assert isinstance(workload, Pods)
+        probe = partial(repeatable.probe_streams, runner, name, workload)
+        if not (found := self.repeated(f"probes of {step.name} on {name}", 2 * ROUND_SECONDS_MAX, probe)):
+            return None
+        self.results.setdefault("probes", {}).setdefault(step.name, {})[name] = found
+        return replace(step, workloads={"": repeatable.with_streams(workload, found["streams"])})
+
     def run_short(self, step: Short) -> bool:
         """Returns whether all rounds were measured. Those of an unfinished attempt or a heavier load are replaced."""
-        if not self.has_time(step.name, step.budget):
+        if not self.has_time(step.name, self.budget(step)):
             return False
-        settings = self.runner.settings
-        if not settings.quick:
-            settings = replace(settings, seconds=step.seconds, rounds=ROUNDS_MIN, keys=step.pods)
-        names = [OURS, self.etcd, *([OURS_ON_EPOLL] if step.has_epoll else [])]
+        settings, names = self.settings(step), self.names(step)
         runs: Json = {name: [] for name in names}
         self.results["steps"][step.name] = runs
+        self.results.get("probes", {}).pop(step.name, None)
         if step.load:
             self.results.setdefault("loads", {})[step.name] = step.load
+        seconds_max = (ROUND_SECONDS_MAX + settings.seconds * len(step.workloads)) * (1 + self.guard.retries)
         with replace(self.runner, settings=settings).scope() as runner:
+            chosen = {name: tuned for name in names if (tuned := self.tuned(runner, step, name))}
+            if len(chosen) < len(names):
+                return False
             for name in names * settings.rounds:
                 title = f"{step.name} on {name}"
-                for _ in range(ATTEMPTS):
-                    if run := self.attempt(title, ROUND_SECONDS_MAX, partial(measure_round, runner, step, name)):
-                        break
-                else:
+                measure = partial(self.guard.measure, title, partial(measure_round, runner, chosen[name], name))
+                if not (run := self.repeated(title, seconds_max, measure)):
                     return False
                 if step.lighter and is_saturated(run) and not settings.quick:
                     self.log(f"{title}: saturated with {step.load}; starting again with {step.lighter.load}")
