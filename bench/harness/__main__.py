@@ -29,6 +29,9 @@ BENCHMARKS = {
     ),
     "compare": Benchmark("compare", "ringd against etcd on many more workloads, with a report"),
     "large-cluster": Benchmark("large_cluster.command", "the control plane of a large Kubernetes cluster"),
+    "largest-cluster": Benchmark(
+        "large_cluster.largest", "50 000 nodes with two million pods on three members", ("taskset", "openssl")
+    ),
     "shapes": Benchmark("shapes.command", "CPU time and memory beside etcd, on many shapes of work at two sizes"),
     "endurance": Benchmark(
         "endurance.command", "an hour with every feature on, and a fault a minute", ("iptables", "ss")

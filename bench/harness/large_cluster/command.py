@@ -66,6 +66,7 @@ OPTIONS = (
     Option("--fixed-nodes", [5000, 100_000], "ringd's fixed sizes", quick=[100], type=node_counts),
     Option("--fixed-etcd-nodes", [5000, 10_000], "etcd's fixed sizes", quick=[100], type=node_counts),
     Option("--nodes", 256_000, "of the phases and ringd's first search step", quick=500, type=node_count),
+    Option("--pods-per-node", PODS_PER_NODE, "in every part", type=options.at_least(1)),
     Option("--etcd-nodes", 8000, "of etcd's first search step", quick=100, type=node_count),
     Option("--heartbeat-nodes", 1_000_000, "of the part heartbeats", quick=1000, type=node_count),
     Option("--scaling-pods", [100_000, 1_000_000], "separated by commas", quick=[400], type=pod_counts),

@@ -13,7 +13,7 @@ from ..runner import Runner
 from ..server import RESTART_SECONDS, Place, settle
 from . import scaling
 from .search import describe, search
-from .store import PODS_PER_NODE, QUOTA_BYTES, DiskTooSmall, StoreServer
+from .store import QUOTA_BYTES, DiskTooSmall, StoreServer
 
 PHASES = ("steady", "relist", "faulty")
 ETCD = "etcd"
@@ -57,6 +57,7 @@ class Measurement:
         program, *own_flags = runner.programs[name]
         flags += map(str, own_flags)
         new = partial(StoreServer, kind=name, kubernetes=arguments.kubernetes, settle_seconds=self.settle_seconds)
+        new = partial(new, pods_per_node=arguments.pods_per_node)
         with temporary_directory(kept or runner.work) as temporary:
             directory = kept.resolve() if kept else temporary
             place = Place.kept(directory / "peer-port.json")
@@ -82,7 +83,7 @@ class Measurement:
     def run_on_shared_store(self, server: StoreServer) -> None:
         parts, nodes = self.arguments.only, self.arguments.nodes
         sizes = sorted(self.arguments.scaling_pods) if "scaling" in parts else []
-        for pods in (size for size in sizes if size <= nodes * PODS_PER_NODE):
+        for pods in (size for size in sizes if size <= nodes * server.pods_per_node):
             self.scaling(server, pods)
         for phase in (phase for phase in PHASES if phase in parts):
             with self.attempt(f"{phase} on {server.kind}"):
@@ -90,7 +91,7 @@ class Measurement:
         if "search" in parts:
             with self.attempt(f"search on {server.kind}"):
                 self.search(server, nodes)
-        for pods in (size for size in sizes if size > nodes * PODS_PER_NODE):
+        for pods in (size for size in sizes if size > nodes * server.pods_per_node):
             self.scaling(server, pods)
 
     @contextlib.contextmanager

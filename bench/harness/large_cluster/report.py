@@ -70,11 +70,15 @@ def cell(rounds: list[Json], path: str, unit: str) -> str:
     return figures.cell([] if any(run.get("aborted") for run in rounds) else rounds, Figure("", path, unit))
 
 
-def columns(servers: Json, objects: str = "nodes", per_node: int = 1) -> dict[str, list[Json]]:
+def pod_count(run: Json) -> int:
+    return int(run.get("pod_count", run["node_count"] * PODS_PER_NODE))
+
+
+def columns(servers: Json, by_pods: bool = False) -> dict[str, list[Json]]:
     """The rounds of each server and size under their heading, ordered by size."""
     sizes = sorted({run["node_count"] for runs in servers.values() for run in runs})
     return {
-        f"{name}, {digits(nodes * per_node)} {objects}": rounds
+        f"{name}, {digits(pod_count(rounds[0]))} pods" if by_pods else f"{name}, {digits(nodes)} nodes": rounds
         for nodes in sizes
         for name, runs in servers.items()
         if (rounds := by_size(runs).get(nodes))
@@ -188,9 +192,9 @@ def faulty_section(servers: Json) -> list[str]:
 
 
 def scaling_section(servers: Json) -> list[str]:
-    measured = columns(servers, "pods", PODS_PER_NODE)
+    measured = columns(servers, by_pods=True)
     rows = [[title, *(cell(rounds, path, unit) for rounds in measured.values())] for title, path, unit in SCALING_ROWS]
-    text = "Idle unless stated, with a Node and a Lease for every four pods. The new member has the generator's core."
+    text = "Idle unless stated, with a Node and a Lease for each node's pods. The new member has the generator's core."
     skipped = {f"Not measured: {run['skipped']}." for rounds in measured.values() for run in rounds if "skipped" in run}
     return [text, markdown_table(["", *measured], rows), *sorted(skipped)]
 

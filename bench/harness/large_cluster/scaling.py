@@ -16,7 +16,8 @@ from ..figures import Json
 from ..machine import Failure, temporary_directory
 from ..process import allocated_bytes, metrics, until
 from ..server import Server
-from .store import PODS_PER_NODE, PODS_PREFIX, DiskTooSmall, StoreServer
+from .search import NODES_MIN
+from .store import PODS_PREFIX, DiskTooSmall, StoreServer
 
 TIMEOUT_SECONDS = 1800
 COPY_BYTES = 1 << 20
@@ -27,9 +28,9 @@ LOAD_FLAGS = ("--warm-up", 0, "--compact-interval", 0, "--events-per-write", 0, 
 
 
 def measure(server: StoreServer, pods: int, history_seconds: float) -> Json:
-    nodes = pods // PODS_PER_NODE
+    nodes = max(NODES_MIN, pods // server.pods_per_node)
     server.grow(nodes)
-    result: Json = {"node_count": nodes, "planned_seconds": history_seconds}
+    result: Json = {"node_count": nodes, "pod_count": nodes * server.pods_per_node, "planned_seconds": history_seconds}
     # The first compaction removes the history of earlier runs, so that the timed one has a known amount.
     first_revision, _ = compact(server)
     server.control_plane(nodes, history_seconds, *LOAD_FLAGS)

@@ -9,12 +9,13 @@ from ..machine import Failure, say
 from ..server import CORES, Server, settle
 
 PODS_PREFIX = b"/registry/pods/"
+# The default of ringd-bench.
 PODS_PER_NODE = 4
 GIB = 2**30
 # Above any store here, so that the disk is the only limit.
 QUOTA_BYTES = 128 * GIB
-# An upper estimate of a node's share of ringd's page file: its Node, its Lease and its pods.
-STORE_BYTES_PER_NODE = 16_000
+# An upper estimate of a pod's share of ringd's page file, with that of the Nodes and Leases.
+STORE_BYTES_PER_POD = 4_000
 DISK_MARGIN_BYTES = 2 * GIB
 # How much longer than its measurement a run may take, which includes loading the store.
 OVERRUN_SECONDS_MAX = 3600
@@ -30,6 +31,7 @@ class StoreServer(Server):
     kind: str
     kubernetes: str
     settle_seconds: float
+    pods_per_node: int = PODS_PER_NODE
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -47,10 +49,10 @@ class StoreServer(Server):
 
     def grow(self, nodes: int) -> None:
         """Loads the missing objects, and waits for the checkpoints that follow."""
-        missing_nodes = nodes - self.pods() // PODS_PER_NODE
+        missing_nodes = nodes - self.pods() // self.pods_per_node
         # A run ends with a few pods deleted, which the next run creates again.
         if missing_nodes > nodes / 1000:
-            self.require_disk(missing_nodes * STORE_BYTES_PER_NODE, f"loading {nodes} nodes")
+            self.require_disk(missing_nodes * self.pods_per_node * STORE_BYTES_PER_POD, f"loading {nodes} nodes")
             load = self.control_plane(nodes, 0)["load"]
             say(f"{self.kind}: created {load['created']} objects in {load['seconds']:.0f} s")
             self.settle()
@@ -61,4 +63,6 @@ class StoreServer(Server):
     def control_plane(self, nodes: int, seconds: float, *flags: object) -> Json:
         flags = ("--nodes", nodes, "--seconds", seconds, "--data-dir", self.data, *flags)
         flags += ("--kubernetes", self.kubernetes)
+        # Older load generators lack the flag.
+        flags += ("--pods-per-node", self.pods_per_node) if self.pods_per_node != PODS_PER_NODE else ()
         return dict(self.load("control-plane", *flags, seconds_max=seconds + OVERRUN_SECONDS_MAX))
