@@ -28,13 +28,14 @@ from ..options import Option, UsageError
 from ..programs import tool
 from ..release.plan import FLOOD_PODS
 from ..repeatable import StealGuard
-from ..runner import Runner
+from ..runner import Runner, Settings
 from ..workloads import Round, Workload
 from . import micro, report
 from .report import ETCD, OLD
 from .rows import ROWS, SETS, SMALL, FullLoad, Small
 
 SETTLE_SECONDS = 2
+QUICK_KEYS = 1_000
 # Beyond --minutes: filling the stores that are measured, and criterion's analysis.
 MICRO_OVERRUN_SECONDS = 60
 
@@ -125,8 +126,10 @@ def open_runner(arguments: argparse.Namespace, rows: list[Workload[Any]]) -> Run
         servers[f"{path.name} ({len(servers) + 1})" if path.name in (*servers, ETCD) else path.name] = path
     if not arguments.no_etcd and any(map(runs_on_etcd, rows)):
         servers[ETCD] = arguments.etcd or tool("reference")
-    runner = Runner.open(arguments, servers)
-    runner.settings.settle_seconds = SETTLE_SECONDS
+    # The runner's own quick form would override the rows' heartbeats and requests in flight.
+    keys = arguments.keys or (QUICK_KEYS if arguments.quick else None)
+    settings = Settings("default", arguments.seconds, arguments.rounds, keys, SETTLE_SECONDS)
+    runner = Runner.open(arguments, servers, settings)
     for name in (OURS, OLD) if arguments.epoll else ():
         runner.programs[f"{name} on epoll"] = (*runner.programs[name], "--io-driver=epoll")
     runner.keep("replication" if arguments.set == "writes" else "builds", arguments.output, probes={}, failures={})
