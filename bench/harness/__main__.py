@@ -28,6 +28,7 @@ BENCHMARKS = {
         "release.command", "the figures of PERF.md and the README, in one run", ("taskset", "openssl")
     ),
     "compare": Benchmark("compare", "ringd against etcd on many more workloads, with a report"),
+    "hosts": Benchmark("hosts.command", "the headlines on your own machines, over SSH, with all cores", ("openssl",)),
     "large-cluster": Benchmark("large_cluster.command", "the control plane of a large Kubernetes cluster"),
     "largest-cluster": Benchmark(
         "large_cluster.largest", "50 000 nodes with two million pods on three members", ("taskset", "openssl")

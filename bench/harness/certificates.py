@@ -3,17 +3,13 @@
 import contextlib
 import os
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from . import grpc
 from .process import output_of
 
 NEW_CERTIFICATE = ("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
-EXTENSIONS = (
-    "basicConstraints=critical,CA:FALSE",
-    "subjectAltName=IP:127.0.0.1",
-    "extendedKeyUsage=serverAuth,clientAuth",
-)
+EXTENSIONS = ("basicConstraints=critical,CA:FALSE", "extendedKeyUsage=serverAuth,clientAuth")
 
 
 @contextlib.contextmanager
@@ -32,10 +28,11 @@ def mutual_tls(directory: pathlib.Path) -> Iterator[None]:
         os.environ.update(before)
 
 
-def certify(directory: pathlib.Path, name: str) -> tuple[str, str]:
+def certify(directory: pathlib.Path, name: str, addresses: Sequence[str] = ("127.0.0.1",)) -> tuple[str, str]:
     """Returns the files of a new certificate and its key. The CA in `directory` signs all but its own."""
     certificate, key = (str(directory / f"{name}.{suffix}") for suffix in ("pem", "key"))
-    signing = ["-CA", directory / "ca.pem", "-CAkey", directory / "ca.key", *(f"-addext={each}" for each in EXTENSIONS)]
+    extensions = (*EXTENSIONS, "subjectAltName=" + ",".join(f"IP:{address}" for address in addresses))
+    signing = ["-CA", directory / "ca.pem", "-CAkey", directory / "ca.key", *(f"-addext={each}" for each in extensions)]
     files = ("-out", certificate, "-keyout", key)
     output_of(*NEW_CERTIFICATE, "-subj", f"/CN={name}", *files, *(() if name == "ca" else signing))
     return certificate, key

@@ -112,7 +112,7 @@ def asking(stream, address, method, request):
 
 def connect(address, timeout):
     host, port = address.rsplit(":", 1)
-    plain = socket.create_connection((host, int(port)), timeout=timeout)
+    plain = socket.create_connection((host.strip("[]"), int(port)), timeout=timeout)
     if TLS not in os.environ:
         return plain
     context = ssl.create_default_context()

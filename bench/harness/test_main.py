@@ -30,7 +30,7 @@ class EntryPoint(unittest.TestCase):
     def test_released_script_runs_its_benchmark(self) -> None:
         # `executors` would check out another commit, and the others never had a script.
         unscripted = {"goals", "lost-volume", "release", "endurance", "shapes", "large-store", "replication"}
-        unscripted |= {"inspect", "largest-cluster"}
+        unscripted |= {"inspect", "largest-cluster", "hosts"}
         for name in BENCHMARKS.keys() - {"executors"} - unscripted:
             with self.subTest(name):
                 self.assertIn(f"scripts/bench {name} ", run_script(SCRIPT_NAMES.get(name, name), "--help").stdout)
