@@ -134,7 +134,7 @@ class Saturation(unittest.TestCase):
 
     def test_each_resource_is_named_with_its_host(self) -> None:
         self.assertEqual(self.verdict(), "nothing")
-        self.assertEqual(self.verdict(client_busy=0.95), "a client (d)")
+        self.assertEqual(self.verdict(client_busy=0.95), "a client's thread (d)")
         self.assertEqual(self.verdict(b=usage(log=0.9)), "the log core (b)")
         self.assertEqual(self.verdict(c=usage(disk=0.9), a=usage(sent=99)), "the network (a), the disk (c)")
 
@@ -164,10 +164,10 @@ class Saturation(unittest.TestCase):
         text = f"12 (a) b) S 1 2 3 4 5 6 7 8 9 10 {2 * counters.TICKS_PER_SECOND} {counters.TICKS_PER_SECOND} 0"
         self.assertEqual(counters.parse_task(text), ("a) b", 3))
 
-    def test_generators_that_do_not_coincide_are_not_summed(self) -> None:
-        first = {"calls": 100, "seconds": 10, "ended": 10, "p50_us": 1, "p90_us": 5, "p99_us": 6}
-        run = deployment.combine([first, first | {"ended": 20, "p50_us": 2, "p99_us": 5}])
-        self.assertEqual((run["rate"], run["p50_us"], run["p99_us"]), (10, 2, 6))
+    def test_generators_have_the_summed_rate_the_slowest_percentiles_and_their_skew(self) -> None:
+        first = {"calls": 100, "rate": 10, "seconds": 10, "ended": 10, "p50_us": 1, "p90_us": 5, "p99_us": 6}
+        run = deployment.combine([first, first | {"ended": 12, "p50_us": 2, "p99_us": 5}])
+        self.assertEqual((run["rate"], run["p50_us"], run["p99_us"], run["skew"]), (20, 2, 6, 0.2))
 
     def test_tile_has_the_range_of_the_ratio(self) -> None:
         runs = {

@@ -9,7 +9,8 @@ from .layout import Layout
 SATURATED = 0.85
 # Each has a heading in the table, and a name in a sentence.
 RESOURCES = {
-    "client": ("client", "a client"),
+    "client": ("client's thread", "a client's thread"),
+    "client_cpus": ("client's CPUs", "a client's CPUs"),
     "log_core": ("log core", "the log core"),
     "serve_core": ("serve core", "a serve core"),
     "member_cpus": ("member's CPUs", "a member's CPUs"),
@@ -36,7 +37,7 @@ def shares(layout: Layout, cores: int | None, links: list[Json], usage: Json, ge
         note("client", generator["host"], generator["client_busy"])
     for client in layout.clients:
         if any(generator["host"] == client.host.name for generator in generators):
-            note("client", client.host.name, taken(client.host.name, client.cpus))
+            note("client_cpus", client.host.name, taken(client.host.name, client.cpus))
     for member in layout.members:
         host = member.host.name
         note("member_cpus", host, taken(host, member.cpus[:cores]))

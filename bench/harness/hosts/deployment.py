@@ -231,12 +231,12 @@ def remove_processes(hosts: dict[str, Host]) -> None:
 def combine(reports: list[Json]) -> Json:
     """One run from the reports of its generators. Each percentile is that of the slowest.
 
-    The measured periods do not quite coincide, so a sum of rates would be too high. The calls are therefore divided by
-    the time from the first period's beginning to the last one's end."""
-    span = max(each["ended"] for each in reports) - min(each["ended"] - each["seconds"] for each in reports)
-    calls = sum(each["calls"] for each in reports)
+    Generators that end late have the server to themselves for a moment, so the sum of the rates may be too high by up
+    to `skew`, which the report warns of."""
+    ends = [each["ended"] for each in reports]
     run: Json = {
         key: reports[0][key] for key in ("heartbeats", "event_delay", "watches_cancelled") if key in reports[0]
     }
     run |= {key: max(each[key] for each in reports) for key in LATENCIES}
-    return run | {"calls": calls, "rate": calls / span, "generators": len(reports)}
+    run |= {key: sum(each[key] for each in reports) for key in ("calls", "rate")}
+    return run | {"generators": len(reports), "skew": (max(ends) - min(ends)) / reports[0]["seconds"]}

@@ -11,10 +11,10 @@ from ..figures import OURS, SCALES, Figure, Json, Table, digits, median_and_rang
 from . import bottleneck, plan
 from .bottleneck import RESOURCES, SATURATED
 
-STOLEN_SHARE_MAX = 0.02
+STOLEN_SHARE_MAX, SKEW_MAX = 0.02, 0.05
 SATURATION_METHOD = (
     f"The share of each resource that was in use, on the host where it was largest; from {SATURATED:.0%} on it counts "
-    "as saturated. A client is a load generator's thread, or all CPUs of its host. The log core and the serve cores "
+    "as saturated. A client's thread is its busiest load generator. The log core and the serve cores "
     "are threads of ringd. The disk is in use while a request is in flight, so an SSD may still take more in parallel. "
     "The network is measured against the rate of one TCP stream in the preflight. If nothing is saturated, the calls "
     "in flight wait for round trips and syncs. If a client is, the server might have done more."
@@ -49,6 +49,9 @@ def warnings(results: Json) -> list[str]:
         found.append(
             f"In {stolen} of {len(runs)} runs, a hypervisor took over {STOLEN_SHARE_MAX:.0%} of a host's CPUs."
         )
+    for title, server, each in all_runs(results, "headlines", "cores"):
+        if (skew := max(run["skew"] for run in each)) > SKEW_MAX:
+            found.append(f"{title}: the rate of {server} may be {skew:.0%} too high, as its generators ended apart.")
     return found
 
 
@@ -173,15 +176,12 @@ def core_charts(results: Json) -> Iterator[Chart]:
                 )
                 yield about["cores"], run["rate"], tip
 
-    # A scale of bytes has its ticks at the powers of two.
-    axes = (
-        Axis("--cores of each member", "bytes", lambda count: f"{count:g}" * (count >= 1)),
-        Axis("calls per second", show=report.short),
-    )
+    across = Axis("--cores of each member", show=lambda count: "" if count % 1 else f"{count:g}")
+    up = Axis("calls per second", show=report.short)
     for load in plan.SCALED:
         measured = [about for name, about in workloads(results, "cores").items() if name.startswith(f"{load.name}-")]
         note = "a member has only one CPU here, so there is one point" if len(measured) == 1 else ""
-        yield lines(load.title, note, *axes, report.drawn(results, {OURS: measured}, points))
+        yield lines(load.title, note, across, up, report.drawn(results, {OURS: measured}, points))
 
 
 def checks(results: Json) -> str:

@@ -113,13 +113,14 @@ class Updates(Load):
 
 
 class ParallelUpdates(Updates):
-    """Each generator has its own pods. The first also sends the heartbeats and compacts."""
+    """Each generator has its own pods. None sends heartbeats, whose setup would make it start later than the others."""
 
     def run(self, runner: HostsRunner, deployment: Deployment) -> Json:
         generators = []
         for index, client in enumerate(generator_slots(runner.layout)):
-            only_updates = ("--heartbeat-rate", 0, "--compact-interval", 0) if index else ()
-            generators.append(self.generator(runner, client, "--watchers", 0, "--seed", index + 1, *only_updates))
+            flags = ("--watchers", 0, "--heartbeat-rate", 0, "--seed", index + 1)
+            # The first compacts for all.
+            generators.append(self.generator(runner, client, *flags, *(("--compact-interval", 0) if index else ())))
         return self.update(runner, deployment, generators)
 
 
@@ -181,12 +182,12 @@ def interleaved(slots: list[Client]) -> list[Client]:
 
 WITH_WATCHES = (RATE, P99, HEARTBEAT_P99, CANCELLED, CPU, MEMORY)
 FULL_LOAD = Updates("pods", "Updates of 10 KB pods", WITH_WATCHES)
-PARALLEL = ParallelUpdates("parallel", "Pod updates from all clients, no watches", (RATE, P99, CPU), pods=FEW_PODS)
+PARALLEL = ParallelUpdates("parallel", "Only pod updates, from all clients", (RATE, P99, CPU), pods=FEW_PODS)
 GETS = Gets("gets", "Linearizable gets from all clients", (RATE, P99, CPU))
 HEADLINES = Group(
     "headlines",
     "Headlines",
-    lambda measured: f"Medians and ranges of {figures.extent(measured)}, on fresh members with mutual TLS.",
+    lambda measured: f"{figures.extent(measured)} on fresh members with mutual TLS: the median and the range.",
     (
         FULL_LOAD,
         Updates("incompressible", "Updates of incompressible pods", WITH_WATCHES, flags=INCOMPRESSIBLE),

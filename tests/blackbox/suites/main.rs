@@ -69,6 +69,11 @@ fn benchmark_harness_passes_its_tests() {
 }
 
 #[test]
+fn benchmark_runs_on_hosts_through_sshd() {
+    run("tests/hosts/run");
+}
+
+#[test]
 fn packages_pass_their_tests() {
     run("python3 packaging/test_packages.py --verbose");
 }
