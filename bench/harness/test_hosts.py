@@ -2,6 +2,7 @@
 
 import argparse
 import ast
+import json
 import os
 import platform
 import shutil
@@ -223,6 +224,18 @@ class Agent(InDirectory):
         opened.process.terminate()
         with self.assertRaisesRegex(connection.HostLost, "its agent was stopped"):
             opened.receive(60)
+        self.assert_clean(child)
+
+    def test_request_that_blocks_does_not_delay_the_cleanup(self) -> None:
+        opened = self.open()
+        child = self.start_child(opened)
+        # The agent waits a minute for the response of this member.
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            request = {"method": "count", "arguments": [f"127.0.0.1:{silent.getsockname()[1]}", "/", {}]}
+            opened.send(json.dumps(request).encode() + b"\n")
+            with silent.accept()[0]:
+                opened.hang_up()
+                opened.process.wait(30)
         self.assert_clean(child)
 
     def test_programs_inherit_no_variables(self) -> None:

@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 
-import lab
 from case import OnHosts
 
 ONE_MEMBER = ("--members", "a")

@@ -17,12 +17,11 @@ import select
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
+import traceback
 import uuid
 from pathlib import Path
-from typing import Any
 
 from .. import grpc, machine
 from ..figures import Json
@@ -35,6 +34,9 @@ DIRECTORY_PREFIX = "ringd-bench-"
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 PR_SET_PDEATHSIG = 1
 LOG_END_BYTES = 2000
+FAREWELL_SECONDS = 10
+# The requests that create or remove files and processes. The cleanup waits for the end of such a request.
+CHANGES = ("create_directory", "sync_latency", "append", "start", "remove")
 
 
 class Agent:
@@ -54,15 +56,14 @@ class Agent:
         base = Path(os.path.expanduser(parent)).resolve()
         if not base.is_dir():
             raise Failure(f"{base} is not a directory; create it, or name another with --directory")
-        # The name is recorded first, so that a signal between the two steps leaves nothing behind.
-        self._directory = base / f"{DIRECTORY_PREFIX}{uuid.uuid4().hex[:12]}"
+        directory = base / f"{DIRECTORY_PREFIX}{uuid.uuid4().hex[:12]}"
         try:
-            self._directory.mkdir(mode=0o700)
+            directory.mkdir(mode=0o700)
         except OSError as error:
-            self._directory = None
             raise Failure(f"failed to create a directory in {base}: {error.strerror}") from error
-        os.chdir(self._directory)
-        return str(self._directory)
+        self._directory = directory
+        os.chdir(directory)
+        return str(directory)
 
     def describe(self) -> Json:
         # sshd sets this to the address and port of the client, and then those of the server.
@@ -172,50 +173,66 @@ class Agent:
             shutil.rmtree(self._directory)
 
 
-def read_requests(requests: "queue.Queue[bytes]", silence_seconds: float) -> None:
-    """Runs in a thread, so that the end of the connection also interrupts a request. Empty lines are heartbeats."""
-    pending = bytearray()
-    with contextlib.suppress(OSError):
-        while select.select([0], [], [], silence_seconds)[0] and (received := os.read(0, 1 << 20)):
+class Server:
+    """The main thread reads, and cleans up. Another thread serves the requests, so none of them can delay the cleanup.
+
+    A signal only wakes the main thread. An exception from its handler could be lost before a blocking call."""
+
+    def __init__(self) -> None:
+        self.agent = Agent()
+        self.requests: queue.Queue[bytes] = queue.Queue()
+        self.changing = threading.Lock()
+        self.responding = threading.Lock()
+        self.wakeups, self.wake = os.pipe()
+        os.set_blocking(self.wake, False)
+
+    def respond(self, response: Json) -> None:
+        line = memoryview(b"\n" + MARKER + json.dumps(response).encode() + b"\n")
+        with self.responding, contextlib.suppress(OSError):
+            while line:
+                line = line[os.write(1, line) :]
+
+    def serve_requests(self) -> None:
+        try:
+            self.respond({"result": "ready"})
+            while True:
+                request = json.loads(self.requests.get())
+                try:
+                    with self.changing if request["method"] in CHANGES else contextlib.nullcontext():
+                        response = {"result": getattr(self.agent, request["method"])(*request["arguments"])}
+                except (Failure, OSError, subprocess.SubprocessError) as error:
+                    response = {"error": str(error)}
+                self.respond(response)
+        except Exception:
+            traceback.print_exc()
+        finally:
+            os.write(self.wake, b".")
+
+    def read_requests(self, silence_seconds: float) -> None:
+        """Returns at the end of the input, after a silence or when woken. Empty lines are heartbeats."""
+        pending = bytearray()
+        while select.select([0, self.wakeups], [], [], silence_seconds)[0] == [0] and (received := os.read(0, 1 << 20)):
             pending += received
             if b"\n" in received:
                 *lines, pending = pending.split(b"\n")
                 for line in filter(None, lines):
-                    requests.put(bytes(line))
-    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+                    self.requests.put(bytes(line))
 
-
-def respond(response: Json) -> None:
-    line = memoryview(b"\n" + MARKER + json.dumps(response).encode() + b"\n")
-    while line:
-        line = line[os.write(1, line) :]
-
-
-def stop(*_: object) -> None:
-    # A second signal must not interrupt the cleanup.
-    for number in STOP_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
-    sys.exit()
+    def run(self, silence_seconds: float) -> None:
+        signal.set_wakeup_fd(self.wake)
+        for number in STOP_SIGNALS:
+            signal.signal(number, lambda *_: None)
+        threading.Thread(target=self.serve_requests, daemon=True).start()
+        with contextlib.suppress(OSError):
+            self.read_requests(silence_seconds)
+        # The lock is never released, so no request can start a process or create a file afterwards.
+        self.changing.acquire()
+        self.agent._clean_up()
+        # The alarm ends the agent if nobody reads its output any more.
+        signal.alarm(FAREWELL_SECONDS)
+        self.respond({"is_clean": True})
+        os._exit(0)
 
 
 def serve(silence_seconds: float) -> None:
-    agent = Agent()
-    requests: queue.Queue[bytes] = queue.Queue()
-    for number in STOP_SIGNALS:
-        signal.signal(number, stop)
-    try:
-        respond({"result": "ready"})
-        threading.Thread(target=read_requests, args=(requests, silence_seconds), daemon=True).start()
-        while True:
-            request: dict[str, Any] = json.loads(requests.get())
-            try:
-                response = {"result": getattr(agent, request["method"])(*request["arguments"])}
-            except (Failure, OSError, subprocess.SubprocessError) as error:
-                response = {"error": str(error)}
-            respond(response)
-    finally:
-        with contextlib.suppress(SystemExit):
-            stop()
-        agent._clean_up()
-        with contextlib.suppress(OSError):
-            respond({"is_clean": True})
+    Server().run(silence_seconds)

@@ -161,7 +161,7 @@ class Host:
             self.process.wait(1)
         lines = os.pread(self.errors.fileno(), 1 << 20, 0).decode(errors="replace").strip().splitlines()
         if self.is_clean:
-            return "its agent was stopped"
+            return ": ".join(["its agent was stopped", *lines[-1:]])
         if self.process.returncode is None:
             return "it does not respond"
         return " ".join(lines[-2:]) or f"the connection ended with status {self.process.returncode}"
