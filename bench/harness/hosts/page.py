@@ -13,11 +13,13 @@ from .bottleneck import RESOURCES, SATURATED
 
 STOLEN_SHARE_MAX, SKEW_MAX = 0.02, 0.05
 SATURATION_METHOD = (
-    f"The share of each resource that was in use, on the host where it was largest; from {SATURATED:.0%} on it counts "
-    "as saturated. A client's thread is its busiest load generator. The log core and the serve cores "
-    "are threads of ringd. The disk is in use while a request is in flight, so an SSD may still take more in parallel. "
-    "The network is measured against the rate of one TCP stream in the preflight. If nothing is saturated, the calls "
-    "in flight wait for round trips and syncs. If a client is, the server might have done more."
+    f"A resource counts as saturated from {SATURATED:.0%} on. If none is, the calls in flight wait for round trips and "
+    "syncs. If a client is, the server might have done more."
+)
+USE_METHOD = (
+    "The share of each resource, on the host where it was largest. A client's thread is its busiest load generator. "
+    "The log core and the serve cores are threads of ringd. The disk is in use while a request is in flight, so an SSD "
+    "may still take more in parallel. The network is measured against the rate of one TCP stream before the loads."
 )
 
 
@@ -113,13 +115,19 @@ def links(results: Json) -> Table:
 
 
 def saturation(results: Json) -> Table:
+    runs = all_runs(results, "headlines", "cores")
+    rows = [[title, server, bottleneck.verdict(bottleneck.medians(each))] for title, server, each in runs]
+    return Table("What saturated", SATURATION_METHOD, ["workload", "server", "saturated"], rows, texts=3)
+
+
+def use(results: Json) -> Table:
     rows = []
     for title, server, runs in all_runs(results, "headlines", "cores"):
         found = bottleneck.medians(runs)
         shares = [f"{math.floor(100 * found[each]['share'])} %" if each in found else "–" for each in RESOURCES]
-        rows.append([title, server, bottleneck.verdict(found), *shares])
-    headings = ["workload", "server", "saturated", *(heading for heading, _ in RESOURCES.values())]
-    return Table("What saturated", SATURATION_METHOD, headings, rows, texts=3)
+        rows.append([title, server, *shares])
+    headings = ["workload", "server", *(heading for heading, _ in RESOURCES.values())]
+    return Table("What was in use", USE_METHOD, headings, rows)
 
 
 def headline_charts(results: Json) -> list[Chart]:
@@ -219,6 +227,7 @@ def html(results: Json) -> str:
         report.section("Latency against offered load", latency, latency_charts(results)),
         report.section("Throughput against --cores", cores, core_charts(results)),
         sheet(saturation(results)),
+        sheet(use(results)),
         sheet(latency_table(results)),
         sheet(links(results)),
         checks(results),

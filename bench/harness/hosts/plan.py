@@ -218,7 +218,7 @@ def core_counts(available: int) -> list[int]:
 def cores(layout: Layout, is_quick: bool) -> Group:
     counts = core_counts(min(len(member.cpus) for member in layout.members))
     workloads = [
-        replace(load, name=f"{load.name}-cores-{count}", title=f"{load.title}, --cores={count}", cores=count)
+        replace(load, name=f"{load.name}-cores-{count}", title=f"{load.title}, cores: {count}", cores=count)
         for load in SCALED
         for count in (sorted({counts[0], counts[-1]}) if is_quick else counts)
     ]
