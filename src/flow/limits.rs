@@ -24,11 +24,12 @@ pub const WINDOW_BYTES_MIN: u64 = 128 << 10;
 pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
 /// How long writes may queue in the log. A shorter time makes batches smaller, and so costs throughput.
 pub const WINDOW_QUEUE_DELAY: Duration = Duration::from_millis(10);
-/// The same while a light flow writes, which waits behind them, and for how long after its last write.
+/// While raft rounds are paced, writes may queue for this many of their spacings, if that is longer. A follower's
+/// write waits for up to three and a half: to be forwarded, to be appended, and for its commit to ride on an append.
+pub const WINDOW_PACED_ROUNDS: u32 = 4;
+/// The queueing on a cluster's only member while a light flow writes, and for how long after its last write.
 pub const WINDOW_LIGHT_QUEUE_DELAY: Duration = Duration::from_millis(2);
 pub const WINDOW_LIGHT_FLOW_TIME: Duration = Duration::from_secs(1);
-/// The writes of other members count as a light flow while they are fewer than this part (1/N) of all entries.
-pub const WINDOW_LIGHT_FOREIGN_PART: u64 = 4;
 /// The base latency is raised once the smallest window has missed the target for this long.
 pub const WINDOW_REBASE_TIME: Duration = Duration::from_secs(1);
 /// A write in flight counts against the window for this long, unless the log is known to be slower.

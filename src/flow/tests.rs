@@ -221,8 +221,10 @@ impl FloodedLog {
             for verdict in verdicts {
                 let Verdict::Admit(token) = verdict else { continue };
                 self.busy_until = self.busy_until.max(self.now) + Self::WRITE_TIME;
+                // A paced write waits to be forwarded, to be appended, and for its commit to ride on an append.
+                let pauses = 3 * self.signals.round_spacing.unwrap_or_default();
                 self.in_flight
-                    .push_back((token, self.now, self.busy_until + self.delay));
+                    .push_back((token, self.now, self.busy_until + self.delay + pauses));
             }
         }
         (completed, longest)
@@ -249,17 +251,8 @@ fn window_keeps_the_log_busy_and_short_at_any_distance() {
     }
 }
 
-impl FloodedLog {
-    /// Counts 100 applied entries, of which `foreign` are those of other members.
-    fn count_entries(&mut self, foreign: u64) -> Option<Verdict<u64>> {
-        self.signals.applied.0 += 100;
-        self.signals.foreign_entries += foreign;
-        None
-    }
-}
-
 #[test]
-fn window_is_short_only_while_a_light_flow_writes_at_any_member() {
+fn window_is_short_only_while_a_light_flow_writes_on_a_lone_member() {
     let longest_beside = |log: &mut FloodedLog, beside| {
         log.beside = beside;
         log.run(1000);
@@ -271,8 +264,21 @@ fn window_is_short_only_while_a_light_flow_writes_at_any_member() {
     let (log, short) = (&mut FloodedLog::new(MS), (MS + WINDOW_LIGHT_QUEUE_DELAY) * 3 / 2);
     assert!(longest_beside(log, |log| log.arrive(flow(2))) < short);
     assert!(longest_beside(log, |_| None) > 2 * short);
-    assert!(longest_beside(log, |log| log.count_entries(1)) < short);
-    assert!(longest_beside(log, |log| log.count_entries(50)) > 2 * short);
+    log.signals.round_spacing = Some(Duration::ZERO);
+    assert!(longest_beside(log, |log| log.arrive(flow(2))) > 2 * short);
+}
+
+#[test]
+fn window_fills_paced_rounds_beside_a_light_flow() {
+    let mut log = FloodedLog::new(MS);
+    log.beside = |log| log.arrive(flow(2));
+    log.run(1000);
+    log.signals.round_spacing = Some(4 * MS);
+    log.run(1000);
+    for _ in 0..10 {
+        let (completed, longest) = log.run(1000);
+        assert!(completed > 9000 && longest < 50 * MS, "{completed} within {longest:?}");
+    }
 }
 
 #[test]

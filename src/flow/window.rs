@@ -10,12 +10,14 @@
 //! with nothing queued may exceed the window by half. While the log completes nothing, there is nothing to learn from,
 //! so it may hold two WAL batches.
 //!
-//! A light flow passes the queue, but not the window. While one writes, the allowance is therefore 2 ms instead of 10,
-//! at some cost in the heavy flows' throughput.
+//! A light flow passes the queue, but not the window. While one writes on a cluster's only member, the allowance is
+//! therefore 2 ms instead of 10. With peers, a round costs so much that smaller ones would halve the throughput, and
+//! Kubernetes' heartbeats are always such a flow. There the allowance stays, and grows with the spacing of paced
+//! rounds. A window that took the pacer's pauses for a queue would shrink, and leave each round too few writes.
 
 use crate::limits::{
-    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_LIGHT_FLOW_TIME, WINDOW_LIGHT_QUEUE_DELAY, WINDOW_PROBE_INTERVAL,
-    WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,
+    WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_LIGHT_FLOW_TIME, WINDOW_LIGHT_QUEUE_DELAY, WINDOW_PACED_ROUNDS,
+    WINDOW_PROBE_INTERVAL, WINDOW_QUEUE_DELAY, WINDOW_REBASE_TIME,
 };
 use std::time::Duration;
 
@@ -31,6 +33,8 @@ struct Round {
 pub(super) struct WriteWindow {
     pub size: u64,
     pub in_flight: u64,
+    /// See `Signals::round_spacing`.
+    pub round_spacing: Option<Duration>,
     /// The latency of a write that does not queue.
     base_latency: Duration,
     /// Since when the smallest window has missed the target, and the lowest latency since.
@@ -46,6 +50,7 @@ impl Default for WriteWindow {
         WriteWindow {
             size: WINDOW_BYTES_MIN,
             in_flight: 0,
+            round_spacing: None,
             base_latency: Duration::MAX,
             too_slow: None,
             probed_at: Duration::ZERO,
@@ -91,7 +96,8 @@ impl WriteWindow {
             return;
         }
         let mean = round.latencies / round.writes;
-        let target = self.base_latency + self.base_latency.max(WINDOW_QUEUE_DELAY);
+        let paced = self.round_spacing.unwrap_or_default() * WINDOW_PACED_ROUNDS;
+        let target = self.base_latency + self.base_latency.max(WINDOW_QUEUE_DELAY).max(paced);
         let (since, lowest) = self.too_slow.unwrap_or((admitted_at, mean));
         self.too_slow = (mean > target && self.size == WINDOW_BYTES_MIN).then_some((since, lowest.min(mean)));
         if let Some((_, lowest)) = self.too_slow.take_if(|_| now >= since + WINDOW_REBASE_TIME) {
@@ -99,7 +105,7 @@ impl WriteWindow {
             self.base_latency = lowest;
         }
         // Half of the correction damps the noise of a single round. A stall must not empty the window.
-        let aim = if now < self.light_until {
+        let aim = if now < self.light_until && self.round_spacing.is_none() {
             self.base_latency + self.base_latency.max(WINDOW_LIGHT_QUEUE_DELAY)
         } else {
             target

@@ -8,9 +8,8 @@ use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
 use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::limits::{
-    CALL_COST_BYTES, LOAD_INTERVAL, THROTTLE_POLL, WINDOW_HOLD_TIME, WINDOW_LIGHT_FOREIGN_PART, WINDOW_POLL,
-    WINDOW_SILENCE, WINDOW_SILENCE_BYTES_MAX, WINDOW_SILENCE_BYTES_PER_SECOND, WINDOW_SILENCE_RATE_TIME,
-    WRITE_FINISH_TIME, WRITE_QUEUE_BYTES_MAX,
+    CALL_COST_BYTES, THROTTLE_POLL, WINDOW_HOLD_TIME, WINDOW_POLL, WINDOW_SILENCE, WINDOW_SILENCE_BYTES_MAX,
+    WINDOW_SILENCE_BYTES_PER_SECOND, WINDOW_SILENCE_RATE_TIME, WRITE_FINISH_TIME, WRITE_QUEUE_BYTES_MAX,
 };
 use rustc_hash::FxHashMap;
 use std::time::Duration;
@@ -25,8 +24,9 @@ pub struct Signals {
     pub watches: WatchPressure,
     /// Running totals of the entries that were applied, and of their bytes.
     pub applied: (u64, u64),
-    /// A running total of those entries that were not proposed for this member's clients.
-    pub foreign_entries: u64,
+    /// The time between the starts of paced raft rounds, which is zero while they are not paced. `None` on a cluster's
+    /// only member.
+    pub round_spacing: Option<Duration>,
 }
 
 /// A write that has stopped waiting.
@@ -84,8 +84,6 @@ pub struct WriteScheduler<T> {
     /// The reason for which the queue was last blocked.
     reason: WaitReason,
     load: LoadMeter,
-    /// When the share of foreign entries was last looked at, and the totals of all entries and of those at that time.
-    foreign_sample: (Duration, u64, u64),
     leader: u64,
     now: Duration,
 }
@@ -102,7 +100,6 @@ impl<T> Default for WriteScheduler<T> {
             throttle: WriteThrottle::default(),
             reason: WaitReason::Wal,
             load: LoadMeter::default(),
-            foreign_sample: Default::default(),
             leader: 0,
             now: Duration::ZERO,
         }
@@ -117,26 +114,13 @@ impl<T> WriteScheduler<T> {
         let (entries, bytes) = signals.applied;
         let is_throttled = self.throttle.rate().is_some();
         (self.load).update(entries * CALL_COST_BYTES + bytes, is_throttled, elapsed);
-        self.detect_foreign_light_flow(entries, signals.foreign_entries);
         // The wait for an election is no latency of the log, and the new leader may be nearer or further away.
         if signals.leader != 0 && std::mem::replace(&mut self.leader, signals.leader) != signals.leader {
             self.window = WriteWindow::default();
             self.in_flight.clear();
             self.in_flight_cost = 0;
         }
-    }
-
-    /// The log is shared, so the clients of other members wait behind this member's window too.
-    fn detect_foreign_light_flow(&mut self, entries: u64, foreign: u64) {
-        let (sampled_at, earlier_entries, earlier_foreign) = self.foreign_sample;
-        if self.now < sampled_at + LOAD_INTERVAL {
-            return;
-        }
-        self.foreign_sample = (self.now, entries, foreign);
-        let light = 1..entries.saturating_sub(earlier_entries) / WINDOW_LIGHT_FOREIGN_PART;
-        if light.contains(&foreign.saturating_sub(earlier_foreign)) {
-            self.window.expect_light_flow(self.now);
-        }
+        self.window.round_spacing = signals.round_spacing;
     }
 
     /// Takes a new write. Returns `None` if it has to wait. Unless `has_capacity`, the log takes no write now.

@@ -32,8 +32,6 @@ pub(super) struct Requests {
     watch_pressures: Vec<WatchPressure>,
     proposals: Proposals,
     pacer: RoundPacer,
-    /// The number of applied entries for which no client of this member has waited.
-    foreign_entries: u64,
     conditions: ConditionChecker,
     contact: LeaderContact,
     reads: ReadIndexRounds,
@@ -49,7 +47,6 @@ impl Requests {
             watch_pressures: Vec::new(),
             proposals: Proposals::new(options),
             pacer: RoundPacer::default(),
-            foreign_entries: 0,
             conditions: ConditionChecker::new(applied_index),
             contact: LeaderContact::new(options.election_timeout),
             reads: ReadIndexRounds::new(options, member_id),
@@ -217,7 +214,6 @@ impl Requests {
         if is_refusal(request) {
             self.proposals.on_no_op(id);
         }
-        self.foreign_entries += u64::from(entry.waiter.is_none());
         request.alarm.is_some() && self.proposals.is_internal_id(id)
     }
 

@@ -5,7 +5,7 @@
 //!
 //! A leader begins its rounds that far apart (`consensus::node::rounds`). They need not have ended, so they overlap
 //! between distant members. A follower forwards its clients' writes together with its next message to the leader. A
-//! write that is the only one in flight never waits.
+//! write that is the only one in flight never waits. The write window allows for these pauses (`flow::window`).
 
 use crate::consensus::node::Node;
 use crate::limits::{ROUND_PACER_PERIOD, ROUND_SPACING_MAX, ROUND_SPACING_MIN, ROUND_SPACING_PER_RATE};

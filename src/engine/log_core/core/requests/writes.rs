@@ -169,7 +169,7 @@ impl Requests {
             checkpoint_lag_percent: storage.checkpoints().lag_percent(),
             watches: self.watch_pressures.iter().copied().max().unwrap_or_default(),
             applied: (cx.state.applied_index(), cx.state.window().appended_bytes()),
-            foreign_entries: self.foreign_entries,
+            round_spacing: (!cx.replica.node_ref().is_only_member()).then_some(self.pacer.spacing),
         };
         if !cx.is_replaying {
             self.writes.update(signals, now);
