@@ -142,3 +142,6 @@ pub const RETAIN_FREE_MEMORY_BUDGET_MIN: u64 = 512 << 20;
 /// Free memory is also returned to the OS after each such interval in which the process used less CPU time than this.
 pub const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 pub const TRIM_IDLE_CPU_TIME: Duration = Duration::from_millis(100);
+
+/// The polls of a busy serve core that may report a socket for which nobody waits, before epoll stops watching it.
+pub const EPOLL_UNWANTED_REPORTS_MAX: u32 = 8;

@@ -60,14 +60,15 @@ macro_rules! with_each_driver {
 mod sockets;
 mod tls;
 use sockets::{
-    a_backlog_is_read_in_one_iteration, a_reader_and_a_writer_wait_for_one_socket, spawn_with_result,
-    thousands_of_sockets_with_cancelled_waits, until,
+    a_backlog_is_read_in_one_iteration, a_reader_and_a_writer_wait_for_one_socket,
+    socket_that_nobody_reads_lets_the_core_sleep, spawn_with_result, thousands_of_sockets_with_cancelled_waits, until,
 };
 use tls::{data_sent_with_the_handshake_is_received, tls_transfers_all_data_in_both_directions};
 
 with_each_driver!(
     a_backlog_is_read_in_one_iteration,
     a_reader_and_a_writer_wait_for_one_socket,
+    socket_that_nobody_reads_lets_the_core_sleep,
     thousands_of_sockets_with_cancelled_waits,
     tls_transfers_all_data_in_both_directions,
     data_sent_with_the_handshake_is_received,

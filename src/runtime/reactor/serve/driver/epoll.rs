@@ -1,15 +1,17 @@
 //! The driver for systems without io_uring: epoll for sockets, and threads for file reads.
 //!
-//! Sockets are registered with EPOLLONESHOT for the events that their waiters want, and each wait rearms them. A
-//! cancelled wait thus needs no system call, and the kernel removes a socket when it is closed. Its descriptor may then
-//! be reused, so the state of a descriptor is valid only while it has a waiter, which keeps the socket open.
+//! A socket stays registered for input after its wait has completed, because its task usually reads and waits again
+//! before the next poll. A request then costs no `epoll_ctl`, and neither does a cancelled wait. A socket that keeps
+//! reporting events for which nobody waits is disarmed. The kernel removes a socket when it is closed, and its
+//! descriptor may then be reused, so the state of a descriptor names its socket.
 
 use super::{IoCancelResult, IoCompletion, IoRequest};
-use crate::limits::SERVE_EVENTS;
+use crate::limits::{EPOLL_UNWANTED_REPORTS_MAX, SERVE_EVENTS};
 use crate::reactor::Doorbell;
 use crate::reactor::readers::{CompletedFileRead, FileReaderThreadPool};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// The epoll user data of the eventfds for cross-thread wakeups. A socket's user data is its descriptor.
@@ -34,8 +36,17 @@ pub(in crate::reactor::serve) struct Epoll {
 #[derive(Default)]
 struct SocketReadinessWaits {
     waiting: Vec<ReadinessWait>,
-    /// The events registered with the kernel. Valid only while there are waiters.
+    /// The socket that last had this descriptor, and the events for which it is registered with the kernel.
+    socket: Weak<OwnedFd>,
     armed: u32,
+    /// The polls that have reported the socket in vain since its last wait began.
+    unwanted_reports: u32,
+}
+
+impl SocketReadinessWaits {
+    fn wanted(&self) -> u32 {
+        self.waiting.iter().fold(0, |events, wait| events | wait.events)
+    }
 }
 
 struct ReadinessWait {
@@ -81,7 +92,7 @@ impl Epoll {
 
     pub fn begin(&mut self, key: usize, work: &mut IoRequest) {
         if let IoRequest::Ready { socket, events } = work {
-            return self.wait_for(socket.as_raw_fd(), key, *events as u32);
+            return self.wait_for(socket, key, *events as u32);
         }
         match std::mem::replace(work, IoRequest::Moved) {
             IoRequest::Read(read) => self.readers.begin(key, read),
@@ -89,26 +100,33 @@ impl Epoll {
         }
     }
 
-    fn wait_for(&mut self, socket: RawFd, key: usize, events: u32) {
-        let number = socket as usize;
+    fn wait_for(&mut self, socket: &Rc<OwnedFd>, key: usize, events: u32) {
+        let number = socket.as_raw_fd() as usize;
         if number >= self.sockets.len() {
             self.sockets.resize_with(number + 1, SocketReadinessWaits::default);
         }
         let waits = &mut self.sockets[number];
-        if waits.waiting.is_empty() {
-            waits.armed = 0;
+        if waits.socket.as_ptr() != Rc::as_ptr(socket) {
+            (waits.socket, waits.armed) = (Rc::downgrade(socket), 0);
         }
         waits.waiting.push(ReadinessWait { key, events });
+        waits.unwanted_reports = 0;
         if waits.armed & events != events {
-            self.arm(socket);
+            self.arm(socket.as_raw_fd());
         }
     }
 
     /// Registers the events that the waiters of `socket` want.
     fn arm(&mut self, socket: RawFd) {
         let waits = &mut self.sockets[socket as usize];
-        waits.armed = waits.waiting.iter().fold(0, |events, wait| events | wait.events);
-        let events = waits.armed | libc::EPOLLONESHOT as u32;
+        waits.armed = waits.wanted();
+        let events = waits.armed;
+        if events == 0 {
+            // A hangup is reported even if no event is registered, and EPOLLONESHOT limits that to once. The call fails
+            // only if another thread has closed the socket, which ends its events too.
+            let once = libc::EPOLLONESHOT as u32;
+            return drop(control(&self.set, libc::EPOLL_CTL_MOD, socket, once, socket as u64));
+        }
         let set = |operation| control(&self.set, operation, socket, events, socket as u64);
         let armed = match set(libc::EPOLL_CTL_MOD) {
             // The socket is not in the epoll set yet: this is its first wait.
@@ -117,6 +135,7 @@ impl Epoll {
         };
         if let Err(error) = armed {
             let errno = error.raw_os_error().unwrap_or(libc::EIO);
+            waits.armed = 0;
             self.refused
                 .extend(waits.waiting.drain(..).map(|wait| (wait.key, errno)));
         }
@@ -148,7 +167,7 @@ impl Epoll {
         for index in 0..self.events.len() {
             let libc::epoll_event { events, u64: data } = self.events[index];
             if data != DOORBELL {
-                self.complete_waits(data as RawFd, events, &mut done);
+                self.complete_waits(data as RawFd, events, timeout != 0, &mut done);
             }
         }
         self.complete_others(&mut done);
@@ -170,10 +189,10 @@ impl Epoll {
         }
     }
 
-    /// Completes the waits on `socket` that match `events`, and rearms it for the others.
-    fn complete_waits(&mut self, socket: RawFd, events: u32, done: &mut impl FnMut(IoCompletion)) {
+    /// Completes the waits on `socket` that match `events`, and stops the events that would recur in vain.
+    fn complete_waits(&mut self, socket: RawFd, events: u32, ended_sleep: bool, done: &mut impl FnMut(IoCompletion)) {
         let waits = &mut self.sockets[socket as usize];
-        waits.armed = 0;
+        let waiting = waits.waiting.len();
         waits.waiting.retain(|wait| {
             let is_done = events & (wait.events | BROKEN) != 0;
             if is_done {
@@ -185,7 +204,12 @@ impl Epoll {
             }
             !is_done
         });
-        if !waits.waiting.is_empty() {
+        let is_unwanted = waits.waiting.len() == waiting;
+        waits.unwanted_reports += u32::from(is_unwanted);
+        // A task that reads a long input over several iterations waits again soon. Space for output recurs at once.
+        let must_stop = is_unwanted && (ended_sleep || waits.unwanted_reports > EPOLL_UNWANTED_REPORTS_MAX)
+            || events & libc::EPOLLOUT as u32 != 0;
+        if must_stop && waits.armed != 0 {
             self.arm(socket);
         }
     }

@@ -117,3 +117,21 @@ pub(super) fn thousands_of_sockets_with_cancelled_waits(driver: IoBackendKind) {
         }
     });
 }
+
+/// Input or a hangup for which no task waits must not keep the core awake, and a later wait still sees it.
+pub(super) fn socket_that_nobody_reads_lets_the_core_sleep(driver: IoBackendKind) {
+    on_core(driver, || async {
+        let iterations = || executor::with(|core| core.activity.iterations.get());
+        let (stream, mut peer) = pair();
+        peer.write_all(b"first").unwrap();
+        assert_eq!(stream.receive().await.unwrap(), b"first"[..]);
+        peer.write_all(b"second").unwrap();
+        let before = iterations();
+        sleep(Duration::from_millis(50)).await;
+        drop(peer);
+        sleep(Duration::from_millis(50)).await;
+        assert!(iterations() - before < 20, "{}", iterations() - before);
+        assert_eq!(stream.receive().await.unwrap(), b"second"[..]);
+        assert!(stream.receive().await.unwrap().is_empty());
+    });
+}
