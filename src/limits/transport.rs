@@ -38,6 +38,8 @@ pub const APPEND_BYTES: usize = RAFT_MESSAGE_BYTES_MAX as usize;
 pub const STREAM_WRITE_BYTES: usize = 256 << 10;
 /// The buffer that a busy stream keeps. A write may end with a whole append, and a new buffer costs page faults.
 pub const BUSY_OUTPUT_BYTES_MAX: usize = STREAM_WRITE_BYTES + APPEND_BYTES;
+/// Entries of at least this size are sent from where raft keeps them. Shorter ones are cheaper to copy.
+pub const STREAM_SHARED_BYTES_MIN: usize = 4 << 10;
 /// The buffer for one read of a stream.
 pub const STREAM_READ_BYTES: usize = 128 << 10;
 /// The reads and writes of one stream in a loop iteration of the log core: about as many bytes as that can apply.

@@ -13,7 +13,7 @@ use super::input::InputBuffer;
 use super::message::bounded;
 use super::{CodecError, PeerStreamMessage};
 use crate::limits::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
-use crate::peer_protocol::wire::{self, EncodeError};
+use crate::peer_protocol::wire::{self, EncodeError, MessageOutput};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
@@ -46,7 +46,7 @@ pub struct MsgAppStreamEncoder {
 
 impl MsgAppStreamEncoder {
     /// Encodes a `MsgApp` at the end of `out`.
-    pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+    pub fn encode(&mut self, message: &Message, out: &mut impl MessageOutput) -> Result<(), EncodeError> {
         assert_eq!(
             message.msg_type(),
             MessageType::MsgAppend,
@@ -57,21 +57,23 @@ impl MsgAppStreamEncoder {
             index: message.index,
         };
         if begins != self.end || message.log_term != message.term {
-            out.push(APPEND);
+            out.buffer().push(APPEND);
             if let Err(error) = super::encode_message(message, out) {
-                out.pop();
+                out.buffer().pop();
                 return Err(error);
             }
             self.end = LastAppendPosition::of(message);
             return Ok(());
         }
-        out.push(ENTRIES);
-        out.extend_from_slice(&(message.entries.len() as u64).to_be_bytes());
+        out.buffer().push(ENTRIES);
+        out.buffer()
+            .extend_from_slice(&(message.entries.len() as u64).to_be_bytes());
         for entry in &message.entries {
-            out.extend_from_slice(&(wire::entry_length(entry) as u64).to_be_bytes());
+            out.buffer()
+                .extend_from_slice(&(wire::entry_length(entry) as u64).to_be_bytes());
             wire::encode_entry(entry, out);
         }
-        out.extend_from_slice(&message.commit.to_be_bytes());
+        out.buffer().extend_from_slice(&message.commit.to_be_bytes());
         self.end.index += message.entries.len() as u64;
         Ok(())
     }

@@ -3,17 +3,18 @@
 use super::input::InputBuffer;
 use super::{CodecError, PeerStreamMessage, progress_hints};
 use crate::limits::MESSAGE_BYTES_MAX;
-use crate::peer_protocol::wire::{self, EncodeError, WireError};
+use crate::peer_protocol::wire::{self, EncodeError, MessageOutput, WireError};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
 /// Appends a length-prefixed raft message to `out`.
-pub fn encode_message(message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-    let start = out.len();
-    out.extend_from_slice(&(wire::encoded_length(message) as u64).to_be_bytes());
+pub fn encode_message(message: &Message, out: &mut impl MessageOutput) -> Result<(), EncodeError> {
+    let start = out.buffer().len();
+    out.buffer()
+        .extend_from_slice(&(wire::encoded_length(message) as u64).to_be_bytes());
     let encoded = wire::encode(message, out);
     if encoded.is_err() {
-        out.truncate(start);
+        out.buffer().truncate(start);
     }
     encoded
 }

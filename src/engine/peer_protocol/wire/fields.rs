@@ -1,6 +1,6 @@
 //! The subset of protobuf's wire format that raftpb uses: varints and length-delimited fields. Decoding is zero-copy.
 
-use super::WireError;
+use super::{MessageOutput, WireError};
 use bytes::Bytes;
 use ringd_base::protobuf::{Fields, Value};
 use ringd_base::varint::{put_varint, varint_length};
@@ -58,7 +58,7 @@ impl<'a> FieldValue<'a> {
 /// A buffer or byte counter for protobuf output. Both get the same calls, so computed lengths match the output.
 pub(super) trait ProtobufOutput {
     fn number(&mut self, number: u64);
-    fn raw(&mut self, bytes: &[u8]);
+    fn raw(&mut self, bytes: &Bytes);
 
     /// Writes a varint field, even if it is zero.
     fn field(&mut self, field: u64, number: u64) {
@@ -80,7 +80,7 @@ pub(super) trait ProtobufOutput {
     }
 
     /// Writes a bytes field unless it is empty.
-    fn bytes(&mut self, field: u64, bytes: &[u8]) {
+    fn bytes(&mut self, field: u64, bytes: &Bytes) {
         if !bytes.is_empty() {
             self.head(field, bytes.len());
             self.raw(bytes);
@@ -88,13 +88,13 @@ pub(super) trait ProtobufOutput {
     }
 }
 
-impl ProtobufOutput for Vec<u8> {
+impl<T: MessageOutput> ProtobufOutput for T {
     fn number(&mut self, number: u64) {
-        put_varint(self, number);
+        put_varint(self.buffer(), number);
     }
 
-    fn raw(&mut self, bytes: &[u8]) {
-        self.extend_from_slice(bytes);
+    fn raw(&mut self, bytes: &Bytes) {
+        self.append_shared(bytes);
     }
 }
 
@@ -107,7 +107,7 @@ impl ProtobufOutput for EncodedLengthCounter {
         self.0 += varint_length(number);
     }
 
-    fn raw(&mut self, bytes: &[u8]) {
+    fn raw(&mut self, bytes: &Bytes) {
         self.0 += bytes.len();
     }
 }

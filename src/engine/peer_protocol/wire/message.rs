@@ -5,7 +5,7 @@
 //! write zeros, and all versions read both forms.
 
 use super::fields::{EncodedLengthCounter, FieldValue, ProtobufOutput};
-use super::{EncodeError, WireError};
+use super::{EncodeError, MessageOutput, WireError};
 use crate::limits::{CONFIGURATION_MEMBERS_MAX, CONTEXT_BYTES_MAX, MESSAGE_ENTRIES_MAX};
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata};
@@ -84,9 +84,8 @@ fn commit_of(message: &Message) -> u64 {
 }
 
 /// Appends the encoded message to `out`.
-pub fn encode(message: &Message, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+pub fn encode(message: &Message, out: &mut impl MessageOutput) -> Result<(), EncodeError> {
     number_of(message)?;
-    out.reserve(encoded_length(message));
     put_message(out, message);
     Ok(())
 }
@@ -97,7 +96,7 @@ pub fn encoded_length(message: &Message) -> usize {
 }
 
 /// Appends an encoded entry to `out`.
-pub fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
+pub fn encode_entry(entry: &Entry, out: &mut impl MessageOutput) {
     put_entry(out, entry);
 }
 

@@ -16,11 +16,13 @@
 mod change;
 mod fields;
 mod message;
+mod output;
 #[cfg(test)]
 mod tests;
 
 pub use change::{ConfChange, ConfChangeKind};
 pub use message::{decode, decode_entry, encode, encode_entry, encoded_length, entry_length, kind_of, name};
+pub use output::MessageOutput;
 
 /// An error in decoding a raftpb message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,6 +7,7 @@
 //! Appends use the msgapp stream and everything else the message stream, so votes and heartbeats never wait behind
 //! entries. Without a msgapp stream, appends use the message stream.
 
+mod output;
 mod reader;
 mod writer;
 

@@ -99,7 +99,7 @@ impl StreamReader {
                 break;
             }
             let response = &mut self.response;
-            match self.socket.receive(&mut cx.buffer, |bytes| response.receive(bytes))? {
+            match self.socket.receive(&mut cx.buffer, response.input())? {
                 Some(0) => response.receive(&[]),
                 Some(_) => {}
                 None => break,

@@ -1,22 +1,22 @@
 //! Queues and encodes the messages of an outgoing stream.
 
+use super::output::StreamOutput;
 use super::{StreamContext, StreamError};
 use crate::limits::transport::{
-    BUSY_OUTPUT_BYTES_MAX, CONNECTION_IO_TIMEOUT, PROGRESS_HINT_QUEUE_BYTES, SPARE_OUTPUT_BYTES_MAX, STREAM_HEARTBEAT,
-    STREAM_TIMER_SLACK, STREAM_WRITE_BYTES, STREAM_WRITES_PER_ITERATION,
+    CONNECTION_IO_TIMEOUT, PROGRESS_HINT_QUEUE_BYTES, SPARE_OUTPUT_BYTES_MAX, STREAM_HEARTBEAT, STREAM_TIMER_SLACK,
+    STREAM_WRITE_BYTES, STREAM_WRITES_PER_ITERATION,
 };
 use crate::peers::transport::outbox::{PeerChannelKind, SendQueue};
+use bytes::BytesMut;
 use raft::eraftpb::Message;
 use ringd_engine::peer_protocol::codec::{
     MsgAppStreamEncoder, encode_heartbeat, encode_message, encode_progress_hints,
 };
+use ringd_engine::peer_protocol::wire::MessageOutput;
 use ringd_proto::delta::has_delta_entry;
 use ringd_runtime::reactor::serve::PolledSocket;
 use ringd_state_machine::mvcc::watch::ProgressHintMessage;
 use std::time::Duration;
-
-/// The space in front of a part for the line with its length.
-const CHUNK_LINE_BYTES: usize = 2 * size_of::<usize>() + 2;
 
 /// The extensions that the reader of a stream has advertised in its request.
 #[derive(Clone, Copy)]
@@ -39,9 +39,8 @@ pub struct StreamWriter {
     appends: Option<MsgAppStreamEncoder>,
     /// The start of the next part of the body: progress hints, or a heartbeat.
     prefix: Vec<u8>,
-    /// The previous part in its framing, and the offset of its unsent bytes.
-    output: Vec<u8>,
-    output_sent: usize,
+    /// The previous part.
+    output: StreamOutput,
 }
 
 impl StreamWriter {
@@ -63,8 +62,7 @@ impl StreamWriter {
             queue: SendQueue::new(channel),
             appends: (channel == PeerChannelKind::Append).then(MsgAppStreamEncoder::default),
             prefix: Vec::new(),
-            output: Vec::new(),
-            output_sent: 0,
+            output: StreamOutput::default(),
         }
     }
 
@@ -90,7 +88,7 @@ impl StreamWriter {
     }
 
     fn is_sending(&self) -> bool {
-        self.output_sent < self.output.len()
+        !self.output.is_sent()
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -113,13 +111,12 @@ impl StreamWriter {
         now: Duration,
     ) -> Result<Option<()>, StreamError> {
         // Peers send nothing after the request, apart from messages of TLS itself.
-        if self.socket.is_readable() && !matches!(self.socket.receive(&mut cx.buffer, |_| ()), Ok(None)) {
+        if self.socket.is_readable() && !matches!(self.socket.receive(&mut cx.buffer, &mut BytesMut::new()), Ok(None)) {
             return Ok(Some(()));
         }
         if is_timer_due && !self.has_unsent() && now + STREAM_TIMER_SLACK >= self.deadline(now) {
             // The buffer of a busy time is not kept while idle.
-            self.output.clear();
-            self.output.shrink_to(SPARE_OUTPUT_BYTES_MAX);
+            self.output.buffer().shrink_to(SPARE_OUTPUT_BYTES_MAX);
             match &self.appends {
                 Some(encoder) => encoder.heartbeat(&mut self.prefix),
                 None => encode_heartbeat(&mut self.prefix),
@@ -133,10 +130,13 @@ impl StreamWriter {
             if !self.is_sending() {
                 self.encode(cx, now);
             }
-            match self.socket.send(&self.output[self.output_sent..])? {
+            match self.output.with_unsent(|unsent| self.socket.send(unsent))? {
                 0 if is_overdue => return Err(StreamError::TimedOut("write")),
                 0 => break,
-                length => (self.output_sent, self.sent_at) = (self.output_sent + length, now),
+                length => {
+                    self.output.advance(length);
+                    self.sent_at = now;
+                }
             }
         }
         Ok(None)
@@ -145,10 +145,8 @@ impl StreamWriter {
     /// Makes the next part of the body the output.
     fn encode(&mut self, cx: &StreamContext, now: Duration) {
         let (output, mut counted) = (&mut self.output, self.prefix.len());
-        output.clear();
-        output.shrink_to(BUSY_OUTPUT_BYTES_MAX);
-        output.resize(CHUNK_LINE_BYTES, 0);
-        output.append(&mut self.prefix);
+        output.begin();
+        output.buffer().append(&mut self.prefix);
         while output.len() < STREAM_WRITE_BYTES
             && let Some((message, length)) = self.queue.pop()
         {
@@ -165,44 +163,7 @@ impl StreamWriter {
             }
         }
         cx.counters.of(self.peer).sent_bytes.add_shared(counted as u64);
-        self.output_sent = if self.is_chunked {
-            frame_chunk(output)
-        } else {
-            CHUNK_LINE_BYTES
-        };
+        output.finish(self.is_chunked);
         self.sent_at = now;
-    }
-}
-
-/// Makes an HTTP chunk of the bytes after [`CHUNK_LINE_BYTES`], without moving them. Returns the offset of its start.
-fn frame_chunk(output: &mut Vec<u8>) -> usize {
-    let mut length = output.len() - CHUNK_LINE_BYTES;
-    // An empty chunk would end the body.
-    if length == 0 {
-        return CHUNK_LINE_BYTES;
-    }
-    let mut start = CHUNK_LINE_BYTES - 2;
-    output[start..CHUNK_LINE_BYTES].copy_from_slice(b"\r\n");
-    while length > 0 {
-        start -= 1;
-        output[start] = b"0123456789abcdef"[length % 16];
-        length /= 16;
-    }
-    output.extend_from_slice(b"\r\n");
-    start
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunk_has_its_length_in_front_and_an_empty_one_is_omitted() {
-        for length in [0, 1, 15, 16, 0x1_2abc] {
-            let mut output = vec![b'x'; CHUNK_LINE_BYTES + length];
-            let start = frame_chunk(&mut output);
-            let expected = format!("{length:x}\r\n{}\r\n", "x".repeat(length));
-            assert!(output[start..] == *if length == 0 { "" } else { &expected }.as_bytes());
-        }
     }
 }

@@ -86,6 +86,11 @@ impl ResponseParser {
         self.input.extend_from_slice(bytes);
     }
 
+    /// The buffer to which a caller may append received bytes itself, which saves the copy of [`Self::receive`].
+    pub fn input(&mut self) -> &mut BytesMut {
+        &mut self.input
+    }
+
     /// Returns the next event, or `None` if more input is needed.
     pub fn next_event(&mut self) -> Result<Option<ResponseEvent>, ClientError> {
         match &mut self.state {

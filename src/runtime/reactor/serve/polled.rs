@@ -1,10 +1,11 @@
 //! A connected socket, with or without TLS, that a serve core has lent to a thread without an executor.
 
 use super::session::TlsSession;
-use super::sockets::{receive_from, send_to};
+use super::sockets::{receive_into_capacity, send_to};
 use crate::limits::RECEIVE_BYTES_MIN;
 use crate::reactor::socket_waits::{Readiness, SocketWait};
 use crate::tls::{RevokedSerialNumbers, serial_numbers};
+use bytes::BytesMut;
 use socket2::SockRef;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, SocketAddr};
@@ -54,12 +55,15 @@ impl PolledSocket {
         self.output.is_ready()
     }
 
-    /// Receives into `buffer`, which must be larger than a TLS record, and passes the plaintext to `consume`. Returns
-    /// its length, 0 at the end of the stream, or `None` if nothing has arrived.
-    pub fn receive(&mut self, buffer: &mut [u8], mut consume: impl FnMut(&[u8])) -> io::Result<Option<usize>> {
+    /// Appends at most about `scratch.len()` bytes of plaintext to `input`. Only TLS uses `scratch`, which must be
+    /// larger than a record. Returns their number, 0 at the end of the stream, or `None` if nothing has arrived.
+    pub fn receive(&mut self, scratch: &mut [u8], input: &mut BytesMut) -> io::Result<Option<usize>> {
         let received = unless_blocked(match &mut self.session {
-            Some(session) => session.read_records(&self.socket, buffer, consume),
-            None => receive_from(&self.socket, buffer).inspect(|length| consume(&buffer[..*length])),
+            Some(session) => session.read_records(&self.socket, scratch, |record| input.extend_from_slice(record)),
+            None => {
+                input.reserve(scratch.len());
+                receive_into_capacity(&self.socket, input, scratch.len())
+            }
         })?;
         let has_buffered = self.session.as_ref().is_some_and(TlsSession::has_buffered);
         if received.is_none_or(|length| length < RECEIVE_BYTES_MIN) && !has_buffered {
@@ -68,14 +72,15 @@ impl PolledSocket {
         Ok(received)
     }
 
-    /// Sends as much of `bytes` as the socket accepts, and returns how many. The next call must start with the rest.
-    pub fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let parts = &mut [IoSlice::new(bytes)];
+    /// Sends as much of `parts` as the socket accepts, and returns how many bytes. The next call must start with the
+    /// rest. There may be at most `limits::WRITE_PARTS` of them.
+    pub fn send(&mut self, parts: &mut [IoSlice<'_>]) -> io::Result<usize> {
+        let length = parts.iter().map(|part| part.len()).sum();
         let sent = unless_blocked(match &mut self.session {
             Some(session) => session.write(&self.socket, parts),
             None => send_to(&self.socket, parts),
         })?;
-        if sent != Some(bytes.len()) {
+        if sent != Some(length) {
             self.output.clear();
         }
         Ok(sent.unwrap_or(0))
@@ -170,10 +175,10 @@ mod tests {
         for sleeps in [true, false] {
             on_backends(|mut reactor, mut socket, mut peer| {
                 let mut buffer = vec![0; 64 << 10];
-                assert_eq!(socket.receive(&mut buffer, |_| ()).unwrap(), None);
+                assert_eq!(socket.receive(&mut buffer, &mut BytesMut::new()).unwrap(), None);
                 let mut unread = 0;
                 while socket.is_writable() {
-                    unread += socket.send(&buffer).unwrap();
+                    unread += socket.send(&mut [IoSlice::new(&buffer)]).unwrap();
                 }
                 socket.take_waits().for_each(|wait| reactor.watch(wait));
                 reactor.wait(Some(Duration::from_millis(2)), || false);
@@ -181,7 +186,7 @@ mod tests {
 
                 peer.write_all(b"input").unwrap();
                 run_until(&mut reactor, sleeps, || socket.is_readable());
-                assert_eq!(socket.receive(&mut buffer, |_| ()).unwrap(), Some(5));
+                assert_eq!(socket.receive(&mut buffer, &mut BytesMut::new()).unwrap(), Some(5));
                 assert!(!socket.is_writable());
                 peer.read_exact(&mut vec![0; unread]).unwrap();
                 run_until(&mut reactor, sleeps, || socket.is_writable());
@@ -189,7 +194,7 @@ mod tests {
                 socket.take_waits().for_each(|wait| reactor.watch(wait));
                 socket.handle().shutdown();
                 run_until(&mut reactor, sleeps, || socket.is_readable());
-                assert_eq!(socket.receive(&mut buffer, |_| ()).unwrap(), Some(0));
+                assert_eq!(socket.receive(&mut buffer, &mut BytesMut::new()).unwrap(), Some(0));
             });
         }
     }
@@ -198,7 +203,10 @@ mod tests {
     fn pending_wait_outlives_neither_its_loop_nor_its_connection() {
         on_backends(|mut reactor, mut socket, mut peer| {
             let wait_for_input = |socket: &mut PolledSocket| {
-                assert_eq!(socket.receive(&mut vec![0; 64 << 10], |_| ()).unwrap(), None);
+                assert_eq!(
+                    socket.receive(&mut vec![0; 64 << 10], &mut BytesMut::new()).unwrap(),
+                    None
+                );
                 socket.take_waits().next().unwrap()
             };
             reactor.watch(wait_for_input(&mut socket));

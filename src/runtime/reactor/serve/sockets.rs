@@ -1,6 +1,6 @@
 //! Non-blocking receive and send calls.
 
-use crate::limits::{RECEIVE_BYTES, WRITE_PARTS};
+use crate::limits::WRITE_PARTS;
 use bytes::BytesMut;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -13,15 +13,16 @@ pub(super) fn receive_from(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<us
     retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })
 }
 
-/// Appends the available bytes to `buffer`, as far as its capacity and `RECEIVE_BYTES` allow, without zeroing it first.
-pub(super) fn receive_into_capacity(socket: &OwnedFd, buffer: &mut BytesMut) -> io::Result<()> {
+/// Appends the available bytes to `buffer`, as far as its capacity and `limit` allow, without zeroing it first.
+/// Returns their number.
+pub(super) fn receive_into_capacity(socket: &OwnedFd, buffer: &mut BytesMut, limit: usize) -> io::Result<usize> {
     let spare = buffer.spare_capacity_mut();
-    let (start, length) = (spare.as_mut_ptr().cast(), spare.len().min(RECEIVE_BYTES));
+    let (start, length) = (spare.as_mut_ptr().cast(), spare.len().min(limit));
     // SAFETY: the pointer and the length describe spare capacity of `buffer`, which outlives the call.
     let received = retry_interrupted(|| unsafe { libc::recv(socket.as_raw_fd(), start, length, libc::MSG_DONTWAIT) })?;
     // SAFETY: `recv` has initialized that many bytes of the spare capacity.
     unsafe { buffer.set_len(buffer.len() + received) };
-    Ok(())
+    Ok(received)
 }
 
 /// Peeks at the next byte. Returns `None` at end of stream.

@@ -181,7 +181,7 @@ impl SocketStream {
             if buffer.capacity() < RECEIVE_BYTES_MIN {
                 buffer.reserve(RECEIVE_BYTES);
             }
-            receive_into_capacity(&self.socket, buffer)?;
+            receive_into_capacity(&self.socket, buffer, RECEIVE_BYTES)?;
             return Ok(buffer.split().freeze());
         };
         if buffer.len() < RECEIVE_BYTES_MIN + RECORD_BYTES_MAX {
