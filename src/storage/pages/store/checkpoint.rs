@@ -13,7 +13,7 @@
 //! New records wait for a checkpoint's deletions, so a large compaction is spread over many checkpoints. Each deletes
 //! at most 65 536 records plus twice as many as it adds, and stops deleting after 4096 pages written or 512 disk reads.
 //! On a full disk only the limit on pages applies. The limit on reads is also lifted while an earlier compaction is
-//! still being deleted.
+//! still being deleted. The log core decides how far apart these checkpoints are.
 
 use crate::limits::pages::{
     CATCH_UP_WRITING_BYTES, DELETE_PAGES, IN_FLIGHT_BYTES, KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, PAGE_BYTES,
@@ -30,7 +30,7 @@ use crate::pages::meta::{
 };
 use crate::pages::migration::FileFormatMigration;
 use crate::pages::output::{CheckpointPageWriter, QueuedPageWrite};
-use crate::pages::page::{ExtentRef, PageAddress, TREE_COUNT, TreeId};
+use crate::pages::page::{Corrupt, ExtentRef, PageAddress, TREE_COUNT, TreeId};
 use crate::pages::record::RecordId;
 use crate::pages::rewrite::{BTreeRewriter, TreeRewriteInterruption};
 use crate::pages::root::{Root, StateMachineMetadata, TreeRef};
@@ -192,10 +192,12 @@ pub(in crate::pages) struct Checkpoint {
     wanted: Vec<MergedPageRead>,
     reads: usize,
     delete_reads_left: usize,
-    /// The page that the tree rewrite is blocked on, and its bytes once they are read. It enters the cache last, so
-    /// that read-ahead can't evict it.
+    /// The page that the tree rewrite is blocked on. It enters the cache last, so that read-ahead can't evict it.
     needed: Option<PageAddress>,
-    needed_bytes: Option<Vec<u8>>,
+    /// Completed reads, each with its buffer and length. The thread that continues the rewrite verifies them.
+    arrived: Vec<(MergedPageRead, AlignedBuffer, usize)>,
+    /// The buffers of the previous reads. Reusing them saves zeroing memory.
+    spare_reads: Vec<AlignedBuffer>,
     remaining_deletes: Vec<RecordId>,
     aborted: Option<CheckpointAbortReason>,
     /// Pages whose write failed with ENOSPC.
@@ -215,37 +217,38 @@ impl Checkpoint {
         self.aborted.get_or_insert(reason);
     }
 
-    fn read_completed(
-        &mut self,
-        read: &MergedPageRead,
-        result: Result<DiskOpOutcome, DiskError>,
-        cache: &mut PageCache,
-    ) {
+    fn read_completed(&mut self, read: MergedPageRead, result: Result<DiskOpOutcome, DiskError>) {
         self.reads -= 1;
-        match (result.map(read_outcome), read.split()) {
-            (Ok((buffer, length)), _) => {
-                for (address, bytes) in read.pages(&buffer[..length]) {
-                    match self.needed == Some(*address) {
-                        true => self.needed_bytes = Some(bytes[..bytes.len().min(address.length())].to_vec()),
-                        false => self.insert(address, bytes, cache),
-                    }
-                }
-            }
-            // The bad sector may be in a gap between the pages.
-            (Err(_), Some(single_reads)) => self.wanted.extend(single_reads),
-            (Err(error), None) => self.abort(CheckpointAbortReason::Read(error)),
-        }
-        if self.reads == 0
-            && self.wanted.is_empty()
-            && let (Some(address), Some(bytes)) = (self.needed.take(), self.needed_bytes.take())
-        {
-            self.insert(&address, &bytes, cache);
+        match result.map(read_outcome) {
+            Ok((buffer, length)) => self.arrived.push((read, buffer, length)),
+            Err(error) => match read.split() {
+                // The bad sector may be in a gap between the pages.
+                Some(single_reads) => self.wanted.extend(single_reads),
+                None => self.abort(CheckpointAbortReason::Read(error)),
+            },
         }
     }
 
-    fn insert(&mut self, address: &PageAddress, bytes: &[u8], cache: &mut PageCache) {
-        if let Err(corrupt) = cache.insert(address, bytes) {
-            self.abort(CheckpointAbortReason::Corrupt(corrupt));
+    /// Verifies the pages that were read, and adds them to the cache.
+    fn cache_arrived(&mut self, cache: &mut PageCache) -> Result<(), Corrupt> {
+        let needed = self.needed.take();
+        for is_needed in [false, true] {
+            let pages = (self.arrived.iter()).flat_map(|(read, buffer, length)| read.pages(&buffer[..*length]));
+            for (address, bytes) in pages.filter(|(address, _)| (Some(**address) == needed) == is_needed) {
+                cache.insert(address, bytes)?;
+            }
+        }
+        self.spare_reads.clear();
+        (self.spare_reads).extend(self.arrived.drain(..).map(|(_, buffer, _)| buffer));
+        Ok(())
+    }
+
+    /// A buffer for a read. A much larger one is not reused, so that the buffers take little more memory than new ones.
+    fn read_buffer(&mut self, length: usize) -> AlignedBuffer {
+        let fits = |spare: &AlignedBuffer| (length..=2 * length).contains(&spare.capacity());
+        match self.spare_reads.iter().position(fits) {
+            Some(at) => self.spare_reads.swap_remove(at).with_length(length),
+            None => AlignedBuffer::zeroed(length),
         }
     }
 
@@ -274,6 +277,9 @@ impl Checkpoint {
 
     /// Does one bounded unit of work on the trees. Unless the result is `Ok(None)`, it needs [`Self::follow`].
     pub(super) fn rewrite(&mut self, cache: &mut PageCache) -> RewriteStep {
+        if !self.arrived.is_empty() {
+            self.cache_arrived(cache).map_err(TreeRewriteInterruption::Corrupt)?;
+        }
         self.rewriter.advance(cache, &mut self.out)
     }
 
@@ -387,7 +393,8 @@ impl PageStore {
             reads: 0,
             delete_reads_left: cut.delete_reads_max.unwrap_or(usize::MAX),
             needed: None,
-            needed_bytes: None,
+            arrived: Vec::new(),
+            spare_reads: Vec::new(),
             remaining_deletes: Vec::new(),
             aborted: None,
             unbacked: Vec::new(),
@@ -561,7 +568,7 @@ impl PageStore {
             }
             if let Some(read) = checkpoint.wanted.pop() {
                 checkpoint.reads += 1;
-                let buffer = AlignedBuffer::zeroed(read.length());
+                let buffer = checkpoint.read_buffer(read.length());
                 let operation = Operation::Read {
                     file: self.file,
                     offset: read.offset(),
@@ -653,7 +660,7 @@ impl PageStore {
                 return self.check_first_page(completion.result);
             }
             (InFlightDiskOperation::Read(read), StoreActivity::Checkpoint(checkpoint)) => {
-                checkpoint.read_completed(&read, completion.result, &mut self.cache);
+                checkpoint.read_completed(read, completion.result);
                 return Ok(());
             }
             (InFlightDiskOperation::Write { page, bytes }, StoreActivity::Checkpoint(checkpoint)) => {
