@@ -156,6 +156,8 @@ pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 pub const CHECKPOINT_REMOVED_MAX: usize = 10_000;
 /// Records that one checkpoint deletes, in addition to twice as many as it has new revisions.
 pub const CHECKPOINT_DELETES_MAX: usize = 64 << 10;
+/// The longest interval between compactions over which their deletions are spread. It is that of Kubernetes.
+pub const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// Retry delay for a checkpoint that ran out of disk space.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_millis(500);
 /// How often the checkpoint retry delay doubles while checkpoints keep failing.

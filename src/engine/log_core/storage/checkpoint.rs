@@ -15,6 +15,7 @@ mod backpressure;
 mod defragment;
 mod jobs;
 mod schedule;
+mod spread;
 
 pub use jobs::{CheckpointJob, CheckpointJobResult, CheckpointPace};
 
@@ -51,6 +52,7 @@ use ringd_storage::pages::{
     FatalStoreError, FileFormatMigration, PageStore, Root,
 };
 use ringd_storage::wal::AppendDurabilityTicket;
+use spread::{DeletionProgress, DeletionSpread};
 use std::time::Duration;
 
 /// Which kind of space is running out, if any: the backend quota or the disk.
@@ -169,6 +171,7 @@ pub struct CheckpointScheduler {
     background_shrink: BackgroundShrink,
     phase: Phase,
     deletions: PendingCompactionDeletes,
+    deletion_spread: DeletionSpread,
     compression: CheckpointCompression,
     /// The changes of an aborted checkpoint, which are merged into the next one.
     uncommitted: Option<CheckpointChanges>,
@@ -224,6 +227,7 @@ impl CheckpointScheduler {
             background_shrink: BackgroundShrink::default(),
             phase: Phase::Idle,
             deletions: PendingCompactionDeletes::new(removed),
+            deletion_spread: DeletionSpread::default(),
             compression: CheckpointCompression::default(),
             uncommitted: None,
             last_at: Duration::ZERO,
@@ -455,7 +459,16 @@ impl CheckpointScheduler {
             CheckpointProgress::Committed(commit) => match std::mem::take(&mut self.phase) {
                 Phase::Storing(changes, began_at) => {
                     self.pace(background, began_at, now);
-                    self.committed(changes, commit, now)
+                    let (compact_revision, queued) = (changes.compact_revision, self.deletions.queued());
+                    let event = self.committed(changes, commit, now);
+                    let left = self.deletions.queued();
+                    let progress = DeletionProgress {
+                        compact_revision,
+                        deleted: queued.saturating_sub(left),
+                        left,
+                    };
+                    self.deletion_spread.on_commit(progress, background.load_percent(), now);
+                    event
                 }
                 Phase::Reclaiming => self.reclaimed(commit, now),
                 Phase::Defragmenting => self.committed_without_changes(commit, now),

@@ -52,9 +52,14 @@ impl CheckpointScheduler {
         (!self.covers(state) || self.has_removed(state))
             && (self.is_wanted
                 || self.has_due_bytes(now)
-                || self.deletions.needs_checkpoint() && (now >= self.paced_until || self.deletions.is_behind())
+                || self.are_deletions_due(now)
                 || !facts.is_replaying && self.is_early_interval_over(now)
                 || now >= self.last_at + CHECKPOINT_INTERVAL)
+    }
+
+    fn are_deletions_due(&self, now: Duration) -> bool {
+        let is_pause_over = now >= self.paced_until.max(self.deletion_spread.next_at);
+        self.deletions.needs_checkpoint() && (is_pause_over || self.deletions.is_behind())
     }
 
     fn has_due_bytes(&self, now: Duration) -> bool {
