@@ -228,6 +228,7 @@ impl LogThread {
         let budget = self.memory.current();
         core.keep_former_index_limit(&budget, snap.join(FORMER_INDEX_LIMIT_FILE).exists());
         core.share_memory(self.memory.pool(), &budget);
+        core.log_index_overflow();
         core.set_wal_buffer(huge_page::buffer());
         if self.boot_cpus.cpus().len() == 1 {
             // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice.

@@ -303,6 +303,25 @@ fn inherited_index_that_fitted_0_3_0_takes_writes() {
     assert!((39_000..43_000).contains(&keys), "{keys}");
 }
 
+#[test]
+fn index_of_0_3_0_for_which_0_4_0_raised_nospace_takes_writes_once_that_is_disarmed() {
+    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+    let set_alarm = |server: &Server, action| {
+        let request = etcd::alarm(action, 1, pb::AlarmType::Nospace);
+        server.with_channel(async |channel| channel.alarm(&request).await);
+    };
+    let mut server = start(None, &["--memory-budget=128MiB"]);
+    assert_eq!(put_all(&server, rounded_keys(0..38_000)), 38_000);
+    set_alarm(&server, Activate);
+    server.set_overrides(&["--memory-budget=64MiB".to_string()]);
+    assert!(server.stop().success());
+    server.spawn().expect("a process");
+    wait::until("it serves", || server.http_body("/readyz").is_ok());
+    set_alarm(&server, Deactivate);
+    assert_eq!(put_all(&server, rounded_keys(38_000..38_500)), 500);
+    assert!(!server.log().contains("the key index takes"));
+}
+
 /// An expiry proposes the same entry.
 #[test]
 fn revocation_of_a_full_index_fits_the_container() {

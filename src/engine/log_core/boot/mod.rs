@@ -207,7 +207,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
         peak_memory = core.startup_bytes(),
         "replayed the WAL"
     );
-    space::log_write_blockers(core.state(), &boot.options.memory);
+    space::log_stored_alarms(core.state());
     Ok(core)
 }
 

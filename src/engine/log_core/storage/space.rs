@@ -577,9 +577,8 @@ pub fn is_remedy(payload: &Bytes) -> bool {
     decode_entry(payload, &mut request).is_ok() && (request.compaction.is_some() || request.alarm.is_some())
 }
 
-/// Logs at startup the conditions that already block writes: stored alarms, and an index beyond its share of the memory
-/// budget.
-pub fn log_write_blockers(state: &State, memory: &MemoryLimits) {
+/// Logs at startup the stored alarms, which already block writes.
+pub fn log_stored_alarms(state: &State) {
     for alarm in state.alarms().list(AlarmType::None as i32) {
         let kind = AlarmType::try_from(alarm.alarm).unwrap_or(AlarmType::None);
         tracing::warn!(
@@ -587,9 +586,6 @@ pub fn log_write_blockers(state: &State, memory: &MemoryLimits) {
             from = format_args!("{:x}", alarm.member_id),
             "alarm raised before this startup is still active; fix its cause, then run `etcdctl alarm disarm`"
         );
-    }
-    if let Some(overflow) = memory.index_overflow(charged_index_bytes(state, memory)) {
-        tracing::warn!("{overflow}");
     }
 }
 

@@ -50,13 +50,24 @@ impl LogCore {
     /// before [`Self::share_memory`]. `is_marked` is whether such a release has run on this directory. Otherwise only
     /// an inherited index that needs the limit gets it, as when this member replaces one that had it.
     pub fn keep_former_index_limit(&mut self, budget: &MemoryBudget, is_marked: bool) {
-        if !is_marked && !self.is_index_inherited() {
+        // 0.4.0 raised the alarm for such an index. Writes that are refused at the limit do not take it that far.
+        let own = &self.storage.space.memory;
+        let is_far_beyond = space::charged_index_bytes(&self.cx.state, own) / 17 > own.index_max / 16;
+        if !is_marked && !is_far_beyond && !self.is_index_inherited() {
             return;
         }
         let permille = space::index_permille_of_former(&self.cx.state);
         let limits = budget.with_former_index_limit(permille).log_core;
         if is_marked || space::charged_index_bytes(&self.cx.state, &limits) < limits.index_max {
             self.storage.space.former_index_permille = Some(permille);
+        }
+    }
+
+    /// Warns if the index leaves no room for writes. Call it at startup, once its limit is final.
+    pub fn log_index_overflow(&self) {
+        let limits = &self.storage.space.memory;
+        if let Some(overflow) = limits.index_overflow(space::charged_index_bytes(&self.cx.state, limits)) {
+            tracing::warn!("{overflow}");
         }
     }
 
