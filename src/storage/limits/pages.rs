@@ -61,6 +61,8 @@ pub const SURVEY_GROUPS_MAX: usize = 400_000;
 pub const SURVEY_PASSES_MAX: usize = 4;
 /// A survey's samples take as much memory as the dictionaries may, but at least this much.
 pub const SURVEY_SAMPLE_BYTES_MIN: usize = 4 << 20;
+/// The least memory for the dictionaries of each part of a split survey, beside which those of the classes are small.
+pub const SURVEY_PART_BYTES_MIN: usize = 16 << 20;
 /// The values that a survey samples from a family, and from a class, and the total length of the latter.
 pub const SURVEY_FAMILY_SAMPLES: usize = 8;
 pub const SURVEY_CLASS_SAMPLES: usize = 256;

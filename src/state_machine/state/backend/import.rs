@@ -8,6 +8,7 @@
 //! Each step blocks while it reads and writes a batch, so this must not run in the log core.
 
 mod sender;
+mod survey;
 
 use super::names;
 use super::row::{ConfState, Row};
@@ -360,22 +361,23 @@ impl PageFileBuilder {
 
     /// Chooses the compression dictionaries; call it before the first record is added. `scan` must pass each value of
     /// the `key` bucket to its argument, and may be called several times.
-    pub fn survey<E>(&mut self, mut scan: impl FnMut(&mut dyn FnMut(&[u8])) -> Result<(), E>) -> Result<(), E> {
-        let Some(mut survey) = self.store.survey() else {
-            return Ok(());
-        };
-        loop {
-            // An invalid record is reported when it is added.
-            scan(&mut |encoded| {
-                if let Some(record) = KeyValueView::decode(encoded) {
-                    survey.observe(record.key, record.value);
-                }
-            })?;
-            if !survey.end_pass() {
-                self.store.use_survey(survey);
-                return Ok(());
-            }
+    pub fn survey<E>(&mut self, scan: impl FnMut(&mut dyn FnMut(&[u8])) -> Result<(), E>) -> Result<(), E> {
+        if let Some(survey) = self.store.survey() {
+            self.store.use_survey(survey::run(survey, scan)?);
         }
+        Ok(())
+    }
+
+    /// Like [`Self::survey`], on up to `threads` threads, each of which calls `scan`.
+    pub fn survey_on_threads<E: Send>(
+        &mut self,
+        threads: usize,
+        scan: impl Fn(&mut dyn FnMut(&[u8])) -> Result<(), E> + Sync,
+    ) -> Result<(), E> {
+        if let Some(survey) = self.store.survey() {
+            self.store.use_survey(survey::run_on_threads(survey, threads, &scan)?);
+        }
+        Ok(())
     }
 
     /// Writes all MVCC records in one checkpoint, as they arrive from a [`KeyBucketDecoder`] that runs elsewhere. Pass

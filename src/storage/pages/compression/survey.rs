@@ -20,6 +20,9 @@
 //! samples did not fit are sampled in up to three more passes, the largest first. Of more than 400 000 families the
 //! smallest are forgotten.
 //!
+//! A survey can be split, to run on several threads. Each part takes a share of the families and of the memory, and
+//! trains all classes.
+//!
 //! A member gives a copy's dictionaries its own share of the budget, so a copy can be larger than a source that has
 //! more memory for them. `ringctl snapshot restore` and `ringctl import` take the share of `ETCD_MEMORY_BUDGET`.
 //! Without the variable they take that of the machine's default budget, and at least 64 MiB.
@@ -33,7 +36,7 @@ use super::samples::{SampleLimits, Samples};
 use super::training::{TrainedDictionary, Training};
 use crate::limits::pages::{
     SURVEY_CLASS_SAMPLE_BYTES, SURVEY_CLASS_SAMPLES, SURVEY_FAMILY_SAMPLES, SURVEY_GROUPS_MAX, SURVEY_LEARNING_VALUES,
-    SURVEY_PASSES_MAX, SURVEY_SAMPLE_BYTES_MIN, UNCOMPRESSED_VALUE_MAX_BYTES,
+    SURVEY_PART_BYTES_MIN, SURVEY_PASSES_MAX, SURVEY_SAMPLE_BYTES_MIN, UNCOMPRESSED_VALUE_MAX_BYTES,
 };
 use rustc_hash::FxHashMap;
 use std::cmp::Reverse;
@@ -79,6 +82,8 @@ pub struct DictionarySurvey {
     /// The memory limit of the dictionaries, and that of the samples.
     dictionary_bytes_max: usize,
     sample_bytes_max: usize,
+    /// This survey's number among the parts of a split one, and their count.
+    part: (usize, usize),
     passes: usize,
     /// By the hash of the name. A collision only makes a dictionary worse.
     groups: FxHashMap<u64, Group>,
@@ -96,6 +101,7 @@ impl DictionarySurvey {
             compressor: Compressor::new(),
             dictionary_bytes_max,
             sample_bytes_max: dictionary_bytes_max.max(SURVEY_SAMPLE_BYTES_MIN),
+            part: (0, 1),
             passes: 0,
             groups: FxHashMap::default(),
             samples: FxHashMap::default(),
@@ -106,13 +112,36 @@ impl DictionarySurvey {
         }
     }
 
+    /// Splits a new survey into at most `parts_max`, each of which must observe all records.
+    pub fn split(self, parts_max: usize) -> Vec<DictionarySurvey> {
+        let count = (self.dictionary_bytes_max / SURVEY_PART_BYTES_MIN)
+            .min(parts_max)
+            .max(1);
+        let part = |number| DictionarySurvey {
+            part: (number, count),
+            ..DictionarySurvey::new(self.dictionary_bytes_max / count)
+        };
+        (0..count).map(part).collect()
+    }
+
+    /// Adds the results of another part of the same survey. Both must have ended their last pass.
+    pub fn merge(&mut self, other: DictionarySurvey) {
+        self.groups.extend(other.groups);
+        for (name, choice) in other.chosen {
+            self.chosen.entry(name).or_insert(choice);
+        }
+    }
+
     /// Takes note of a record that the store will get.
     pub fn observe(&mut self, key: &[u8], value: &[u8]) {
         if value.len() <= UNCOMPRESSED_VALUE_MAX_BYTES || !may_sample(key, value) {
             return;
         }
         self.observe_in(class_of(key), value, CLASS_LIMITS);
-        if let Some(family) = family_for(key, value) {
+        let (number, count) = self.part;
+        // The hash tables use the low bits.
+        let is_own = |family: &&[u8]| (name_hash(family) >> 32) as usize % count == number;
+        if let Some(family) = family_for(key, value).filter(is_own) {
             self.observe_in(family, value, FAMILY_LIMITS);
         }
     }
@@ -140,7 +169,7 @@ impl DictionarySurvey {
     }
 
     fn count(&mut self, hash: u64, length: usize) {
-        if self.groups.len() >= SURVEY_GROUPS_MAX && !self.groups.contains_key(&hash) {
+        if self.groups.len() >= SURVEY_GROUPS_MAX / self.part.1 && !self.groups.contains_key(&hash) {
             self.forget_small_groups();
         }
         let group = self.groups.entry(hash).or_insert(Group {

@@ -124,6 +124,24 @@ fn a_copy_is_as_small_as_its_source_for_families_of_any_size() {
 }
 
 #[test]
+fn split_survey_gives_a_copy_of_the_same_size() {
+    let (_, records) = PODS.source();
+    let mut disk = MemoryDisk::new();
+    let mut store = PODS.create(&mut disk);
+    let mut parts = store.survey().unwrap().split(3);
+    assert_eq!(parts.len(), 3);
+    for part in &mut parts {
+        (records.iter()).for_each(|record| part.observe(&record.key, &record.value));
+        assert!(!part.end_pass());
+    }
+    let mut merged = parts.remove(0);
+    parts.into_iter().for_each(|part| merged.merge(part));
+    store.use_survey(merged);
+    write(&mut disk, &mut store, &records);
+    assert_eq!(store.size_in_use(), PODS.copy(&records).0.size_in_use());
+}
+
+#[test]
 fn a_copy_of_values_too_short_for_family_dictionaries_is_as_small_as_its_source() {
     for (classes, families, members) in [(1, 20, 150), (150, 150, 50)] {
         Shape {
