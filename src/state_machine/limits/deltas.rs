@@ -8,14 +8,7 @@ pub const DELTA_SHIFT_BYTES_MAX: usize = 16 << 10;
 pub const DELTA_VALUE_BYTES_MIN: usize = 1 << 10;
 /// A delta entry is proposed only if it has at most this share of the original's size.
 pub const DELTA_SIZE_PERCENT_MAX: usize = 75;
-/// The test for encrypted values samples this many runs of this many bytes.
-pub const DELTA_SAMPLE_RUNS: usize = 4;
-pub const DELTA_SAMPLE_RUN_BYTES: usize = 32;
-/// A sample with this many different bytes counts as random. Random ones have 101, with a deviation of 4, and text has
-/// fewer than 60.
-pub const DELTA_RANDOM_DISTINCT_BYTES: u32 = 85;
 /// Delta entries are split off buffers of this size.
 pub const DELTA_BUFFER_BYTES: usize = 16 << 10;
 
 const _: () = assert!(DELTA_BLOCK_BYTES + 2 * DELTA_SHIFT_BYTES_MAX <= 64 << 10);
-const _: () = assert!(DELTA_SAMPLE_RUNS * DELTA_SAMPLE_RUN_BYTES <= DELTA_VALUE_BYTES_MIN / 2);

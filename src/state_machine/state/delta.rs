@@ -24,8 +24,7 @@
 //!   is the last 64 KiB of the base's first 32 `n` + 48 KiB.
 
 use crate::limits::deltas::{
-    DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_RANDOM_DISTINCT_BYTES, DELTA_SAMPLE_RUN_BYTES, DELTA_SAMPLE_RUNS,
-    DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
+    DELTA_BLOCK_BYTES, DELTA_BUFFER_BYTES, DELTA_SHIFT_BYTES_MAX, DELTA_SIZE_PERCENT_MAX, DELTA_VALUE_BYTES_MIN,
 };
 use crate::mvcc::index::{KeyIndexReader, KeyVersionMetadata};
 use crate::mvcc::record::KeyValueView;
@@ -42,6 +41,7 @@ use ringd_proto::etcdserverpb::request_op::Request;
 use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest};
 use ringd_proto::limits::DELTA_EXPANDED_BYTES_MAX;
 use ringd_storage::limits::pages::DECODE_PREFETCH_LINES;
+use ringd_storage::pages::looks_random;
 use ringd_storage::pages::lz4::{Compressor, Lz4DictionarySource, decompress};
 use ringd_storage::pages::prefetch::prefetch_bytes;
 use std::ops::Range;
@@ -105,18 +105,6 @@ fn required_revision(compare: &Compare) -> Option<i64> {
 fn position_in(whole: &[u8], part: &[u8]) -> Option<Range<usize>> {
     let start = part.as_ptr().addr().checked_sub(whole.as_ptr().addr())?;
     (start + part.len() <= whole.len()).then_some(start..start + part.len())
-}
-
-/// Whether a value looks encrypted or compressed. The sample avoids both ends, where an envelope would be.
-fn looks_random(value: &[u8]) -> bool {
-    let mut seen = [0u64; 4];
-    let stride = value.len() / (DELTA_SAMPLE_RUNS + 1);
-    for run in 1..=DELTA_SAMPLE_RUNS {
-        for byte in &value[run * stride..][..DELTA_SAMPLE_RUN_BYTES] {
-            seen[usize::from(byte >> 6)] |= 1 << (byte & 63);
-        }
-    }
-    seen.iter().map(|bits| bits.count_ones()).sum::<u32>() >= DELTA_RANDOM_DISTINCT_BYTES
 }
 
 /// The record of the key's version as of `at_main`, if that has the mod revision `revision`.

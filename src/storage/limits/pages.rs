@@ -80,6 +80,9 @@ pub const SURVEY_LEARNING_VALUES: u32 = 32;
 /// After this many incompressible values in a row under a key prefix, only one value per interval is tried.
 pub const INCOMPRESSIBLE_RUN: u64 = 8;
 pub const INCOMPRESSIBLE_PROBE_INTERVAL: u64 = 16;
+/// The same for values that look encrypted.
+pub const RANDOM_RUN: u64 = 1024;
+pub const RANDOM_PROBE_INTERVAL: u64 = 4096;
 /// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
 pub const COMPRESS_UNIT_BYTES: usize = 64 << 10;
 /// CPU cache lines of the next value that are prefetched while one value is compressed.

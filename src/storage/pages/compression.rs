@@ -13,7 +13,8 @@
 //! * **All dictionaries are in memory.** None is added once they fill their share of the budget.
 //! * **Encrypted or already compressed values** do not shrink by the required eighth. After eight failures in a row a
 //!   class tries only every sixteenth value. These still take part in trials, since small objects such as Leases
-//!   compress only with a dictionary.
+//!   compress only with a dictionary. After 1024 failures, values that look random are tried only once in 4096. They
+//!   may still be copies of each other.
 //! * **The value checksum** lets the hash of a compaction skip reading values. `HashKV` requests still decode all of
 //!   them.
 //!
@@ -28,6 +29,7 @@ mod encoder;
 mod family;
 pub mod lz4;
 mod plan;
+mod randomness;
 mod retired;
 mod samples;
 mod survey;
@@ -38,6 +40,7 @@ mod writer;
 pub(super) use dictionaries::{Dictionaries, NO_DICTIONARY};
 pub(super) use encoder::ValueCompressor;
 pub(super) use lz4::{EXPANSION_MAX, decompress};
+pub use randomness::looks_random;
 pub(super) use retired::RetiredDictionaries;
 pub use survey::DictionarySurvey;
 pub(super) use table::DictionaryTable;

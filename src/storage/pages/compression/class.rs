@@ -6,9 +6,10 @@
 
 use super::dictionaries::{Dictionary, NO_DICTIONARY};
 use super::lz4::{Compressor, Lz4DictionarySource, PreparedDictionary};
+use super::randomness::looks_random;
 use crate::limits::pages::{
     DICTIONARY_NAME_BYTES_MAX, DICTIONARY_TARGET_BYTES, INCOMPRESSIBLE_PROBE_INTERVAL, INCOMPRESSIBLE_RUN,
-    TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX, TRIAL_INTERVAL_MIN, TRIAL_VALUES,
+    RANDOM_PROBE_INTERVAL, RANDOM_RUN, TRIAL_GAIN_PERCENT, TRIAL_INTERVAL_MAX, TRIAL_INTERVAL_MIN, TRIAL_VALUES,
 };
 use std::sync::Arc;
 
@@ -75,9 +76,11 @@ impl KeyPrefixCompression {
         })
     }
 
-    /// Whether to store the next value without trying to compress it, because recent values were incompressible.
-    pub fn skips(&self) -> bool {
-        self.failures >= INCOMPRESSIBLE_RUN && !self.failures.is_multiple_of(INCOMPRESSIBLE_PROBE_INTERVAL)
+    /// Whether to store `value` without trying to compress it, because recent values were incompressible.
+    pub fn skips(&self, value: &[u8]) -> bool {
+        let is_between = |interval| !self.failures.is_multiple_of(interval);
+        self.failures >= INCOMPRESSIBLE_RUN && is_between(INCOMPRESSIBLE_PROBE_INTERVAL)
+            || self.failures >= RANDOM_RUN && is_between(RANDOM_PROBE_INTERVAL) && looks_random(value)
     }
 
     /// Tries the candidate dictionary on `value`, which compresses to `block_bytes` with the current dictionary.
@@ -117,6 +120,20 @@ impl KeyPrefixCompression {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_that_look_random_are_hardly_tried_and_text_among_them_still_is() {
+        let mut class = KeyPrefixCompression::new(None);
+        let mut count_tries = |value: &[u8]| {
+            let is_tried = |failures: &u64| {
+                class.failures = *failures;
+                !class.skips(value)
+            };
+            (RANDOM_RUN..RANDOM_RUN + 16_384).filter(is_tried).count()
+        };
+        let random: Vec<u8> = (0..=255).cycle().take(1440).collect();
+        assert_eq!((count_tries(&random), count_tries(&[b'a'; 1440])), (4, 1024));
+    }
 
     #[test]
     fn a_class_is_the_first_two_path_segments() {

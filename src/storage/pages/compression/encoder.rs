@@ -19,11 +19,15 @@ use ringd_base::io::crc::crc32c;
 use std::sync::{Arc, LazyLock};
 
 /// The stored form of a large value.
-pub struct StoredLargeValue {
-    /// CRC-32C of the original value.
-    pub checksum: u32,
-    /// The LZ4 block and the id of its dictionary. `None` if the value is stored uncompressed.
-    pub compressed: Option<(Bytes, u32)>,
+pub enum StoredLargeValue {
+    /// As it is. Its checksum is computed when it is copied into its page, so that its memory is read only once.
+    Uncompressed,
+    /// An LZ4 block, with the id of its dictionary and the CRC-32C of the original value.
+    Compressed {
+        block: Bytes,
+        dictionary: u32,
+        checksum: u32,
+    },
 }
 
 /// Whether a value may be copied into a dictionary. Secrets may not: a dictionary can outlive the deleted record.
@@ -209,15 +213,18 @@ impl ValueCompressor {
 
     /// Encodes the value of a record with this key.
     pub fn encode(&mut self, key: &[u8], value: &Bytes) -> StoredLargeValue {
-        let checksum = crc32c(value);
-        let compressed = self.compress(key, value).map(|dictionary| {
-            if self.arena.capacity() < self.block.len() {
-                self.arena = BytesMut::with_capacity(self.block.len().max(WRITE_BYTES));
-            }
-            self.arena.extend_from_slice(&self.block);
-            (self.arena.split().freeze(), dictionary)
-        });
-        StoredLargeValue { checksum, compressed }
+        let Some(dictionary) = self.compress(key, value) else {
+            return StoredLargeValue::Uncompressed;
+        };
+        if self.arena.capacity() < self.block.len() {
+            self.arena = BytesMut::with_capacity(self.block.len().max(WRITE_BYTES));
+        }
+        self.arena.extend_from_slice(&self.block);
+        StoredLargeValue::Compressed {
+            block: self.arena.split().freeze(),
+            dictionary,
+            checksum: crc32c(value),
+        }
     }
 
     /// Compresses into `block`, and returns the id of the dictionary. `None` if the value does not shrink enough.
@@ -285,7 +292,7 @@ impl ValueCompressor {
         self.values += 1;
         class.last_used = self.values;
         let (id, base) = class.base();
-        let is_tried = !class.skips() && self.compressor.compress(value, base, &mut self.block);
+        let is_tried = !class.skips(value) && self.compressor.compress(value, base, &mut self.block);
         let shrinks = is_tried && self.block.len() <= value.len() - value.len() / 8;
         class.failures = if shrinks { 0 } else { class.failures + 1 };
         if !is_tried || !may_sample {

@@ -6,6 +6,7 @@ use crate::limits::pages::{COMPRESS_BATCH_VALUES, UNCOMPRESSED_VALUE_MAX_BYTES};
 use crate::pages::changes::{Records, TreeUpdates};
 use crate::pages::record::{KeyVersionToStore, RecordId, ValueStorageFormat};
 use bytes::Bytes;
+use ringd_base::io::crc::crc32c;
 use ringd_base::tally::{COMPRESSION, Tallied};
 use std::collections::VecDeque;
 
@@ -34,8 +35,11 @@ impl CompressionJob {
             values.extend(ids.zip(self.encoder.encode_all(&batch, &mut progress)));
         }
         let encoder = self.encoder;
-        let blocks = values.iter().filter_map(|(_, value)| value.compressed.as_ref());
-        let tallied = COMPRESSION.count(blocks.map(|(block, _)| block.len()).sum());
+        let block_bytes = |(_, value): &(RecordId, StoredLargeValue)| match value {
+            StoredLargeValue::Uncompressed => 0,
+            StoredLargeValue::Compressed { block, .. } => block.len(),
+        };
+        let tallied = COMPRESSION.count(values.iter().map(block_bytes).sum());
         CompressedValues {
             encoder,
             values,
@@ -131,8 +135,13 @@ impl CheckpointValueWriter {
 
     fn write(&mut self, record: &KeyVersionToStore, value: StoredLargeValue, head: &mut Vec<u8>) -> Option<Bytes> {
         self.has_encoded = true;
-        let checksum = value.checksum;
-        let Some((block, dictionary)) = value.compressed else {
+        let StoredLargeValue::Compressed {
+            block,
+            dictionary,
+            checksum,
+        } = value
+        else {
+            let checksum = crc32c(&record.value);
             return record.encode(ValueStorageFormat::Checksummed { checksum }, &record.value, head);
         };
         *self.references.entry(dictionary).or_default() += 1;
