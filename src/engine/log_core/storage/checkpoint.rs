@@ -466,6 +466,7 @@ impl CheckpointScheduler {
                         compact_revision,
                         deleted: queued.saturating_sub(left),
                         left,
+                        took: now.saturating_sub(began_at),
                     };
                     self.deletion_spread.on_commit(progress, background.load_percent(), now);
                     event

@@ -23,6 +23,7 @@ pub(super) struct DeletionProgress {
     pub compact_revision: i64,
     pub deleted: usize,
     pub left: usize,
+    pub took: Duration,
 }
 
 impl DeletionSpread {
@@ -32,6 +33,7 @@ impl DeletionSpread {
             compact_revision,
             deleted,
             left,
+            took,
         } = progress;
         if (deleted > 0 || left > 0) && self.compaction.is_none_or(|(revision, _)| revision != compact_revision) {
             let previous = self.compaction.replace((compact_revision, now));
@@ -39,8 +41,8 @@ impl DeletionSpread {
             self.ends_at = now + interval.min(COMPACTION_INTERVAL_MAX) / 2;
         }
         let checkpoints_left = u32::try_from(left.div_ceil(deleted.max(1))).unwrap_or(u32::MAX);
-        let pause = self.ends_at.saturating_sub(now).checked_div(checkpoints_left);
-        self.next_at = now + pause.unwrap_or_default() * load_percent / 100;
+        let share = self.ends_at.saturating_sub(now).checked_div(checkpoints_left);
+        self.next_at = now + share.unwrap_or_default().saturating_sub(took) * load_percent / 100;
     }
 }
 
@@ -59,6 +61,7 @@ mod tests {
                 compact_revision: at as i64,
                 deleted: 3000,
                 left: 3000 * left,
+                took: CHECKPOINT_TIME,
             };
             spread.on_commit(progress, load_percent, now);
         }
