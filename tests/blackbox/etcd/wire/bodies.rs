@@ -216,12 +216,16 @@ fn deadline_expires_while_call_waits() {
             .unwrap_or_else(|| panic!("{name}: {ours:#?}"));
         assert_eq!(&ours[response + 1..], ["1: end", "1: reset [0, 0, 0, 0]"], "{name}");
         let reset = [&ours[..response], &["1: reset [0, 0, 0, 8]".to_string()]].concat();
-        let mut cancelled = ours.clone();
-        cancelled[response] = ours[response]
-            .replace("context deadline exceeded", "context canceled")
-            .replace("(\"grpc-status\", \"4\")", "(\"grpc-status\", \"1\")");
+        // The handlers of watches and of health watches put the cancellation in their own words.
+        let cancelled = ["context canceled", "etcdserver: watch canceled", "Stream has ended."].map(|message| {
+            let mut lines = ours.clone();
+            lines[response] = ours[response]
+                .replace("context deadline exceeded", message)
+                .replace("(\"grpc-status\", \"4\")", "(\"grpc-status\", \"1\")");
+            lines
+        });
         assert!(
-            [&ours, &reset, &cancelled].contains(&&theirs),
+            [&ours, &reset].contains(&&theirs) || cancelled.contains(&theirs),
             "{name}: {ours:#?} and {theirs:#?}"
         );
     }
