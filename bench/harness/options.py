@@ -27,7 +27,7 @@ class Option:
         self.settings: dict[str, Any] = settings
 
     def add_to(self, parser: argparse.ArgumentParser) -> None:
-        implied: dict[str, Any] = {"help": self.text}
+        implied: dict[str, Any] = {"help": self.text.replace("%", "%%")}
         if self.default is False:
             implied["action"] = "store_true"
         elif isinstance(self.default, int | float):
