@@ -38,8 +38,10 @@ pub(super) struct CheckpointPageWriter {
     pub space: FreeSpace,
     pub journal: PageAllocationUndoLog,
     pub values: CheckpointValueWriter,
-    /// The in-memory pages shared by all threads. Every page that the checkpoint writes is copied there.
+    /// The in-memory pages shared by all threads. Every node that the checkpoint writes is copied there.
     pub resident: Arc<SharedResidentPages>,
+    /// The bytes of extents that may still be copied there. More would only evict this checkpoint's earlier ones.
+    resident_bytes_left: usize,
     /// Pages that this checkpoint frees.
     pub freed: Vec<FreedPageRange>,
     /// Pages written so far.
@@ -78,6 +80,7 @@ impl CheckpointPageWriter {
             space,
             journal,
             values,
+            resident_bytes_left: resident.capacity(),
             resident,
             freed: Vec::new(),
             pages_written: 0,
@@ -179,7 +182,10 @@ impl CheckpointPageWriter {
             generation: self.generation,
             checksum,
         };
-        self.resident.insert(extent.address(), buffer);
+        if let Some(left) = self.resident_bytes_left.checked_sub(buffer.len()) {
+            self.resident_bytes_left = left;
+            self.resident.insert(extent.address(), buffer);
+        }
         Ok(extent)
     }
 
@@ -205,7 +211,10 @@ impl CheckpointPageWriter {
     fn long_extent(&mut self, bytes: &[u8], pages: u32) -> Result<ExtentRef, FileSizeLimitReached> {
         let page = self.space.take(&mut self.journal, pages)?;
         let extent = self.enqueue_extent(page, pages, bytes);
-        self.resident.insert(extent.address(), bytes);
+        if let Some(left) = self.resident_bytes_left.checked_sub(bytes.len()) {
+            self.resident_bytes_left = left;
+            self.resident.insert(extent.address(), bytes);
+        }
         Ok(extent)
     }
 

@@ -1,8 +1,8 @@
 //! The resident set: pages in memory, shared by all threads.
 //!
-//! A direct-mapped table by page number, read without locks under an epoch guard. The store adds each page that it
-//! writes and removes each page that it frees, and requests add those that they read from disk. Beyond the capacity a
-//! CLOCK sweep evicts pages that were not read recently.
+//! A direct-mapped table by page number, read without locks under an epoch guard. A checkpoint adds the pages that it
+//! writes, but no more values than the capacity holds, and removes each page that it frees. Requests add the pages that
+//! they read from disk. Beyond the capacity a CLOCK sweep evicts pages that were not read recently.
 //!
 //! The capacity follows the reads, not the writes, so that history which nobody reads takes no memory. It is a multiple
 //! of the distinct bytes read in a period, and halves with each period once they end.
@@ -131,7 +131,7 @@ impl SharedResidentPages {
         }
     }
 
-    fn capacity(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         let demand = self.demand.load(Relaxed).max(self.earlier_demand.load(Relaxed));
         demand.max(self.floor.load(Relaxed)).min(self.limit.load(Relaxed))
     }

@@ -91,6 +91,13 @@ fn the_resident_set_stays_within_its_capacity() {
 }
 
 #[test]
+fn checkpoint_copies_no_more_values_than_the_capacity_holds() {
+    let (_, store) = filled(1 << 20);
+    assert!(!in_memory(store.root(), 2..502).is_empty());
+    assert_eq!(in_memory(store.root(), 902..1002), [0; 0]);
+}
+
+#[test]
 fn leaves_stay_resident_while_values_are_evicted() {
     let (mut disk, mut store) = filled(2 << 20);
     store.run(&mut disk, pods(1002..2002).cut()).unwrap().unwrap();
