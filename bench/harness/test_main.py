@@ -56,6 +56,16 @@ class EntryPoint(unittest.TestCase):
         arguments = parse("goals", ["--keys=7", "--quick"])
         self.assertEqual((arguments.keys, arguments.rounds, parse("goals", []).rounds), (7, 1, 2))
 
+    def test_builds_refuses_negative_noise(self) -> None:
+        result = run_script("bench", "builds", "sh", "--noise=-5")
+        self.assertEqual(result.returncode, 2)
+        self.assertIn("must be at least", result.stderr)
+
+    def test_largest_cluster_names_a_directory_that_is_a_file(self) -> None:
+        result = run_script("bench", "largest-cluster", "--directory", __file__)
+        self.assertIn("--directory: failed to create", result.stderr)
+        self.assertNotIn("Traceback", result.stderr)
+
     def test_bad_options_exit_with_2_and_are_named(self) -> None:
         for words in ("compare --quick --full", "compare --only nothing", "goals --ringd /", "builds sh --rounds 5x"):
             result = run_script("bench", *words.split())

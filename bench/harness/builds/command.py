@@ -56,6 +56,7 @@ DEFAULTS = {
     "small": Defaults(10, 1, agreement=0, fails_if_worse=True),
     "micro": Defaults(3, 1),
 }
+PERCENT = options.at_least(0.0)
 OPTIONS = (
     Option("old", None, "the ringd binary to compare with", metavar="OLD"),
     Option("new", None, "the same as --ringd", metavar="NEW", nargs="?"),
@@ -65,7 +66,7 @@ OPTIONS = (
     Option("--seconds", None, "of each run", type=options.POSITIVE),
     repeatable.NO_PROBES,
     repeatable.STEAL_RETRIES,
-    Option("--noise", None, "what is not yet worse (10 for headlines, else 5)", type=float, metavar="PERCENT"),
+    Option("--noise", None, "what is not yet worse (10 for headlines, else 5)", type=PERCENT, metavar="PERCENT"),
     Option("--fail-above", None, "exits with 1 only for a larger loss, in any set", type=float, metavar="PERCENT"),
     *options.BINARIES,
     options.program("--also", "a further ringd binary; may be repeated", action="append"),

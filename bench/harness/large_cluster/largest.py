@@ -60,7 +60,10 @@ OPTIONS = (
 def require_room(arguments: argparse.Namespace) -> None:
     pods = arguments.nodes * arguments.pods_per_node
     member_bytes = pods * STORE_BYTES_PER_POD + arguments.nodes * HISTORY_BYTES_PER_NODE + MEMBER_BYTES
-    arguments.directory.mkdir(parents=True, exist_ok=True)
+    try:
+        arguments.directory.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise Failure(f"--directory: failed to create {arguments.directory}: {error.strerror}") from error
     disk = len(NAMES) * member_bytes + DISK_MARGIN_BYTES, shutil.disk_usage(arguments.directory).free
     memory = len(NAMES) * arguments.budget_gib * GIB + pods * LOADER_BYTES_PER_POD, memory_bytes()[1]
     for what, (needed, free) in ((f"disk under {arguments.directory}", disk), ("memory", memory)):
