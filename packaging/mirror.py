@@ -7,6 +7,7 @@ package with its patches and build rules. Versions are not pinned: a mirror drop
 import functools
 import hashlib
 import io
+import itertools
 import lzma
 import posixpath
 import re
@@ -14,16 +15,20 @@ import shutil
 import subprocess
 import tarfile
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+ARCHIVE = "https://deb.debian.org/debian"
+SECURITY = "https://deb.debian.org/debian-security"
+# The suites of each release, with the URLs that their paths start from.
+Releases = Mapping[str, Sequence[tuple[str, str]]]
+RELEASES: Releases = {
+    "12": ((ARCHIVE, "bookworm"), (ARCHIVE, "bookworm-updates"), (SECURITY, "bookworm-security")),
+    "13": ((ARCHIVE, "trixie"), (ARCHIVE, "trixie-updates"), (SECURITY, "trixie-security")),
+}
+# The release whose glibc the static programs contain.
 RELEASE = "12"
-SUITES = (
-    ("https://deb.debian.org/debian", "bookworm"),
-    ("https://deb.debian.org/debian", "bookworm-updates"),
-    ("https://deb.debian.org/debian-security", "bookworm-security"),
-)
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 TIMEOUT_SECONDS = 120
 
@@ -106,19 +111,19 @@ def signed_text(message: bytes, keyring: Path) -> bytes:
 class Mirror:
     """Checks every file against the release files. Those are checked by TLS, and by gpgv if the keyring exists."""
 
-    def __init__(self, cache: Path, suites: Sequence[tuple[str, str]] = SUITES, keyring: Path = KEYRING) -> None:
+    def __init__(self, cache: Path, releases: Releases = RELEASES, keyring: Path = KEYRING) -> None:
         self._cache = cache
-        self._suites = suites
+        self._releases = releases
         self._keyring = keyring
         # Each is read once, so that an update during a long build cannot separate a package from its source.
         self._release = functools.cache(self._read_release)
         self._index = functools.cache(self._read_index)
 
-    def binary(self, name: str, architecture: str) -> Binary:
+    def binary(self, name: str, architecture: str, release: str = RELEASE) -> Binary:
         """The newest version of a package, for an architecture by Debian's name."""
-        entries = list(self._entries(f"binary-{architecture}/Packages.xz", name))
+        entries = list(self._entries(release, f"binary-{architecture}/Packages.xz", name))
         if not entries:
-            raise MirrorError(f"Debian {RELEASE} has no package {name} for {architecture}")
+            raise MirrorError(f"Debian {release} has no package {name} for {architecture}")
         base, fields = max(entries, key=lambda entry: version_key(entry[1]["Version"]))
         # The field names a version only if that differs from the binary package's, as it does after a rebuild.
         source, _, version = fields.get("Source", name).partition(" ")
@@ -129,15 +134,16 @@ class Mirror:
 
     def source(self, source: Source) -> dict[str, bytes]:
         """The files of a source package by name: the .dsc, upstream's archives and Debian's changes."""
-        for base, fields in self._entries("source/Sources.xz", source.name):
+        entries = (self._entries(release, "source/Sources.xz", source.name) for release in self._releases)
+        for base, fields in itertools.chain.from_iterable(entries):
             if fields["Version"] == source.version:
                 listed = (line.split() for line in fields["Checksums-Sha256"].splitlines())
                 return {name: self._fetch(f"{base}/{fields['Directory']}/{name}", digest) for digest, _, name in listed}
-        raise MirrorError(f"Debian {RELEASE} has no source package {source}")
+        raise MirrorError(f"Debian has no source package {source}")
 
-    def _entries(self, index: str, name: str) -> Iterator[tuple[str, dict[str, str]]]:
+    def _entries(self, release: str, index: str, name: str) -> Iterator[tuple[str, dict[str, str]]]:
         """The fields of each version of a package, with the URL that its paths start from."""
-        for base, suite in self._suites:
+        for base, suite in self._releases[release]:
             for paragraph in re.findall(rf"\nPackage: {re.escape(name)}\n(?:.+\n)+", self._index(base, suite, index)):
                 fields = re.findall(r"^(\S+):(.*(?:\n .*)*)", paragraph, re.MULTILINE)
                 yield base, {field: value.strip() for field, value in fields}

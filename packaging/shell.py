@@ -9,18 +9,25 @@ from debian import ARCHITECTURES
 from mirror import Binary, Mirror
 
 PROGRAM_PACKAGES = ("bash", "coreutils", "grep", "sed")
-PROGRAM_DIRECTORIES = ("bin", "usr/bin", "usr/sbin")
+PROGRAM_DIRECTORIES = ("usr/bin", "usr/sbin")
+# Users' scripts may use any option of an earlier image's tools, so this is the newest stable release.
+RELEASE = "13"
 LIBRARIES = {
     "libacl1": ("libacl.so.1",),
     "libattr1": ("libattr.so.1",),
     # Programs that users add to the image may need more of glibc than these tools do.
     "libc6": ("libc.so.6", "libdl.so.2", "libm.so.6", "libpthread.so.0", "libresolv.so.2", "librt.so.1"),
+    "libcap2": ("libcap.so.2",),
     "libgmp10": ("libgmp.so.10",),
     "libpcre2-8-0": ("libpcre2-8.so.0",),
     "libselinux1": ("libselinux.so.1",),
+    "libssl3t64": ("libcrypto.so.3",),
+    "libsystemd0": ("libsystemd.so.0",),
     "libtinfo6": ("libtinfo.so.6",),
+    "libzstd1": ("libzstd.so.1",),
+    "zlib1g": ("libz.so.1",),
 }
-LOADERS = ("lib64/ld-linux-x86-64.so.2", "lib/ld-linux-aarch64.so.1")
+LOADERS = ("usr/lib64/ld-linux-x86-64.so.2", "usr/lib/ld-linux-aarch64.so.1")
 # The licences to which the copyright files refer, and the release, by which scanners choose advisories.
 BASE_FILES = ("usr/share/common-licenses/", "etc/os-release", "etc/debian_version")
 LOCAL_PROGRAMS = ("bash", "cat", "env", "grep", "sed", "sleep")
@@ -35,7 +42,8 @@ released with this image, contains these source packages:
 
 
 def fetch(mirror: Mirror, architecture: str) -> list[Binary]:
-    return [mirror.binary(name, ARCHITECTURES[architecture]) for name in (*PROGRAM_PACKAGES, *LIBRARIES, "base-files")]
+    names = (*PROGRAM_PACKAGES, *LIBRARIES, "base-files")
+    return [mirror.binary(name, ARCHITECTURES[architecture], RELEASE) for name in names]
 
 
 def path_in_image(package: str, name: str) -> str | None:
@@ -43,7 +51,10 @@ def path_in_image(package: str, name: str) -> str | None:
     path = PurePosixPath(name)
     if package in PROGRAM_PACKAGES and str(path.parent) in PROGRAM_DIRECTORIES:
         return f"usr/bin/{path.name}"
-    is_library = path.name in LIBRARIES.get(package, ()) or name in LOADERS
+    # Programs name their loader without /usr, and the image has no links for that.
+    if name in LOADERS:
+        return name.removeprefix("usr/")
+    is_library = path.name in LIBRARIES.get(package, ())
     return name if is_library or name == f"usr/share/doc/{package}/copyright" or name.startswith(BASE_FILES) else None
 
 

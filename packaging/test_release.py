@@ -27,11 +27,12 @@ import shell
 import toolchain
 from archive import Archive
 from debian import ARCHITECTURES
-from mirror import Mirror, MirrorError, Source, version_key
+from mirror import RELEASE, Mirror, MirrorError, Source, version_key
 
 ELF_MACHINES = {"x86_64": 62, "aarch64": 183}
 # In the stand-in for the mirror, the security suite has the second version of glibc.
 OLD_GLIBC, NEW_GLIBC = "2.36-9+deb12u9", "2.36-9+deb12u10"
+SHELL_GLIBC = "2.41-12"
 
 
 def sha256(content: bytes) -> str:
@@ -89,19 +90,23 @@ class Suite:
 
 
 def stand_in_mirror(directory: Path, keyring: str = "absent") -> Mirror:
-    main, security = Suite(directory / "main"), Suite(directory / "security")
-    for suite, version in ((main, OLD_GLIBC), (security, NEW_GLIBC)):
+    main, security, newer = (Suite(directory / name) for name in ("main", "security", "newer"))
+    for suite, version in ((main, OLD_GLIBC), (security, NEW_GLIBC), (newer, SHELL_GLIBC)):
         suite.add_source("glibc", version)
         for name in ("libc6", "libc6-dev"):
             suite.add_binary(name, version, "Source: glibc\n")
-    for name in {*shell.PROGRAM_PACKAGES, *shell.LIBRARIES, "base-files", "linux-libc-dev"} - {"libc6"}:
-        main.add_source(name, "1.0-1")
+    main.add_binary("base-files", "1.0-1", paths=("usr/share/common-licenses/LGPL-2.1",))
+    main.add_binary("linux-libc-dev", "1.0-1")
+    for name in {*shell.PROGRAM_PACKAGES, *shell.LIBRARIES, "base-files"} - {"libc6"}:
+        newer.add_source(name, "1.0-1")
         if name == "bash":
-            main.add_binary(name, "1.0-1+b2", "Source: bash (1.0-1)\nBuilt-Using: readline (= 8.2-1)\n", ("bin/bash",))
+            fields = "Source: bash (1.0-1)\nBuilt-Using: readline (= 8.2-1)\n"
+            newer.add_binary(name, "1.0-1+b2", fields, ("usr/bin/bash",))
         else:
-            main.add_binary(name, "1.0-1", paths=("usr/share/common-licenses/LGPL-2.1",) * (name == "base-files"))
-    main.add_source("readline", "8.2-1")
-    return Mirror(directory / "cache", [main.publish(), security.publish()], directory / keyring)
+            newer.add_binary(name, "1.0-1")
+    newer.add_source("readline", "8.2-1")
+    releases = {RELEASE: [main.publish(), security.publish()], shell.RELEASE: [newer.publish()]}
+    return Mirror(directory / "cache", releases, directory / keyring)
 
 
 def package_stand_ins(directory: Path) -> Path:
@@ -249,14 +254,18 @@ class Mirrors(unittest.TestCase):
 
     def test_rebuilt_package_names_its_source_and_those_linked_into_it(self) -> None:
         expected = (Source("bash", "1.0-1"), Source("readline", "8.2-1"))
-        self.assertEqual(self.mirror.binary("bash", "amd64").sources, expected)
+        self.assertEqual(self.mirror.binary("bash", "amd64", shell.RELEASE).sources, expected)
+
+    def test_shell_has_the_glibc_of_its_own_release(self) -> None:
+        versions = {package.name: package.version for package in shell.fetch(self.mirror, "x86_64")}
+        self.assertEqual(versions["libc6"], SHELL_GLIBC)
 
     def test_another_version_never_replaces_a_missing_source(self) -> None:
         with self.assertRaisesRegex(MirrorError, r"no source package glibc \(= 2.36-8\)"):
             self.mirror.source(Source("glibc", "2.36-8"))
 
     def test_changed_file_is_refused(self) -> None:
-        (self.directory / "main/pool/sed_1.0.orig.tar.xz").write_text("changed")
+        (self.directory / "newer/pool/sed_1.0.orig.tar.xz").write_text("changed")
         with self.assertRaisesRegex(MirrorError, "wrong checksum"):
             self.mirror.source(Source("sed", "1.0-1"))
 
@@ -264,7 +273,7 @@ class Mirrors(unittest.TestCase):
         need("gpgv")
         (self.directory / "keyring").touch()
         with self.assertRaisesRegex(MirrorError, "no valid signature"):
-            stand_in_mirror(self.directory, "keyring").binary("sed", "amd64")
+            stand_in_mirror(self.directory, "keyring").binary("libc6", "amd64")
 
     def test_versions_sort_as_in_dpkg(self) -> None:
         need("dpkg")

@@ -96,6 +96,13 @@ class Static(unittest.TestCase):
         run("tar", "xf", tarball, "-C", root, "--strip-components=1", "--wildcards", "*/etcd", "*/etcdctl", "*/ringctl")
         return root
 
+    def root_of_image(self, image: Path) -> Path:
+        root = self.directory()
+        [layer] = json.loads(run("tar", "xOf", image, "manifest.json"))[0]["Layers"]
+        run("tar", "xf", image, "-C", root, layer)
+        run("tar", "xf", root / layer, "-C", root)
+        return root
+
     def root_of_etcd(self) -> Path:
         root = self.directory()
         for name, content in system.of_this_machine(list(ETCD.values())).items():
@@ -138,14 +145,17 @@ class Static(unittest.TestCase):
             self.assertEqual(set(inputs), {f"{sysroot}/usr/lib/{architecture}-linux-gnu"})
             self.assertEqual(run(directory / "main"), "0")
 
+    def test_image_with_a_shell_takes_options_that_debian_12_lacks(self) -> None:
+        [image] = PACKAGES.glob(f"*-shell-image-{PLATFORM}.tar")
+        script = "cd /tmp; echo old >a; echo new >b; cp --update=none b a; chmod -h 600 a; timeout -p 60 cat a; "
+        script += "wc --total=only -l a b; env -a name bash -c 'echo $0'"
+        self.assertEqual(run(*inside(self.root_of_image(image), "/bin/sh", "-ec", script)), "old\n2\nname\n")
+
     def test_images_with_a_shell_have_every_library_of_their_tools(self) -> None:
         images = list(PACKAGES.glob("*-shell-image-*.tar"))
         self.assertTrue(images)
         for image in images:
-            root = self.directory()
-            [layer] = json.loads(run("tar", "xOf", image, "manifest.json"))[0]["Layers"]
-            run("tar", "xf", image, "-C", root, layer)
-            run("tar", "xf", root / layer, "-C", root)
+            root = self.root_of_image(image)
             files = [file for file in root.rglob("*") if file.is_file() and file.read_bytes().startswith(b"\x7fELF")]
             printed = run("readelf", "--segments", "--dynamic", *files)
             [loader] = set(re.findall(r"interpreter: /(.+)\]", printed))
