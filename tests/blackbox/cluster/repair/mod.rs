@@ -346,18 +346,18 @@ fn requests_that_wait_for_halted_apply_do_not_wait_for_the_repair() {
             compaction.encode_to_vec().into(),
             &[("grpc-timeout", "60S")],
         );
-        let after_compaction_began = async |method, request: Vec<u8>, deadline| {
+        let later_calls = async {
             let is_compacting = || metric(member, "etcd_debugging_mvcc_compact_revision") == Some(revision as u64);
             wait::until_async("the compaction has begun", async || is_compacting()).await;
-            channel
-                .unary(method, request.into(), &[("grpc-timeout", deadline)])
-                .await
+            // The write comes last, because the member that it halts takes no further calls. The second repair never
+            // begins. The write's deadline is below the request timeout, which gives the same error.
+            futures::join!(
+                channel.unary(etcd::DEFRAGMENT, Vec::new().into(), &[("grpc-timeout", "60S")]),
+                channel.unary(etcd::TXN, txn.encode_to_vec().into(), &[("grpc-timeout", "6S")]),
+            )
         };
-        let defragmentation = after_compaction_began(etcd::DEFRAGMENT, Vec::new(), "60S");
-        // The second repair never begins. The deadline is below the request timeout, which gives the same error.
-        let write = after_compaction_began(etcd::TXN, txn.encode_to_vec(), "6S");
-        let responses = tokio::join!(compaction, defragmentation, write);
-        for response in <[_; 3]>::from(responses) {
+        let (compaction, (defragmentation, write)) = tokio::join!(compaction, later_calls);
+        for response in [compaction, defragmentation, write] {
             assert_eq!(response.status.message, "etcdserver: request timed out");
         }
         assert!(readiness(member).contains("disk is probably failing"));
