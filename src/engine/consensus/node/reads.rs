@@ -20,9 +20,15 @@ impl Node {
     /// would confirm the second. The request is silently dropped without a leader, before a new leader has committed an
     /// entry, and while this member may have lost votes; retry with another context (safety rule 15).
     pub(crate) fn read_index(&mut self, context: Bytes) {
-        if self.lost_term().is_none() || is_injected!(ReadsWithLostLog) {
+        if (self.lost_term().is_none() || is_injected!(ReadsWithLostLog)) && !self.leads_another_sole_voter() {
             self.raw.read_index(context.to_vec());
         }
+    }
+
+    /// Whether this leader has been removed and has left one voter, which can elect itself at any time. raft-rs takes
+    /// the leader for that voter, and would confirm reads without asking anyone.
+    fn leads_another_sole_voter(&self) -> bool {
+        self.is_leader() && self.conf_state().voters.len() == 1 && !self.is_sole_voter()
     }
 
     /// Whether an entry of the current term is known to be committed, and with it all that earlier leaders committed.
@@ -45,6 +51,9 @@ impl Node {
         }
         if self.is_read_quorum(|id| id == request.from || id == self.id()) {
             return self.respond_to_read(request.from, self.commit_index(), request.entries);
+        }
+        if self.leads_another_sole_voter() {
+            return;
         }
         self.queued_peer_reads += 1;
         let data = match request.entries.first() {

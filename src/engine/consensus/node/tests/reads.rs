@@ -115,6 +115,23 @@ fn rule_57_neither_a_learner_nor_a_removed_leader_counts() {
 }
 
 #[test]
+fn rule_57_only_the_sole_voter_confirms_reads_alone() {
+    for (removed, confirms) in [(8, true), (7, false)] {
+        let mut node = established(&[7, 8]);
+        for (kind, id) in [
+            (ConfChangeType::AddLearnerNode, 20),
+            (ConfChangeType::RemoveNode, removed),
+        ] {
+            node.apply_conf_change(&change(kind, id)).unwrap();
+        }
+        node.read_index(Bytes::from("own"));
+        sent(&mut node);
+        assert_eq!(!node.take_read_indexes().is_empty(), confirms, "its own read");
+        assert_eq!(has_response(&request(&mut node, 20)), confirms, "a learner's read");
+    }
+}
+
+#[test]
 fn rule_57_new_leader_commits_before_it_responds() {
     happens_only_with(ServerBug::ReadsBeforeFirstCommit, || {
         has_response(&request(&mut elected(&THREE), 8))
