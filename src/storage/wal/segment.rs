@@ -329,6 +329,9 @@ pub(crate) struct ActiveSegment {
     pub(super) used: bool,
     /// Whether this process has written the version record that must precede a delta entry.
     pub(super) allows_deltas: bool,
+    /// The length that this process has given the file for a batch that exceeds a segment, or 0; and the durable one.
+    pub(super) lengthened_to: u64,
+    pub(super) durably_lengthened_to: u64,
 }
 
 impl ActiveSegment {
@@ -352,6 +355,8 @@ impl ActiveSegment {
             key,
             used: true,
             allows_deltas: false,
+            lengthened_to: 0,
+            durably_lengthened_to: 0,
         }
     }
 

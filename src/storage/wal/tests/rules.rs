@@ -317,6 +317,35 @@ fn rule_4_segment_is_preallocated_and_durably_renamed_before_its_first_batch() {
 }
 
 #[test]
+fn rule_4_batch_that_is_longer_than_a_segment_may_be_torn_at_any_step() {
+    let length = 3 * SEGMENT as usize;
+    for seed in 0..20 {
+        for steps in 0.. {
+            let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options());
+            harness.put(1, 1, length);
+            for _ in 0..steps {
+                harness.step().unwrap();
+            }
+            let is_acknowledged = harness.writer.is_idle();
+            harness.submit();
+            harness.disk.power_cut(seed);
+            let recovered = reopen(&mut harness.disk, 0).unwrap();
+            let is_kept = recovered.entries == [entry(1, 1, length)];
+            assert!(is_kept || !is_acknowledged && recovered.entries.is_empty());
+
+            harness.writer = recovered.writer;
+            harness.put(2, 1, length);
+            harness.flush();
+            harness.disk.power_cut(seed);
+            assert_eq!(reopen(&mut harness.disk, 0).unwrap().entries, [entry(2, 1, length)]);
+            if is_acknowledged {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
 fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again() {
     for length in [0, SEGMENT] {
         let (mut harness, _) = three_batches(100);

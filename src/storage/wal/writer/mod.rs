@@ -108,6 +108,11 @@ enum WalWriterIoState {
     Extending {
         capacity: u64,
     },
+    /// A step that makes the active segment's file long enough for its first batch: setting the length, or its sync.
+    Lengthening {
+        length: u64,
+        is_sync: bool,
+    },
     /// An update of the file that records the newest WAL segment.
     Tracking,
     Failed,
@@ -514,6 +519,7 @@ impl Writer {
                 let (count, bytes) = self.next_batch();
                 match (self.active.key, self.extension_for(bytes)) {
                     (Some(_), Some(capacity)) => self.extend(disk, capacity),
+                    (Some(_), None) if self.outgrows_file(bytes) => self.lengthen(disk, bytes),
                     (Some(key), None) if self.fits(bytes) && !self.is_oversized() => {
                         self.submit_batch(disk, key, count, bytes)
                     }
@@ -526,6 +532,7 @@ impl Writer {
             WalWriterIoState::Rotation { .. }
             | WalWriterIoState::Batch { .. }
             | WalWriterIoState::Extending { .. }
+            | WalWriterIoState::Lengthening { .. }
             | WalWriterIoState::Tracking
             | WalWriterIoState::Failed => {}
         }
@@ -700,6 +707,11 @@ impl Writer {
                 Ok(None)
             }
             WalWriterIoState::Extending { capacity } => self.extended(capacity, result).map(|()| None),
+            WalWriterIoState::Lengthening { length, is_sync } => {
+                result?;
+                self.lengthened(length, is_sync);
+                Ok(None)
+            }
             WalWriterIoState::Tracking => {
                 if let Some(tracker) = &mut self.tracker {
                     tracker.completed(result)?;
