@@ -140,8 +140,9 @@ fn scripted_values(key: &str) -> [Vec<u8>; 2] {
     [right, wrong]
 }
 
-/// Replaces a value in the page file of a stopped member, by way of etcd's format, which has no checksums.
-fn replace_value(member: &mut Member, old: &[u8], new: &[u8]) -> Result<(), Box<dyn Error>> {
+/// Replaces a value in the page file of a stopped member, by way of etcd's format, which has no checksums. The file
+/// must have one of the `old` values.
+fn replace_value(member: &mut Member, old: &[&[u8]], new: &[u8]) -> Result<(), Box<dyn Error>> {
     let compression = member.compression();
     let store = PageStore::open(&mut member.disk, &page_file(), page_options())?;
     let (state, applied) = (
@@ -157,7 +158,8 @@ fn replace_value(member: &mut Member, old: &[u8], new: &[u8]) -> Result<(), Box<
     while let Some(part) = transfer.part(Some(&member.disk))? {
         bytes.extend(part);
     }
-    let at = (bytes.windows(old.len()).position(|window| window == old)).ok_or("no checkpoint has the value")?;
+    let find = |value: &&[u8]| bytes.windows(value.len()).position(|window| window == *value);
+    let at = old.iter().find_map(find).ok_or("no checkpoint has the value")?;
     bytes[at..at + new.len()].copy_from_slice(new);
     member.disk.close_cleanly();
     let disk = &mut member.disk.helper(u64::MAX);
@@ -217,7 +219,7 @@ impl SimulatedCluster {
         for key in [KEY, UNTOUCHED_KEY] {
             let [right, wrong] = scripted_values(key);
             self.execute(Op::put(key, right.clone()))?;
-            self.restart_with_value(id, &right, &wrong)?;
+            self.restart_with_value(id, &right, &wrong, None)?;
         }
         self.wait("deltas are in use again", |world| world.makes_deltas(id))
     }
@@ -341,7 +343,8 @@ impl SimulatedCluster {
     fn update_diverged_key(&mut self, odd: u64, via: u64, value: Vec<u8>) -> Result<(), String> {
         let mut other = value.clone();
         other[VALUE_BYTES / 2] = b'!';
-        self.restart_with_value(odd, &value, &other)?;
+        let installed = self.report.installed;
+        self.restart_with_value(odd, &value, &other, None)?;
         self.wait("deltas are in use again", |world| world.makes_deltas(via))?;
         // The client has read the value from the member that it writes to.
         let mut update = if via == odd { other.clone() } else { value.clone() };
@@ -356,7 +359,7 @@ impl SimulatedCluster {
             })?;
             self.report.divergences += 1;
         }
-        self.restart_with_value(odd, &other, &value)?;
+        self.restart_with_value(odd, &other, &value, Some(installed))?;
         self.await_agreement(odd)
     }
 
@@ -375,9 +378,12 @@ impl SimulatedCluster {
         })
     }
 
-    fn restart_with_value(&mut self, id: u64, old: &[u8], new: &[u8]) -> Result<(), String> {
+    /// If `new` is the right value, a snapshot beyond the `installed` ones may have brought it back already.
+    fn restart_with_value(&mut self, id: u64, old: &[u8], new: &[u8], installed: Option<u64>) -> Result<(), String> {
         self.await_calm()?;
         self.await_checkpoint(id)?;
+        let may_be_right = installed.is_some_and(|installed| self.report.installed > installed);
+        let old: &[&[u8]] = if may_be_right { &[old, new] } else { &[old] };
         let member = self.members.get_mut(&id).expect("the member exists");
         member.exit_cleanly();
         replace_value(member, old, new).map_err(|error| format!("failed to alter member {id}: {error}"))?;
