@@ -336,13 +336,17 @@ impl SimulatedCluster {
         member.is_disk_failing = true;
     }
 
-    /// Temporarily leaves a member's disk with little or no free space.
+    /// Temporarily leaves a member's disk with little or no free space, or those of all running members. Only then are
+    /// writes refused, because a member that alone is out of space goes out of service.
     fn fill_a_disk(&mut self) {
         let Some(id) = self.pick_member() else { return };
         let free_bytes = [0, 64 << 10, 2 << 20][self.random.below(3) as usize];
         let free_bytes = self.random.below(free_bytes + 1);
         let until_us = self.now_us + 500_000 + self.random.below(8_000_000);
-        self.fill_disk(id, free_bytes, until_us);
+        let fills_all = until_us.is_multiple_of(3);
+        for other in Vec::from_iter(self.up().filter(|other| fills_all || *other == id)) {
+            self.fill_disk(other, free_bytes, until_us);
+        }
     }
 
     pub(super) fn fill_disk(&mut self, id: u64, free_bytes: u64, until_us: u64) {
