@@ -345,7 +345,10 @@ impl SimulatedCluster {
         other[VALUE_BYTES / 2] = b'!';
         let installed = self.report.installed;
         self.restart_with_value(odd, &value, &other, None)?;
-        self.wait("deltas are in use again", |world| world.makes_deltas(via))?;
+        // A member that has already found the difference makes no delta entries.
+        self.wait("deltas are in use again", |world| {
+            world.makes_deltas(via) || world.members[&via].has_warning
+        })?;
         // The client has read the value from the member that it writes to.
         let mut update = if via == odd { other.clone() } else { value.clone() };
         update[0] = b'+';

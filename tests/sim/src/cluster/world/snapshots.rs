@@ -200,6 +200,14 @@ impl SimulatedCluster {
                 .filter(|member| member.core.is_some())
                 .map(|member| member.lifetimes)
         };
+        // This comes first, because an abort would close a file of the receiver's earlier process.
+        if transfer.receiver.is_some() && transfer.receiver != lifetimes(self.members.get(&to)) {
+            // The receiver's next startup deletes the partial snapshot.
+            transfer.receiver = None;
+            if !matches!(transfer.stage, SnapshotSendState::Responding(_)) {
+                transfer.stage = SnapshotSendState::Responding(false);
+            }
+        }
         if transfer.sender.is_some() && transfer.sender != lifetimes(self.members.get(&from)) {
             transfer.sender = None;
             if matches!(transfer.body, SnapshotSourceBytes::Pages(_))
@@ -210,13 +218,6 @@ impl SimulatedCluster {
             {
                 self.report.broken_snapshots += 1;
                 return self.abort_transfer(transfer);
-            }
-        }
-        if transfer.receiver.is_some() && transfer.receiver != lifetimes(self.members.get(&to)) {
-            // The receiver's next startup deletes the partial snapshot.
-            transfer.receiver = None;
-            if !matches!(transfer.stage, SnapshotSendState::Responding(_)) {
-                transfer.stage = SnapshotSendState::Responding(false);
             }
         }
         if self.is_blocked(&transfer) {
