@@ -346,6 +346,21 @@ fn rule_4_batch_that_is_longer_than_a_segment_may_be_torn_at_any_step() {
 }
 
 #[test]
+fn rule_4_lengthened_segment_needs_little_space_at_a_restart() {
+    let options = Options {
+        entry_bytes_max: 8 << 20,
+        ..options()
+    };
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(1), options.clone());
+    harness.flush_each(1..=1, 4 << 20);
+    harness.disk.power_cut(1);
+    let allocated = harness.disk.volume().allocated();
+    harness.disk.set_capacity(Some(allocated + (1 << 20)));
+    let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options, 0, 0).unwrap();
+    assert_eq!(recovered.entries.len(), 1);
+}
+
+#[test]
 fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again() {
     for length in [0, SEGMENT] {
         let (mut harness, _) = three_batches(100);

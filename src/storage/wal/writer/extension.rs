@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// After a batch that took this long, a full segment is extended, because a rotation takes three syncs.
 const WAL_COSTLY_SYNC_TIME: Duration = Duration::from_millis(20);
+/// The most by which a lengthened segment exceeds its batch.
+const WAL_MARGIN_BYTES_MAX: u64 = 1 << 20;
 
 impl Writer {
     /// The capacity of the active segment.
@@ -103,8 +105,10 @@ impl Writer {
     pub(super) fn lengthen<D: Disk + ?Sized>(&mut self, disk: &mut D, bytes: usize) {
         let (file, end) = (self.active.file, self.active.offset + bytes as u64);
         let is_sync = end <= self.active.lengthened_to;
-        // The length has a margin, because the batch can grow during these steps.
-        let length = self.active.lengthened_to.max(end.next_power_of_two());
+        // The length has a margin, because the batch can grow during these steps. It is small, because recovery writes
+        // zeros over it, also on a nearly full disk.
+        let rounded = end.next_power_of_two().min(end.next_multiple_of(WAL_MARGIN_BYTES_MAX));
+        let length = self.active.lengthened_to.max(rounded);
         let operation = match is_sync {
             true => Operation::Sync { file },
             false => Operation::Truncate { file, length },
