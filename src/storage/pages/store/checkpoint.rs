@@ -694,8 +694,10 @@ impl PageStore {
                 }
             }
             (InFlightDiskOperation::Erase(pages), StoreActivity::Erasure(erasure)) => {
-                erasure.completed(pages, completion.result);
-                return Ok(());
+                match erasure.completed(pages, completion.result) {
+                    Ok(()) => return Ok(()),
+                    Err(error) => ("erasing free pages", error),
+                }
             }
             (InFlightDiskOperation::Sync, _) => match completion.result {
                 Ok(_) => return Ok(()),

@@ -35,8 +35,13 @@ impl Erasure {
         }
     }
 
-    /// Handles the completion of a read or a write of these free pages.
-    pub(super) fn completed(&mut self, pages: Range<u32>, result: Result<DiskOpOutcome, DiskError>) {
+    /// Handles the completion of a read or a write of these free pages. A write's I/O error is returned, because it is
+    /// fatal as in a checkpoint. Any other error only ends the defragmentation.
+    pub(super) fn completed(
+        &mut self,
+        pages: Range<u32>,
+        result: Result<DiskOpOutcome, DiskError>,
+    ) -> Result<(), DiskError> {
         match result {
             Ok(DiskOpOutcome::Read { buffer, length }) => {
                 let read = pages.zip(buffer[..length].chunks(PAGE_BYTES));
@@ -48,8 +53,10 @@ impl Erasure {
                 }
             }
             Ok(_) => {}
+            Err(error) if error.operation == "write" && !error.is_no_space() => return Err(error),
             Err(error) => self.failure = Some(error),
         }
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use ringd_base::io::buffer::is_zero;
-use ringd_base::io::faulty::FaultyDisk;
+use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
 use std::collections::BTreeSet;
 
 const MIB: u64 = 1 << 20;
@@ -388,6 +388,40 @@ fn a_reader_of_an_old_commit_keeps_its_pages_and_delays_the_defragmentation() {
     drop(pinned);
     fixture.defragment(|_| ()).unwrap();
     fixture.assert_packed(());
+}
+
+#[test]
+fn a_failed_write_or_sync_stops_the_store_in_every_phase() {
+    let mut failed_steps = BTreeSet::new();
+    for operation in ["write", "sync"] {
+        for skip in 0.. {
+            let mut fixture = Fixture::new(FaultyDisk::new(skip), options());
+            fixture.put((0..50).map(|number| ("key".to_string(), noise(number, 5000).into())));
+            fixture.delete(|record| record.id.main % 2 == 0);
+            fixture.disk.add_fault(DiskFaultRule {
+                operation,
+                path: PATH.into(),
+                skip,
+                times: 1,
+                errno: libc::EIO,
+            });
+            let result = fixture.store.run_defragmentation(&mut fixture.disk, drop);
+            if fixture.disk.events().iter().all(|event| event.error != Some(libc::EIO)) {
+                break;
+            }
+            let Err(FatalStoreError::Disk { doing, .. }) = result else {
+                panic!("{operation} {skip}: {result:?}");
+            };
+            failed_steps.insert(doing);
+            assert!(matches!(
+                fixture.store.step(&mut fixture.disk),
+                Err(FatalStoreError::Dead)
+            ));
+            assert_eq!(fixture.disk.violations(), []);
+            recovered(fixture.disk.after_power_cut(skip), &[&fixture.model]);
+        }
+    }
+    assert!(failed_steps.contains("erasing free pages"), "{failed_steps:?}");
 }
 
 #[test]
