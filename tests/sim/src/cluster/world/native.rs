@@ -33,6 +33,8 @@ pub struct NativeTransfer {
     /// When the receiver gives up on the source, and when the leader gives up on the receiver.
     source_until_us: u64,
     offer_until_us: u64,
+    /// What a narrow link has still to carry of the last part.
+    unsent_bytes: u64,
 }
 
 impl NativeTransfer {
@@ -44,6 +46,7 @@ impl NativeTransfer {
             receiver: None,
             source_until_us: 0,
             offer_until_us: now_us + SEND_TIMEOUT_US,
+            unsent_bytes: 0,
         }
     }
 }
@@ -137,6 +140,9 @@ impl SimulatedCluster {
         has_leader: bool,
     ) -> Result<NativeStep, String> {
         let to = message.to;
+        if transfer.unsent_bytes > 0 {
+            return Ok(NativeStep::Continue(self.carry_unsent(transfer, to)));
+        }
         (transfer.receiver).take_if(|(_, lifetime)| Some(*lifetime) != self.lifetime(to));
         if transfer.receiver.is_none() {
             return Ok(self.offer(transfer, message, has_leader));
@@ -183,6 +189,18 @@ impl SimulatedCluster {
             }
             Err(error) => Ok(self.receiver_failed(transfer, to, &error)),
         }
+    }
+
+    /// Returns how long the next slice of a part takes. The rest of the part speeds up as soon as the link is healed.
+    fn carry_unsent(&self, transfer: &mut NativeTransfer, to: u64) -> u64 {
+        let unsent = transfer.unsent_bytes;
+        let whole_us = self.network.sending_us(transfer.sources[0], to, unsent as usize);
+        if whole_us <= RETRY_US {
+            transfer.unsent_bytes = 0;
+            return whole_us.max(1);
+        }
+        transfer.unsent_bytes -= unsent * RETRY_US / whole_us;
+        RETRY_US
     }
 
     fn requirements(&self, message: &Message) -> SnapshotRequirements {
@@ -353,8 +371,10 @@ impl SimulatedCluster {
                 Err(format!("member {} refused an intact page stream: {error}", message.to))
             }
             written => {
-                let sending_us = self.network.sending_us(transfer.sources[0], message.to, part.len());
-                Ok(written.map(|_| NativeStep::Continue(sending_us + self.network.delay_us())))
+                if written.is_ok() && self.network.sending_us(transfer.sources[0], message.to, part.len()) > 0 {
+                    transfer.unsent_bytes = part.len() as u64;
+                }
+                Ok(written.map(|_| NativeStep::Continue(self.network.delay_us())))
             }
         }
     }
