@@ -32,6 +32,10 @@ const FLOOD: usize = 0;
 const SINGLE: usize = 1;
 const LIGHT: usize = 2;
 const FLOOD_CONNECTIONS: usize = 100;
+/// An iteration takes this many writes from a connection, or a serve core's read of small ones if that is more. A
+/// connection that offered less than its share of the write window would not get it.
+const READ_WRITES: usize = 64;
+const READ_BYTES: usize = 64 << 10;
 /// The log core's CPU time for a byte of cost. This makes a member of 8 MB/s, so that a run writes little.
 const BYTE_NS: u64 = 125;
 const LIGHT_INTERVAL: Duration = Duration::from_millis(20);
@@ -204,8 +208,8 @@ impl OverloadRun {
     fn iterate(&mut self) -> Result<(), String> {
         let now = self.now();
         for number in 0..self.connections.len() {
-            // An iteration reads a bounded amount from a connection.
-            for _ in 0..64 {
+            let value_bytes = self.value_bytes[self.connections[number].flow];
+            for _ in 0..READ_WRITES.max(READ_BYTES / value_bytes) {
                 if self.elapsed() < END && self.connections[number].due_at.is_some_and(|at| at <= now) {
                     self.send(number)?;
                 }
