@@ -513,6 +513,8 @@ impl Member {
         let core = self.core.as_mut().expect("the member is up");
         // Wait out the epoch guards of concurrent simulations, which would delay freeing this one's old pages.
         core.state().index().wait_for_guards();
+        // Without this guard, those of other threads would decide whether this iteration frees what it has replaced.
+        let _guard = crossbeam_epoch::pin();
         let concerns_only_raft = !self.inbox.is_empty() && self.inbox.iter().all(TransportEvent::concerns_only_raft);
         let mut has_work = self.is_busy || !concerns_only_raft || !self.requests.is_empty();
         for event in self.inbox.drain(..) {
