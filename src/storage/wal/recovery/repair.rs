@@ -98,12 +98,10 @@ pub(super) fn rewrite_tail<D: Disk + ?Sized>(
     let reach = WAL_TORN_BYTES_MAX.max(options.entry_bytes_max.saturating_add(ENTRY_OVERHEAD));
     let near = scanned.key.map_or(length, |_| block_end(end.saturating_add(reach)));
     let torn_end = end + repair.map_or(0, |repair| repair.bytes as usize);
-    let capacity = options.capacity_for(torn_end as u64);
+    // A segment that was lengthened for a large batch has blocks only as far as that batch was written.
+    let capacity = (options.capacity_for(torn_end as u64) as usize).max(block_end(torn_end));
     let mut rewrite = |range: Range<usize>| {
-        let allocated = match capacity < options.segment_bytes {
-            true => (capacity as usize).max(range.start).min(range.end),
-            false => range.end,
-        };
+        let allocated = capacity.max(range.start).min(range.end);
         write(disk, segment.file, segment, scanned.end, range.start..allocated)?;
         match write(disk, segment.file, segment, scanned.end, allocated..range.end) {
             // This is the hole after the segment's capacity, where no batch was written.

@@ -361,6 +361,28 @@ fn rule_4_lengthened_segment_needs_little_space_at_a_restart() {
 }
 
 #[test]
+fn member_restarts_after_a_batch_that_is_longer_than_a_segment_has_filled_the_disk() {
+    let length = 4 << 20;
+    let options = Options {
+        entry_bytes_max: length,
+        ..options()
+    };
+    for seed in 0..20 {
+        let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options.clone());
+        harness.flush_each(1..=1, 100);
+        let allocated = harness.disk.volume().allocated();
+        harness.disk.set_capacity(Some(allocated + (1 << 20)));
+        harness.put(2, 1, length);
+        while harness.step().is_ok() {
+            assert!(!harness.writer.is_idle(), "the batch does not fit");
+        }
+        harness.disk.kill(seed);
+        let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0).unwrap();
+        assert_eq!(recovered.entries, [entry(1, 1, 100)]);
+    }
+}
+
+#[test]
 fn rule_4_an_empty_segment_after_the_last_is_dropped_and_its_number_used_again() {
     for length in [0, SEGMENT] {
         let (mut harness, _) = three_batches(100);
