@@ -1,6 +1,5 @@
 //! Limits for the peer transport.
 
-use ringd_engine::limits::MESSAGE_BYTES_MAX;
 use ringd_engine::limits::RAFT_INFLIGHT_BYTES_MAX;
 use ringd_engine::limits::RAFT_MESSAGE_BYTES_MAX;
 use std::time::Duration;
@@ -85,7 +84,10 @@ pub(crate) const WARNED_PEERS_MAX: usize = 64;
 
 const _: () = assert!(STREAM_HEARTBEAT.as_nanos() * 2 < CONNECTION_IO_TIMEOUT.as_nanos());
 const _: () = assert!(PROBE_INTERVAL.as_nanos() < CONNECTION_IO_TIMEOUT.as_nanos());
+/// Largest message in a pipeline request, which anybody on the peer port can send. Raft repeats a larger append until
+/// the member's stream is back.
+pub(crate) const PIPELINE_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of partially received requests over all connections, so that a few peers or impostors cannot exhaust memory.
-pub(crate) const BODIES_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
+pub(crate) const BODIES_BYTES_MAX: usize = 2 * PIPELINE_MESSAGE_BYTES_MAX;
 /// Peers with metrics of their own, over the lifetime of the process.
 pub(crate) const COUNTED_PEERS_MAX: usize = 128;

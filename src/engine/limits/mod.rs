@@ -213,9 +213,11 @@ const _: () = assert!((KEPT_TOMBSTONES_INDEX_MARGIN as u64) < CHECKPOINT_QUOTA_M
 
 // Limits for the peer transport.
 
-/// Largest message accepted from a peer by stream or pipeline. etcd accepts 512 MiB, but members send appends of about
-/// 1 MiB, or a single entry of at most the request size limit.
-pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Largest message on a member's message stream. Same as etcd.
+pub const MESSAGE_BYTES_MAX: usize = 512 << 20;
+/// Largest append on a member's msgapp stream. It exceeds the largest gRPC message, because a follower that refused an
+/// entry could never pass it, and the leader's `--max-request-bytes` may be higher than its own.
+pub(crate) const APPEND_MESSAGE_BYTES_MAX: usize = u32::MAX as usize + (1 << 20);
 /// Maximum entries per message. Exceeds the number of minimal entries that fit in a 1 MiB append.
 pub(crate) const MESSAGE_ENTRIES_MAX: usize = 1 << 18;
 /// Maximum size of a message or ReadIndex context. etcd uses 8-byte IDs and strings of up to 16 bytes.

@@ -35,6 +35,7 @@ mod full_disk;
 mod full_upgrade;
 mod health;
 mod inspect;
+mod large_entries;
 mod leaderless_and_learner;
 mod lease_outages;
 mod lifecycle;

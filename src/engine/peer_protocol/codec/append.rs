@@ -12,7 +12,7 @@
 use super::input::InputBuffer;
 use super::message::bounded;
 use super::{CodecError, PeerStreamMessage};
-use crate::limits::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
+use crate::limits::{APPEND_MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
 use crate::peer_protocol::wire::{self, EncodeError, MessageOutput};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -165,7 +165,7 @@ impl MsgAppStreamDecoder {
                 MsgAppDecoderState::Length { left, append } => match self.input.number() {
                     None => return self.wait(MsgAppDecoderState::Length { left, append }),
                     Some(length) => {
-                        let length = bounded("entry", length, MESSAGE_BYTES_MAX - append.bytes)?;
+                        let length = bounded("entry", length, APPEND_MESSAGE_BYTES_MAX - append.bytes)?;
                         self.state = MsgAppDecoderState::Entry { left, length, append };
                     }
                 },
@@ -184,7 +184,7 @@ impl MsgAppStreamDecoder {
                 MsgAppDecoderState::MessageLength => match self.input.number() {
                     None => return self.wait(MsgAppDecoderState::MessageLength),
                     Some(length) => {
-                        self.state = MsgAppDecoderState::Message(bounded("message", length, MESSAGE_BYTES_MAX)?)
+                        self.state = MsgAppDecoderState::Message(bounded("message", length, APPEND_MESSAGE_BYTES_MAX)?)
                     }
                 },
                 MsgAppDecoderState::Message(length) => match self.input.piece(length) {

@@ -1,7 +1,7 @@
 //! Round trips with arbitrarily split input. `tests/blackbox/etcd/peer_codec.rs` tests against etcd's codec.
 
 use super::*;
-use crate::limits::{MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
+use crate::limits::{APPEND_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGE_ENTRIES_MAX};
 use crate::peer_protocol::arbitrary::{self, pieces};
 use crate::peer_protocol::wire;
 use proptest::collection::vec;
@@ -113,6 +113,7 @@ fn oversized_lengths_and_counts_are_rejected() {
     let too_long = |error| matches!(error, Err(CodecError::TooLong { .. }));
     assert!(too_long(read_messages(&huge, &[8])));
     assert!(too_long(read_messages(&u64::MAX.to_be_bytes(), &[3])));
+    let huge = (APPEND_MESSAGE_BYTES_MAX as u64 + 1).to_be_bytes();
     assert!(too_long(read_appends(&[&[2][..], &huge].concat(), &[9])));
     let one = 2u64.to_be_bytes();
     assert!(too_long(read_appends(&[&[1][..], &one, &huge].concat(), &[9])));
@@ -120,15 +121,15 @@ fn oversized_lengths_and_counts_are_rejected() {
     let many = read_appends(&[&[1][..], &count].concat(), &[9]);
     assert!(matches!(many, Err(CodecError::TooMany { .. })), "{many:?}");
     // The limit applies to the total size of an append's entries.
-    let mut large = Vec::new();
-    let data = vec![0; MESSAGE_BYTES_MAX - 100].into();
+    let mut first = Vec::new();
+    let data = vec![0; 100].into();
     let entry = Entry {
         data,
         ..Entry::default()
     };
-    wire::encode_entry(&entry, &mut large);
-    let length = (large.len() as u64).to_be_bytes();
-    let stream = [&[1][..], &one, &length, &large, &length].concat();
+    wire::encode_entry(&entry, &mut first);
+    let lengths = [first.len(), APPEND_MESSAGE_BYTES_MAX - first.len() + 1].map(|length| (length as u64).to_be_bytes());
+    let stream = [&[1][..], &one, &lengths[0], &first, &lengths[1]].concat();
     assert!(too_long(read_appends(&stream, &[1 << 20])));
 }
 

@@ -31,11 +31,10 @@ use super::identity::{LocalMemberIdentity, SourceMember};
 use super::outbox::{PeerChannelKind, split_append};
 use super::streams::LentStream;
 use super::warnings::PeerWarnings;
-use crate::limits::transport::{LEARNED_MAX, URLS_MAX};
+use crate::limits::transport::{LEARNED_MAX, PIPELINE_MESSAGE_BYTES_MAX, URLS_MAX};
 use crate::peers::startup::gate::StartupGate;
 use raft::eraftpb::{Message, MessageType};
 use ringd_config::values::NetAddress;
-use ringd_engine::limits::MESSAGE_BYTES_MAX;
 use ringd_rpc::http::http1::{Connection, Request};
 use ringd_runtime::reactor::serve::{self as core, SocketStream};
 use ringd_state_machine::state::features::{FeatureSet, StoredFeature};
@@ -364,7 +363,10 @@ impl Transport {
     /// Serves a new connection. Paths outside `/raft` get a 404.
     pub fn accept(&self, stream: SocketStream) {
         let inner = self.inner.clone();
-        let mut served = IncomingConnection::new(stream, Connection::new(MESSAGE_BYTES_MAX as u64, Duration::ZERO));
+        let mut served = IncomingConnection::new(
+            stream,
+            Connection::new(PIPELINE_MESSAGE_BYTES_MAX as u64, Duration::ZERO),
+        );
         core::spawn(async move {
             while let Some(open) = serve::one_request(&inner, served, None).await {
                 served = open;

@@ -8,7 +8,7 @@ use super::clock;
 use super::connections::ConnectionGuard;
 use super::served::{IncomingConnection, ShortHttpResponse};
 use super::{TransportState, write};
-use crate::limits::transport::{BODIES_BYTES_MAX, SERVED_CONNECTIONS_MAX};
+use crate::limits::transport::{BODIES_BYTES_MAX, PIPELINE_MESSAGE_BYTES_MAX, SERVED_CONNECTIONS_MAX};
 use crate::peers::transport::identity::{
     DELTAS_PIPELINE_PATH, NATIVE_PATH, PAGE_NOT_FOUND, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id,
     truncated,
@@ -16,7 +16,6 @@ use crate::peers::transport::identity::{
 use crate::peers::transport::outbox::PeerChannelKind;
 use crate::peers::transport::streams::StreamExtensions;
 use raft::eraftpb::Message;
-use ringd_engine::limits::MESSAGE_BYTES_MAX;
 use ringd_engine::peer_protocol::{validate, wire};
 use ringd_rpc::http::http1::Request;
 use ringd_state_machine::state::features::{ClusterFeature, FeatureSet, StoredFeature};
@@ -174,7 +173,7 @@ async fn pipeline(
         };
         return finish(served, response).await;
     }
-    served.connection.set_max_body(MESSAGE_BYTES_MAX as u64);
+    served.connection.set_max_body(PIPELINE_MESSAGE_BYTES_MAX as u64);
     let mut bytes = BodyMemoryReservation {
         all: &inner.body_bytes,
         own: 0,
