@@ -258,6 +258,12 @@ fn log_in(server: &Server, name: &[u8]) -> Option<String> {
     )
 }
 
+fn compact_revision(server: &Server, token: &str) -> Option<i64> {
+    let response = Client::open(server).call(Method::HashKv, token, &[], Wait::ForResponse)?;
+    let response: pb::HashKvResponse = decode(response.into()).expect("a response");
+    Some(response.compact_revision)
+}
+
 /// The responses that a replay must preserve, without their headers. Leases expire, so keys are read at `revision`.
 fn state(server: &Server, revision: i64) -> [(Method, Option<Vec<u8>>); 6] {
     let token = log_in(server, b"root").unwrap_or_default();
@@ -275,11 +281,14 @@ fn state(server: &Server, revision: i64) -> [(Method, Option<Vec<u8>>); 6] {
         (Method::Alarm, Vec::new()),
         (Method::StandbyStatus, Vec::new()),
     ];
+    let is_compacted = compact_revision(server, &token) == Some(revision);
     requests.map(|(method, request)| {
         let response = Client::open(server).call(method, &token, &request, Wait::ForResponse);
         let body = response.map(|response| match method {
             // The other fields describe the process and its peers.
             Method::StandbyStatus => standby_state(response).encode_to_vec(),
+            // As in etcd, the compaction's own hash replaces this one once a background job has computed it.
+            Method::HashKv if is_compacted => b"compacted".to_vec(),
             _ => response[2 + usize::from(response[1])..].to_vec(),
         });
         (method, body)
