@@ -33,7 +33,7 @@ pub struct NativeTransfer {
     /// When the receiver gives up on the source, and when the leader gives up on the receiver.
     source_until_us: u64,
     offer_until_us: u64,
-    /// What a narrow link has still to carry of the last part.
+    /// The bytes of the last part that a narrow link has not sent yet.
     unsent_bytes: u64,
 }
 
@@ -141,7 +141,7 @@ impl SimulatedCluster {
     ) -> Result<NativeStep, String> {
         let to = message.to;
         if transfer.unsent_bytes > 0 {
-            return Ok(NativeStep::Continue(self.carry_unsent(transfer, to)));
+            return Ok(NativeStep::Continue(self.send_slice(transfer, to)));
         }
         (transfer.receiver).take_if(|(_, lifetime)| Some(*lifetime) != self.lifetime(to));
         if transfer.receiver.is_none() {
@@ -192,7 +192,7 @@ impl SimulatedCluster {
     }
 
     /// Returns how long the next slice of a part takes. The rest of the part speeds up as soon as the link is healed.
-    fn carry_unsent(&self, transfer: &mut NativeTransfer, to: u64) -> u64 {
+    fn send_slice(&self, transfer: &mut NativeTransfer, to: u64) -> u64 {
         let unsent = transfer.unsent_bytes;
         let whole_us = self.network.sending_us(transfer.sources[0], to, unsent as usize);
         if whole_us <= RETRY_US {
