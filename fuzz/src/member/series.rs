@@ -267,28 +267,26 @@ fn compact_revision(server: &Server, token: &str) -> Option<i64> {
 /// The responses that a replay must preserve, without their headers. Leases expire, so keys are read at `revision`.
 fn state(server: &Server, revision: i64) -> [(Method, Option<Vec<u8>>); 6] {
     let token = log_in(server, b"root").unwrap_or_default();
-    let count = [
-        delimited(1, b"\0"),
-        delimited(2, b"\0"),
-        integer(4, revision as u64),
-        integer(9, 1),
-    ];
+    let all_keys = [delimited(1, b"\0"), delimited(2, b"\0"), integer(4, revision as u64)].concat();
+    // As in etcd, the hash of the compact revision depends on whether this process has hashed that compaction yet. But
+    // no history is left then, so the keys and values themselves are compared.
+    let contents = match compact_revision(server, &token) == Some(revision) {
+        true => (Method::Range, all_keys.clone()),
+        false => (Method::HashKv, integer(1, revision as u64)),
+    };
     let requests = [
-        (Method::HashKv, integer(1, revision as u64)),
-        (Method::Range, count.concat()),
+        contents,
+        (Method::Range, [all_keys, integer(9, 1)].concat()),
         (Method::AuthStatus, Vec::new()),
         (Method::AccountsExport, Vec::new()),
         (Method::Alarm, Vec::new()),
         (Method::StandbyStatus, Vec::new()),
     ];
-    let is_compacted = compact_revision(server, &token) == Some(revision);
     requests.map(|(method, request)| {
         let response = Client::open(server).call(method, &token, &request, Wait::ForResponse);
         let body = response.map(|response| match method {
             // The other fields describe the process and its peers.
             Method::StandbyStatus => standby_state(response).encode_to_vec(),
-            // As in etcd, the compaction's own hash replaces this one once a background job has computed it.
-            Method::HashKv if is_compacted => b"compacted".to_vec(),
             _ => response[2 + usize::from(response[1])..].to_vec(),
         });
         (method, body)
