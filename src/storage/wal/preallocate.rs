@@ -31,8 +31,8 @@ const WAL_LARGE_ENTRY_BYTES: u64 = 2 << 10;
 /// The next WAL segment is not zeroed in advance if large batches filled half of the previous one within this time, or
 /// its share for a smaller capacity. A slower WAL leaves the disk idle time for zeroing, which lowers sync latency.
 const WAL_FAST_SEGMENT_TIME: Duration = Duration::from_secs(30);
-/// Retry delay for preallocating the next segment after the disk was full.
-const WAL_SPACE_RETRY: Duration = Duration::from_secs(1);
+/// Retry delay for an allocation after the disk was full.
+pub(super) const WAL_SPACE_RETRY: Duration = Duration::from_secs(1);
 
 /// etcd's temporary names. They alternate because the next preallocation starts while the previous file is still being
 /// renamed.

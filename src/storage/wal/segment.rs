@@ -28,6 +28,7 @@ use super::record::{HardState, Metadata, RecordKind, Snapshot};
 use ringd_base::io::buffer::{ALIGNMENT, is_zero};
 use ringd_base::io::crc::crc32c_append;
 use ringd_base::io::disk::FileId;
+use std::time::Duration;
 
 /// The file name extension of WAL segments.
 const EXTENSION: &str = ".wal";
@@ -332,6 +333,10 @@ pub(crate) struct ActiveSegment {
     /// The length that this process has given the file for a batch that exceeds a segment, or 0; and the durable one.
     pub(super) lengthened_to: u64,
     pub(super) durably_lengthened_to: u64,
+    /// The end of the blocks that this process has allocated for a first batch beyond the capacity, or 0.
+    pub(super) allocated_to: u64,
+    /// When to try that allocation again, while the disk has no space for it.
+    pub(super) allocation_retry_at: Option<Duration>,
 }
 
 impl ActiveSegment {
@@ -357,6 +362,8 @@ impl ActiveSegment {
             allows_deltas: false,
             lengthened_to: 0,
             durably_lengthened_to: 0,
+            allocated_to: 0,
+            allocation_retry_at: None,
         }
     }
 

@@ -372,6 +372,14 @@ fn member_restarts_after_a_batch_that_is_longer_than_a_segment_has_filled_the_di
         harness.flush_each(1..=1, 100);
         let allocated = harness.disk.volume().allocated();
         harness.disk.set_capacity(Some(allocated + (1 << 20)));
+        // With `fallocate`, the batch would wait for space instead of being written in part.
+        harness.disk.add_fault(DiskFaultRule {
+            operation: "allocate",
+            path: ".wal".into(),
+            skip: 0,
+            times: 100,
+            errno: libc::EOPNOTSUPP,
+        });
         harness.put(2, 1, length);
         while harness.step().is_ok() {
             assert!(!harness.writer.is_idle(), "the batch does not fit");

@@ -202,3 +202,55 @@ fn rule_4_large_batches_skip_zeroing_if_fallocate_is_supported() {
     assert!(preallocation_zeros_ratio(10_000, None) < 0.3);
     assert!(preallocation_zeros_ratio(1_500, None) > 0.9);
 }
+
+/// A WAL with one entry, whose second entry of `length` bytes exceeds a segment and the free space.
+fn blocked_by_large_entry(seed: u64, options: &Options, length: usize) -> WalWriterFixture {
+    let mut harness = WalWriterFixture::new(FaultyDisk::new(seed), options.clone());
+    harness.flush_each(1..=1, 100);
+    harness.settle();
+    let allocated = harness.disk.volume().allocated();
+    harness.disk.set_capacity(Some(allocated + length as u64 / 2));
+    harness.put(1, 2, length);
+    harness.put(1, 3, 100);
+    for _ in 0..200 + seed {
+        assert!(harness.step().unwrap().is_empty());
+    }
+    assert!(harness.writer.no_space());
+    harness
+}
+
+#[test]
+fn rule_8_batch_that_exceeds_a_segment_waits_for_space() {
+    // The second segment size is for a follower whose --max-request-bytes is below the leader's.
+    for segment_bytes in [SEGMENT, 8 << 20] {
+        let (step, length) = (SEGMENT, 4 << 20);
+        let options = Options {
+            segment_bytes,
+            capacity: crate::wal::CapacityBounds {
+                step,
+                idle: 0,
+                max: step,
+            },
+            entry_bytes_max: 100,
+            ..options()
+        };
+        for seed in 0..10 {
+            let recovered = |harness: &mut WalWriterFixture| {
+                harness.disk.power_cut(seed);
+                let recovered = recover(&mut harness.disk, Path::new(DIRECTORY), options.clone(), 0, 0);
+                recovered.unwrap().entries
+            };
+            let mut harness = blocked_by_large_entry(seed, &options, length);
+            assert_eq!(recovered(&mut harness), [entry(1, 1, 100)]);
+
+            let mut harness = blocked_by_large_entry(seed, &options, length);
+            let is_blocked = |_: &u32| harness.step().is_ok() && harness.writer.is_blocked();
+            assert!((0..10).filter(is_blocked).count() > 0);
+            harness.disk.set_capacity(None);
+            harness.flush();
+            harness.settle();
+            assert!(!harness.writer.no_space());
+            assert!(recovered(&mut harness) == [entry(1, 1, 100), entry(1, 2, length), entry(1, 3, 100)]);
+        }
+    }
+}

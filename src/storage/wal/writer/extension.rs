@@ -9,8 +9,6 @@ use std::time::Duration;
 
 /// After a batch that took this long, a full segment is extended, because a rotation takes three syncs.
 const WAL_COSTLY_SYNC_TIME: Duration = Duration::from_millis(20);
-/// The most by which a lengthened segment exceeds its batch.
-const WAL_MARGIN_BYTES_MAX: u64 = 1 << 20;
 
 impl Writer {
     /// The capacity of the active segment.
@@ -92,36 +90,5 @@ impl Writer {
         }
         self.current = WalWriterIoState::Idle;
         Ok(())
-    }
-
-    /// Whether a first batch of at most `bytes` could end beyond the file's durable length. After a power failure,
-    /// recovery could not tell such a batch from a truncated file (safety rule 4).
-    pub(super) fn outgrows_file(&self, bytes: usize) -> bool {
-        let length = self.options.segment_bytes.max(self.active.durably_lengthened_to);
-        !self.active.used && !self.options.unsafe_no_fsync && self.active.offset + bytes as u64 > length
-    }
-
-    /// Takes the next step toward a durable length that covers a batch of at most `bytes`.
-    pub(super) fn lengthen<D: Disk + ?Sized>(&mut self, disk: &mut D, bytes: usize) {
-        let (file, end) = (self.active.file, self.active.offset + bytes as u64);
-        let is_sync = end <= self.active.lengthened_to;
-        // The length has a margin, because the batch can grow during these steps. It is small, because recovery writes
-        // zeros over it, also on a nearly full disk.
-        let rounded = end.next_power_of_two().min(end.next_multiple_of(WAL_MARGIN_BYTES_MAX));
-        let length = self.active.lengthened_to.max(rounded);
-        let operation = match is_sync {
-            true => Operation::Sync { file },
-            false => Operation::Truncate { file, length },
-        };
-        self.current = WalWriterIoState::Lengthening { length, is_sync };
-        disk.submit(self.options.tokens.start, operation);
-    }
-
-    pub(super) fn lengthened(&mut self, length: u64, is_sync: bool) {
-        self.active.lengthened_to = length;
-        if is_sync {
-            self.active.durably_lengthened_to = length;
-        }
-        self.current = WalWriterIoState::Idle;
     }
 }

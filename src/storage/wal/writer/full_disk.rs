@@ -33,12 +33,14 @@ impl Writer {
         (capacity / 2).saturating_sub(offset + self.queued_bytes as u64)
     }
 
-    /// Whether the next batch waits for a segment for which the disk has no space.
+    /// Whether the next batch waits for a segment, or for blocks, for which the disk has no space.
     pub fn is_blocked(&self) -> bool {
-        self.no_space()
-            && matches!(self.current, WalWriterIoState::Idle)
-            && !self.queue.is_empty()
-            && !(self.active.key.is_some() && self.may_fit(self.next_batch().1))
+        if !self.no_space() || !matches!(self.current, WalWriterIoState::Idle) || self.queue.is_empty() {
+            return false;
+        }
+        let (_, bytes) = self.next_batch();
+        let awaits_blocks = self.active.allocation_retry_at.is_some() && self.lacks_blocks(bytes);
+        awaits_blocks || !(self.active.key.is_some() && self.may_fit(bytes))
     }
 
     /// Begins to recycle the only segment of a blocked WAL, if it holds no acknowledged entry after `checkpoint`, which
@@ -53,6 +55,7 @@ impl Writer {
         };
         if self.has_older_segment()
             || !has_progressed
+            || self.active.allocation_retry_at.is_some()
             || !self.is_blocked()
             || self.last_acknowledged() != checkpoint.index
         {

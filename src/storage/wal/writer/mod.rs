@@ -16,10 +16,11 @@
 //! batch with its last record is durable (`PersistedBatch::through`).
 //!
 //! Running out of space for the next segment is not an error. Meanwhile records fill the current segment, and then wait
-//! until there is space or the segment is recycled.
+//! until there is space or the segment is recycled. A batch that exceeds a whole segment waits for space too.
 
 mod extension;
 mod full_disk;
+mod large_batch;
 mod purge;
 mod retire;
 mod rotation;
@@ -107,6 +108,14 @@ enum WalWriterIoState {
     /// An allocation that raises the capacity of the active segment.
     Extending {
         capacity: u64,
+    },
+    /// An allocation of the blocks up to `end`, for a first batch that exceeds the capacity.
+    Allocating {
+        end: u64,
+    },
+    /// A truncation that frees the blocks which a failed allocation has left.
+    Releasing {
+        submitted: bool,
     },
     /// A step that makes the active segment's file long enough for its first batch: setting the length, or its sync.
     Lengthening {
@@ -348,7 +357,7 @@ impl Writer {
             disk.submit(self.options.tokens.start + 3, operation);
         }
         if !is_injected!(SlowVotes) || self.has_recorded_term(self.term) {
-            self.pump_log(disk);
+            self.pump_log(disk, now);
         }
         self.preallocator.pump(disk, now);
         self.housekeeping.pump(disk, now);
@@ -395,14 +404,19 @@ impl Writer {
 
     /// The time at which `submit` must be called even without a completion or an append.
     pub fn deadline(&self) -> Option<Duration> {
-        let deadlines = [self.preallocator.deadline(), self.housekeeping.deadline()];
+        let deadlines = [
+            self.preallocator.deadline(),
+            self.housekeeping.deadline(),
+            self.allocation_deadline(),
+        ];
         deadlines.into_iter().flatten().min().filter(|_| !self.has_failed())
     }
 
-    /// Whether the last preallocation failed for lack of space. Writes beyond [`Writer::spare_bytes`] should be refused
-    /// meanwhile: the rest of the current segment is needed for the requests that free space.
+    /// Whether the last allocation for the next segment or for a large batch failed for lack of space. Writes beyond
+    /// [`Writer::spare_bytes`] should be refused meanwhile: the rest of the current segment is needed for the requests
+    /// that free space.
     pub fn no_space(&self) -> bool {
-        self.preallocator.no_space()
+        self.preallocator.no_space() || self.active.allocation_retry_at.is_some()
     }
 
     /// Whether an operation has failed fatally.
@@ -497,7 +511,7 @@ impl Writer {
         self.positions = positions;
     }
 
-    fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D) {
+    fn pump_log<D: Disk + ?Sized>(&mut self, disk: &mut D, now: Duration) {
         if let (WalWriterIoState::Idle, Some(tracker)) = (&self.current, &mut self.tracker)
             && let Some(operation) = tracker.next_operation(&self.active)
         {
@@ -519,6 +533,7 @@ impl Writer {
                 let (count, bytes) = self.next_batch();
                 match (self.active.key, self.extension_for(bytes)) {
                     (Some(_), Some(capacity)) => self.extend(disk, capacity),
+                    (Some(_), None) if self.lacks_blocks(bytes) => self.allocate(disk, bytes, now),
                     (Some(_), None) if self.outgrows_file(bytes) => self.lengthen(disk, bytes),
                     (Some(key), None) if self.fits(bytes) && !self.is_oversized() => {
                         self.submit_batch(disk, key, count, bytes)
@@ -529,9 +544,12 @@ impl Writer {
             &mut WalWriterIoState::Rotation {
                 step, submitted: false, ..
             } => self.submit_rotation_step(disk, step),
+            WalWriterIoState::Releasing { submitted: false } => self.release_blocks(disk, now),
             WalWriterIoState::Rotation { .. }
             | WalWriterIoState::Batch { .. }
             | WalWriterIoState::Extending { .. }
+            | WalWriterIoState::Allocating { .. }
+            | WalWriterIoState::Releasing { .. }
             | WalWriterIoState::Lengthening { .. }
             | WalWriterIoState::Tracking
             | WalWriterIoState::Failed => {}
@@ -675,6 +693,7 @@ impl Writer {
                 self.spare_tail = std::mem::take(&mut self.active.tail);
                 (self.active.offset, self.active.tail, self.active.crc) = end;
                 self.active.used |= !raises_version;
+                self.active.allocation_retry_at = None;
                 self.active.allows_deltas |= raises_version;
                 self.has_deltas |= raises_version;
                 self.durable = persisted.through;
@@ -707,10 +726,10 @@ impl Writer {
                 Ok(None)
             }
             WalWriterIoState::Extending { capacity } => self.extended(capacity, result).map(|()| None),
+            WalWriterIoState::Allocating { end } => self.allocated(end, result).map(|()| None),
+            WalWriterIoState::Releasing { .. } => self.released_blocks(result).map(|()| None),
             WalWriterIoState::Lengthening { length, is_sync } => {
-                result?;
-                self.lengthened(length, is_sync);
-                Ok(None)
+                self.lengthened(length, is_sync, result).map(|()| None)
             }
             WalWriterIoState::Tracking => {
                 if let Some(tracker) = &mut self.tracker {
