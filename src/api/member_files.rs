@@ -8,12 +8,13 @@ use ringd_config::Config;
 use ringd_config::cluster::has_log;
 use ringd_config::parse::{self, CommandLineAction};
 use ringd_config::security::TlsSettings;
+use ringd_engine::log_core::boot::directory::snap_directory;
 use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_runtime::reactor::serve;
 use ringd_runtime::tls::TlsContext;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +75,17 @@ impl MemberFiles {
         directories
             .filter_map(|(name, path)| volume_usage(name, path))
             .collect()
+    }
+
+    /// How many bytes of writes the free space can hold, if each is stored in the WAL and in the page file. `None` if
+    /// no volume reports its space.
+    pub(super) fn free_write_bytes(&self) -> Option<u64> {
+        let snap_directory = snap_directory(&self.data_directory);
+        let directories = [("data", &snap_directory), ("wal", &self.wal_directory)];
+        let [data, wal] = directories.map(|(_, path)| path.metadata().ok().map(|status| status.dev()));
+        let copies = if data == wal { 2 } else { 1 };
+        let volumes = directories.iter().filter_map(|(name, path)| volume_usage(name, path));
+        volumes.map(|volume| volume.available_bytes / copies).min()
     }
 
     /// Why a restart would fail, or would find no data.

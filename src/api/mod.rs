@@ -9,6 +9,7 @@
 //! * `assembly`: the messages and the shared state of `--initial-cluster-state=auto`.
 //! * `leases`: the Lease service, and the way of keep-alives to the leader.
 //! * `repair`: the tasks that detect corruption and divergence, and the peer endpoints that they query.
+//! * `member_files`, `free_space`: the state of the volumes and files, and its report to the log core.
 //! * `auth`, `hash`: JWTs and passwords; hashes of the key-value history.
 //!
 //! All socket I/O goes through `net`.
@@ -18,6 +19,7 @@ pub(crate) mod auth;
 pub(crate) mod core;
 mod encode;
 mod error;
+pub(crate) mod free_space;
 mod hash;
 pub(crate) mod http;
 mod leases;

@@ -363,6 +363,7 @@ impl ServeCoreStartupInputs {
                 serve::spawn(api::peers::version_hold::run(handle.clone(), hold, marker));
             }
             serve::spawn(api::peers::profiles::monitor(handle.clone()));
+            serve::spawn(api::free_space::monitor(handle.clone()));
             start_corruption_checks(
                 &connections,
                 peers.transport().clone(),

@@ -33,7 +33,7 @@ pub(in crate::api) enum VersionQuery {
     Plain,
     /// A request for the member's profile, which the response always includes.
     Profile,
-    /// Like `Profile`, but sent by a member that sets a membership flag or is out of space. The receiver then
+    /// Like `Profile`, but sent by a member that sets a membership flag or is short of space. The receiver then
     /// polls its own peers' profiles.
     Announcement,
 }

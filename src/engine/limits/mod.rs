@@ -205,6 +205,9 @@ const _: () = assert!(2 * ringd_flow::limits::WINDOW_BYTES_MAX <= PROPOSALS_PEND
 /// The largest put that an empty store accepts despite NOSPACE. A compaction keeps the tombstones of its own revision,
 /// so they can be freed only after one more write.
 pub(crate) const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
+/// A write above this size is compared with the volumes' free space. A smaller one fits into the preallocated WAL
+/// segment, and leaves about half of it for deletions.
+pub const LARGE_WRITE_BYTES: usize = 32 << 20;
 /// The tombstones that a compaction keeps count as 1/N of the index's memory share less than they take, and never as
 /// more than the rest of it. The index can exceed its share by that much until the next compaction.
 pub(crate) const KEPT_TOMBSTONES_INDEX_MARGIN: usize = 4;

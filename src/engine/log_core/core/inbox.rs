@@ -22,6 +22,7 @@ impl LogCore {
             Request::Propose { .. } => self.handle_proposal(core, request, now),
             Request::Withdraw { token } => self.requests.withdraw(cx, waiter(token)),
             Request::WatchPressure(pressure) => self.requests.set_watch_pressure(core, pressure),
+            Request::FreeSpace { write_bytes } => self.storage.set_free_space(write_bytes),
             Request::ReadIndex { token } => self.confirm(ReadWaiter::Reader(waiter(token)), now),
             Request::ChangeMembers { .. } => self.propose_change(core, request, now),
             Request::CheckMemberChange {

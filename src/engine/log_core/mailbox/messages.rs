@@ -60,6 +60,8 @@ pub enum Request {
     Withdraw { token: u64 },
     /// Reports that the lag of the sender's watches has changed. It has no reply.
     WatchPressure(WatchPressure),
+    /// Reports how many bytes of writes the volumes' free space can hold; `None` if that limits no write. No reply.
+    FreeSpace { write_bytes: Option<u64> },
     /// Renew leases, or get their remaining TTLs. Reply: `LeaseAnswers`.
     LeaseBatch {
         token: u64,
@@ -175,6 +177,7 @@ impl Request {
                 | Request::CompactionHashed
                 | Request::Subscribe(_)
                 | Request::WatchPressure(_)
+                | Request::FreeSpace { .. }
                 | Request::ProgressHints(_)
         )
     }

@@ -66,6 +66,9 @@ pub struct SpaceReport {
     pub index_bytes_max: Option<u64>,
     /// Whether the member has raised NOSPACE by itself, and will disarm it.
     pub owns_alarm: bool,
+    /// The largest write that the member's volumes can hold; `None` while they can hold several of any allowed size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_bytes_max: Option<u64>,
 }
 
 impl SpaceReport {
@@ -128,7 +131,7 @@ impl Profile {
 
     /// Whether the other members need this profile, so that it must be polled.
     pub fn is_announced(&self) -> bool {
-        self.has_flags() || self.is_unfit() || self.space.owns_alarm
+        self.has_flags() || self.is_unfit() || self.space.owns_alarm || self.space.write_bytes_max.is_some()
     }
 
     /// Whether the member's own report rules it out for a vote or the leadership.

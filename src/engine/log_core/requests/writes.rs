@@ -140,7 +140,8 @@ impl Requests {
     fn propose(&mut self, cx: &mut LogContext, storage: &mut Storage, proposal: ClientProposal, now: Duration) {
         let is_backlog_full = storage.checkpoints().is_out_of_space()
             && cx.replica.node_ref().entry_bytes() > storage.checkpoints().memory().full_disk_admission_max();
-        if proposal.quota_bytes > 0 && !self.has_space(cx, storage, &proposal, now)
+        if !storage.volumes_can_hold(proposal.payload.len(), self.proposals.bytes())
+            || proposal.quota_bytes > 0 && !self.has_space(cx, storage, &proposal, now)
             || is_backlog_full && !space::is_remedy(&proposal.payload)
         {
             return cx.replies.fail(proposal.waiter, RequestDropReason::NoSpace);

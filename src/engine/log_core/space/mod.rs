@@ -16,6 +16,8 @@
 //!   Writes that await a checkpoint fit into blocks that the page file has already (rule 8).
 //! * Only a write that adds data is checked against the limits. While too many entries wait for a full disk,
 //!   `log_core::requests::writes` refuses deletions too. Compactions and alarm requests always pass.
+//! * A write that is too large for the reserved space is proposed only if it fits into the free space of this member
+//!   and of a quorum, whether or not it adds data (rule 8). Its refusal affects no other write.
 //! * No result of apply depends on this module. A write is refused either before it is proposed, or on every member
 //!   because the log has raised NOSPACE. Only what apply stores counts against the quota (rule 55).
 //! * A voter's limit refuses writes or raises NOSPACE only if its [`LimitScope`] is the cluster, which means that no
@@ -56,6 +58,7 @@
 //! # Files
 //!
 //! * `admission` decides whether a write has space, and `scope` says whom a limit concerns.
+//! * `large_writes` compares a large write with the free space, which `api::free_space` measures.
 //! * `nospace` raises and disarms the alarm. `full_disk` tracks whether the WAL or the page file is out of space.
 //! * `index` computes what the index is charged, and its limit. `report` has the figures for peers and metrics.
 //! * `disk_limits` derives the sizes of the reserve, the headroom and the WAL from the volumes and the flags.
@@ -76,6 +79,7 @@ pub(crate) mod disk_limits;
 mod full_disk;
 pub(crate) mod headroom;
 mod index;
+mod large_writes;
 mod nospace;
 mod report;
 mod scope;
@@ -108,6 +112,8 @@ pub(crate) struct StorageSpaceTracker {
     pub scopes: LimitScopes,
     alarm: NospaceAlarm,
     disk: FullDisk,
+    /// The bytes of writes that the volumes' free space can hold, while that may limit a large write.
+    free_write_bytes: Option<u64>,
     /// What this member lacked when it last logged that as a learner.
     logged_lack: Option<SpaceShortage>,
     /// The write that apply has begun, if it must be checked when it ends.
@@ -124,15 +130,17 @@ impl StorageSpaceTracker {
             scopes: LimitScopes::default(),
             alarm: NospaceAlarm::new(options.proposal_timeout()),
             disk: FullDisk::default(),
+            free_write_bytes: None,
             logged_lack: None,
             applying: None,
         }
     }
 
-    /// Keeps the scopes, and the duty to disarm NOSPACE, across a snapshot installation.
+    /// Keeps the scopes, the free space and the duty to disarm NOSPACE across a snapshot installation.
     pub(super) fn inherit(&mut self, previous: &StorageSpaceTracker) {
         self.alarm.was_exhausted |= previous.alarm.was_exhausted;
         self.scopes = previous.scopes;
+        self.free_write_bytes = previous.free_write_bytes;
     }
 
     /// Sets which limits refuse writes, and the member whose alarm this one must disarm once it has space.

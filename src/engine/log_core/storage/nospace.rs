@@ -25,6 +25,15 @@ impl Storage {
         self.space.set_scopes(scopes, abandoned_alarm);
     }
 
+    pub(crate) fn set_free_space(&mut self, write_bytes: Option<u64>) {
+        self.space.set_free_space(write_bytes);
+    }
+
+    /// Whether the volumes of this member and of a quorum can hold an entry of `bytes` after `pending_bytes` of others.
+    pub(crate) fn volumes_can_hold(&self, bytes: usize, pending_bytes: usize) -> bool {
+        self.space.volumes_can_hold(bytes, pending_bytes, &self.checkpoints)
+    }
+
     pub(crate) fn log_as_learner(&mut self, lacks: Option<SpaceShortage>) {
         self.space.log_as_learner(lacks);
     }

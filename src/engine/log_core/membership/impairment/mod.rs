@@ -115,6 +115,18 @@ impl<'a, Peers: Iterator<Item = PeerFacts<'a>> + Clone> ImpairmentFacts<Peers> {
         };
         self.count(has_space) + 1 < self.quorum
     }
+
+    /// The largest write that enough connected peers for a quorum can hold, if their volumes limit it.
+    fn peers_write_bytes_max(&self) -> Option<u64> {
+        let limit = |peer: PeerFacts<'a>| peer.current(Duration::ZERO, self.now)?.space.write_bytes_max;
+        let has_quorum = |bytes: &u64| {
+            let holds =
+                |peer: PeerFacts<'a>| peer.connected_since.is_some() && limit(peer).is_none_or(|max| max >= *bytes);
+            self.count(holds) + 1 >= self.quorum
+        };
+        let largest = self.peers.clone().filter_map(limit).filter(has_quorum).max();
+        largest.filter(|_| !has_quorum(&u64::MAX))
+    }
 }
 
 /// Follows an impairment from its beginning to the member's return.
@@ -176,6 +188,7 @@ impl ImpairmentTracker {
             quota: facts.scope(SpaceShortage::Quota, self.since),
             index: facts.scope(SpaceShortage::Index, self.since),
             are_peers_full: facts.are_peers_full(),
+            peers_write_bytes_max: facts.peers_write_bytes_max(),
         };
         (cause, scopes)
     }
