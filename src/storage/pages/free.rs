@@ -17,7 +17,7 @@
 
 use super::page::FIRST_DATA_PAGE;
 use super::runs::PageRangeSet;
-use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES};
+use crate::limits::pages::{CHUNK_PAGES, PAGE_BYTES, RESERVE_PAGES};
 use ringd_base::varint::{put_varint, take_varint};
 use std::ops::Range;
 
@@ -202,8 +202,28 @@ impl FreeSpace {
                 self.take_at(journal, start, pages);
                 Ok(start)
             }
-            None => self.grow(journal, pages),
+            None => self.grow_from_tail(journal, pages),
         }
+    }
+
+    /// Allocates `pages` at the end of the file. A very large value begins in the free pages there that exceed the
+    /// reserve: those were preallocated for it, and the disk may have no space for both.
+    fn grow_from_tail(&mut self, journal: &mut PageAllocationUndoLog, pages: u32) -> Result<u32, FileSizeLimitReached> {
+        let tail = self
+            .available
+            .last()
+            .filter(|(start, length)| start + length == self.file_pages);
+        let spare = self.usable_pages().saturating_sub(self.reserve);
+        let reused = tail.map_or(0, |(_, length)| length.min(spare));
+        if pages <= RESERVE_PAGES || reused == 0 || reused >= pages {
+            return self.grow(journal, pages);
+        }
+        let start = self.grow(journal, pages - reused)? - reused;
+        self.take_at(journal, start, reused);
+        // `release_unused` expects one journal entry per run.
+        journal.taken.truncate(journal.taken.len() - 2);
+        journal.taken.push((start, pages));
+        Ok(start)
     }
 
     /// Allocates up to `pages` consecutive pages, preferring fewer contiguous free pages to growing the file.
@@ -565,6 +585,18 @@ mod tests {
         assert!(space.undo(journal));
         assert_eq!(space.file_pages, 20);
         assert_eq!(space.available.iter().collect::<Vec<_>>(), [(5, 3), (12, 1)]);
+    }
+
+    #[test]
+    fn very_large_value_begins_in_the_free_tail_beyond_the_reserve() {
+        let mut space = space(3000);
+        (space.reserve, space.limit) = (500, 10_000);
+        space.available.insert(1000, 2000);
+        let mut journal = space.journal(false, None);
+        assert_eq!(space.take(&mut journal, 4000), Ok(1500));
+        assert_eq!((space.file_pages, space.backed_pages()), (5500, 500));
+        assert!(space.undo(journal));
+        assert_eq!((space.file_pages, space.backed_pages()), (3000, 2000));
     }
 
     #[test]
