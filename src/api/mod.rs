@@ -19,7 +19,7 @@ pub(crate) mod auth;
 pub(crate) mod core;
 mod encode;
 mod error;
-pub(crate) mod free_space;
+mod free_space;
 mod hash;
 pub(crate) mod http;
 mod leases;

@@ -84,10 +84,13 @@ pub(crate) const WARNED_PEERS_MAX: usize = 64;
 
 const _: () = assert!(STREAM_HEARTBEAT.as_nanos() * 2 < CONNECTION_IO_TIMEOUT.as_nanos());
 const _: () = assert!(PROBE_INTERVAL.as_nanos() < CONNECTION_IO_TIMEOUT.as_nanos());
-/// Largest message in a pipeline request, which anybody on the peer port can send. Raft repeats a larger append until
-/// the member's stream is back.
+/// Largest message in a pipeline request, which anybody on the peer port can send, unless `--max-request-bytes` needs
+/// more. Raft repeats a larger append until the member's stream is back.
 pub(crate) const PIPELINE_MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Bytes of partially received requests over all connections, so that a few peers or impostors cannot exhaust memory.
-pub(crate) const BODIES_BYTES_MAX: usize = 2 * PIPELINE_MESSAGE_BYTES_MAX;
+/// What a message may have beside its largest request.
+pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 2 * APPEND_BYTES;
+/// The partially received requests of all connections may be as large as this many messages, so that a few peers or
+/// impostors cannot exhaust memory.
+pub(crate) const BODIES_MESSAGES_MAX: usize = 2;
 /// Peers with metrics of their own, over the lifetime of the process.
 pub(crate) const COUNTED_PEERS_MAX: usize = 128;

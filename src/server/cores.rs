@@ -167,6 +167,7 @@ fn local(config: &Config, security: &TlsContexts, identity: Identity) -> LocalMe
         version: ETCD_VERSION,
         security: Some(security.peers.clone()),
         features: ringd_state_machine::state::features::FeatureSet::supported(config.compression.value_deltas),
+        request_bytes_max: config.api.max_request_bytes,
     }
 }
 
@@ -363,7 +364,6 @@ impl ServeCoreStartupInputs {
                 serve::spawn(api::peers::version_hold::run(handle.clone(), hold, marker));
             }
             serve::spawn(api::peers::profiles::monitor(handle.clone()));
-            serve::spawn(api::free_space::monitor(handle.clone()));
             start_corruption_checks(
                 &connections,
                 peers.transport().clone(),

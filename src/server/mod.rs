@@ -661,6 +661,7 @@ fn boot(
             strict_reconfiguration: config.raft.strict_reconfiguration,
             catchup_entries: config.storage.catchup_entries,
             quota_bytes: config.storage.quota_bytes,
+            takes_large_writes: config.api.max_request_bytes > ringd_engine::limits::LARGE_WRITE_BYTES,
             memory: budget.log_core,
             disk: Some(disk),
             simple_token_ttl: config.auth.simple_token_ttl,

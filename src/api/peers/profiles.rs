@@ -5,14 +5,19 @@
 //! polls its peers and asks them to poll back. Any other member polls while it knows such a peer, and once after a
 //! voter has connected. So a healthy cluster without membership flags does not poll.
 //!
+//! A member that takes large writes polls too, because it needs the others' free space. While any member does so, each
+//! measures its own free space with every poll.
+//!
 //! The header is `X-Ringd-Profile`, with JSON, and `/version?ringd=announce` asks a peer to poll back. A manual
 //! promotion first requests the learner's profile, so that it is refused even for a new replica, or for a learner that
 //! has just run out of space.
 
 use crate::api::core::CoreHandle;
+use crate::api::free_space::FreeSpaceMeter;
 use crate::api::http::response::Response;
 use crate::api::peers::task_context::{PROFILE_HEADER, PeerTaskContext};
 use crate::limits::MEMBER_PROBE_TIMEOUT;
+use ringd_engine::limits::LARGE_WRITE_BYTES;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_engine::log_core::mailbox::profile::Profile;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
@@ -33,8 +38,8 @@ pub(in crate::api) enum VersionQuery {
     Plain,
     /// A request for the member's profile, which the response always includes.
     Profile,
-    /// Like `Profile`, but sent by a member that sets a membership flag or is short of space. The receiver then
-    /// polls its own peers' profiles.
+    /// Like `Profile`, but sent by a member whose profile the others need (`Profile::is_announced`). The receiver
+    /// then polls its own peers' profiles.
     Announcement,
 }
 
@@ -68,12 +73,20 @@ pub(crate) async fn monitor(core: CoreHandle) {
     // Each member is polled by a task of its own, so that an unresponsive one does not delay the others.
     let in_flight = Rc::new(RefCell::new(BTreeSet::new()));
     let mut periodic = serve::Periodic::new(PROFILE_POLL_INTERVAL);
+    let free_space = FreeSpaceMeter::default();
+    // A large write may arrive before the first poll.
+    if core.settings(|settings| settings.requests.max_bytes) > LARGE_WRITE_BYTES {
+        free_space.measure(&core);
+    }
     while !cx.is_stopping() {
         periodic.tick().await;
         if !raft_status.take_profile_request() {
             continue;
         }
         let Some(status) = cx.status().await else { continue };
+        if status.membership.takes_large_writes() {
+            free_space.measure(&core);
+        }
         let announces = status.membership.own.is_announced();
         for member in status.members {
             if member.id != cx.member_id && in_flight.borrow_mut().insert(member.id) {

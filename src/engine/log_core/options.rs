@@ -32,6 +32,8 @@ pub struct Options {
     pub catchup_entries: u64,
     /// Bytes of data at which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
+    /// Whether clients may send writes above `LARGE_WRITE_BYTES`.
+    pub takes_large_writes: bool,
     /// The log core's shares of the memory budget.
     pub memory: MemoryLimits,
     /// How disk use follows the data and the load; `None` keeps the reserve and the retained entries fixed.

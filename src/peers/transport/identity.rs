@@ -1,5 +1,6 @@
 //! The headers that identify a member in every peer request, and the compatibility check on them.
 
+use crate::limits::transport::{MESSAGE_OVERHEAD_BYTES, PIPELINE_MESSAGE_BYTES_MAX};
 use ringd_runtime::tls::TlsContext;
 use ringd_state_machine::state::features::FeatureSet;
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,8 @@ pub struct LocalMemberIdentity {
     pub security: Option<Arc<TlsContext>>,
     /// The cluster features that this member advertises.
     pub features: FeatureSet,
+    /// `--max-request-bytes`.
+    pub request_bytes_max: usize,
 }
 
 /// A peer from which this member can fetch a snapshot, a hash or a value. Offers of snapshots carry it as JSON.
@@ -89,6 +92,11 @@ impl PeerCompatibilityError {
 }
 
 impl LocalMemberIdentity {
+    /// The largest message that this member takes in a pipeline request.
+    pub(in crate::peers) fn pipeline_bytes_max(&self) -> usize {
+        PIPELINE_MESSAGE_BYTES_MAX.max(self.request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES))
+    }
+
     /// The HTTP headers that identify this member in every peer request.
     pub(super) fn fields(&self) -> Vec<(&'static str, String)> {
         vec![
@@ -202,6 +210,7 @@ mod tests {
             version: "3.7.5",
             features: FeatureSet::ALL,
             security: None,
+            request_bytes_max: 0,
         };
         let names: Vec<_> = local.fields().iter().map(|(name, _)| *name).collect();
         assert_eq!(names.len(), 5);

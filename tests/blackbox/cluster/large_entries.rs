@@ -11,7 +11,7 @@ use support::{
     etcd::{PUT, get, put},
     http, incompressible,
     mount::MountedFileSystem,
-    server::Program,
+    server::{Program, Server},
     wait,
 };
 
@@ -35,13 +35,28 @@ fn put_above_64_mib_reaches_the_followers_and_writes_go_on() {
     });
 }
 
+#[test]
+fn pipeline_reads_a_message_as_large_as_the_largest_request() {
+    let server = Server::start(Program::Ringd, &FLAGS);
+    let members = http::request(&server.peer_address(), "GET", "/members");
+    let cluster = members.field("x-etcd-cluster-id").expect("an ID");
+    let rest = format!("Content-Length: {VALUE_BYTES}\r\n\r\n");
+    let head = http::peer_request("POST /raft", "1", cluster, "3.7.0", &rest);
+    // These zeros are no message, which the member can tell only once it has read them.
+    let response = http::send_raw(&server.peer_address(), "POST", &[head, vec![0; VALUE_BYTES]].concat());
+    assert_eq!(response.body.trim(), "error unmarshalling raft message");
+}
+
 /// Starts a cluster in which each of the last `short` members has a volume of its own with 10 MiB free. Returns those
 /// volumes, and the files that fill them.
 fn cluster_short_of_space(members: usize, short: usize) -> Option<(Vec<MountedFileSystem>, Vec<File>, Cluster)> {
     let mounts = Option::<Vec<_>>::from_iter((0..short).map(|_| MountedFileSystem::tmpfs(600 << 20)))?;
     let mut cluster = Cluster::unstarted(&vec![Program::Ringd; members], &FLAGS);
     for (member, mount) in cluster.members.iter_mut().rev().zip(&mounts) {
-        member.set_overrides(&[format!("--data-dir={}", mount.path().join("data").display())]);
+        let mut overrides = vec![format!("--data-dir={}", mount.path().join("data").display())];
+        // A follower must report its space even if its own clients may send no large write.
+        overrides.extend((short == 2).then(|| "--max-request-bytes=2000000".to_string()));
+        member.set_overrides(&overrides);
     }
     cluster.bootstrap();
     cluster.wait();

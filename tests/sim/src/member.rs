@@ -48,14 +48,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         100..4000 => 1 << 20,
         _ => 8 << 20,
     };
-    let quota_bytes = (random.below(4) == 0).then(|| {
-        let least = match value_bytes_max {
-            ..100 => 512 << 10,
-            100..4000 => 2 << 20,
-            _ => 8 << 20,
-        };
-        least + random.below(least)
-    });
+    let quota_bytes = draw_quota(random, value_bytes_max);
     let catchup_entries = [0, 10, 200][random.below(3) as usize];
     let wal = wal::Options {
         segment_bytes,
@@ -94,6 +87,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
             strict_reconfiguration: true,
             catchup_entries,
             quota_bytes,
+            takes_large_writes: false,
             memory: MemoryLimits {
                 window: 64 << 10,
                 ..MemoryLimits::default()
@@ -113,6 +107,15 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
         readers: ActiveReadRevisions::new(1),
         repair: Default::default(),
     }
+}
+
+fn draw_quota(random: &mut SeededRng, value_bytes_max: u64) -> Option<u64> {
+    let least = match value_bytes_max {
+        ..100 => 512 << 10,
+        100..4000 => 2 << 20,
+        _ => 8 << 20,
+    };
+    (random.below(4) == 0).then(|| least + random.below(least))
 }
 
 fn own_record() -> Member {

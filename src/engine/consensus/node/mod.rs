@@ -662,6 +662,12 @@ impl Node {
         self.raw.store().unapplied_bytes()
     }
 
+    /// Payload bytes of the entries that raft has appended, but not yet handed to the storage.
+    pub(crate) fn unstable_bytes(&self) -> usize {
+        let entries = self.raw.raft.raft_log.unstable_entries();
+        entries.iter().map(|entry| entry.data.len()).sum()
+    }
+
     /// Payload bytes of all entries in memory.
     pub(crate) fn entry_bytes(&self) -> usize {
         self.raw.store().bytes_after(0)

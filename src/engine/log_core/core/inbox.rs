@@ -22,7 +22,7 @@ impl LogCore {
             Request::Propose { .. } => self.handle_proposal(core, request, now),
             Request::Withdraw { token } => self.requests.withdraw(cx, waiter(token)),
             Request::WatchPressure(pressure) => self.requests.set_watch_pressure(core, pressure),
-            Request::FreeSpace { write_bytes } => self.storage.set_free_space(write_bytes),
+            Request::FreeSpace { write_bytes } => self.storage.set_free_space(cx, write_bytes),
             Request::ReadIndex { token } => self.confirm(ReadWaiter::Reader(waiter(token)), now),
             Request::ChangeMembers { .. } => self.propose_change(core, request, now),
             Request::CheckMemberChange {
@@ -212,6 +212,9 @@ impl LogCore {
                     return;
                 }
                 self.requests.enforce_conditions(cx, &mut message);
+                let takes_refusal = |id| self.membership.takes_large_writes(id);
+                self.requests
+                    .check_forwarded(cx, &self.storage, &mut message, takes_refusal);
                 self.membership.on_message(&message, now);
                 // A late message of an earlier term proves no contact, even if its sender leads the current term too.
                 let is_current = message.term >= cx.replica.node_ref().term();

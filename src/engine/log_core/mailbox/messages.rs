@@ -60,7 +60,7 @@ pub enum Request {
     Withdraw { token: u64 },
     /// Reports that the lag of the sender's watches has changed. It has no reply.
     WatchPressure(WatchPressure),
-    /// Reports how many bytes of writes the volumes' free space can hold; `None` if that limits no write. No reply.
+    /// Reports how many bytes of writes the volumes' free space can hold; `None` if that is unknown. No reply.
     FreeSpace { write_bytes: Option<u64> },
     /// Renew leases, or get their remaining TTLs. Reply: `LeaseAnswers`.
     LeaseBatch {

@@ -66,7 +66,10 @@ pub struct SpaceReport {
     pub index_bytes_max: Option<u64>,
     /// Whether the member has raised NOSPACE by itself, and will disarm it.
     pub owns_alarm: bool,
-    /// The largest write that the member's volumes can hold; `None` while they can hold several of any allowed size.
+    /// Whether the member's `--max-request-bytes` exceeds `LARGE_WRITE_BYTES`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_large_writes: bool,
+    /// The largest write that the member's volumes can hold. It is measured only while any member takes large writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_bytes_max: Option<u64>,
 }
@@ -131,7 +134,7 @@ impl Profile {
 
     /// Whether the other members need this profile, so that it must be polled.
     pub fn is_announced(&self) -> bool {
-        self.has_flags() || self.is_unfit() || self.space.owns_alarm || self.space.write_bytes_max.is_some()
+        self.has_flags() || self.is_unfit() || self.space.owns_alarm || self.space.takes_large_writes
     }
 
     /// Whether the member's own report rules it out for a vote or the leadership.
@@ -210,6 +213,12 @@ impl MembershipStatus {
     /// The profile of member `id`, if it is known.
     pub fn profile(&self, id: u64) -> Option<&Profile> {
         self.peers.get(&id).or((id == self.own.id).then_some(&self.own))
+    }
+
+    /// Whether any member is known to take large writes.
+    pub fn takes_large_writes(&self) -> bool {
+        let mut profiles = self.peers.values().chain([&self.own]);
+        profiles.any(|profile| profile.space.takes_large_writes)
     }
 
     /// Whether any member is known to have turned on a membership flag, such as `--learner-role`.

@@ -134,3 +134,24 @@ pub(super) fn no_op(id: u64) -> InternalRaftRequest {
 pub(crate) fn is_refusal(request: &InternalRaftRequest) -> bool {
     request.lease_checkpoint.is_some() && (request.header.as_ref()).is_some_and(|header| *request == no_op(header.id))
 }
+
+/// Like [`no_op`], but tells the proposer that the disks have no space for its write (safety rule 8).
+fn space_refusal(id: u64) -> InternalRaftRequest {
+    let mut request = no_op(id);
+    request.header.get_or_insert_default().username = "no space".into();
+    request
+}
+
+/// Replaces a forwarded write by a refusal. That names the request only if the proposer `understands` it: etcd would
+/// take the refusal's result for that of its write.
+pub(super) fn refuse_for_space(entry: &mut Entry, understands: bool) {
+    let id = request_id(entry).filter(|_| understands);
+    entry.data = space_refusal(id.unwrap_or(0)).encode_to_vec().into();
+    entry.entry_type = EntryType::EntryNormal as i32;
+}
+
+/// Whether the leader has put this request in the place of a write for which the disks have no space.
+pub(crate) fn is_space_refusal(request: &InternalRaftRequest) -> bool {
+    let is_refusal = |header: &RequestHeader| *request == space_refusal(header.id);
+    request.lease_checkpoint.is_some() && request.header.as_ref().is_some_and(is_refusal)
+}

@@ -5,11 +5,12 @@ use crate::log_core::context::LogContext;
 use crate::log_core::health::Health;
 use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
 use crate::log_core::mailbox::replies::Waiter;
+use crate::log_core::requests::conditions;
 use crate::log_core::requests::contact::{ContactLoss, RaftFacts};
 use crate::log_core::requests::proposals::ClientProposal;
 use crate::log_core::space::{self, WriteSpaceVerdict};
 use crate::log_core::storage::Storage;
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
 use ringd_base::injected_bug::is_injected;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_flow::{Flow, PendingWrite, Signals, Verdict, WatchPressure, WriteScheduler};
@@ -140,13 +141,34 @@ impl Requests {
     fn propose(&mut self, cx: &mut LogContext, storage: &mut Storage, proposal: ClientProposal, now: Duration) {
         let is_backlog_full = storage.checkpoints().is_out_of_space()
             && cx.replica.node_ref().entry_bytes() > storage.checkpoints().memory().full_disk_admission_max();
-        if !storage.volumes_can_hold(proposal.payload.len(), self.proposals.bytes())
+        if !storage.volumes_can_hold(cx, proposal.payload.len(), self.proposals.bytes())
             || proposal.quota_bytes > 0 && !self.has_space(cx, storage, &proposal, now)
             || is_backlog_full && !space::is_remedy(&proposal.payload)
         {
             return cx.replies.fail(proposal.waiter, RequestDropReason::NoSpace);
         }
         self.proposals.add(proposal);
+    }
+
+    /// On a leader: refuses the large writes in a peer's message that the volumes cannot hold. If the peer does not
+    /// understand such a refusal, its write times out.
+    pub(crate) fn check_forwarded(
+        &self,
+        cx: &LogContext,
+        storage: &Storage,
+        message: &mut Message,
+        takes_refusal: impl Fn(u64) -> bool,
+    ) {
+        if message.get_msg_type() != MessageType::MsgPropose || !cx.replica.node_ref().is_leader() {
+            return;
+        }
+        let mut pending_bytes = self.proposals.bytes();
+        for entry in &mut message.entries {
+            if !storage.volumes_can_hold(cx, entry.data.len(), pending_bytes) {
+                conditions::refuse_for_space(entry, takes_refusal(message.from));
+            }
+            pending_bytes += entry.data.len();
+        }
     }
 
     fn has_space(&mut self, cx: &LogContext, storage: &mut Storage, write: &ClientProposal, now: Duration) -> bool {

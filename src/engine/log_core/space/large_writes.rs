@@ -3,31 +3,54 @@
 //! Other writes go to space that is allocated in advance, so a full disk shows before they need it. Nothing is
 //! allocated for a large write. In the log of a quorum without space for it, it would block every later entry,
 //! including the deletions that free space.
+//!
+//! The member that gets the write checks it, and so does the leader, which alone sees the writes of all members.
 
-use super::StorageSpaceTracker;
+use super::{SpaceFacts, StorageSpaceTracker};
 use crate::limits::LARGE_WRITE_BYTES;
-use crate::log_core::checkpoint::CheckpointScheduler;
+use ringd_storage::wal;
+
+/// For this many of its own measurements, a member assumes that a write may not show in any. A peer's measurement lags
+/// by up to two: one until it is polled, and one until it is used.
+const LAGGING_MEASUREMENTS: usize = 3;
+
+/// The last measurement of this member's volumes.
+pub(super) struct FreeSpace {
+    pub takes_large_writes: bool,
+    /// The bytes of writes that the free space can hold.
+    pub write_bytes: Option<u64>,
+    /// How many bytes the WAL had written at each of the last measurements, oldest first.
+    written: Option<[u64; LAGGING_MEASUREMENTS]>,
+}
+
+impl FreeSpace {
+    pub(super) fn new(takes_large_writes: bool) -> FreeSpace {
+        FreeSpace {
+            takes_large_writes,
+            write_bytes: None,
+            written: None,
+        }
+    }
+}
 
 impl StorageSpaceTracker {
-    /// Sets how many bytes of writes the volumes' free space can hold; `None` if that limits no write.
-    pub(crate) fn set_free_space(&mut self, write_bytes: Option<u64>) {
-        self.free_write_bytes = write_bytes;
+    /// Sets how many bytes of writes the volumes' free space can hold; `None` if that is unknown.
+    pub(crate) fn set_free_space(&mut self, write_bytes: Option<u64>, wal: &wal::Writer) {
+        self.free.write_bytes = write_bytes;
+        let written = self.free.written.get_or_insert([wal.written_bytes(); _]);
+        written[0] = wal.written_bytes();
+        written.rotate_left(1);
     }
 
-    /// Whether the volumes of this member and of a quorum can hold an entry of `bytes` after `pending_bytes` of others.
-    pub(crate) fn volumes_can_hold(
-        &self,
-        bytes: usize,
-        pending_bytes: usize,
-        checkpoints: &CheckpointScheduler,
-    ) -> bool {
+    /// Whether the volumes of this member and of a quorum can hold an entry of `bytes`, after the entries in the log
+    /// and `pending_bytes` of others.
+    pub(crate) fn volumes_can_hold(&self, bytes: usize, pending_bytes: usize, facts: SpaceFacts<'_>) -> bool {
         if bytes <= LARGE_WRITE_BYTES {
             return true;
         }
-        // The measurements lag, so they may not show any of the writes that await a checkpoint.
-        let claimed = pending_bytes as u64 + checkpoints.unstored_bytes();
+        let claimed = pending_bytes as u64 + self.unmeasured_bytes(facts);
         let limits = [
-            (self.free_write_bytes, "this member"),
+            (self.free.write_bytes, "this member"),
             (self.scopes.peers_write_bytes_max, "the other members"),
         ];
         for (free, short) in limits {
@@ -43,5 +66,13 @@ impl StorageSpaceTracker {
             }
         }
         true
+    }
+
+    /// The bytes of entries whose space a measurement may not show: those that await a checkpoint, or the recent ones.
+    fn unmeasured_bytes(&self, facts: SpaceFacts<'_>) -> u64 {
+        let (node, wal) = (facts.replica.node_ref(), facts.replica.wal_ref());
+        let recent = (self.free.written).map_or(0, |written| wal.written_bytes().saturating_sub(written[0]));
+        let unapplied = node.unapplied_bytes() + node.unstable_bytes();
+        unapplied as u64 + recent.max(facts.checkpoints.unstored_bytes())
     }
 }

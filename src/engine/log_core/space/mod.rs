@@ -16,8 +16,8 @@
 //!   Writes that await a checkpoint fit into blocks that the page file has already (rule 8).
 //! * Only a write that adds data is checked against the limits. While too many entries wait for a full disk,
 //!   `log_core::requests::writes` refuses deletions too. Compactions and alarm requests always pass.
-//! * A write that is too large for the reserved space is proposed only if it fits into the free space of this member
-//!   and of a quorum, whether or not it adds data (rule 8). Its refusal affects no other write.
+//! * A write that is too large for the reserved space is proposed only if it fits into the free space of this
+//!   member, the leader and a quorum, whether or not it adds data (rule 8). Its refusal affects no other write.
 //! * No result of apply depends on this module. A write is refused either before it is proposed, or on every member
 //!   because the log has raised NOSPACE. Only what apply stores counts against the quota (rule 55).
 //! * A voter's limit refuses writes or raises NOSPACE only if its [`LimitScope`] is the cluster, which means that no
@@ -98,6 +98,7 @@ use crate::log_core::memory::MemoryLimits;
 use crate::log_core::options::Options;
 use admission::AppliedWrite;
 use full_disk::FullDisk;
+use large_writes::FreeSpace;
 use nospace::NospaceAlarm;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::State;
@@ -112,8 +113,7 @@ pub(crate) struct StorageSpaceTracker {
     pub scopes: LimitScopes,
     alarm: NospaceAlarm,
     disk: FullDisk,
-    /// The bytes of writes that the volumes' free space can hold, while that may limit a large write.
-    free_write_bytes: Option<u64>,
+    free: FreeSpace,
     /// What this member lacked when it last logged that as a learner.
     logged_lack: Option<SpaceShortage>,
     /// The write that apply has begun, if it must be checked when it ends.
@@ -130,7 +130,7 @@ impl StorageSpaceTracker {
             scopes: LimitScopes::default(),
             alarm: NospaceAlarm::new(options.proposal_timeout()),
             disk: FullDisk::default(),
-            free_write_bytes: None,
+            free: FreeSpace::new(options.takes_large_writes),
             logged_lack: None,
             applying: None,
         }
@@ -140,7 +140,7 @@ impl StorageSpaceTracker {
     pub(super) fn inherit(&mut self, previous: &StorageSpaceTracker) {
         self.alarm.was_exhausted |= previous.alarm.was_exhausted;
         self.scopes = previous.scopes;
-        self.free_write_bytes = previous.free_write_bytes;
+        self.free.write_bytes = previous.free.write_bytes;
     }
 
     /// Sets which limits refuse writes, and the member whose alarm this one must disarm once it has space.
@@ -166,6 +166,12 @@ impl StorageSpaceTracker {
         } else {
             StorageSpaceShortage::None
         }
+    }
+
+    /// Acts as if `--max-request-bytes` were raised.
+    #[cfg(test)]
+    pub(super) fn take_large_writes(&mut self) {
+        self.free.takes_large_writes = true;
     }
 
     /// Changes the quota.

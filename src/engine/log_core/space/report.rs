@@ -16,7 +16,8 @@ impl StorageSpaceTracker {
             quota_bytes: self.quota_bytes,
             index_bytes_max: Some(self.memory.index_max as u64),
             owns_alarm: self.alarm.was_exhausted && state.alarms().is_raised_for(AlarmType::Nospace, member_id),
-            write_bytes_max: self.free_write_bytes,
+            takes_large_writes: self.free.takes_large_writes,
+            write_bytes_max: self.free.write_bytes,
         };
         let disk = self.shortage().is_some().then_some(SpaceShortage::Disk);
         let index = charged_index_bytes(state, &self.memory) as u64;

@@ -10,7 +10,7 @@ use crate::log_core::health::Health;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
 use crate::log_core::membership::conf_change::AppliedConfChange;
-use crate::log_core::requests::conditions::is_refusal;
+use crate::log_core::requests::conditions::{is_refusal, is_space_refusal};
 use raft::eraftpb::Entry;
 use ringd_base::io::disk::Disk;
 use ringd_base::memory::Class;
@@ -184,6 +184,7 @@ impl Storage {
                 self.compaction.reply_when_done(compaction.revision, waiter, outcome);
             }
             (Some(waiter), _) if is_refusal(request) => cx.replies.fail(waiter, RequestDropReason::Unconfirmed),
+            (Some(waiter), _) if is_space_refusal(request) => cx.replies.fail(waiter, RequestDropReason::NoSpace),
             (Some(waiter), _) => self.outcomes.push(waiter, outcome),
         }
         self.applier.reuse(entry.request);

@@ -25,13 +25,14 @@ impl Storage {
         self.space.set_scopes(scopes, abandoned_alarm);
     }
 
-    pub(crate) fn set_free_space(&mut self, write_bytes: Option<u64>) {
-        self.space.set_free_space(write_bytes);
+    pub(crate) fn set_free_space(&mut self, cx: &LogContext, write_bytes: Option<u64>) {
+        self.space.set_free_space(write_bytes, cx.replica.wal_ref());
     }
 
     /// Whether the volumes of this member and of a quorum can hold an entry of `bytes` after `pending_bytes` of others.
-    pub(crate) fn volumes_can_hold(&self, bytes: usize, pending_bytes: usize) -> bool {
-        self.space.volumes_can_hold(bytes, pending_bytes, &self.checkpoints)
+    pub(crate) fn volumes_can_hold(&self, cx: &LogContext, bytes: usize, pending_bytes: usize) -> bool {
+        self.space
+            .volumes_can_hold(bytes, pending_bytes, facts(cx, &self.checkpoints))
     }
 
     pub(crate) fn log_as_learner(&mut self, lacks: Option<SpaceShortage>) {

@@ -87,6 +87,7 @@ fn boot() -> BootOptions {
             strict_reconfiguration: true,
             catchup_entries: 10,
             quota_bytes: None,
+            takes_large_writes: false,
             memory: MemoryLimits {
                 window: 1 << 20,
                 ..MemoryLimits::default()

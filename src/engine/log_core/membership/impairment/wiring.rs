@@ -36,6 +36,12 @@ impl Membership {
         self.autopilot.needs_profiles() || peers.any(|peer| is_near_limit || peer.needs_poll())
     }
 
+    /// Whether the running process of the peer `id` is known to take large writes.
+    pub(crate) fn takes_large_writes(&self, id: u64) -> bool {
+        let (since, profile) = (self.connected.since(id), self.autopilot.last_profile(id));
+        (since.zip(profile)).is_some_and(|(since, (profile, at))| since <= *at && profile.space.takes_large_writes)
+    }
+
     /// Whether a serve core is stuck. A stuck log core needs no check: it sends no heartbeats, so its followers elect
     /// another leader by themselves.
     fn has_stuck_core(&self) -> bool {

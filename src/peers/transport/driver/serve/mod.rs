@@ -8,7 +8,7 @@ use super::clock;
 use super::connections::ConnectionGuard;
 use super::served::{IncomingConnection, ShortHttpResponse};
 use super::{TransportState, write};
-use crate::limits::transport::{BODIES_BYTES_MAX, PIPELINE_MESSAGE_BYTES_MAX, SERVED_CONNECTIONS_MAX};
+use crate::limits::transport::{BODIES_MESSAGES_MAX, SERVED_CONNECTIONS_MAX};
 use crate::peers::transport::identity::{
     DELTAS_PIPELINE_PATH, NATIVE_PATH, PAGE_NOT_FOUND, PROGRESS_HINTS, PeerCompatibilityError, field, parse_id,
     truncated,
@@ -142,15 +142,24 @@ fn with_cluster_id(inner: &TransportState, response: ShortHttpResponse) -> Short
 /// Accounts for the memory of one request body until dropped.
 struct BodyMemoryReservation<'a> {
     all: &'a Cell<usize>,
+    all_max: usize,
     own: usize,
 }
 
 impl BodyMemoryReservation<'_> {
+    fn new(inner: &TransportState) -> BodyMemoryReservation<'_> {
+        BodyMemoryReservation {
+            all: &inner.body_bytes,
+            all_max: inner.local.pipeline_bytes_max().saturating_mul(BODIES_MESSAGES_MAX),
+            own: 0,
+        }
+    }
+
     /// Reserves `bytes` more, and returns whether all peer request bodies together are still within their memory limit.
     fn reserve(&mut self, bytes: usize) -> bool {
         self.own += bytes;
         self.all.set(self.all.get() + bytes);
-        self.all.get() <= BODIES_BYTES_MAX
+        self.all.get() <= self.all_max
     }
 }
 
@@ -173,11 +182,8 @@ async fn pipeline(
         };
         return finish(served, response).await;
     }
-    served.connection.set_max_body(PIPELINE_MESSAGE_BYTES_MAX as u64);
-    let mut bytes = BodyMemoryReservation {
-        all: &inner.body_bytes,
-        own: 0,
-    };
+    served.connection.set_max_body(inner.local.pipeline_bytes_max() as u64);
+    let mut bytes = BodyMemoryReservation::new(inner);
     let mut body = Vec::new();
     loop {
         match served.body().await {

@@ -85,10 +85,7 @@ pub(in crate::peers) async fn read_snapshot_message(
     inner: &TransportState,
     served: &mut IncomingConnection,
 ) -> io::Result<Option<(Message, bytes::Bytes)>> {
-    let mut bytes = BodyMemoryReservation {
-        all: &inner.body_bytes,
-        own: 0,
-    };
+    let mut bytes = BodyMemoryReservation::new(inner);
     let mut decoder = MessageDecoder::new(SNAPSHOT_MESSAGE_BYTES_MAX);
     while let Some(part) = served.body().await? {
         if !bytes.reserve(part.len()) {

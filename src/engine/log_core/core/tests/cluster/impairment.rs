@@ -1,7 +1,6 @@
 //! Members that are out of space, stalled or stuck: alone, and together with others.
 
 use super::*;
-use crate::limits::LARGE_WRITE_BYTES;
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::MemberState;
 
@@ -11,7 +10,7 @@ const NOBODY: [u64; 0] = [];
 
 impl Cluster {
     /// A cluster with one key that member 1 leads, and whose members know each other's limits.
-    fn acquainted() -> Cluster {
+    pub(super) fn acquainted() -> Cluster {
         let mut cluster = Cluster::new(&ALL);
         assert_eq!(cluster.elect(), 1);
         cluster.put(1, "a");
@@ -41,7 +40,7 @@ impl Cluster {
         self.poll_for(2);
     }
 
-    fn shut_down(&mut self, id: u64) {
+    pub(super) fn shut_down(&mut self, id: u64) {
         self.stop(id);
         for own in Vec::from_iter(self.up.keys().copied()) {
             self.connect(own, id, false);
@@ -134,52 +133,6 @@ fn rule_69_member_with_space_refuses_puts_once_the_disks_of_a_quorum_are_full() 
     cluster.settle();
     let reply = cluster.take_reply(token);
     assert!(matches!(reply, Some(Reply::Dropped { reason, .. }) if reason == RequestDropReason::NoSpace));
-}
-
-#[test]
-fn rule_8_large_write_needs_free_space_at_its_member_and_at_a_quorum() {
-    const SHORT: Option<u64> = Some(LARGE_WRITE_BYTES as u64);
-    const ENOUGH: Option<u64> = Some(2 * LARGE_WRITE_BYTES as u64);
-    let cases = [
-        ([ENOUGH, ENOUGH, SHORT], None, true),
-        ([None, SHORT, None], None, true),
-        ([SHORT, None, None], None, false),
-        ([None, SHORT, SHORT], None, false),
-        ([None, SHORT, None], Some(3), false),
-    ];
-    for (free, stopped, is_accepted) in cases {
-        let mut cluster = Cluster::acquainted();
-        let report = |cluster: &mut Cluster, free: [Option<u64>; 3]| {
-            for (id, write_bytes) in ALL.into_iter().zip(free) {
-                cluster.request(id, |_| Request::FreeSpace { write_bytes });
-            }
-            cluster.poll_for(1);
-        };
-        report(&mut cluster, free);
-        stopped.into_iter().for_each(|id| cluster.shut_down(id));
-        let storage = &cluster.member(1).storage;
-        assert_eq!(
-            storage.volumes_can_hold(LARGE_WRITE_BYTES + 1, 0),
-            is_accepted,
-            "{free:?}"
-        );
-        assert_eq!(cluster.put(1, "small"), 3);
-        assert_eq!(cluster.out_of_service(), NOBODY);
-        if stopped.is_none() {
-            report(&mut cluster, [None; 3]);
-            assert!(cluster.member(1).storage.volumes_can_hold(LARGE_WRITE_BYTES + 1, 0));
-            assert!(ALL.iter().all(|id| !cluster.member(*id).needs_profiles()));
-        }
-    }
-}
-
-#[test]
-fn rule_8_large_write_gets_no_space_that_pending_writes_need() {
-    let mut cluster = Cluster::acquainted();
-    let (bytes, write_bytes) = (2 * LARGE_WRITE_BYTES, Some(3 * LARGE_WRITE_BYTES as u64));
-    cluster.request(1, |_| Request::FreeSpace { write_bytes });
-    assert!(cluster.member(1).storage.volumes_can_hold(bytes, 0));
-    assert!(!cluster.member(1).storage.volumes_can_hold(bytes, bytes));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod deltas;
 mod elections;
 mod fitness;
 mod impairment;
+mod large_writes;
 mod log_loss;
 mod membership;
 mod read_index;
