@@ -13,6 +13,8 @@ use ringd_storage::wal;
 /// For this many of its own measurements, a member assumes that a write may not show in any. A peer's measurement lags
 /// by up to two: one until it is polled, and one until it is used.
 const LAGGING_MEASUREMENTS: usize = 3;
+/// What a large write must leave free, for the rest of its checkpoint, a new reserve and the next WAL segment.
+const MARGIN_BYTES: u64 = 32 << 20;
 
 /// The last measurement of this member's volumes.
 pub(super) struct FreeSpace {
@@ -48,7 +50,7 @@ impl StorageSpaceTracker {
         if bytes <= LARGE_WRITE_BYTES {
             return true;
         }
-        let claimed = pending_bytes as u64 + self.unmeasured_bytes(facts);
+        let claimed = MARGIN_BYTES + pending_bytes as u64 + self.unmeasured_bytes(facts);
         let limits = [
             (self.free.write_bytes, "this member"),
             (self.scopes.peers_write_bytes_max, "the other members"),

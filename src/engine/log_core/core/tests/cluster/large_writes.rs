@@ -4,8 +4,9 @@ use super::*;
 use crate::limits::LARGE_WRITE_BYTES;
 
 const ALL: [u64; 3] = [1, 2, 3];
-const SHORT: Option<u64> = Some(LARGE_WRITE_BYTES as u64);
-const FOR_ONE: Option<u64> = Some(2 * LARGE_WRITE_BYTES as u64);
+/// Space for the write, but not for what its checkpoint needs beside it.
+const SHORT: Option<u64> = Some(3 * LARGE_WRITE_BYTES as u64 / 2);
+const FOR_ONE: Option<u64> = Some(5 * LARGE_WRITE_BYTES as u64 / 2);
 
 impl Cluster {
     /// A cluster that member 1 leads, and whose members know that their volumes can hold `free` bytes of writes.
@@ -40,7 +41,10 @@ impl Cluster {
         self.settle();
         let is_applied = |token: &u64| match self.take_reply(*token) {
             Some(Reply::Applied { .. }) => true,
-            Some(Reply::Dropped { reason, .. }) if reason == RequestDropReason::NoSpace => false,
+            Some(Reply::Dropped {
+                reason: RequestDropReason::NoSpace,
+                ..
+            }) => false,
             other => panic!("{other:?}"),
         };
         tokens.into_iter().filter(is_applied).count()
