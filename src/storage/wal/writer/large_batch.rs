@@ -3,6 +3,7 @@
 //! A write that fails is fatal, whereas an allocation can be tried again. So on a full disk the batch waits.
 
 use super::{WalWriterIoState, Writer};
+use crate::limits::WAL_BATCH_BYTES_MAX;
 use crate::wal::Error;
 use crate::wal::preallocate::{WAL_SPACE_RETRY, tolerate_unsupported};
 use ringd_base::io::buffer::ALIGNMENT;
@@ -18,9 +19,10 @@ impl Writer {
         self.capacity().max(self.active.allocated_to)
     }
 
-    /// Whether a first batch of at most `bytes` could end beyond the segment's blocks.
+    /// Whether a large first batch of at most `bytes` could end beyond the segment's blocks. A batch of the usual size
+    /// never waits here, because it may hold the deletions that free space. A member's smallest capacity covers it.
     pub(super) fn lacks_blocks(&self, bytes: usize) -> bool {
-        !self.active.used && self.active.offset + bytes as u64 > self.blocks_end()
+        bytes > WAL_BATCH_BYTES_MAX && !self.active.used && self.active.offset + bytes as u64 > self.blocks_end()
     }
 
     /// When the next batch may try again to get its blocks.
