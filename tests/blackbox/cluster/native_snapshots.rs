@@ -258,7 +258,9 @@ fn leader_keeps_its_quorum_while_the_receiver_installs() {
         return;
     };
     let mut cluster = Cluster::unstarted(&[Program::Ringd; 3], &arguments(Program::Ringd, &FLAGS));
-    cluster.members[2].set_overrides(&[format!("--data-dir={}", mount.path().join("data").display())]);
+    let data = format!("--data-dir={}", mount.path().join("data").display());
+    // Without syncs, nothing would slow the receiver's restart.
+    cluster.members[2].set_overrides(&[data, "--unsafe-no-fsync=false".to_string()]);
     let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
     block_on(cluster.transfer_leadership(0));
     cluster.members[2].kill();
@@ -280,6 +282,7 @@ fn leader_keeps_its_quorum_while_the_receiver_installs() {
         let mut threads = fs::read_dir(&threads).expect("a process").flatten();
         threads.any(|thread| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"streams\n"))
     });
+    std::thread::sleep(Duration::from_secs(1));
     read();
     assert!(is_logged("applying snapshot") && !is_logged("applied snapshot"));
     mount.delay_directory_syncs(Duration::ZERO);
