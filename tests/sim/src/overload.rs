@@ -206,6 +206,9 @@ impl OverloadRun {
 
     /// One loop iteration of the serve cores and of the log core.
     fn iterate(&mut self) -> Result<(), String> {
+        // The epoch guards of concurrent simulations must not decide when this one frees its old views.
+        self.log_core.state().index().wait_for_guards();
+        let _guard = crossbeam_epoch::pin();
         let now = self.now();
         for number in 0..self.connections.len() {
             let value_bytes = self.value_bytes[self.connections[number].flow];

@@ -357,6 +357,8 @@ impl Member {
         self.speed_up_disk(true_us);
         self.boot.prepare_restart(was_repairing);
         let now = self.now(true_us);
+        // As in any startup, other threads must not decide what is freed.
+        let _guard = crossbeam_epoch::pin();
         let mut core = start(&mut self.disk, self.boot.clone(), SimulatedClock::at(now))?;
         core.inherit(handoff);
         core.seed_election_timeouts(timeouts);
@@ -381,6 +383,8 @@ impl Member {
         };
         let mut boot = self.boot.clone();
         let clock = || SimulatedClock::at(Duration::ZERO);
+        // Startup replaces views too. Without this guard, those of other threads would decide when it frees them.
+        let _guard = crossbeam_epoch::pin();
         for _ in 0..STARTUP_REPAIRS_MAX {
             let error = match start(&mut self.disk, boot.clone(), clock()) {
                 Err(error) if self.is_tainted => error,
