@@ -18,6 +18,8 @@ pub(crate) const SCRAPES_MAX: usize = 128;
 pub(crate) const AUDIT_MAILBOX: usize = 1 << 16;
 /// The total size of the audit records that may wait to be written, over all serve cores.
 pub(crate) const AUDIT_QUEUE_BYTES: usize = 16 << 20;
+/// The total size of the waiting audit records at which the writer thread is woken before its next poll.
+pub(crate) const AUDIT_WAKE_BYTES: usize = AUDIT_QUEUE_BYTES / 16;
 /// The size at which the audit log's writer thread writes a batch of lines.
 pub(crate) const AUDIT_BATCH_BYTES: usize = 64 << 10;
 /// The length to which a key or name in an audit line is truncated.

@@ -18,7 +18,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-/// How often the audit log's writer thread drains its mailboxes.
+/// How often the audit log's writer thread drains its mailboxes, unless a burst wakes it earlier.
 const AUDIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The further bytes of refusals per second in an audit log that is no regular file, and so has no overflow file.
 const AUDIT_REFUSAL_BYTES_PER_SECOND: u64 = 256;

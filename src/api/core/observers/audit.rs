@@ -14,7 +14,9 @@ use crate::api::core::keyed::KeyedRequest;
 use crate::api::core::observers::request_prefix::first_range;
 use crate::api::error;
 use crate::api::method::Method;
-use crate::limits::diagnostics::{AUDIT_OPERATIONS_MAX, AUDIT_QUEUE_BYTES, AUDIT_REFUSAL_OPERATIONS_MAX};
+use crate::limits::diagnostics::{
+    AUDIT_OPERATIONS_MAX, AUDIT_QUEUE_BYTES, AUDIT_REFUSAL_OPERATIONS_MAX, AUDIT_WAKE_BYTES,
+};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use ringd_config::input::PrefixPattern;
@@ -330,11 +332,15 @@ impl Auditor {
         } else {
             (AUDIT_QUEUE_BYTES, &self.counters.dropped_records)
         };
-        let (bytes, queued) = (record.bytes(), &self.counters.queued_bytes);
-        // The writer thread polls the mailbox, so there is no need to wake it.
-        if queued.fetch_add(bytes, Ordering::Relaxed) + bytes > limit || self.records.push(0, record.into()).is_err() {
-            queued.fetch_sub(bytes, Ordering::Relaxed);
+        let bytes = record.shrink_to_line();
+        let queued = self.counters.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if queued > limit || self.records.push(0, record.into()).is_err() {
+            self.counters.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             dropped.fetch_add(1, Ordering::Relaxed);
+        }
+        // Polling saves a system call for each record, but a burst could fill the queue between two polls.
+        if queued >= AUDIT_WAKE_BYTES {
+            self.records.ring();
         }
     }
 
@@ -369,6 +375,64 @@ fn is_access_denied(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::core::observers::audit_record::AuditLogFieldValue::Objects;
+    use crate::limits::diagnostics::AUDIT_MAILBOX;
+    use ringd_runtime::reactor::Doorbell;
+    use ringd_runtime::reactor::mailbox::{Receiver, mailbox};
+    use std::time::Instant;
+
+    fn auditor(writer: &Doorbell) -> (Auditor, Receiver<Box<AuditRecord>, 1>) {
+        let (sender, receiver) = mailbox([AUDIT_MAILBOX], writer, &Doorbell::new("serve").unwrap());
+        (Auditor::new(sender, Arc::default(), Vec::new()), receiver)
+    }
+
+    /// The record of a transaction whose keys do not all fit the line of a refusal.
+    fn long_record(byte: u8) -> AuditRecord {
+        let operations = (0..AUDIT_REFUSAL_OPERATIONS_MAX).map(|_| key_range(&[byte; 1100], &[byte; 300]));
+        let fields = vec![("operations", Objects(operations.collect()))];
+        new_record(Method::Txn, None, &"u".repeat(500), fields)
+    }
+
+    #[test]
+    fn burst_wakes_the_writer_long_before_the_queue_is_full() {
+        const POLL_INTERVAL: Duration = Duration::from_secs(30);
+        let writer = Doorbell::new("audit").unwrap();
+        let (mut auditor, _receiver) = auditor(&writer);
+        let started = Instant::now();
+        writer.sleep_unless(Some(POLL_INTERVAL), || {
+            while auditor.counters.queued_bytes.load(Ordering::Relaxed) < AUDIT_QUEUE_BYTES / 8 {
+                auditor.send(long_record(b'k'), None, None);
+            }
+            false
+        });
+        assert!(started.elapsed() < POLL_INTERVAL);
+    }
+
+    #[test]
+    fn queue_holds_only_the_text_that_a_line_shows() {
+        const REFUSALS: usize = 1200;
+        for byte in [b'k', b'"', 0xff] {
+            let (mut auditor, mut receiver) = auditor(&Doorbell::new("audit").unwrap());
+            let refusal = || AuditRecord {
+                is_refusal: true,
+                ..long_record(byte)
+            };
+            (0..REFUSALS).for_each(|_| auditor.send(refusal(), None, None));
+            assert_eq!(auditor.counters.dropped(), 0);
+            let (queued, mut whole) = (receiver.pop().unwrap(), refusal());
+            whole.time = queued.time;
+            let [line, expected] = [&*queued, &whole].map(|record| {
+                let mut line = String::new();
+                record.write(&mut line);
+                line
+            });
+            assert_eq!(line, expected);
+            assert_eq!(
+                auditor.counters.queued_bytes.load(Ordering::Relaxed),
+                REFUSALS * queued.bytes()
+            );
+        }
+    }
 
     #[test]
     fn filter_passes_every_range_that_overlaps_a_prefix() {

@@ -80,22 +80,42 @@ impl AuditRecord {
         }
     }
 
-    /// The bytes of the line that each text may take. The texts get equal shares, so that a long one hides no other.
-    fn text_bytes_max(&self) -> usize {
-        let line_max = if self.is_refusal {
+    fn line_bytes_max(&self) -> usize {
+        if self.is_refusal {
             AUDIT_REFUSAL_BYTES_MAX
         } else {
             AUDIT_LINE_BYTES_MAX
-        };
+        }
+    }
+
+    /// The bytes of the line that each text may take. The texts get equal shares, so that a long one hides no other.
+    fn text_bytes_max(&self) -> usize {
         // The user is one more text.
         let fields = 1 + count_values(&self.fields, |_| true);
         let texts = 1 + count_values(&self.fields, |value| matches!(value, AuditLogFieldValue::Text(..)));
-        line_max.saturating_sub(AUDIT_HEAD_BYTES_MAX + fields * AUDIT_FIELD_BYTES_MAX) / texts
+        self.line_bytes_max()
+            .saturating_sub(AUDIT_HEAD_BYTES_MAX + fields * AUDIT_FIELD_BYTES_MAX)
+            / texts
     }
 
     /// The approximate memory use of the audit record, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<AuditRecord>() + value_bytes(&self.user) + fields_bytes(&self.fields)
+    }
+
+    /// If the record is larger than a line, frees the text that its line cannot show, so that the queue holds more
+    /// records. Returns the [size](Self::bytes) that remains.
+    pub(super) fn shrink_to_line(&mut self) -> usize {
+        let bytes = self.bytes();
+        if bytes <= self.line_bytes_max() {
+            return bytes;
+        }
+        let text_max = self.text_bytes_max();
+        truncate_texts(&mut self.user, text_max);
+        for (_, value) in &mut self.fields {
+            truncate_texts(value, text_max);
+        }
+        self.bytes()
     }
 
     /// Appends the record as a line of JSON.
@@ -128,6 +148,18 @@ fn value_bytes(value: &AuditLogFieldValue) -> usize {
         AuditLogFieldValue::Text(start, _) => start.len(),
         AuditLogFieldValue::Objects(objects) => objects.iter().map(fields_bytes).sum(),
         _ => 0,
+    }
+}
+
+fn truncate_texts(value: &mut AuditLogFieldValue, bytes_max: usize) {
+    match value {
+        AuditLogFieldValue::Text(start, _) if start.len() > bytes_max => *start = start[..bytes_max].into(),
+        AuditLogFieldValue::Objects(objects) => {
+            for (_, value) in objects.iter_mut().flatten() {
+                truncate_texts(value, bytes_max);
+            }
+        }
+        _ => {}
     }
 }
 
