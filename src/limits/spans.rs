@@ -2,6 +2,8 @@
 
 /// Tracing spans per serve core that may wait to be exported.
 pub(crate) const SPANS_MAILBOX: usize = 2048;
+/// A serve core wakes the exporter before its next poll whenever it has queued this many spans.
+pub(crate) const SPANS_PER_WAKEUP: usize = SPANS_MAILBOX / 8;
 /// The size at which an export request is full.
 pub(crate) const SPANS_REQUEST_BYTES: usize = 48 << 10;
 /// The maximum length of a span's trace state.

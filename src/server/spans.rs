@@ -17,7 +17,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::vec::IntoIter;
 
-/// How often spans are exported.
+/// How often spans are exported, unless a burst wakes the exporter earlier.
 const SPANS_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for connecting to the collector.
 const SPANS_DIAL: Duration = Duration::from_secs(2);
@@ -117,7 +117,7 @@ impl TraceExportLoop {
     /// Sends all queued spans in batches. Stops at the first failure and leaves the rest queued.
     fn send(&mut self) -> Result<(), CallError> {
         loop {
-            let spans = self.take();
+            let (spans, is_full) = self.take();
             if spans.is_empty() {
                 return Ok(());
             }
@@ -135,10 +135,15 @@ impl TraceExportLoop {
                 self.dropped.failed += count;
                 return Err(error);
             }
+            // Each request opens a connection, so the spans that arrived meanwhile wait until more have gathered.
+            if !is_full {
+                return Ok(());
+            }
         }
     }
 
-    fn take(&mut self) -> Vec<otlp::Span> {
+    /// Takes the spans of one request. Also returns whether they fill it.
+    fn take(&mut self) -> (Vec<otlp::Span>, bool) {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         for spans in &mut self.spans {
             while bytes < SPANS_REQUEST_BYTES
@@ -149,7 +154,7 @@ impl TraceExportLoop {
                 taken.push(span);
             }
         }
-        taken
+        (taken, bytes >= SPANS_REQUEST_BYTES)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use super::call_metrics::CallTimestamps;
 use crate::api::method::Method;
-use crate::limits::spans::SPAN_STATE_BYTES_MAX;
+use crate::limits::spans::{SPAN_STATE_BYTES_MAX, SPANS_PER_WAKEUP};
 use ringd_rpc::grpc::{Code, Metadata, Status};
 use ringd_runtime::reactor::mailbox::Sender;
 use std::net::SocketAddr;
@@ -56,6 +56,8 @@ pub(crate) struct Tracer {
     spans: Sender<Span, 1>,
     /// A trace is sampled if the 63 random bits of its id are below this threshold.
     threshold: u64,
+    /// The number of spans queued since this core last woke the exporter.
+    unannounced: usize,
 }
 
 impl Tracer {
@@ -65,6 +67,7 @@ impl Tracer {
         Tracer {
             spans,
             threshold: threshold as u64,
+            unannounced: 0,
         }
     }
 
@@ -114,8 +117,16 @@ impl Tracer {
             code: error.map_or(Code::Ok, |status| status.code),
             message: error.map(|status| status.message.to_string()).unwrap_or_default(),
         };
-        // The exporter polls the mailbox, so there is no need to wake it.
-        let _ = self.spans.push(SPANS_LANE, span);
+        self.queue(span);
+    }
+
+    /// Polling saves a system call for each span, but a burst could fill the mailbox between two polls.
+    fn queue(&mut self, span: Span) {
+        self.unannounced += usize::from(self.spans.push(SPANS_LANE, span).is_ok());
+        if self.unannounced == SPANS_PER_WAKEUP {
+            self.unannounced = 0;
+            self.spans.ring();
+        }
     }
 }
 
@@ -157,6 +168,35 @@ fn parse_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::spans::SPANS_MAILBOX;
+    use ringd_runtime::reactor::Doorbell;
+    use ringd_runtime::reactor::mailbox::mailbox;
+    use std::time::Instant;
+
+    #[test]
+    fn every_burst_wakes_the_exporter_long_before_the_mailbox_is_full() {
+        const POLL_INTERVAL: Duration = Duration::from_secs(30);
+        let exporter = Doorbell::new("spans").unwrap();
+        let (sender, mut receiver) = mailbox([SPANS_MAILBOX], &exporter, &Doorbell::new("serve").unwrap());
+        let mut tracer = Tracer::new(sender, 0);
+        let span = || Span {
+            span_context: Box::default(),
+            method: Method::Put,
+            began: SystemTime::UNIX_EPOCH,
+            ended: SystemTime::UNIX_EPOCH,
+            code: Code::Ok,
+            message: String::new(),
+        };
+        for _ in 0..3 {
+            let started = Instant::now();
+            exporter.sleep_unless(Some(POLL_INTERVAL), || {
+                (0..SPANS_MAILBOX / 4).for_each(|_| tracer.queue(span()));
+                false
+            });
+            assert!(started.elapsed() < POLL_INTERVAL);
+            assert_eq!(std::iter::from_fn(|| receiver.pop()).count(), SPANS_MAILBOX / 4);
+        }
+    }
 
     #[test]
     fn traceparent_is_parsed_like_opentelemetry() {
