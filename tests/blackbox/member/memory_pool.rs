@@ -93,6 +93,12 @@ fn await_checkpoint(server: &Server) {
     wait::until("a checkpoint", || used(server, "unstored") == 0);
 }
 
+/// Waits until a list must read pages. After fast writes, the event window would serve many of the values.
+fn await_values_in_pages(server: &Server) {
+    await_checkpoint(server);
+    wait::until("the event window has shrunk", || used(server, "window") < 4 * MIB);
+}
+
 #[test]
 fn raised_limit_ends_nospace_without_a_restart() {
     let Some(cgroup) = MemoryCgroup::create(128 * MIB) else {
@@ -144,7 +150,7 @@ fn lowered_limit_shrinks_the_caches_of_a_default_budget_only() {
         &server,
         (0..14_000).map(|number| etcd::put(format!("/registry/secrets/{number}"), &value)),
     );
-    await_checkpoint(&server);
+    await_values_in_pages(&server);
     list(&server, "/", 0);
     assert!(used(&server, "resident-pages") > 100 * MIB);
     let given = limits(&explicit);
@@ -165,7 +171,7 @@ fn caches_use_idle_memory_for_a_scattered_list_and_give_it_back() {
         &server,
         (0..100_000).map(|number| etcd::put(scattered_key(number, 14), [7; 300])),
     );
-    await_checkpoint(&server);
+    await_values_in_pages(&server);
     let [first, second] = [(); 2].map(|()| list(&server, "k/", 0).0 / MIB);
     assert!(first < 45 && second < 5, "read {first} and {second} MiB");
     put_all(&server, long_keys(0..30_000));
@@ -188,7 +194,7 @@ fn list_that_exceeds_the_caches_reads_each_page_once() {
     // The index has only the new lengths of these keys.
     let revision = server.put(&key(100_000), "short") - 1;
     let _: pb::DeleteRangeResponse = server.call(etcd::DELETE_RANGE, &etcd::delete_prefix("k/1200"));
-    await_checkpoint(&server);
+    await_values_in_pages(&server);
     let size = server.with_channel(async |channel| channel.status().await.db_size_in_use) as u64;
     let (read, response) = list(&server, "k/", revision);
     assert!(
