@@ -1,7 +1,6 @@
 //! Helpers for displaying keys: the path prefixes of a key, and a printable form.
 
 use ringd_base::limits::PREFIX_BYTES_MAX;
-use std::fmt::Write;
 
 /// The prefixes of `key` that are longer than `start` bytes and end with `separator`, shortest first. A separator at
 /// the very beginning is no level: `/a/b/c` has the prefixes `/a/` and `/a/b/`.
@@ -15,8 +14,13 @@ pub fn prefixes(key: &[u8], start: usize, separator: u8) -> impl Iterator<Item =
 pub fn printable(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let escape = |text: &mut String, bytes: &[u8]| {
-        // Writing to a `String` cannot fail.
-        let _ = bytes.iter().try_for_each(|byte| write!(text, "\\x{byte:02x}"));
+        // `write!` is several times slower, too slow for an audit log of binary keys.
+        let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+        for byte in bytes {
+            text.push_str(r"\x");
+            text.push(digit(byte >> 4));
+            text.push(digit(byte & 15));
+        }
     };
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
