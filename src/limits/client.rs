@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-/// Maximum request size of a blocking unary call. It fits the initial flow control window of any HTTP/2 server.
-pub(crate) const UNARY_REQUEST_BYTES_MAX: usize = 60 << 10;
 /// Maximum response size of a blocking unary call.
 pub(crate) const UNARY_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of the response headers of a blocking unary call.

@@ -86,6 +86,8 @@ impl DeadlineSocket {
     /// Connects to the first reachable address.
     fn connect(addresses: &[SockAddr], dial_timeout: Duration, deadline: Instant) -> io::Result<DeadlineSocket> {
         let socket = connect_any(addresses, Instant::now() + dial_timeout.min(remaining(deadline)?))?;
+        // A request must not wait for the ACK of a small frame before it. This fails on a Unix socket, harmlessly.
+        let _ = socket.set_tcp_nodelay(true);
         Ok(DeadlineSocket { socket, deadline })
     }
 }

@@ -1,7 +1,7 @@
 //! Discovers the initial members of a new cluster: from DNS SRV records (`--discovery-srv`), or through a running etcd
 //! at which they register (`--discovery-endpoints`, etcd's v3 discovery).
 
-use crate::server::unary_call::{CallError, CallTimeouts, call};
+use crate::server::unary_call::{CallError, CallTimeouts, UnaryClient};
 use ringd_config::cluster::{DiscoveryService, InitialCluster, SrvDiscovery};
 use ringd_config::urls::{self, Url};
 use ringd_config::{Config, ConfigError, MemberConfig};
@@ -212,22 +212,15 @@ impl DiscoveryClient<'_> {
         request: &impl prost::Message,
         patience: CallTimeouts,
     ) -> Result<R, CallError> {
-        let (address, security) = (&endpoint.address, endpoint.uses_tls().then_some(&*self.security));
+        let security = endpoint.uses_tls().then_some(&*self.security);
+        let mut client = UnaryClient::new(endpoint.address.clone(), security, patience);
         if let (None, Some((name, password))) = (&self.auth_token, &self.registry.user) {
             let (name, password) = (name.clone(), password.clone());
             let request = AuthenticateRequest { name, password };
-            let response = call(
-                address,
-                security,
-                None,
-                "/etcdserverpb.Auth/Authenticate",
-                &request,
-                patience,
-            );
-            let response: AuthenticateResponse = response?;
+            let response: AuthenticateResponse = client.call(None, "/etcdserverpb.Auth/Authenticate", &request)?;
             self.auth_token = Some(response.token);
         }
-        call(address, security, self.auth_token.as_deref(), path, request, patience)
+        client.call(self.auth_token.as_deref(), path, request)
     }
 
     fn warn(&self, error: &CallError) {

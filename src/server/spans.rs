@@ -1,11 +1,11 @@
 //! Exports spans to an OpenTelemetry collector (OTLP over gRPC), on a thread of its own so that no request blocks.
 //!
-//! The thread drains the serve cores' span queues once a second. While the collector is slow or unreachable, spans that
-//! do not fit are dropped, and their number is logged periodically.
+//! The thread drains the serve cores' span queues once a second, and as soon as one has a backlog. While the collector
+//! is slow or unreachable, spans that do not fit are dropped, and their number is logged periodically.
 
 use crate::api::core::observers::spans::{Span, SpanContext, Tracer};
-use crate::limits::spans::{SPAN_MESSAGE_BYTES_MAX, SPANS_MAILBOX, SPANS_REQUEST_BYTES};
-use crate::server::unary_call::{CallError, CallTimeouts, call};
+use crate::limits::spans::{SPAN_MESSAGE_BYTES_MAX, SPANS_MAILBOX, SPANS_PER_WAKEUP, SPANS_REQUEST_BYTES};
+use crate::server::unary_call::{CallError, CallTimeouts, UnaryClient};
 use prost::Message;
 use ringd_config::distributed_tracing::DistributedTracing;
 use ringd_proto::otlp::{self, KeyValue, Value};
@@ -19,6 +19,8 @@ use std::vec::IntoIter;
 
 /// How often spans are exported, unless a burst wakes the exporter earlier.
 const SPANS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the exporter pauses after a failed request, whatever the backlog.
+const SPANS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for connecting to the collector.
 const SPANS_DIAL: Duration = Duration::from_secs(2);
 /// The timeout of an export request.
@@ -73,12 +75,13 @@ impl TraceSpanExporter {
         let rate = tracing.sampling_rate;
         let tracers: Vec<_> = senders.into_iter().map(|sender| Tracer::new(sender, rate)).collect();
         let export = TraceExportLoop {
+            collector: UnaryClient::new(tracing.collector.clone(), None, TIMEOUTS),
             tracing,
             spans,
             dropped: DroppedTraceSpanCounter::new(gauges),
         };
         let thread = thread::Builder::new().name("spans".to_string());
-        let thread = thread.spawn(move || export.run(&doorbell))?;
+        let thread = thread.spawn(move || export.run(&doorbell, SPANS_INTERVAL))?;
         Ok((TraceSpanExporter(Some(thread)), tracers.into_iter()))
     }
 
@@ -94,19 +97,26 @@ impl TraceSpanExporter {
 /// The state of the exporter thread.
 struct TraceExportLoop {
     tracing: DistributedTracing,
+    collector: UnaryClient<'static>,
     spans: Vec<Receiver<Span, 1>>,
     dropped: DroppedTraceSpanCounter,
 }
 
 impl TraceExportLoop {
-    fn run(mut self, doorbell: &Doorbell) {
-        let mut is_last = false;
-        while !is_last {
-            doorbell.sleep_unless(Some(SPANS_INTERVAL), || self.cores_have_exited());
+    fn run(mut self, doorbell: &Doorbell, interval: Duration) {
+        loop {
+            // A ring during a request is lost, and a full mailbox causes no further one.
+            doorbell.sleep_unless(Some(interval), || self.cores_have_exited() || self.has_backlog());
             // Check for shutdown before sending, so that the last spans are flushed.
-            is_last = self.cores_have_exited();
-            let sent = self.send();
-            self.dropped.log(&self.tracing, sent.err());
+            let is_closing = self.cores_have_exited();
+            let error = self.send().err();
+            self.dropped.log(&self.tracing, error.as_ref());
+            if is_closing && (error.is_some() || self.spans.iter_mut().all(Receiver::is_empty)) {
+                return;
+            }
+            if error.is_some() {
+                self.pause(doorbell);
+            }
         }
     }
 
@@ -114,47 +124,45 @@ impl TraceExportLoop {
         self.spans.iter().all(Receiver::is_closed)
     }
 
-    /// Sends all queued spans in batches. Stops at the first failure and leaves the rest queued.
-    fn send(&mut self) -> Result<(), CallError> {
-        loop {
-            let (spans, is_full) = self.take();
-            if spans.is_empty() {
-                return Ok(());
-            }
-            let count = spans.len() as u64;
-            let request = request(&self.tracing, spans);
-            let response = call::<otlp::ExportTraceServiceResponse>(
-                &self.tracing.collector,
-                None,
-                None,
-                otlp::EXPORT,
-                &request,
-                TIMEOUTS,
-            );
-            if let Err(error) = response {
-                self.dropped.failed += count;
-                return Err(error);
-            }
-            // Each request opens a connection, so the spans that arrived meanwhile wait until more have gathered.
-            if !is_full {
-                return Ok(());
-            }
+    fn has_backlog(&self) -> bool {
+        self.spans
+            .iter()
+            .any(|spans| spans.gauge().messages() >= SPANS_PER_WAKEUP)
+    }
+
+    /// Waits before the next attempt. Only shutdown ends the wait early.
+    fn pause(&self, doorbell: &Doorbell) {
+        let until = Instant::now() + SPANS_RETRY_INTERVAL;
+        while !self.cores_have_exited()
+            && let Some(remaining) = until.checked_duration_since(Instant::now())
+        {
+            doorbell.sleep_unless(Some(remaining), || self.cores_have_exited());
         }
     }
 
-    /// Takes the spans of one request. Also returns whether they fill it.
-    fn take(&mut self) -> (Vec<otlp::Span>, bool) {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
-        for spans in &mut self.spans {
-            while bytes < SPANS_REQUEST_BYTES
-                && let Some(span) = spans.pop()
-            {
-                let span = encoded(span);
+    /// Sends one request, if any spans are queued. If it fails, its spans are lost.
+    fn send(&mut self) -> Result<(), CallError> {
+        let spans = self.take();
+        if spans.is_empty() {
+            return Ok(());
+        }
+        let (count, request) = (spans.len() as u64, request(&self.tracing, spans));
+        let response: Result<otlp::ExportTraceServiceResponse, _> = self.collector.call(None, otlp::EXPORT, &request);
+        response.map(drop).inspect_err(|_| self.dropped.failed += count)
+    }
+
+    /// Takes the spans of one request from each mailbox in turn, so that a busy serve core starves no other.
+    fn take(&mut self) -> Vec<otlp::Span> {
+        let (mut taken, mut bytes, mut has_more) = (Vec::new(), 0, true);
+        while has_more && bytes < SPANS_REQUEST_BYTES {
+            has_more = false;
+            for span in self.spans.iter_mut().filter_map(Receiver::pop).map(encoded) {
+                has_more = true;
                 bytes += span.encoded_len();
                 taken.push(span);
             }
         }
-        (taken, bytes >= SPANS_REQUEST_BYTES)
+        taken
     }
 }
 
@@ -180,7 +188,7 @@ impl DroppedTraceSpanCounter {
     }
 
     /// Logs the number of newly dropped tracing spans, subject to a rate limit.
-    fn log(&mut self, tracing: &DistributedTracing, error: Option<CallError>) {
+    fn log(&mut self, tracing: &DistributedTracing, error: Option<&CallError>) {
         let lost = self.failed + self.gauges.iter().map(MailboxStatsProbe::refusals).sum::<u64>();
         let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
         if lost == self.logged || !is_due {
@@ -274,6 +282,8 @@ fn status(code: Code, message: &str) -> otlp::Status {
 mod tests {
     use super::*;
     use crate::api::method::Method;
+    use ringd_config::values::NetAddress;
+    use std::net::TcpListener;
 
     fn span(code: Code, parent: Option<[u8; 8]>) -> Span {
         let span_context = SpanContext {
@@ -291,6 +301,35 @@ mod tests {
             code,
             message: "é".repeat(SPAN_MESSAGE_BYTES_MAX),
         }
+    }
+
+    #[test]
+    fn backlog_is_sent_without_a_ring_but_not_directly_after_a_failure() {
+        const POLL_INTERVAL: Duration = Duration::from_secs(30);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (host, port) = ("127.0.0.1".to_string(), listener.local_addr().unwrap().port());
+        let doorbell = Doorbell::new("spans").unwrap();
+        let (mut sender, receiver) = mailbox([SPANS_MAILBOX], &doorbell, &Doorbell::new("serve").unwrap());
+        while sender.push(0, span(Code::Ok, None)).is_ok() {}
+        let collector = NetAddress::Tcp { host, port };
+        let export = TraceExportLoop {
+            collector: UnaryClient::new(collector.clone(), None, TIMEOUTS),
+            tracing: DistributedTracing {
+                collector,
+                service: "etcd".to_string(),
+                instance: String::new(),
+                sampling_rate: 0,
+            },
+            spans: vec![receiver],
+            dropped: DroppedTraceSpanCounter::new(vec![sender.gauge()]),
+        };
+        let started = Instant::now();
+        let exporter = thread::spawn(move || export.run(&doorbell, POLL_INTERVAL));
+        // Each request fails, because its connection is closed at once.
+        (0..2).for_each(|_| drop(listener.accept().unwrap()));
+        assert!((SPANS_RETRY_INTERVAL..POLL_INTERVAL).contains(&started.elapsed()));
+        drop((listener, sender));
+        exporter.join().unwrap();
     }
 
     /// The expected bytes use the field numbers of OpenTelemetry's proto files.

@@ -2,7 +2,10 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
 };
 
@@ -18,6 +21,7 @@ use support::block_on;
 pub struct MockTraceCollector {
     socket: Socket,
     received: Arc<Mutex<Vec<ResourceSpans>>>,
+    connections: Arc<AtomicUsize>,
 }
 
 impl MockTraceCollector {
@@ -29,6 +33,7 @@ impl MockTraceCollector {
         Self {
             socket,
             received: Arc::default(),
+            connections: Arc::default(),
         }
     }
 
@@ -43,13 +48,18 @@ impl MockTraceCollector {
         self.socket.listen(16).expect("it listens");
         self.socket.set_nonblocking(true).expect("it does not block");
         let socket = self.socket.try_clone().expect("a second handle");
-        let received = self.received.clone();
-        thread::spawn(move || block_on(serve(socket, received)));
+        let (received, connections) = (self.received.clone(), self.connections.clone());
+        thread::spawn(move || block_on(serve(socket, received, connections)));
     }
 
     pub fn address(&self) -> String {
         let address = self.socket.local_addr().expect("an address");
         address.as_socket().expect("of TCP").to_string()
+    }
+
+    /// The number of connections accepted so far.
+    pub fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
     }
 
     /// The spans received so far.
@@ -58,10 +68,11 @@ impl MockTraceCollector {
     }
 }
 
-async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>) {
+async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>, connections: Arc<AtomicUsize>) {
     let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
     loop {
         let (connection, _) = listener.accept().await.expect("a connection");
+        connections.fetch_add(1, Ordering::Relaxed);
         let received = received.clone();
         tokio::spawn(async move {
             let mut connection = h2::server::handshake(connection).await.expect("HTTP/2");

@@ -110,7 +110,21 @@ fn spans_match_etcd() {
     assert_eq!(ours, exported_by(Program::Reference));
 }
 
-/// Makes more calls than fit in one export request, first without a collector and then with one.
+#[test]
+fn exports_share_one_connection_like_those_of_etcd() {
+    for program in [Program::Ringd, Program::Reference] {
+        let collector = MockTraceCollector::start();
+        let server = start(program, &collector, 0);
+        let sampled = format!("00-{TRACE}-{PARENT}-01");
+        for calls in 1..=2 {
+            server.with_channel(async |channel| put(&channel, &[("traceparent", &sampled)]).await);
+            wait::until("the span arrives", || spans(&collector).len() == calls);
+        }
+        assert_eq!(collector.connections(), 1);
+    }
+}
+
+/// Makes more calls than wake the exporter, first without a collector and then with one.
 #[test]
 fn unreachable_collector_only_drops_spans() {
     const CALLS: usize = 500;
