@@ -8,6 +8,7 @@ use ringd_config::values::NetAddress;
 use rustls::{ClientConnection, StreamOwned};
 use socket2::{SockAddr, Socket};
 use std::io::{self, Read, Write};
+use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,16 @@ impl Connection {
         };
         let session = security.connect(address.host(), protocols).map_err(io::Error::other)?;
         Ok(Connection::Tls(Box::new(StreamOwned::new(session, stream))))
+    }
+
+    /// Whether the socket has unread bytes, has ended or has failed. Does not block.
+    pub fn has_input(&self) -> bool {
+        let socket = match self {
+            Connection::Plain(stream) => &stream.socket,
+            Connection::Tls(tls) => &tls.sock.socket,
+        };
+        let peeked = socket.recv_with_flags(&mut [MaybeUninit::uninit()], libc::MSG_PEEK | libc::MSG_DONTWAIT);
+        !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Replaces the connection's I/O deadline.

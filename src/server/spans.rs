@@ -19,8 +19,9 @@ use std::vec::IntoIter;
 
 /// How often spans are exported, unless a burst wakes the exporter earlier.
 const SPANS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the exporter pauses after a failed request, whatever the backlog.
-const SPANS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failed request, whatever the backlog. It doubles with each failure in a row, up to the maximum.
+const SPANS_RETRY_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const SPANS_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The timeout for connecting to the collector.
 const SPANS_DIAL: Duration = Duration::from_secs(2);
 /// The timeout of an export request.
@@ -104,19 +105,23 @@ struct TraceExportLoop {
 
 impl TraceExportLoop {
     fn run(mut self, doorbell: &Doorbell, interval: Duration) {
+        let mut pause = Duration::ZERO;
         loop {
             // A ring during a request is lost, and a full mailbox causes no further one.
             doorbell.sleep_unless(Some(interval), || self.cores_have_exited() || self.has_backlog());
             // Check for shutdown before sending, so that the last spans are flushed.
             let is_closing = self.cores_have_exited();
             let error = self.send().err();
-            self.dropped.log(&self.tracing, error.as_ref());
-            if is_closing && (error.is_some() || self.spans.iter_mut().all(Receiver::is_empty)) {
+            let is_last = is_closing && (error.is_some() || self.spans.iter_mut().all(Receiver::is_empty));
+            self.dropped.log(&self.tracing, error.as_ref(), is_last);
+            if is_last {
                 return;
             }
-            if error.is_some() {
-                self.pause(doorbell);
-            }
+            pause = match error {
+                Some(_) => (2 * pause).clamp(SPANS_RETRY_INTERVAL_MIN, SPANS_RETRY_INTERVAL_MAX),
+                None => Duration::ZERO,
+            };
+            self.pause(doorbell, pause);
         }
     }
 
@@ -131,8 +136,8 @@ impl TraceExportLoop {
     }
 
     /// Waits before the next attempt. Only shutdown ends the wait early.
-    fn pause(&self, doorbell: &Doorbell) {
-        let until = Instant::now() + SPANS_RETRY_INTERVAL;
+    fn pause(&self, doorbell: &Doorbell, duration: Duration) {
+        let until = Instant::now() + duration;
         while !self.cores_have_exited()
             && let Some(remaining) = until.checked_duration_since(Instant::now())
         {
@@ -144,6 +149,7 @@ impl TraceExportLoop {
     fn send(&mut self) -> Result<(), CallError> {
         let spans = self.take();
         if spans.is_empty() {
+            self.collector.disconnect();
             return Ok(());
         }
         let (count, request) = (spans.len() as u64, request(&self.tracing, spans));
@@ -187,10 +193,10 @@ impl DroppedTraceSpanCounter {
         }
     }
 
-    /// Logs the number of newly dropped tracing spans, subject to a rate limit.
-    fn log(&mut self, tracing: &DistributedTracing, error: Option<&CallError>) {
+    /// Logs the number of newly dropped tracing spans, subject to a rate limit unless this is the last time.
+    fn log(&mut self, tracing: &DistributedTracing, error: Option<&CallError>, is_last: bool) {
         let lost = self.failed + self.gauges.iter().map(MailboxStatsProbe::refusals).sum::<u64>();
-        let is_due = self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
+        let is_due = is_last || self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
         if lost == self.logged || !is_due {
             return;
         }
@@ -326,8 +332,8 @@ mod tests {
         let started = Instant::now();
         let exporter = thread::spawn(move || export.run(&doorbell, POLL_INTERVAL));
         // Each request fails, because its connection is closed at once.
-        (0..2).for_each(|_| drop(listener.accept().unwrap()));
-        assert!((SPANS_RETRY_INTERVAL..POLL_INTERVAL).contains(&started.elapsed()));
+        (0..5).for_each(|_| drop(listener.accept().unwrap()));
+        assert!(((1 + 2 + 4 + 8) * SPANS_RETRY_INTERVAL_MIN..POLL_INTERVAL).contains(&started.elapsed()));
         drop((listener, sender));
         exporter.join().unwrap();
     }

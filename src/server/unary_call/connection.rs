@@ -73,12 +73,19 @@ impl Http2Connection {
         }
     }
 
-    /// Whether another call may follow a successful exchange.
-    pub(super) fn is_reusable(&self) -> bool {
+    /// Handles the frames that arrived since the last successful exchange. Returns whether another may follow.
+    pub(super) fn resume(&mut self, deadline: Instant) -> bool {
+        self.connection.set_deadline(deadline);
+        while self.is_reusable && self.connection.has_input() {
+            if self.flush_and_receive(&mut UnaryResponse::default()).is_err() {
+                return false;
+            }
+        }
         self.is_reusable && self.stream <= NUMBER_MAX
     }
 
-    /// Sends a request, whose `body` is not empty, and reads its response.
+    /// Sends a request, whose `body` is not empty, and reads its response. The error is `ConnectionRefused` if the
+    /// server says that it has not processed the request.
     pub(super) fn exchange(
         &mut self,
         fields: &[(&str, &str)],
@@ -100,9 +107,7 @@ impl Http2Connection {
         let (mut response, mut is_complete) = (UnaryResponse::default(), false);
         while !is_complete {
             self.queue_body(&mut body);
-            self.connection.write_all(&self.out)?;
-            self.out.clear();
-            is_complete = self.receive(&mut response)?;
+            is_complete = self.flush_and_receive(&mut response)?;
         }
         // After an early response the stream is still open.
         self.is_reusable &= body.is_empty();
@@ -144,8 +149,10 @@ impl Http2Connection {
         Ok((head, payload))
     }
 
-    /// Reads and handles one frame. Returns whether the response is complete.
-    fn receive(&mut self, response: &mut UnaryResponse) -> io::Result<bool> {
+    /// Writes the queued frames, then reads and handles one frame. Returns whether the response is complete.
+    fn flush_and_receive(&mut self, response: &mut UnaryResponse) -> io::Result<bool> {
+        self.connection.write_all(&self.out)?;
+        self.out.clear();
         let (head, payload) = self.frame()?;
         let is_current = head.stream == self.stream;
         match head.kind {
@@ -163,7 +170,7 @@ impl Http2Connection {
             }
             // The server still answers the streams up to the one that it names.
             kind::GOAWAY if number(&payload)? >= self.stream => self.is_reusable = false,
-            kind::GOAWAY => return Err(io::Error::other("server sent GOAWAY")),
+            kind::GOAWAY => return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "server sent GOAWAY")),
             kind::RST_STREAM if is_current => return Err(io::Error::other("server reset the stream")),
             kind::DATA if is_current => {
                 self.received_bytes = self.received_bytes.saturating_add(head.length as u32);

@@ -60,7 +60,7 @@ pub(super) struct UnaryClient<'s> {
     target: NetAddress,
     security: Option<&'s TlsContext>,
     timeouts: CallTimeouts,
-    /// The connection of the last call, if it can carry another.
+    /// The connection of the last call, unless that failed.
     idle: Option<Http2Connection>,
 }
 
@@ -75,7 +75,12 @@ impl<'s> UnaryClient<'s> {
         }
     }
 
-    /// Calls the method `path`. `token` is an auth token. The server may receive the request twice.
+    /// Closes the idle connection. Nothing reads it between calls, so it would delay the server's graceful shutdown.
+    pub(super) fn disconnect(&mut self) {
+        self.idle = None;
+    }
+
+    /// Calls the method `path`. `token` is an auth token.
     pub(super) fn call<R: Message + Default>(
         &mut self,
         token: Option<&str>,
@@ -110,10 +115,12 @@ impl<'s> UnaryClient<'s> {
     }
 
     fn exchange(&mut self, fields: &[(&str, &str)], body: &[u8]) -> io::Result<UnaryResponse> {
-        if let Some(connection) = self.idle.take() {
+        if let Some(mut connection) = self.idle.take()
+            && connection.resume(Instant::now() + self.timeouts.request)
+        {
             match self.exchange_on(connection, fields, body) {
-                // Nothing reads an idle connection, so only now does it show that the server has closed it.
-                Err(error) if error.kind() != io::ErrorKind::TimedOut => {}
+                // After any other error the server may have processed the request, so it is not sent again.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
                 result => return result,
             }
         }
@@ -130,7 +137,7 @@ impl<'s> UnaryClient<'s> {
         body: &[u8],
     ) -> io::Result<UnaryResponse> {
         let response = connection.exchange(fields, body, Instant::now() + self.timeouts.request)?;
-        self.idle = connection.is_reusable().then_some(connection);
+        self.idle = Some(connection);
         Ok(response)
     }
 }

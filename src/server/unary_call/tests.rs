@@ -4,9 +4,9 @@ use super::connection::{FRAME_BYTES_MAX, frame, literal};
 use super::*;
 use bytes::Bytes;
 use ringd_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
-use ringd_rpc::http::frame::{FrameHeader, PREFACE, flag, kind};
+use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind};
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{Shutdown, TcpListener, TcpStream};
 
 const LONG: Duration = Duration::from_secs(60);
 /// The stream id of a connection's first call.
@@ -114,18 +114,9 @@ fn error_status_and_malformed_responses_fail_the_call() {
     }
 }
 
-/// How the server ends a connection.
-#[derive(Clone, Copy)]
-enum Ending {
-    Never,
-    /// It sends GOAWAY before the response to its second call.
-    Graceful,
-    /// It closes the socket without notice after its second call.
-    Abrupt,
-}
-
 /// Starts a server with the given stream window. It returns each put's value, and as `count` the connection's number.
-fn echo_server(window: u32, ending: Ending) -> UnaryClient<'static> {
+/// It sends GOAWAY before it answers call number `calls_max` of a connection.
+fn echo_server(window: u32, calls_max: usize) -> UnaryClient<'static> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = client_of(&listener, LONG);
     listener.set_nonblocking(true).unwrap();
@@ -134,23 +125,21 @@ fn echo_server(window: u32, ending: Ending) -> UnaryClient<'static> {
         runtime.unwrap().block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             for number in 1.. {
-                tokio::spawn(serve(listener.accept().await.unwrap().0, number, window, ending));
+                tokio::spawn(serve(listener.accept().await.unwrap().0, number, window, calls_max));
             }
         })
     });
     client
 }
 
-async fn serve(socket: tokio::net::TcpStream, number: i64, window: u32, ending: Ending) {
+async fn serve(socket: tokio::net::TcpStream, number: i64, window: u32, calls_max: usize) {
     socket.set_nodelay(true).unwrap();
     let handshake = h2::server::Builder::new().initial_window_size(window).handshake(socket);
     let (mut connection, mut calls) = (handshake.await.unwrap(), 0);
     while let Some(Ok((request, responder))) = connection.accept().await {
         calls += 1;
-        match ending {
-            Ending::Graceful if calls == 2 => connection.graceful_shutdown(),
-            Ending::Abrupt if calls > 2 => return,
-            _ => {}
+        if calls == calls_max {
+            connection.graceful_shutdown();
         }
         tokio::spawn(echo(request.into_body(), responder, number));
     }
@@ -194,19 +183,72 @@ fn round_trip(client: &mut UnaryClient<'_>, length: usize) -> i64 {
 #[test]
 fn calls_share_a_connection_beyond_all_its_windows() {
     for window in [1000, 65_535, 8 << 20] {
-        let mut client = echo_server(window, Ending::Never);
+        let mut client = echo_server(window, usize::MAX);
         let lengths = [0].into_iter().chain([2 << 20; 10]).chain([1; 100]);
         lengths.for_each(|length| assert_eq!(round_trip(&mut client, length), 1));
     }
 }
 
 #[test]
-fn connection_that_the_server_ends_fails_no_call() {
-    for ending in [Ending::Graceful, Ending::Abrupt] {
-        let mut client = echo_server(65_535, ending);
-        assert_eq!(
-            [200_000; 5].map(|length| round_trip(&mut client, length)),
-            [1, 1, 2, 2, 3]
-        );
+fn graceful_end_of_a_connection_fails_no_call() {
+    let mut client = echo_server(65_535, 2);
+    assert_eq!(
+        [200_000; 5].map(|length| round_trip(&mut client, length)),
+        [1, 1, 2, 2, 3]
+    );
+}
+
+fn read_request(socket: &mut TcpStream) {
+    loop {
+        let mut head = [0; HEADER_LENGTH];
+        socket.read_exact(&mut head).unwrap();
+        let head = FrameHeader::parse(&head);
+        socket.read_exact(&mut vec![0; head.length]).unwrap();
+        if head.kind == kind::DATA && head.has(flag::END_STREAM) {
+            return;
+        }
     }
+}
+
+/// Makes a call while `server` runs. Returns whether the call succeeded, and the server's result.
+fn call_during<T>(client: &mut UnaryClient<'_>, server: impl FnOnce() -> T) -> (bool, T) {
+    std::thread::scope(|scope| {
+        let call = scope.spawn(|| client.call::<RangeResponse>(None, "/call", &RangeRequest::default()));
+        let served = server();
+        (call.join().unwrap().is_ok(), served)
+    })
+}
+
+/// Accepts a connection and answers its first call.
+fn answer_first_call(listener: &TcpListener) -> TcpStream {
+    let (mut socket, _) = listener.accept().unwrap();
+    socket.read_exact(&mut [0; PREFACE.len()]).unwrap();
+    read_request(&mut socket);
+    let trailers = headers(flag::END_HEADERS | flag::END_STREAM, &[("grpc-status", "0")]);
+    socket.write_all(&trailers).unwrap();
+    socket
+}
+
+#[test]
+fn request_goes_to_a_new_connection_only_if_the_server_cannot_have_processed_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = client_of(&listener, LONG);
+    let (_, idle) = call_during(&mut client, || answer_first_call(&listener));
+    idle.shutdown(Shutdown::Write).unwrap();
+    while client.idle.as_mut().unwrap().resume(Instant::now() + LONG) {}
+    let (succeeded, mut refusing) = call_during(&mut client, || answer_first_call(&listener));
+    assert!(succeeded);
+    let (succeeded, mut dying) = call_during(&mut client, || {
+        read_request(&mut refusing);
+        let mut out = Vec::new();
+        frame(&mut out, kind::GOAWAY, 0, 0, |out| {
+            out.extend([STREAM, 0].map(u32::to_be_bytes).concat())
+        });
+        refusing.write_all(&out).unwrap();
+        answer_first_call(&listener)
+    });
+    assert!(succeeded);
+    let (succeeded, ()) = call_during(&mut client, move || read_request(&mut dying));
+    listener.set_nonblocking(true).unwrap();
+    assert!(!succeeded && listener.accept().is_err());
 }

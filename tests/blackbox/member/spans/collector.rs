@@ -17,11 +17,17 @@ use socket2::{Domain, Socket, Type};
 
 use support::block_on;
 
+#[derive(Default)]
+struct ConnectionCounts {
+    accepted: AtomicUsize,
+    closed: AtomicUsize,
+}
+
 /// A collector that stores the spans it receives. Until it listens, connections are refused.
 pub struct MockTraceCollector {
     socket: Socket,
     received: Arc<Mutex<Vec<ResourceSpans>>>,
-    connections: Arc<AtomicUsize>,
+    connections: Arc<ConnectionCounts>,
 }
 
 impl MockTraceCollector {
@@ -59,7 +65,11 @@ impl MockTraceCollector {
 
     /// The number of connections accepted so far.
     pub fn connections(&self) -> usize {
-        self.connections.load(Ordering::Relaxed)
+        self.connections.accepted.load(Ordering::Relaxed)
+    }
+
+    pub fn has_open_connection(&self) -> bool {
+        self.connections.closed.load(Ordering::Relaxed) < self.connections()
     }
 
     /// The spans received so far.
@@ -68,12 +78,12 @@ impl MockTraceCollector {
     }
 }
 
-async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>, connections: Arc<AtomicUsize>) {
+async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>, connections: Arc<ConnectionCounts>) {
     let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
     loop {
         let (connection, _) = listener.accept().await.expect("a connection");
-        connections.fetch_add(1, Ordering::Relaxed);
-        let received = received.clone();
+        connections.accepted.fetch_add(1, Ordering::Relaxed);
+        let (received, connections) = (received.clone(), connections.clone());
         tokio::spawn(async move {
             let mut connection = h2::server::handshake(connection).await.expect("HTTP/2");
             // A client may disconnect as soon as it has its response.
@@ -99,6 +109,7 @@ async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>, connect
                     stream.send_trailers(HeaderMap::from_iter(status)).expect("trailers");
                 });
             }
+            connections.closed.fetch_add(1, Ordering::Relaxed);
         });
     }
 }

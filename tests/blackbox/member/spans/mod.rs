@@ -110,21 +110,25 @@ fn spans_match_etcd() {
     assert_eq!(ours, exported_by(Program::Reference));
 }
 
+/// An open connection that nothing reads would delay the collector's graceful shutdown.
 #[test]
-fn exports_share_one_connection_like_those_of_etcd() {
-    for program in [Program::Ringd, Program::Reference] {
-        let collector = MockTraceCollector::start();
-        let server = start(program, &collector, 0);
-        let sampled = format!("00-{TRACE}-{PARENT}-01");
-        for calls in 1..=2 {
-            server.with_channel(async |channel| put(&channel, &[("traceparent", &sampled)]).await);
-            wait::until("the span arrives", || spans(&collector).len() == calls);
-        }
-        assert_eq!(collector.connections(), 1);
-    }
+fn exports_share_a_connection_that_is_closed_when_idle() {
+    const EXPORTS: usize = 10;
+    let collector = MockTraceCollector::start();
+    let server = start(Program::Ringd, &collector, 1_000_000);
+    wait::until("several exports arrive", || {
+        server.with_channel(async |channel| {
+            for _ in 0..256 {
+                put(&channel, &[]).await;
+            }
+        });
+        collector.received().len() >= EXPORTS
+    });
+    assert!(collector.connections() <= EXPORTS / 2, "{}", collector.connections());
+    wait::until("the connection is closed", || !collector.has_open_connection());
 }
 
-/// Makes more calls than wake the exporter, first without a collector and then with one.
+/// Makes more calls than fit in one export request, first without a collector and then with one.
 #[test]
 fn unreachable_collector_only_drops_spans() {
     const CALLS: usize = 500;
