@@ -2,7 +2,7 @@
 
 use crate::limits::client::{UNARY_HEADER_BYTES_MAX, UNARY_RESPONSE_BYTES_MAX};
 use ringd_rpc::http::HeaderList;
-use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
+use ringd_rpc::http::frame::{ErrorCode, FrameHeader, HEADER_LENGTH, PREFACE, flag, kind, setting};
 use ringd_rpc::http::hpack::Decoder;
 use ringd_runtime::blocking::Connection;
 use std::io::{self, Read, Write};
@@ -171,6 +171,12 @@ impl Http2Connection {
             // The server still answers the streams up to the one that it names.
             kind::GOAWAY if number(&payload)? >= self.stream => self.is_reusable = false,
             kind::GOAWAY => return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "server sent GOAWAY")),
+            kind::RST_STREAM if is_current && payload == ErrorCode::REFUSED_STREAM.0.to_be_bytes() => {
+                return Err(io::Error::new(
+                    io::ErrorKind::ConnectionRefused,
+                    "server refused the stream",
+                ));
+            }
             kind::RST_STREAM if is_current => return Err(io::Error::other("server reset the stream")),
             kind::DATA if is_current => {
                 self.received_bytes = self.received_bytes.saturating_add(head.length as u32);

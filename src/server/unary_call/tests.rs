@@ -4,7 +4,7 @@ use super::connection::{FRAME_BYTES_MAX, frame, literal};
 use super::*;
 use bytes::Bytes;
 use ringd_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
-use ringd_rpc::http::frame::{FrameHeader, HEADER_LENGTH, PREFACE, flag, kind};
+use ringd_rpc::http::frame::{ErrorCode, FrameHeader, HEADER_LENGTH, PREFACE, flag, kind};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
@@ -236,19 +236,28 @@ fn request_goes_to_a_new_connection_only_if_the_server_cannot_have_processed_it(
     let (_, idle) = call_during(&mut client, || answer_first_call(&listener));
     idle.shutdown(Shutdown::Write).unwrap();
     while client.idle.as_mut().unwrap().resume(Instant::now() + LONG) {}
-    let (succeeded, mut refusing) = call_during(&mut client, || answer_first_call(&listener));
+    let (succeeded, mut socket) = call_during(&mut client, || answer_first_call(&listener));
     assert!(succeeded);
-    let (succeeded, mut dying) = call_during(&mut client, || {
-        read_request(&mut refusing);
-        let mut out = Vec::new();
-        frame(&mut out, kind::GOAWAY, 0, 0, |out| {
-            out.extend([STREAM, 0].map(u32::to_be_bytes).concat())
+    let refusals = [
+        (kind::GOAWAY, 0, [STREAM, 0].map(u32::to_be_bytes).concat()),
+        (
+            kind::RST_STREAM,
+            STREAM + 2,
+            ErrorCode::REFUSED_STREAM.0.to_be_bytes().to_vec(),
+        ),
+    ];
+    for (kind, stream, payload) in refusals {
+        let (succeeded, next) = call_during(&mut client, || {
+            read_request(&mut socket);
+            let mut out = Vec::new();
+            frame(&mut out, kind, 0, stream, |out| out.extend(payload));
+            socket.write_all(&out).unwrap();
+            answer_first_call(&listener)
         });
-        refusing.write_all(&out).unwrap();
-        answer_first_call(&listener)
-    });
-    assert!(succeeded);
-    let (succeeded, ()) = call_during(&mut client, move || read_request(&mut dying));
+        assert!(succeeded);
+        socket = next;
+    }
+    let (succeeded, ()) = call_during(&mut client, move || read_request(&mut socket));
     listener.set_nonblocking(true).unwrap();
     assert!(!succeeded && listener.accept().is_err());
 }
