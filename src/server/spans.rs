@@ -105,14 +105,18 @@ struct TraceExportLoop {
 
 impl TraceExportLoop {
     fn run(mut self, doorbell: &Doorbell, interval: Duration) {
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut was_full) = (Duration::ZERO, false);
         loop {
             // A ring during a request is lost, and a full mailbox causes no further one.
-            doorbell.sleep_unless(Some(interval), || self.cores_have_exited() || self.has_backlog());
+            doorbell.sleep_unless(Some(interval), || {
+                was_full || self.has_backlog() || self.cores_have_exited()
+            });
             // Check for shutdown before sending, so that the last spans are flushed.
             let is_closing = self.cores_have_exited();
-            let error = self.send().err();
-            let is_last = is_closing && (error.is_some() || self.spans.iter_mut().all(Receiver::is_empty));
+            let (spans, is_full) = self.take();
+            was_full = is_full;
+            let error = self.send(spans).err();
+            let is_last = is_closing && (error.is_some() || !is_full);
             self.dropped.log(&self.tracing, error.as_ref(), is_last);
             if is_last {
                 return;
@@ -145,9 +149,8 @@ impl TraceExportLoop {
         }
     }
 
-    /// Sends one request, if any spans are queued. If it fails, its spans are lost.
-    fn send(&mut self) -> Result<(), CallError> {
-        let spans = self.take();
+    /// Sends one request, whose spans are lost if it fails. Without spans, closes the connection.
+    fn send(&mut self, spans: Vec<otlp::Span>) -> Result<(), CallError> {
         if spans.is_empty() {
             self.collector.disconnect();
             return Ok(());
@@ -158,17 +161,22 @@ impl TraceExportLoop {
     }
 
     /// Takes the spans of one request from each mailbox in turn, so that a busy serve core starves no other.
-    fn take(&mut self) -> Vec<otlp::Span> {
+    /// Also returns whether they fill it.
+    fn take(&mut self) -> (Vec<otlp::Span>, bool) {
         let (mut taken, mut bytes, mut has_more) = (Vec::new(), 0, true);
-        while has_more && bytes < SPANS_REQUEST_BYTES {
-            has_more = false;
+        while std::mem::take(&mut has_more) {
             for span in self.spans.iter_mut().filter_map(Receiver::pop).map(encoded) {
                 has_more = true;
                 bytes += span.encoded_len();
                 taken.push(span);
+                if bytes >= SPANS_REQUEST_BYTES {
+                    // The next request starts at another mailbox, in case this one had no room for all.
+                    self.spans.rotate_left(1);
+                    return (taken, true);
+                }
             }
         }
-        taken
+        (taken, false)
     }
 }
 
@@ -288,7 +296,9 @@ fn status(code: Code, message: &str) -> otlp::Status {
 mod tests {
     use super::*;
     use crate::api::method::Method;
+    use crate::limits::spans::SPAN_STATE_BYTES_MAX;
     use ringd_config::values::NetAddress;
+    use ringd_runtime::reactor::mailbox::Sender;
     use std::net::TcpListener;
 
     fn span(code: Code, parent: Option<[u8; 8]>) -> Span {
@@ -309,14 +319,16 @@ mod tests {
         }
     }
 
-    #[test]
-    fn backlog_is_sent_without_a_ring_but_not_directly_after_a_failure() {
-        const POLL_INTERVAL: Duration = Duration::from_secs(30);
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (host, port) = ("127.0.0.1".to_string(), listener.local_addr().unwrap().port());
-        let doorbell = Doorbell::new("spans").unwrap();
-        let (mut sender, receiver) = mailbox([SPANS_MAILBOX], &doorbell, &Doorbell::new("serve").unwrap());
-        while sender.push(0, span(Code::Ok, None)).is_ok() {}
+    /// An exporter to a local port, with `count` spans of the largest size in the mailbox of each of `cores`.
+    fn exporter(port: u16, doorbell: &Doorbell, cores: usize, count: usize) -> (TraceExportLoop, Vec<Sender<Span, 1>>) {
+        let mailboxes = (0..cores).map(|_| mailbox([SPANS_MAILBOX], doorbell, &Doorbell::new("serve").unwrap()));
+        let (mut senders, spans): (Vec<_>, Vec<_>) = mailboxes.unzip();
+        for position in 0..cores * count {
+            let mut span = span(Code::Internal, None);
+            span.span_context.state = "s".repeat(SPAN_STATE_BYTES_MAX);
+            assert!(senders[position % cores].push(0, span).is_ok());
+        }
+        let host = "127.0.0.1".to_string();
         let collector = NetAddress::Tcp { host, port };
         let export = TraceExportLoop {
             collector: UnaryClient::new(collector.clone(), None, TIMEOUTS),
@@ -326,16 +338,34 @@ mod tests {
                 instance: String::new(),
                 sampling_rate: 0,
             },
-            spans: vec![receiver],
-            dropped: DroppedTraceSpanCounter::new(vec![sender.gauge()]),
+            spans,
+            dropped: DroppedTraceSpanCounter::new(Vec::new()),
         };
-        let started = Instant::now();
-        let exporter = thread::spawn(move || export.run(&doorbell, POLL_INTERVAL));
-        // Each request fails, because its connection is closed at once.
-        (0..5).for_each(|_| drop(listener.accept().unwrap()));
-        assert!(((1 + 2 + 4 + 8) * SPANS_RETRY_INTERVAL_MIN..POLL_INTERVAL).contains(&started.elapsed()));
-        drop((listener, sender));
-        exporter.join().unwrap();
+        (export, senders)
+    }
+
+    #[test]
+    fn backlog_is_sent_without_a_ring_but_not_directly_after_a_failure() {
+        const POLL_INTERVAL: Duration = Duration::from_secs(30);
+        for (cores, count) in [(1, SPANS_MAILBOX), (16, SPANS_PER_WAKEUP)] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let doorbell = Doorbell::new("spans").unwrap();
+            let (export, senders) = exporter(listener.local_addr().unwrap().port(), &doorbell, cores, count);
+            let started = Instant::now();
+            let exporter = thread::spawn(move || export.run(&doorbell, POLL_INTERVAL));
+            // Each request fails, because its connection is closed at once.
+            (0..5).for_each(|_| drop(listener.accept().unwrap()));
+            assert!(((1 + 2 + 4 + 8) * SPANS_RETRY_INTERVAL_MIN..POLL_INTERVAL).contains(&started.elapsed()));
+            drop((listener, senders));
+            exporter.join().unwrap();
+        }
+    }
+
+    #[test]
+    fn request_size_does_not_grow_with_the_number_of_cores() {
+        let (mut export, _senders) = exporter(0, &Doorbell::new("spans").unwrap(), 64, 2);
+        let (spans, is_full) = export.take();
+        assert!(is_full && request(&export.tracing, spans).encoded_len() < 60 << 10);
     }
 
     /// The expected bytes use the field numbers of OpenTelemetry's proto files.
