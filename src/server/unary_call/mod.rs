@@ -115,19 +115,22 @@ impl<'s> UnaryClient<'s> {
     }
 
     fn exchange(&mut self, fields: &[(&str, &str)], body: &[u8]) -> io::Result<UnaryResponse> {
-        if let Some(mut connection) = self.idle.take()
-            && connection.resume(Instant::now() + self.timeouts.request)
-        {
-            match self.exchange_on(connection, fields, body) {
-                // After any other error the server may have processed the request, so it is not sent again.
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-                result => return result,
+        let deadline = Instant::now() + self.timeouts.request;
+        let idle = (self.idle.take()).and_then(|mut idle| idle.resume(deadline).then_some(idle));
+        let connection = idle.map_or_else(|| self.dial(), Ok)?;
+        match self.exchange_on(connection, fields, body) {
+            // After any other error the server may have processed the request, so it is not sent again.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                self.exchange_on(self.dial()?, fields, body)
             }
+            result => result,
         }
+    }
+
+    fn dial(&self) -> io::Result<Http2Connection> {
         let CallTimeouts { dial, request } = self.timeouts;
         let deadline = Instant::now() + dial + request;
-        let connection = Connection::dial(&self.target, (self.security, &["h2"]), dial, deadline)?;
-        self.exchange_on(Http2Connection::new(connection), fields, body)
+        Connection::dial(&self.target, (self.security, &["h2"]), dial, deadline).map(Http2Connection::new)
     }
 
     fn exchange_on(

@@ -261,3 +261,35 @@ fn request_goes_to_a_new_connection_only_if_the_server_cannot_have_processed_it(
     listener.set_nonblocking(true).unwrap();
     assert!(!succeeded && listener.accept().is_err());
 }
+
+/// Accepts a connection and refuses its first call with a frame of the given kind.
+fn refuse_first_call(listener: &TcpListener, refusal: u8) -> TcpStream {
+    let (mut socket, _) = listener.accept().unwrap();
+    socket.read_exact(&mut [0; PREFACE.len()]).unwrap();
+    read_request(&mut socket);
+    let mut out = Vec::new();
+    match refusal {
+        kind::GOAWAY => frame(&mut out, refusal, 0, 0, |out| out.extend([0; 8])),
+        _ => frame(&mut out, refusal, 0, STREAM, |out| {
+            out.extend(ErrorCode::REFUSED_STREAM.0.to_be_bytes())
+        }),
+    }
+    socket.write_all(&out).unwrap();
+    socket
+}
+
+#[test]
+fn request_that_a_new_connection_refuses_is_sent_once_more() {
+    for (refusal, refusals) in [(kind::GOAWAY, 1), (kind::RST_STREAM, 1), (kind::RST_STREAM, 2)] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = client_of(&listener, LONG);
+        // The thread is not joined, because a client that gives up too early would leave it waiting.
+        std::thread::spawn(move || {
+            let _sockets: Vec<_> = (0..refusals).map(|_| refuse_first_call(&listener, refusal)).collect();
+            let _ = io::copy(&mut answer_first_call(&listener), &mut io::sink());
+        });
+        let mut call = || client.call::<RangeResponse>(None, "/call", &RangeRequest::default());
+        assert_eq!(call().is_ok(), refusals == 1, "frame type {refusal}");
+        assert!(refusals == 1 || call().is_ok());
+    }
+}
