@@ -49,6 +49,13 @@ impl MockTraceCollector {
         collector
     }
 
+    /// Lets clients connect, but never answers.
+    pub fn hung() -> Self {
+        let collector = Self::unreachable();
+        collector.socket.listen(16).expect("it listens");
+        collector
+    }
+
     /// Starts accepting spans, until the test process exits.
     pub fn listen(&self) {
         self.socket.listen(16).expect("it listens");

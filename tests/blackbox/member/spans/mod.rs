@@ -153,3 +153,22 @@ fn unreachable_collector_only_drops_spans() {
     assert!(spans.iter().all(|span| span.parent_span_id.is_empty()));
     assert_eq!(server.log().matches("dropped tracing spans").count(), 1);
 }
+
+/// Makes enough calls for spans to be in a request, in a queue and beyond its capacity when the member stops.
+#[test]
+fn every_span_lost_at_shutdown_is_logged() {
+    const CALLS: u64 = 3000;
+    for collector in [MockTraceCollector::unreachable(), MockTraceCollector::hung()] {
+        let mut server = start(Program::Ringd, &collector, 1_000_000);
+        server.with_channel(async |channel| {
+            for _ in 0..CALLS {
+                put(&channel, &[]).await;
+            }
+        });
+        server.stop();
+        let log = server.log();
+        let warnings = log.lines().filter(|line| line.contains("dropped tracing spans"));
+        let counts = warnings.map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["spans"].as_u64());
+        assert_eq!(counts.sum::<Option<u64>>(), Some(CALLS), "{log}");
+    }
+}

@@ -3,6 +3,9 @@
 //! The thread drains the serve cores' span queues once a second, and as soon as one has a backlog. While the collector
 //! is slow or unreachable, spans that do not fit are dropped, and their number is logged periodically.
 
+mod dropped;
+
+use self::dropped::DroppedTraceSpanCounter;
 use crate::api::core::observers::spans::{Span, SpanContext, Tracer};
 use crate::limits::spans::{SPAN_MESSAGE_BYTES_MAX, SPANS_MAILBOX, SPANS_PER_WAKEUP, SPANS_REQUEST_BYTES};
 use crate::server::unary_call::{CallError, CallTimeouts, UnaryClient};
@@ -11,8 +14,9 @@ use ringd_config::distributed_tracing::DistributedTracing;
 use ringd_proto::otlp::{self, KeyValue, Value};
 use ringd_rpc::grpc::Code;
 use ringd_runtime::reactor::Doorbell;
-use ringd_runtime::reactor::mailbox::{MailboxStatsProbe, Receiver, mailbox};
+use ringd_runtime::reactor::mailbox::{Receiver, mailbox};
 use std::io;
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::vec::IntoIter;
@@ -28,8 +32,6 @@ const SPANS_DIAL: Duration = Duration::from_secs(2);
 const SPANS_REQUEST: Duration = Duration::from_secs(10);
 /// How long shutdown waits for the last export.
 const SPANS_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Minimum interval between warnings about dropped spans.
-const SPANS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// gRPC's codes as OpenTelemetry spells them, by number.
 const CODES: [&str; 17] = [
@@ -58,7 +60,7 @@ const TIMEOUTS: CallTimeouts = CallTimeouts {
 };
 
 /// The span exporter thread. It exits after the serve cores, once it has sent their last tracing spans.
-pub(crate) struct TraceSpanExporter(Option<JoinHandle<()>>);
+pub(crate) struct TraceSpanExporter(Option<(JoinHandle<()>, Arc<DroppedTraceSpanCounter>)>);
 
 impl TraceSpanExporter {
     /// Starts the exporter thread if tracing is enabled, and returns one tracer per serve core.
@@ -75,23 +77,26 @@ impl TraceSpanExporter {
         let gauges = senders.iter().map(|sender| sender.gauge()).collect();
         let rate = tracing.sampling_rate;
         let tracers: Vec<_> = senders.into_iter().map(|sender| Tracer::new(sender, rate)).collect();
+        let dropped = Arc::new(DroppedTraceSpanCounter::new(tracing.collector.clone(), gauges));
         let export = TraceExportLoop {
             collector: UnaryClient::new(tracing.collector.clone(), None, TIMEOUTS),
             tracing,
             spans,
-            dropped: DroppedTraceSpanCounter::new(gauges),
+            dropped: Arc::clone(&dropped),
         };
         let thread = thread::Builder::new().name("spans".to_string());
         let thread = thread.spawn(move || export.run(&doorbell, SPANS_INTERVAL))?;
-        Ok((TraceSpanExporter(Some(thread)), tracers.into_iter()))
+        Ok((TraceSpanExporter(Some((thread, dropped))), tracers.into_iter()))
     }
 
-    /// Waits briefly for the exporter thread to exit.
+    /// Waits briefly for the exporter thread to exit, and gives up the spans that it has not delivered by then.
     pub(super) fn stop(self) {
+        let Some((thread, dropped)) = self.0 else { return };
         let until = Instant::now() + SPANS_SHUTDOWN_TIMEOUT;
-        while self.0.as_ref().is_some_and(|thread| !thread.is_finished()) && Instant::now() < until {
+        while !thread.is_finished() && Instant::now() < until {
             thread::sleep(SPANS_SHUTDOWN_TIMEOUT / 200);
         }
+        dropped.log_at_exit(None);
     }
 }
 
@@ -100,7 +105,7 @@ struct TraceExportLoop {
     tracing: DistributedTracing,
     collector: UnaryClient<'static>,
     spans: Vec<Receiver<Span, 1>>,
-    dropped: DroppedTraceSpanCounter,
+    dropped: Arc<DroppedTraceSpanCounter>,
 }
 
 impl TraceExportLoop {
@@ -116,11 +121,10 @@ impl TraceExportLoop {
             let (spans, is_full) = self.take();
             was_full = is_full;
             let error = self.send(spans).err();
-            let is_last = is_closing && (error.is_some() || !is_full);
-            self.dropped.log(&self.tracing, error.as_ref(), is_last);
-            if is_last {
-                return;
+            if is_closing && (error.is_some() || !is_full) {
+                return self.dropped.log_at_exit(error.as_ref());
             }
+            self.dropped.log_if_due(error.as_ref());
             pause = match error {
                 Some(_) => (2 * pause).clamp(SPANS_RETRY_INTERVAL_MIN, SPANS_RETRY_INTERVAL_MAX),
                 None => Duration::ZERO,
@@ -156,8 +160,9 @@ impl TraceExportLoop {
             return Ok(());
         }
         let (count, request) = (spans.len() as u64, request(&self.tracing, spans));
+        self.dropped.record_sent(count);
         let response: Result<otlp::ExportTraceServiceResponse, _> = self.collector.call(None, otlp::EXPORT, &request);
-        response.map(drop).inspect_err(|_| self.dropped.failed += count)
+        response.map(|_| self.dropped.record_delivered(count))
     }
 
     /// Takes the spans of one request from each mailbox in turn, so that a busy serve core starves no other.
@@ -177,41 +182,6 @@ impl TraceExportLoop {
             }
         }
         (taken, false)
-    }
-}
-
-/// Counts dropped spans.
-struct DroppedTraceSpanCounter {
-    /// The statistics of each thread's span queue, which count overflows.
-    gauges: Vec<MailboxStatsProbe>,
-    /// The number of spans lost in failed export requests.
-    failed: u64,
-    /// The number of dropped spans logged so far, and when it was last logged.
-    logged: u64,
-    logged_at: Option<Instant>,
-}
-
-impl DroppedTraceSpanCounter {
-    fn new(gauges: Vec<MailboxStatsProbe>) -> DroppedTraceSpanCounter {
-        DroppedTraceSpanCounter {
-            gauges,
-            failed: 0,
-            logged: 0,
-            logged_at: None,
-        }
-    }
-
-    /// Logs the number of newly dropped tracing spans, subject to a rate limit unless this is the last time.
-    fn log(&mut self, tracing: &DistributedTracing, error: Option<&CallError>, is_last: bool) {
-        let lost = self.failed + self.gauges.iter().map(MailboxStatsProbe::refusals).sum::<u64>();
-        let is_due = is_last || self.logged_at.is_none_or(|at| at.elapsed() >= SPANS_WARNING_INTERVAL);
-        if lost == self.logged || !is_due {
-            return;
-        }
-        let (collector, spans) = (&tracing.collector, lost - self.logged);
-        let error = error.map(|error| error.to_string());
-        tracing::warn!(%collector, spans, error, "dropped tracing spans: the collector is unreachable or too slow");
-        (self.logged, self.logged_at) = (lost, Some(Instant::now()));
     }
 }
 
@@ -332,6 +302,7 @@ mod tests {
         let collector = NetAddress::Tcp { host, port };
         let export = TraceExportLoop {
             collector: UnaryClient::new(collector.clone(), None, TIMEOUTS),
+            dropped: Arc::new(DroppedTraceSpanCounter::new(collector.clone(), Vec::new())),
             tracing: DistributedTracing {
                 collector,
                 service: "etcd".to_string(),
@@ -339,7 +310,6 @@ mod tests {
                 sampling_rate: 0,
             },
             spans,
-            dropped: DroppedTraceSpanCounter::new(Vec::new()),
         };
         (export, senders)
     }
