@@ -151,7 +151,13 @@ impl Http2Connection {
 
     /// Writes the queued frames, then reads and handles one frame. Returns whether the response is complete.
     fn flush_and_receive(&mut self, response: &mut UnaryResponse) -> io::Result<bool> {
-        self.connection.write_all(&self.out)?;
+        match self.connection.write_all(&self.out) {
+            // What the server sent before it closed can still be read, and may say that it refused the request.
+            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
+                self.is_reusable = false;
+            }
+            written => written?,
+        }
         self.out.clear();
         let (head, payload) = self.frame()?;
         let is_current = head.stream == self.stream;

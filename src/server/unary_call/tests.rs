@@ -293,3 +293,23 @@ fn request_that_a_new_connection_refuses_is_sent_once_more() {
         assert!(refusals == 1 || call().is_ok());
     }
 }
+
+#[test]
+fn goaway_is_read_although_the_connection_is_already_reset() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = client_of(&listener, LONG);
+    std::thread::spawn(move || {
+        let (mut socket, _) = listener.accept().unwrap();
+        socket.read_exact(&mut [0; PREFACE.len()]).unwrap();
+        let mut out = Vec::new();
+        // The client acknowledges each of these, so one of its writes is very likely to follow the reset.
+        (0..1000).for_each(|_| frame(&mut out, kind::SETTINGS, 0, 0, |_| {}));
+        frame(&mut out, kind::GOAWAY, 0, 0, |out| out.extend([0; 8]));
+        socket.write_all(&out).unwrap();
+        // The unread request turns the close into a reset.
+        drop(socket);
+        let _ = io::copy(&mut answer_first_call(&listener), &mut io::sink());
+    });
+    let response = client.call::<RangeResponse>(None, "/call", &RangeRequest::default());
+    assert!(response.is_ok(), "{response:?}");
+}
