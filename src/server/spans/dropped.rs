@@ -19,7 +19,7 @@ pub(super) struct DroppedTraceSpanCounter {
 
 #[derive(Default)]
 struct DroppedTraceSpanCounts {
-    /// The number of spans in failed export requests and in the current one.
+    /// The number of spans that were sent, but that the collector has not accepted.
     undelivered: u64,
     /// The number of dropped spans logged so far, and when it was last logged.
     logged: u64,
@@ -65,7 +65,12 @@ impl DroppedTraceSpanCounter {
         }
         let (collector, spans) = (&self.collector, lost - counts.logged);
         let error = error.map(|error| error.to_string());
-        tracing::warn!(%collector, spans, error, "dropped tracing spans: the collector is unreachable or too slow");
+        tracing::warn!(
+            %collector,
+            spans,
+            error,
+            "dropped tracing spans: the collector is unreachable or too slow, or rejects them"
+        );
         (counts.logged, counts.logged_at) = (lost, Some(Instant::now()));
     }
 

@@ -161,8 +161,11 @@ impl TraceExportLoop {
         }
         let (count, request) = (spans.len() as u64, request(&self.tracing, spans));
         self.dropped.record_sent(count);
-        let response: Result<otlp::ExportTraceServiceResponse, _> = self.collector.call(None, otlp::EXPORT, &request);
-        response.map(|_| self.dropped.record_delivered(count))
+        let response: otlp::ExportTraceServiceResponse = self.collector.call(None, otlp::EXPORT, &request)?;
+        let rejected = response.partial_success.map_or(0, |partial| partial.rejected_spans);
+        let delivered = count.saturating_sub(rejected.try_into().unwrap_or(0));
+        self.dropped.record_delivered(delivered);
+        Ok(())
     }
 
     /// Takes the spans of one request from each mailbox in turn, so that a busy serve core starves no other.

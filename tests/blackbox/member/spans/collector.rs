@@ -12,7 +12,9 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use prost::Message;
-use ringd::proto::otlp::{EXPORT, ExportTraceServiceRequest, ResourceSpans};
+use ringd::proto::otlp::{
+    EXPORT, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, ResourceSpans,
+};
 use socket2::{Domain, Socket, Type};
 
 use support::block_on;
@@ -28,6 +30,7 @@ pub struct MockTraceCollector {
     socket: Socket,
     received: Arc<Mutex<Vec<ResourceSpans>>>,
     connections: Arc<ConnectionCounts>,
+    response: ExportTraceServiceResponse,
 }
 
 impl MockTraceCollector {
@@ -40,11 +43,23 @@ impl MockTraceCollector {
             socket,
             received: Arc::default(),
             connections: Arc::default(),
+            response: ExportTraceServiceResponse::default(),
         }
     }
 
     pub fn start() -> Self {
         let collector = Self::unreachable();
+        collector.listen();
+        collector
+    }
+
+    /// Answers every request with a partial success that rejects this many spans.
+    pub fn rejecting(rejected_spans: i64) -> Self {
+        let mut collector = Self::unreachable();
+        collector.response.partial_success = Some(ExportTracePartialSuccess {
+            rejected_spans,
+            ..Default::default()
+        });
         collector.listen();
         collector
     }
@@ -62,7 +77,9 @@ impl MockTraceCollector {
         self.socket.set_nonblocking(true).expect("it does not block");
         let socket = self.socket.try_clone().expect("a second handle");
         let (received, connections) = (self.received.clone(), self.connections.clone());
-        thread::spawn(move || block_on(serve(socket, received, connections)));
+        let length = (self.response.encoded_len() as u32).to_be_bytes();
+        let response = [&[0], &length[..], &self.response.encode_to_vec()].concat();
+        thread::spawn(move || block_on(serve(socket, received, connections, response.into())));
     }
 
     pub fn address(&self) -> String {
@@ -85,17 +102,22 @@ impl MockTraceCollector {
     }
 }
 
-async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>, connections: Arc<ConnectionCounts>) {
+async fn serve(
+    socket: Socket,
+    received: Arc<Mutex<Vec<ResourceSpans>>>,
+    connections: Arc<ConnectionCounts>,
+    response: Bytes,
+) {
     let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
     loop {
         let (connection, _) = listener.accept().await.expect("a connection");
         connections.accepted.fetch_add(1, Ordering::Relaxed);
-        let (received, connections) = (received.clone(), connections.clone());
+        let (received, connections, response) = (received.clone(), connections.clone(), response.clone());
         tokio::spawn(async move {
             let mut connection = h2::server::handshake(connection).await.expect("HTTP/2");
             // A client may disconnect as soon as it has its response.
             while let Some(Ok((request, mut responder))) = connection.accept().await {
-                let received = received.clone();
+                let (received, response) = (received.clone(), response.clone());
                 tokio::spawn(async move {
                     assert_eq!(request.uri().path(), EXPORT);
                     let mut body = request.into_body();
@@ -111,7 +133,7 @@ async fn serve(socket: Socket, received: Arc<Mutex<Vec<ResourceSpans>>>, connect
                     let mut stream = responder
                         .send_response(head.body(()).expect("a head"), false)
                         .expect("an responder");
-                    stream.send_data(Bytes::from_static(&[0; 5]), false).expect("a message");
+                    stream.send_data(response, false).expect("a message");
                     let status = [("grpc-status".parse().expect("a name"), "0".parse().expect("a value"))];
                     stream.send_trailers(HeaderMap::from_iter(status)).expect("trailers");
                 });

@@ -154,21 +154,38 @@ fn unreachable_collector_only_drops_spans() {
     assert_eq!(server.log().matches("dropped tracing spans").count(), 1);
 }
 
+/// Makes the calls, stops the member, and returns the sum of the dropped spans that it has logged.
+fn spans_logged_as_dropped(collector: &MockTraceCollector, calls: u64) -> u64 {
+    let mut server = start(Program::Ringd, collector, 1_000_000);
+    server.with_channel(async |channel| {
+        for _ in 0..calls {
+            put(&channel, &[]).await;
+        }
+    });
+    server.stop();
+    let log = server.log();
+    let warnings = log.lines().filter(|line| line.contains("dropped tracing spans"));
+    let counts = warnings.map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["spans"].as_u64());
+    counts.map(|count| count.expect("a count")).sum()
+}
+
 /// Makes enough calls for spans to be in a request, in a queue and beyond its capacity when the member stops.
 #[test]
 fn every_span_lost_at_shutdown_is_logged() {
     const CALLS: u64 = 3000;
     for collector in [MockTraceCollector::unreachable(), MockTraceCollector::hung()] {
-        let mut server = start(Program::Ringd, &collector, 1_000_000);
-        server.with_channel(async |channel| {
-            for _ in 0..CALLS {
-                put(&channel, &[]).await;
-            }
-        });
-        server.stop();
-        let log = server.log();
-        let warnings = log.lines().filter(|line| line.contains("dropped tracing spans"));
-        let counts = warnings.map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["spans"].as_u64());
-        assert_eq!(counts.sum::<Option<u64>>(), Some(CALLS), "{log}");
+        assert_eq!(spans_logged_as_dropped(&collector, CALLS), CALLS);
+    }
+}
+
+#[test]
+fn spans_that_the_collector_rejects_are_logged() {
+    const CALLS: u64 = 20;
+    let collector = MockTraceCollector::rejecting(1);
+    let dropped = spans_logged_as_dropped(&collector, CALLS);
+    assert_eq!(dropped, collector.received().len() as u64);
+    for (rejected, dropped) in [(i64::MIN, 0), (0, 0), (i64::MAX, CALLS)] {
+        let collector = MockTraceCollector::rejecting(rejected);
+        assert_eq!(spans_logged_as_dropped(&collector, CALLS), dropped, "{rejected}");
     }
 }
