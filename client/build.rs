@@ -5,11 +5,13 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 /// The messages of `proto::admin` that have gained fields, with their last field number in 0.2.0. A new field would
 /// break the struct literals of programs, so only `proto::admin_latest` has it.
-const RELEASED_FIELDS: [(&str, i32); 4] = [
+const RELEASED_FIELDS: [(&str, i32); 6] = [
     ("StandbyState", 3),
     ("StandbySource", 7),
     ("StandbyStatusResponse", 4),
     ("StandbyChangeRequest", 7),
+    ("StandbyAppendRequest", 5),
+    ("AccountsExportRequest", 0),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

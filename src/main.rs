@@ -6,7 +6,9 @@ use ringd::config::log::{LogConfig, LogLevel, LogOutput};
 use ringd::config::{self, Config, ConfigError, parse};
 use ringd::log_core::core::FatalError;
 use ringd::reactor::allocator::MiMalloc;
-use ringd::server::{ServerError, config_check, logging, tcp_gateway};
+use ringd::server::logging::{self, print_error};
+use ringd::server::{ServerError, config_check, systemd, tcp_gateway};
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -19,11 +21,21 @@ const USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     abort_on_panic();
+    ringd::reactor::signals::disable_core_dumps();
     ringd::reactor::lookup::use_builtin_sources();
-    run_action().unwrap_or_else(|error| {
+    // Reading the configuration can already wait for a disk.
+    if let Err(error) = systemd::start_keep_alive() {
+        print_error(&format!(
+            "ringd: failed to start the thread that notifies systemd: {error}"
+        ));
+        return ExitCode::FAILURE;
+    }
+    let code = run_action().unwrap_or_else(|error| {
         print_error(&format!("ringd: {error}\nRun ringd --help for the flags."));
         ExitCode::from(USAGE)
-    })
+    });
+    logging::flush();
+    code
 }
 
 fn run_action() -> Result<ExitCode, ConfigError> {
@@ -53,7 +65,7 @@ fn gateway() -> Result<ExitCode, ConfigError> {
         print!("{}", tcp_gateway::HELP);
         return Ok(ExitCode::SUCCESS);
     };
-    // Opening standard error cannot fail.
+    // This fails only at a thread limit, at which the gateway fails too.
     let _ = logging::start(&LogConfig {
         level: LogLevel::Info,
         is_json: true,
@@ -68,7 +80,7 @@ fn gateway() -> Result<ExitCode, ConfigError> {
 }
 
 fn check(config: &Config) -> ExitCode {
-    // The configured outputs may be files. Opening standard error cannot fail.
+    // The configured outputs may be files. At a thread limit, only the warnings are lost.
     let _ = logging::start(&LogConfig {
         level: LogLevel::Warn,
         is_json: false,
@@ -86,6 +98,7 @@ fn check(config: &Config) -> ExitCode {
         Some(problem) if problem.is_usage_error() => ExitCode::from(USAGE),
         Some(_) => ExitCode::FAILURE,
         None => {
+            logging::flush();
             let _ = writeln!(io::stdout(), "The configuration is valid.");
             ExitCode::SUCCESS
         }
@@ -93,6 +106,8 @@ fn check(config: &Config) -> ExitCode {
 }
 
 fn serve(config: &Config) -> ExitCode {
+    // The log's threads must stay on the member's CPUs too. `run` reports a failure, once there is a log.
+    let _ = ringd::server::select_cpus(config);
     if let Err(error) = logging::start(&config.log) {
         print_error(&format!("ringd: {error}"));
         return ExitCode::FAILURE;
@@ -139,19 +154,21 @@ fn restart() -> io::Error {
     // An upgrade may have replaced the file. Otherwise its path keeps the process's name.
     let program = std::env::current_exe().ok().filter(|program| program.exists());
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    logging::flush();
     command.arg0(name).args(arguments).exec()
-}
-
-/// Prints to stderr and ignores errors: stderr may be a file on a full disk.
-fn print_error(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
 }
 
 /// Aborts the process on any panic, even in builds that unwind. Otherwise the other cores would wait forever.
 fn abort_on_panic() {
-    let default_hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        default_hook(panic);
+    std::panic::set_hook(Box::new(|panic| {
+        // The default hook writes directly to standard error, so a full pipe would prevent the abort.
+        let thread = std::thread::current();
+        print_error(&format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>")));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            print_error(&backtrace.to_string());
+        }
+        logging::flush();
         std::process::abort();
     }));
 }

@@ -44,9 +44,8 @@ pub(crate) const S3_RESPONSE_DOUBLINGS_MAX: u32 = 6;
 pub(crate) const METRICS_CONNECTIONS: usize = 16;
 pub(crate) const METRICS_REQUEST_BYTES: u64 = 16 << 10;
 
-/// The size of one transaction of a revert, below the default limits of a server.
-pub(crate) const REVERT_BATCH_KEYS: usize = 100;
-pub(crate) const REVERT_BATCH_BYTES: usize = 512 << 10;
+/// The keys that a revert writes at once. kube-apiserver buffers at least this many events for each watch.
+pub(crate) const REVERT_BURST_KEYS: usize = 10;
 
 /// The replicator closes its watch while this many bytes wait for the destination, until half of them are applied.
 pub(crate) const OUTBOX_BYTES: usize = 64 << 20;
@@ -59,6 +58,8 @@ pub(crate) const SMALL_BATCHES_IN_FLIGHT: usize = 2;
 pub(crate) const STANDBY_BATCH_BYTES_MIN: usize = 4 << 10;
 /// How often the source's revision is read for the lag, and a spare replicator reads the destination's progress.
 pub(crate) const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A standby cluster that is further behind its source stops serving linearizable reads.
+pub(crate) const STANDBY_LAG_MAX: Duration = Duration::from_secs(5);
 pub(crate) const STANDBY_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a batch takes longer, it is sent to the next endpoint.
 pub(crate) const STANDBY_APPEND_TIMEOUT: Duration = Duration::from_secs(10);

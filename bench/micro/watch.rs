@@ -106,6 +106,7 @@ impl WatchFixture {
             permissions: None,
             marker: None,
             role: Default::default(),
+            freshness: Default::default(),
             promoted_at: 0,
             revision: self.revision,
             compact_revision: -1,

@@ -197,6 +197,9 @@ reasons! {
     StandbyCluster = "etcdserver: cluster is a standby and refuses writes; write to its source",
     Fenced = "etcdserver: cluster is fenced and refuses this write; write to the destination of the switchover",
     StandbyCopying = "etcdserver: standby cluster has not finished its initial copy",
+    Moved = "etcdserver: cluster is fenced and its keys are stale; read from the destination of the switchover",
+    StandbyBehind =
+        "etcdserver: standby cluster is not following its source and its keys are stale; check the replicator",
     StandbyEpochChanged = "etcdserver: standby epoch has changed",
     StandbyBatchOutOfOrder = "etcdserver: standby batch is out of order",
 }

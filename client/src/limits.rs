@@ -19,6 +19,8 @@ pub(crate) const NEARNESS_SLACK: Duration = Duration::from_micros(100);
 pub(crate) const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// The first and the longest delay between dials or probes of an endpoint, and between attempts to resume a stream.
 pub(crate) const RECONNECT_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The first and the longest delay between the dials that look for a healthy member behind a degraded endpoint.
+pub(crate) const REDIAL_DELAYS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(8));
 /// An operation without a deadline logs a warning once it has failed for this long.
 pub(crate) const RETRY_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// The interval between its further warnings. Failures that are further apart count as unrelated.

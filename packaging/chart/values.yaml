@@ -47,7 +47,8 @@ auth:
       filename: jwt-token.pem
   # A certificate comes from existingSecret or from cert-manager, and is generated if neither is set.
   client:
-    secureTransport: false
+    # Unless this is set, a new release gets TLS and an upgrade keeps what it has. Set it for `helm template`.
+    # secureTransport: true
     # Require a certificate from clients.
     enableAuthentication: false
     existingSecret: ""

@@ -29,12 +29,14 @@ mod temporary;
 mod trial;
 mod ui;
 
+use online::cli::syntax::without_carriage_return;
 use program::Program;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
+    ringd_runtime::reactor::signals::disable_core_dumps();
     ringd_runtime::reactor::lookup::use_builtin_sources();
     let mut arguments = std::env::args_os();
     let program = Program::invoked_as(&arguments.next().unwrap_or_default());
@@ -49,6 +51,10 @@ pub fn main() -> ExitCode {
     }
     let tree = dispatch::command_tree(program);
     match dispatch::is_offline(program, &tree, &arguments) {
+        true if program == Program::Ringctl => {
+            let words = arguments.iter().map(|word| without_carriage_return(word).into());
+            offline::main(program, &tree, words.collect())
+        }
         true => offline::main(program, &tree, arguments),
         false => commands::main(program, &tree, arguments),
     }

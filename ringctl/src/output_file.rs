@@ -4,6 +4,7 @@
 use ringd_backup::restore::is_restored_file;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf, absolute};
 
 /// Enough to recognize each kind of output.
@@ -77,6 +78,15 @@ pub(crate) fn keep(path: &Path, command: &str) -> Result<(), String> {
     fs::rename(path, &kept).map_err(|error| format!("failed to rename the existing {from} to {to}: {error}"))?;
     stderr_line!("Warning: {from} existed and is not an earlier output of `{command}`; it is kept as {to}");
     Ok(())
+}
+
+/// Creates a file that only this user can read, in place of any file or link at `path`. An old file is never reused,
+/// because it would keep its mode, its owner, its other names, and whoever has it open.
+pub(crate) fn create_private(path: &Path) -> io::Result<File> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::options().write(true).create_new(true).mode(0o600).open(path),
+    }
 }
 
 /// Renames a file or directory durably.

@@ -1,5 +1,4 @@
-//! Warns of passwords that are probably not what the operator meant. They are used as etcdctl would use them, and no
-//! warning shows any part of one.
+//! Warns of passwords that are probably not what the operator meant. No warning shows any part of one.
 
 /// Warns of blanks around a password that is used with them. `source` names its flag or file.
 pub(crate) fn warn_of_blanks(password: &str, source: &str) {
@@ -10,13 +9,10 @@ pub(crate) fn warn_of_blanks(password: &str, source: &str) {
     }
 }
 
-/// The first word of a line, which is what `--interactive=false` takes for the password.
+/// The first word of a line, which is what etcdctl's `--interactive=false` takes for the password.
 pub(crate) fn first_word(line: &str) -> &str {
     let mut words = line.split_whitespace();
-    let Some(first) = words.next() else {
-        stderr_line!("Warning: the password is empty, because standard input or its first line is");
-        return "";
-    };
+    let Some(first) = words.next() else { return "" };
     if words.next().is_some() {
         stderr_line!(
             "Warning: the password is only the first word of standard input, because --interactive=false stops at a \

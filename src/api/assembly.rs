@@ -15,13 +15,16 @@ const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A GET returns the member's presence, and a POST takes a [`JoinRequest`].
 pub const PATH: &str = "/ringd/assembly";
-/// The HTTP status with which a leader asks for root's password.
+/// The HTTP status with which a leader asks for a proof of root's password. The body's second line is the challenge.
 pub(crate) const NEEDS_PASSWORD: u16 = 401;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinRequest {
     pub applicant: Applicant,
+    pub root_password_proof: Option<String>,
+    /// What ringd 0.5.0 sends instead of the proof. It is accepted so that a rollback can replace a member.
+    #[serde(skip_serializing)]
     pub root_password: Option<String>,
 }
 

@@ -9,6 +9,7 @@ use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::state::StateError;
 use ringd_state_machine::state::prefix_quotas::QuotaChangeError;
 use ringd_state_machine::state::standby::StandbyError;
+use ringd_state_machine::state_table::MemberState;
 
 /// How the texts of etcd's own errors begin. Its client library recognizes them by their text alone.
 pub(super) const ETCD_PREFIX: &str = "etcdserver: ";
@@ -21,9 +22,22 @@ pub(super) fn not_ready() -> Status {
     )
 }
 
+/// The member is out of service because of `state`. The call had no effect, as `ringd-client` knows by the first words.
+pub(super) fn out_of_service(state: MemberState) -> Status {
+    Status::new(
+        Code::Unavailable,
+        format!("etcdserver: member is out of service: {state}"),
+    )
+}
+
 /// This is a standby cluster whose initial copy is incomplete, so it serves no keys (safety rule 50).
 pub(super) fn copying() -> Status {
     status(&StandbyError::Copying.into())
+}
+
+/// The keys have moved to another cluster, so this one's are stale (safety rule 70).
+pub(super) fn moved() -> Status {
+    status(&StandbyError::Moved.into())
 }
 
 /// A stream lacks a user, because authentication was enabled or its user replaced. This is the only code after which
@@ -142,6 +156,11 @@ pub(super) fn dropped(reason: RequestDropReason) -> Status {
         ),
         RequestDropReason::TooManyRequests => Status::new(Code::ResourceExhausted, "etcdserver: too many requests"),
         RequestDropReason::NoSpace => status(&StateError::NoSpace),
+        RequestDropReason::DeletesTooMuch => Status::new(
+            Code::ResourceExhausted,
+            "etcdserver: request is too large: deleting so many keys at once would exceed the member's memory; \
+             delete them in several calls",
+        ),
         RequestDropReason::Stopping => stopped(),
         RequestDropReason::Unconfirmed => unconfirmed(),
     }
@@ -172,7 +191,7 @@ pub(super) fn stopped() -> Status {
     Status::new(Code::Unavailable, "etcdserver: server stopped")
 }
 
-/// A serve core has no room for another in-process stream.
+/// The connection holds too much already, or its serve core has no room for another in-process stream.
 pub(super) fn too_many_calls() -> Status {
     Status::new(Code::ResourceExhausted, "too many calls in flight")
 }

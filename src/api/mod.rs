@@ -32,6 +32,6 @@ mod services;
 
 pub(crate) use core::{ApiCore, ApiSettings, CoreHandle};
 pub(crate) use encode::Identity;
-pub(crate) use http::metrics::registry;
+pub(crate) use http::metrics::{DROPPED_LOG_LINES, registry};
 pub(crate) use read::records::PageReader;
 pub(crate) use services::{ApiRouter, reply, start_store_tasks};

@@ -14,7 +14,7 @@ const POOL_REPORT_BYTES: usize = 64 << 10;
 /// The caches leave a class this many times its recent peak, because backpressure begins well below a limit.
 const POOL_GROWTH_FACTOR: usize = 4;
 /// The caches leave the index this part (1/N) more than it holds, because not all evicted pages can be reused for the
-/// index's small allocations.
+/// index's small allocations. The same goes for connections.
 const POOL_INDEX_GROWTH_PART: usize = 2;
 
 /// The memory that an allocation of `size` bytes takes. mimalloc has four size classes for each power of two, and the
@@ -37,17 +37,20 @@ pub enum Class {
     Reads,
     /// Long keys of watches.
     WatchKeys,
+    /// Client connections and all that they hold open. It cannot wait for memory, so only its ceiling limits it.
+    Connections,
     /// The checkpointed part of the event window, and the resident set.
     Caches,
 }
 
 impl Class {
-    pub const ALL: [Class; 6] = [
+    pub const ALL: [Class; 7] = [
         Class::Index,
         Class::Requests,
         Class::Responses,
         Class::Reads,
         Class::WatchKeys,
+        Class::Connections,
         Class::Caches,
     ];
 }
@@ -158,7 +161,7 @@ impl Pool {
         let used = self.used(class);
         let wanted = self.0.wanted[class as usize].load(Relaxed).max(used);
         let grown = match class {
-            Class::Index => used + used / POOL_INDEX_GROWTH_PART,
+            Class::Index | Class::Connections => used + used / POOL_INDEX_GROWTH_PART,
             _ => wanted.saturating_mul(POOL_GROWTH_FACTOR),
         };
         grown.min(self.bounds(class).ceiling).max(used)
@@ -269,14 +272,14 @@ mod tests {
         let pool = pool();
         let mut caches = pool.account(Class::Caches, 0);
         caches.set(caches.limit());
-        assert_eq!(pool.used(Class::Caches), 92 * MIB);
+        assert_eq!(pool.used(Class::Caches), 90 * MIB);
         assert_eq!(pool.reachable(Class::Reads), 40 * MIB);
         assert!(!pool.try_take(Class::Reads, 30 * MIB));
         caches.set(caches.limit());
         assert!(pool.try_take(Class::Reads, 30 * MIB));
         pool.release(Class::Reads, 30 * MIB);
         (0..50).for_each(|_| pool.age());
-        assert_eq!(caches.limit(), 92 * MIB);
+        assert_eq!(caches.limit(), 90 * MIB);
     }
 
     #[test]
@@ -300,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn classes_never_exceed_the_total(steps in prop::collection::vec((0..6usize, 0..60 * MIB), 0..100)) {
+        fn classes_never_exceed_the_total(steps in prop::collection::vec((0..Class::ALL.len(), 0..60 * MIB), 0..100)) {
             let pool = pool();
             for (class, bytes) in steps {
                 let class = Class::ALL[class];

@@ -15,6 +15,8 @@ pub struct InitialContents {
     /// `--enforce-root-password`.
     pub enforces_root_password: bool,
     pub snapshot: Option<InitialSnapshot>,
+    /// `--keep-revisions`.
+    pub keeps_revisions: bool,
 }
 
 /// A password that is never printed.
@@ -31,7 +33,16 @@ impl fmt::Debug for RootPassword {
 #[derive(Clone, Debug)]
 pub struct InitialSnapshot {
     pub path: PathBuf,
-    pub bump_revision: i64,
+    pub revision: RestoredRevision,
+}
+
+/// The revision at which a cluster continues after a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoredRevision {
+    /// Above any that a client can have seen. The new cluster chooses it before it serves, and compacts its history.
+    AboveSeen,
+    /// As with etcdutl: the backup's revision plus this amount. Unless that is 0, the history counts as compacted.
+    BumpedBy(i64),
 }
 
 impl InitialContents {
@@ -42,10 +53,12 @@ impl InitialContents {
             let message = "--enforce-root-password requires --initial-root-password-file";
             return Err(ConfigError::new(message.to_string()));
         }
+        let keeps_revisions = boolean(raw, "keep-revisions")?;
         Ok(InitialContents {
             root_password,
             enforces_root_password,
-            snapshot: snapshot(raw)?,
+            snapshot: snapshot(raw, keeps_revisions)?,
+            keeps_revisions,
         })
     }
 }
@@ -67,7 +80,7 @@ fn root_password(raw: &RawConfig) -> Result<Option<RootPassword>, ConfigError> {
     Ok(Some(RootPassword(password)))
 }
 
-fn snapshot(raw: &RawConfig) -> Result<Option<InitialSnapshot>, ConfigError> {
+fn snapshot(raw: &RawConfig, keeps_revisions: bool) -> Result<Option<InitialSnapshot>, ConfigError> {
     let invalid = |message: &str| Err(ConfigError::new(message.to_string()));
     let path = raw.path("initial-snapshot").to_path_buf();
     let bump_revision = unsigned(raw, "initial-snapshot-bump-revision")? as i64;
@@ -80,5 +93,10 @@ fn snapshot(raw: &RawConfig) -> Result<Option<InitialSnapshot>, ConfigError> {
     if !cluster::is_auto(raw) {
         return invalid("--initial-snapshot requires --initial-cluster-state=auto; or use `ringctl snapshot restore`");
     }
-    Ok(Some(InitialSnapshot { path, bump_revision }))
+    let revision = match (bump_revision, keeps_revisions) {
+        (0, false) => RestoredRevision::AboveSeen,
+        (1.., true) => return invalid("--initial-snapshot-bump-revision contradicts --keep-revisions"),
+        _ => RestoredRevision::BumpedBy(bump_revision),
+    };
+    Ok(Some(InitialSnapshot { path, revision }))
 }

@@ -1,9 +1,10 @@
-//! Detects a `--data-dir` that lies one level above or below a member's data directory. With such a flag, ringd would
-//! bootstrap an empty cluster.
+//! Detects a `--data-dir` that narrowly misses a member's data directory: by one level, or by a line end in its name.
+//! With such a flag, ringd would bootstrap an empty cluster.
 
-use super::ConfigError;
 use super::cluster::has_log;
-use std::path::Path;
+use super::raw::RawConfig;
+use super::{ConfigError, DirectoryConfig};
+use std::path::{Path, PathBuf};
 
 /// Whether a directory has the files that belong in `member`.
 fn is_member_directory(directory: &Path) -> bool {
@@ -11,9 +12,11 @@ fn is_member_directory(directory: &Path) -> bool {
     snapshots.join("db").is_file() || (snapshots.is_dir() && has_log(&directory.join("wal")))
 }
 
-/// Refuses to create a member inside the files of another. Returns a warning if that has already happened, or if a new
-/// member's directory has that of another below it.
-pub(super) fn check(data: &Path) -> Result<Option<String>, ConfigError> {
+/// Refuses to create a member inside the files of another. Returns a warning if that has already happened.
+pub(super) fn check(raw: &RawConfig) -> Result<Option<String>, ConfigError> {
+    let directories = DirectoryConfig::from_raw(raw);
+    refuse_line_ends(raw, &directories)?;
+    let data = &directories.data;
     let Ok(real) = data.canonicalize() else {
         return Ok(None);
     };
@@ -24,7 +27,11 @@ pub(super) fn check(data: &Path) -> Result<Option<String>, ConfigError> {
         1
     };
     let Some(member) = real.ancestors().take(levels).find(|path| is_member_directory(path)) else {
-        return Ok(is_new.then(|| warn_of_member_below(data)).flatten());
+        // A member that joins gets the cluster's data.
+        if is_new && raw.get("initial-cluster-state") != "existing" {
+            refuse_member_below(data)?;
+        }
+        return Ok(None);
     };
     let remedy = match member.parent().filter(|_| member.ends_with("member")) {
         Some(parent) => format!("pass --data-dir={}", parent.display()),
@@ -41,12 +48,46 @@ pub(super) fn check(data: &Path) -> Result<Option<String>, ConfigError> {
     }
 }
 
-fn warn_of_member_below(data: &Path) -> Option<String> {
-    let mut children = data.read_dir().ok()?.flatten().map(|entry| entry.path());
-    let child = children.find(|child| is_member_directory(&child.join("member")))?;
-    Some(format!(
-        "--data-dir: {} has no member, so this one starts empty; did you mean --data-dir={}?",
+fn refuse_member_below(data: &Path) -> Result<(), ConfigError> {
+    let children = data.read_dir().into_iter().flatten().flatten();
+    let mut children = children.filter(|entry| !entry.file_name().to_string_lossy().contains(".set-aside-"));
+    let Some(child) = children.find(|child| is_member_directory(&child.path().join("member"))) else {
+        return Ok(());
+    };
+    Err(ConfigError::new(format!(
+        "--data-dir: {} has no member, but a directory in it has; did you mean --data-dir={}? To start empty, move \
+         that directory elsewhere",
         data.display(),
-        child.display()
-    ))
+        child.path().display()
+    )))
+}
+
+/// etcd and ringd 0.5.0 take a setting's line end as a part of the directory's name, and store the data there. Once
+/// the settings are clean and their directory has a member too, the operator has chosen between the two.
+fn refuse_line_ends(raw: &RawConfig, directories: &DirectoryConfig) -> Result<(), ConfigError> {
+    let DirectoryConfig { data, wal } = directories;
+    if data.join("member").exists() && has_log(wal) && !raw.had_line_ends {
+        return Ok(());
+    }
+    for end in ["\r", "\n", "\r\n"] {
+        let with_end = |flag| {
+            let mut path = raw.os_str(flag).to_owned();
+            path.push(end);
+            PathBuf::from(path)
+        };
+        let by_name = PathBuf::from(format!("{}{end}.etcd", raw.get("name")));
+        let by_name = Some(by_name).filter(|_| raw.os_str("data-dir").is_empty());
+        let mut others = [with_end("data-dir")].into_iter().chain(by_name);
+        let of_data = others.find(|other| is_member_directory(&other.join("member")));
+        let of_wal = Some(with_end("wal-dir")).filter(|other| has_log(other));
+        for (flag, clean, other) in [("data-dir", data, of_data), ("wal-dir", wal, of_wal)] {
+            if let Some(other) = other {
+                return Err(ConfigError::new(format!(
+                    "--{flag}: a member's files are in {other:?}, whose name has a line end from settings that were \
+                     saved with CRLF; to use them, move that directory to {clean:?}, and otherwise move it elsewhere"
+                )));
+            }
+        }
+    }
+    Ok(())
 }

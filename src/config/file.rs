@@ -6,9 +6,12 @@ use super::flags::FlagType;
 use super::names::{self, FlagOrFeatureGate, nearest};
 use super::raw::RawConfig;
 use super::yaml::{self, Entry, Node};
-use super::{ConfigError, checks, input, pitfalls};
+use super::{ConfigError, checks, input, misspellings, pitfalls};
 use std::collections::BTreeMap;
 use std::path::Path;
+
+/// How deep the value of an unknown key is searched for settings. Through aliases, it could be of any size.
+const UNKNOWN_DEPTH_MAX: usize = 2;
 
 /// Reads the config file into raw flag values.
 pub(crate) fn read(path: &Path) -> Result<RawConfig, ConfigError> {
@@ -37,6 +40,11 @@ fn parse(bytes: &[u8]) -> Result<RawConfig, ConfigError> {
         raw.add_file_warning(format!("ignoring unknown settings: {names}"));
     }
     if let Some(line) = document.second {
+        let mut ignored = content.lines().skip(line).filter_map(|text| text.split_once(':'));
+        if let Some((key, _)) = ignored.find(|(key, _)| !key.contains('#') && must_not_ignore(key)) {
+            let problem = format!("{} is in a second YAML document, which is not read", key.trim());
+            raw.add_problem(&format!("line {line}"), format!("{problem}; remove this `---`"));
+        }
         raw.add_file_warning(format!("ignoring everything after the `---` in line {line}"));
     }
     checks::finish(&mut raw)?;
@@ -61,13 +69,14 @@ impl ConfigFileReader {
             let is_block = names::is_block(&entry.key.to_ascii_lowercase());
             (is_block, !names::is_deprecated(&entry.key), &entry.key)
         });
-        for Entry { key, line, value } in entries {
+        for entry in entries {
+            let Entry { key, line, .. } = entry;
             let path = format!("{block}{}", key.to_ascii_lowercase());
             if let Some(first) = seen.insert(path.clone(), *line) {
                 self.raw
                     .add_file_warning(format!("{path} is set in lines {first} and {line}; using the latter"));
             }
-            self.entry(&path, *line, value);
+            self.entry(&path, entry);
         }
     }
 
@@ -85,7 +94,25 @@ impl ConfigFileReader {
         ));
     }
 
-    fn entry(&mut self, path: &str, line: usize, value: &Node) {
+    /// Sets a flag, unless that turns off a protection which another key of the file has turned on.
+    fn set(&mut self, setting: FlagOrFeatureGate, text: String, location: &str) {
+        let protects = |raw: &RawConfig| match setting {
+            FlagOrFeatureGate::Flag(flag) => misspellings::is_protective(flag) && raw.differs(flag),
+            FlagOrFeatureGate::Gate(_) => false,
+        };
+        let protected = protects(&self.raw);
+        self.raw.set(setting, text.into(), location);
+        if protected && !protects(&self.raw) {
+            let problem = "turns off what another key of the file turns on; remove one of them";
+            self.raw.add_problem(location, problem);
+        }
+    }
+
+    fn entry(&mut self, path: &str, entry: &Entry) {
+        let (line, value) = (entry.line, &*entry.value);
+        // An unknown key may only hold an anchor, whose value is read where the alias is.
+        let is_template =
+            entry.has_anchor && !path.contains("transport") && misspellings::intended_flag(path).is_none();
         let location = format!("line {line}: {path}");
         match (value, names::resolve_file_key(path)) {
             (Node::Scalar(scalar), _) if scalar.is_null() => {}
@@ -93,6 +120,14 @@ impl ConfigFileReader {
             (_, None) if names::is_block(path) => self
                 .raw
                 .add_problem(&location, "expected a mapping of settings, not a value"),
+            (_, None) if !is_template && hides_setting(path, value, UNKNOWN_DEPTH_MAX) => {
+                let key = path.rsplit('.').next().unwrap_or(path);
+                let intended = misspellings::intended_flag(path).or_else(|| misspellings::intended_flag(key));
+                let hint = intended.map(|flag| names::nested_key(flag).unwrap_or(flag));
+                let hint = hint.map(|key| format!("; did you mean {key}?")).unwrap_or_default();
+                let problem = format!("unknown setting, which is unsafe to ignore{hint}");
+                self.raw.add_problem(&location, problem);
+            }
             (_, None) => {
                 let hint = nearest(path).map(|flag| format!(", did you mean {flag}?"));
                 self.unknown
@@ -115,12 +150,31 @@ impl ConfigFileReader {
                     Some(text) => {
                         self.raw.warn_if_deprecated(path, &location, setting);
                         self.warn_if_top_level(path, &location, setting);
-                        self.raw.set(setting, text.into(), &location);
+                        self.set(setting, text, &location);
                     }
                     None => self.raw.add_problem(&location, "expected a value or a list of values"),
                 }
             }
         }
+    }
+}
+
+fn must_not_ignore(key: &str) -> bool {
+    misspellings::intended_flag(key).is_some() || misspellings::is_about_security(key)
+}
+
+/// Whether an unknown key, or one up to `depth` levels below it, seems to turn a protection on or to select the data.
+fn hides_setting(key: &str, value: &Node, depth: usize) -> bool {
+    match value {
+        Node::Scalar(scalar) if scalar.is_null() || scalar.text.is_empty() || scalar.boolean() == Some(false) => false,
+        Node::List(items) if items.is_empty() => false,
+        Node::Mapping(entries) if depth > 0 => {
+            let hides = |entry: &Entry| {
+                hides_setting(&entry.key, &entry.value, depth - 1) || hides_setting(key, &entry.value, 0)
+            };
+            entries.iter().any(hides)
+        }
+        _ => must_not_ignore(key),
     }
 }
 
@@ -220,11 +274,11 @@ mod tests {
 
     #[test]
     fn ignored_keys_are_reported_with_their_line() {
-        let raw = read("data_dir: x\nname: a\nproxy: off\nenable-v2:\nname: b\n---\nname: c\n").unwrap();
+        let raw = read("max_wals: 1\nname: a\nproxy: off\nenable-v2:\nname: b\n---\nname: c\n").unwrap();
         assert_eq!(raw.get("name"), "b");
         let expected = [
             "config file: name is set in lines 2 and 5; using the latter",
-            "config file: ignoring unknown settings: data_dir (line 1, did you mean data-dir?), \
+            "config file: ignoring unknown settings: max_wals (line 1, did you mean max-wals?), \
              proxy (line 3)",
             "config file: ignoring everything after the `---` in line 6",
         ];

@@ -109,7 +109,7 @@ pub const FLAGS: &[Flag] = &[
     tls_flag("cipher-suites", List),
     flag("tls-min-version", "TLS1.2", Word, TlsOnly),
     tls_flag("tls-max-version", Word),
-    flag("cors", "*", List, Used),
+    flag("cors", "", List, Used),
     flag("host-whitelist", "*", List, Used),
     flag("auth-token", "simple", Text, Used),
     flag("bcrypt-cost", "10", Integer, Used),
@@ -185,6 +185,7 @@ pub const FLAGS: &[Flag] = &[
     flag("enforce-root-password", "false", Boolean, Used),
     flag("initial-snapshot", "", Path, Used),
     flag("initial-snapshot-bump-revision", "0", Integer, Used),
+    flag("keep-revisions", "false", Boolean, Used),
     flag("config-file", "", Path, Used),
 ];
 

@@ -28,6 +28,7 @@ mod io_driver;
 pub mod limits;
 pub mod log;
 pub mod membership;
+mod misspellings;
 mod names;
 pub mod parse;
 mod pitfalls;
@@ -152,19 +153,9 @@ pub struct Config {
 }
 
 impl Config {
-    /// The most repairs in a day. A repair may restart the process with its flags, which with `--force-new-cluster`
-    /// would remove the other members again.
-    pub fn repair_limit(&self) -> usize {
-        if self.bootstrap.force_new_cluster {
-            0
-        } else {
-            self.integrity.self_repair_limit
-        }
-    }
-
     /// Validates and converts the raw flag values. An error also includes any warnings about the config file.
     pub fn from_raw(mut raw: RawConfig) -> Result<Config, ConfigError> {
-        let warning = data_directory::check(&DirectoryConfig::from_raw(&raw).data)?;
+        let warning = data_directory::check(&raw)?;
         raw.warnings.extend(warning);
         let file_warnings = raw.file_warnings.iter();
         let file_warnings: String = file_warnings.map(|warning| format!("\n  {warning}")).collect();

@@ -7,7 +7,7 @@
 use super::flags::FlagType;
 use super::names::{FlagOrFeatureGate, IGNORED, is_deprecated, nearest, resolve};
 use super::raw::RawConfig;
-use super::{ConfigError, checks, values};
+use super::{ConfigError, checks, misspellings, values};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
@@ -40,7 +40,7 @@ pub fn read(
 ) -> Result<CommandLineAction, ConfigError> {
     let mut raw = RawConfig::default();
     let mut action: fn(RawConfig) -> CommandLineAction = CommandLineAction::Start;
-    let mut arguments = arguments.into_iter().map(Into::into);
+    let mut arguments = without_line_ends(&mut raw, arguments)?.into_iter();
     while let Some(argument) = arguments.next() {
         if argument == "--" {
             match arguments.next() {
@@ -69,7 +69,7 @@ pub fn read(
             _ => apply_flag(&mut raw, &name, inline, || arguments.next())?,
         }
     }
-    let environment: Vec<EnvironmentVariable> = environment.into_iter().filter_map(EnvironmentVariable::of).collect();
+    let (environment, misspelt) = read_environment(&mut raw, environment);
     let file = environment.iter().find(|variable| variable.flag == "config-file");
     let file = match raw.path("config-file") {
         path if path.as_os_str().is_empty() => file.map(|variable| variable.value.clone()),
@@ -80,11 +80,95 @@ pub fn read(
         checks::finish(&mut raw)?;
         let mut from_file = super::file::read(Path::new(&file))?;
         from_file.warnings.extend(overridden(&raw, &environment, &from_file));
+        variables(&mut raw, environment);
+        let mut problems = dropped_protection(&raw, &from_file);
+        problems.extend(misspelt.iter().filter_map(|variable| variable.problem(&from_file)));
+        ConfigError::check_all(&problems)?;
         return Ok(action(from_file));
     }
     variables(&mut raw, environment);
+    let problems = misspelt.iter().filter_map(|variable| variable.problem(&raw));
+    ConfigError::check_all(&Vec::from_iter(problems))?;
     checks::finish(&mut raw)?;
     Ok(action(raw))
+}
+
+/// The arguments as they would be if their script had been saved with LF.
+fn without_line_ends(
+    raw: &mut RawConfig,
+    arguments: impl IntoIterator<Item = impl Into<OsString>>,
+) -> Result<Vec<OsString>, ConfigError> {
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    // A backslash before CRLF continues no line, so the shell has dropped the remaining flags.
+    if arguments.last().is_some_and(|last| last == "\r") {
+        let problem = "the last argument is a carriage return, so flags may be missing; convert the script from CRLF";
+        return Err(ConfigError::new(problem.to_string()));
+    }
+    Ok(Vec::from_iter(
+        arguments.into_iter().map(|each| raw.without_line_end(each)),
+    ))
+}
+
+/// The variables of etcd that have a value, and the unknown ones that must not be ignored.
+fn read_environment(
+    raw: &mut RawConfig,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> (Vec<EnvironmentVariable>, Vec<MisspeltVariable>) {
+    let (mut variables, mut misspelt) = (Vec::new(), Vec::new());
+    let mut ignores_root_password = false;
+    for (name, value) in environment {
+        // Bitnami's scripts define the first and enable authentication themselves. The second asks for an open port.
+        ignores_root_password |= name == "ETCD_DAEMON_USER" || (name == "ALLOW_NONE_AUTHENTICATION" && value == "yes");
+        let is_of_etcd = name.as_bytes().starts_with(b"ETCD_");
+        let value = if is_of_etcd { raw.without_line_end(value) } else { value };
+        misspelt.extend(MisspeltVariable::of(&name, &value));
+        variables.extend(EnvironmentVariable::of((name, value)));
+    }
+    misspelt.retain(|variable| !(ignores_root_password && variable.name == "ETCD_ROOT_PASSWORD"));
+    (variables, misspelt)
+}
+
+/// An unknown variable that stands for a flag which protects the member or selects its data.
+struct MisspeltVariable {
+    name: String,
+    intended: &'static str,
+}
+
+impl MisspeltVariable {
+    fn of(name: &OsStr, value: &OsStr) -> Option<MisspeltVariable> {
+        let name = name.to_str()?;
+        let spelling = name.to_ascii_lowercase().replace('_', "-");
+        // The first name of a file may have kept its byte order mark.
+        let (program, flag) = spelling.trim_start_matches('\u{feff}').split_once('-')?;
+        let is_known = name.starts_with("ETCD_") && resolve(flag).is_some();
+        let is_off = value.is_empty() || value.to_str().is_some_and(|text| values::boolean(text) == Ok(false));
+        if is_known || is_off || !["etcd", "ringd"].contains(&program) {
+            return None;
+        }
+        let intended = misspellings::intended_flag(flag)?;
+        let name = name.escape_debug().to_string();
+        Some(MisspeltVariable { name, intended })
+    }
+
+    /// If the flag is set anyway, the variable is probably a script's own.
+    fn problem(&self, raw: &RawConfig) -> Option<String> {
+        let MisspeltVariable { name, intended } = self;
+        let variable = intended.to_ascii_uppercase().replace('-', "_");
+        (!raw.is_set(intended))
+            .then(|| format!("{name} is not a setting, and is unsafe to ignore; set ETCD_{variable}, or unset it"))
+    }
+}
+
+/// The protective flags and variables that a config file would turn off, by not having them.
+fn dropped_protection(others: &RawConfig, file: &RawConfig) -> Vec<String> {
+    let dropped = others.changed().filter(|flag| misspellings::is_protective(flag));
+    let dropped = dropped.filter(|flag| !file.differs(flag)).map(|flag| {
+        format!(
+            "--{}: a config file overrides all flags and variables, and would turn this one off; move it into the file",
+            flag.name
+        )
+    });
+    dropped.collect()
 }
 
 /// The value of a boolean flag that has no variable and no key in the config file.
@@ -376,7 +460,7 @@ mod tests {
         std::fs::write(&path, "name: a\nmax-wals: 7\n").unwrap();
         let path = path.to_str().unwrap();
         let flags = ["--config-file", path, "--data-dir=/x", "--max-wals=7"];
-        let raw = start(&flags, &[("ETCD_NAME", "b"), ("ETCD_ROOT_PASSWORD", "x")]).unwrap();
+        let raw = start(&flags, &[("ETCD_NAME", "b"), ("ETCD_WHAT", "x")]).unwrap();
         assert_eq!((raw.get("name"), raw.get("data-dir")), ("a", ""));
         let expected = "a config file is in use; ignoring these flags and environment variables: --data-dir, ETCD_NAME";
         assert_eq!(raw.warnings, [expected]);

@@ -1,8 +1,10 @@
 //! Finds settings that are valid, but unlikely to do what their author meant. They keep their meaning, because etcd or
-//! a released ringd accepts them, and get a warning.
+//! a released ringd accepts them, and get a warning. Only those that would select other files are refused.
 
 use super::flags::{self, Flag, FlagType};
 use super::{input, yaml};
+use std::ffi::OsStr;
+use std::path::Path;
 use std::time::Duration;
 
 /// The lists in which etcd takes everything between two commas as one name.
@@ -13,6 +15,20 @@ const COMMA_LISTS: [&str; 5] = [
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
 ];
+
+/// The problem of a path or a name that has kept a part of an environment file's syntax. Docker's `--env-file` keeps
+/// quotes and blanks, and a shell keeps the carriage return of each variable that it expands.
+pub(super) fn of_name(flag: &Flag, value: &OsStr) -> Option<String> {
+    let text = value.to_string_lossy();
+    let is_path = flag.kind == FlagType::Path;
+    if (is_path || flag.name == "name" || flag.name.ends_with("-token")) && text.contains('\r') {
+        let remedy = "save the settings with LF instead of CRLF, and rename any directory that has it in its name";
+        return Some(format!("the value contains a carriage return; {remedy}"));
+    }
+    let is_padded = text.trim_matches([' ', '\t', '"', '\'']) != text;
+    (is_path && is_padded && !Path::new(value).exists())
+        .then(|| format!("{text:?} does not exist, and begins or ends with a quote or a blank; remove that"))
+}
 
 /// A warning about a flag's valid value.
 pub(super) fn of_value(flag: &Flag, text: &str) -> Option<String> {

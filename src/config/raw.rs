@@ -10,6 +10,7 @@ use super::{pitfalls, values, yaml};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
+use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 /// The unvalidated configuration: one string per flag.
@@ -19,6 +20,8 @@ pub struct RawConfig {
     set: BTreeMap<&'static str, OsString>,
     /// Whether the values come from a config file, for which etcd's checks are less strict.
     pub(super) is_from_file: bool,
+    /// Whether a line end was removed from an argument or a value.
+    pub(super) had_line_ends: bool,
     /// The feature gates that were set.
     pub gates: FeatureGates,
     /// Warnings to log once the logger is installed.
@@ -74,8 +77,23 @@ impl RawConfig {
         self.warnings.push(warning);
     }
 
+    /// Removes the line end that an argument or a value keeps if it comes from a file with CRLF.
+    pub(super) fn without_line_end(&mut self, text: OsString) -> OsString {
+        let mut bytes = text.into_vec();
+        while bytes.pop_if(|byte| matches!(*byte, b'\r' | b'\n')).is_some() {
+            self.had_line_ends = true;
+        }
+        OsString::from_vec(bytes)
+    }
+
     /// Sets a flag or feature gate. `location` names the source for error messages.
     pub(super) fn set(&mut self, setting: FlagOrFeatureGate, value: OsString, location: &str) {
+        let value = self.without_line_end(value);
+        if let FlagOrFeatureGate::Flag(flag) = setting
+            && let Some(problem) = pitfalls::of_name(flag, &value)
+        {
+            return self.add_problem(location, problem);
+        }
         match setting {
             FlagOrFeatureGate::Flag(flag) => match normalize(flag, value.clone()) {
                 Ok(normalized) => {
@@ -156,7 +174,7 @@ impl RawConfig {
     }
 
     /// Whether a flag differs from its default.
-    fn differs(&self, flag: &Flag) -> bool {
+    pub(super) fn differs(&self, flag: &Flag) -> bool {
         let text = self.get(flag.name);
         self.is_set(flag.name)
             && match flag.kind {

@@ -206,6 +206,7 @@ impl TlsSettings {
     /// another member may switch to https at any time.
     pub(super) fn from_raw(raw: &RawConfig, side: TlsConnectionKind) -> Result<TlsSettings, ConfigError> {
         let plain = TlsSettings::plain(TlsProtocolSettings::from_raw(raw)?);
+        check_enforcement(raw, side)?;
         match side {
             TlsConnectionKind::Clients if !applies(raw, CLIENT_FLAGS.certificate) => Ok(plain),
             TlsConnectionKind::Peers if !applies(raw, PEER_FLAGS.certificate) => Ok(TlsSettings {
@@ -229,7 +230,6 @@ impl TlsSettings {
             ..settings
         };
         if key_pair.is_none() && boolean(raw, flags.generated)? {
-            // As in etcd, auto-TLS overrides all other certificate settings.
             return Ok(TlsSettings {
                 insecure_skip_verify: true,
                 generated: Some(generated(raw, side, &listen_urls)?),
@@ -271,6 +271,52 @@ impl TlsSettings {
     }
 }
 
+/// Refuses flags that promise to keep clients or peers out, but would let anybody in. One listener with TLS is enough,
+/// because an operator may list others without it on purpose.
+fn check_enforcement(raw: &RawConfig, side: TlsConnectionKind) -> Result<(), ConfigError> {
+    let flags = match side {
+        TlsConnectionKind::Clients => CLIENT_FLAGS,
+        TlsConnectionKind::Peers => PEER_FLAGS,
+    };
+    let is_set = |name: &&str| raw.changed().any(|flag| flag.name == *name);
+    let has_tls = |name: &&str| urls(raw, name).iter().any(Url::uses_tls);
+    let names = flags
+        .allowed_names
+        .into_iter()
+        .chain([flags.allowed_hosts])
+        .find(is_set);
+    let demand = [flags.client_cert_auth, flags.trusted_ca].into_iter().find(is_set);
+    let restriction = names.or(Some(flags.crl).filter(is_set));
+    let Some(flag) = demand.or(restriction) else {
+        return Ok(());
+    };
+    let problem = if !flags.listen_urls.iter().any(has_tls) {
+        // The other peer flags also verify the members that this one dials, as while a cluster moves to TLS.
+        let is_mixed = applies(raw, flag) && !has_tls(&"initial-advertise-peer-urls");
+        if side == TlsConnectionKind::Peers && (flag != flags.client_cert_auth || is_mixed) {
+            return Ok(());
+        }
+        format!(
+            "no URL of --{} uses https; change one, or remove the flag",
+            flags.listen_urls[0]
+        )
+    } else if is_set(&flags.generated) && !is_set(&flags.certificate) {
+        format!(
+            "--{} asks for no certificate; use --{} and --{} instead",
+            flags.generated, flags.certificate, flags.key
+        )
+    } else if demand.is_none() {
+        format!("no certificate is asked for; add --{}", flags.trusted_ca)
+    } else if !is_set(&flags.trusted_ca) && names.is_none() {
+        format!("every public CA is trusted; add --{}", flags.trusted_ca)
+    } else {
+        return Ok(());
+    };
+    Err(ConfigError::new(format!(
+        "--{flag} would keep nobody out, because {problem}"
+    )))
+}
+
 /// Warnings about TLS flags that have no effect, alone or in combination.
 pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -296,16 +342,8 @@ pub(super) fn warnings(raw: &RawConfig) -> Vec<String> {
     }
     for flags in [CLIENT_FLAGS, PEER_FLAGS] {
         let is_set = |name: &str| !raw.path(name).as_os_str().is_empty() && raw.get(name) != "false";
-        if !is_set(flags.generated) {
-            continue;
-        }
-        if is_set(flags.certificate) {
+        if is_set(flags.generated) && is_set(flags.certificate) {
             warnings.push(format!("ignoring --{} since certs given", flags.generated));
-        } else if is_set(flags.client_cert_auth) || is_set(flags.trusted_ca) {
-            warnings.push(format!(
-                "--{} lets anyone connect without a certificate: as in etcd, it overrides --{} and --{}",
-                flags.generated, flags.client_cert_auth, flags.trusted_ca
-            ));
         }
     }
     let unknown = input::list(raw.get("cipher-suites"));
@@ -526,22 +564,19 @@ mod tests {
 
     #[test]
     fn auto_tls_generates_a_certificate_unless_one_is_given() {
-        let settings = secured(&["--auto-tls", "--data-dir=/d", "--trusted-ca-file=a"]).unwrap();
+        let settings = secured(&["--auto-tls", "--data-dir=/d"]).unwrap();
         let generated = settings.tls.clients.generated.unwrap();
         assert_eq!((generated.directory, generated.years), ("/d/fixtures/client".into(), 1));
         assert_eq!(generated.hosts, ["127.0.0.1"]);
         assert_eq!(settings.tls.clients.trusted_ca, None);
-        assert!(
-            settings.warnings[0].contains("lets anyone connect"),
-            "{:?}",
-            settings.warnings
-        );
+        let error = secured(&["--auto-tls", "--trusted-ca-file=a"]).unwrap_err();
+        assert!(error.contains("would keep nobody out"), "{error}");
         let settings = secured(&["--auto-tls", "--cert-file=c", "--key-file=k"]).unwrap();
         assert_eq!(settings.tls.clients.generated, None);
         assert_eq!(settings.warnings, ["ignoring --auto-tls since certs given"]);
-        let unused = config(&["--cert-file=c", "--client-cert-auth", "--tls-min-version=TLS1.3"]).unwrap();
+        let unused = config(&["--cert-file=c", "--tls-min-version=TLS1.3"]).unwrap();
         let expected = "ignoring TLS flags, as etcd does, because no matching URL uses https: --cert-file, \
-                        --client-cert-auth, --tls-min-version";
+                        --tls-min-version";
         assert_eq!(unused.warnings, [expected]);
         let secured = config(&[
             "--listen-client-urls=https://127.0.0.1:1",

@@ -29,6 +29,8 @@ pub(crate) struct Entry {
     pub line: usize,
     /// The key's value.
     pub value: Rc<Node>,
+    /// Whether the value is or contains an anchor, and so may be read elsewhere.
+    pub has_anchor: bool,
 }
 
 /// A YAML scalar, not yet interpreted as a string, number or boolean.
@@ -180,6 +182,7 @@ impl<'a> DocumentBuilder<'a> {
             let Node::Scalar(key) = &*key else {
                 return Err(YamlError::ComplexKey { line });
             };
+            let anchors = self.anchors.len();
             let value = self.next()?;
             let value = self.node(value, depth + 1)?;
             let is_merge = key.text == "<<" && !key.is_quoted;
@@ -187,7 +190,13 @@ impl<'a> DocumentBuilder<'a> {
             let added = if is_merge {
                 merge(&value).ok_or(YamlError::InvalidMerge { line })?
             } else {
-                vec![Entry { key, line, value }]
+                let has_anchor = self.anchors.len() > anchors;
+                vec![Entry {
+                    key,
+                    line,
+                    value,
+                    has_anchor,
+                }]
             };
             for entry in added {
                 if merged.remove(&entry.key) {

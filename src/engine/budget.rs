@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const CHECKPOINT_EARLY_BYTES: u64 = 8 << 20;
 /// The caches leave this much of their part of the budget to the program, its buffers and the allocator's free memory.
 const CACHES_SLACK_BYTES: usize = 32 << 20;
+/// Even the smallest budget has room for a few thousand connections or lock waiters.
+const CONNECTIONS_BYTES_MIN: usize = 48 << 20;
 /// The resident set's table suits a budget that grows by this factor. Beyond it, more pages compete for a slot.
 const BUDGET_GROWTH_FACTOR: u64 = 16;
 /// Compression dictionaries get a larger part of the memory budget above this size.
@@ -131,6 +133,7 @@ impl MemoryBudget {
             Class::Responses => (floor, bytes / 16),
             Class::Reads => (floor, bytes / 8),
             Class::WatchKeys => (bytes / 128, bytes / 64),
+            Class::Connections => (0, (bytes / 2).max(CONNECTIONS_BYTES_MIN)),
             Class::Caches => (bytes / 64, caches_max),
         });
         let log_core = MemoryLimits {
@@ -142,6 +145,8 @@ impl MemoryBudget {
             cache,
             index_max,
             index_sixteenths,
+            // A deletion waits only if it cannot fit, so this assumes the smallest process.
+            entry_peak_max: usize::try_from(available.saturating_sub(PROCESS_BYTES / 2)).unwrap_or(usize::MAX),
             pool,
         };
         MemoryBudget {

@@ -22,7 +22,9 @@
 //!
 //! # Design
 //!
-//! A write *costs* its bytes plus 1 KiB. It passes these stages, the first two on its serve core:
+//! A write *costs* 1 KiB, plus its entry or what it stores if that is more, plus apply's other work ([`WriteCost`]).
+//! The quota and the disk are charged the stored bytes of the same estimate (`log_core::space`). A write passes these
+//! stages, the first two on its serve core:
 //!
 //! 1. [`FlowPolicy`] assigns the write to a flow, and applies `--flow-rate-limits`. A flow's weight is the weight of
 //!    its user times the weight of its prefix. Both come from `--flow-weights`, and are 1 by default.
@@ -30,7 +32,8 @@
 //!    of the heaviest flows. A small proposal that adds no data, such as a revocation, is *urgent* while its flow has
 //!    little in flight. An urgent proposal pauses no connection, and skips the next stages.
 //! 3. On the log core, [`WriteScheduler`] admits the write at once, or keeps it in a [`FairQueue`]. A *light* flow,
-//!    which has nothing queued, bypasses the queue as long as it stays within its share.
+//!    which has nothing queued, bypasses the queue as long as it stays within its share. *Costly* writes, which cost
+//!    far more than their entries, have a queue of their own, and get half of the log while cheap ones wait.
 //! 4. The *write window* limits the cost in flight to what the log completes within a target latency. The window learns
 //!    that size from completed writes, and starts afresh under a new leader. The target is the lowest latency seen
 //!    plus an allowance for queueing, which constants in `window` set.
@@ -46,7 +49,8 @@
 //! # Files
 //!
 //! * `policy`: flows, weights and rate limits. `backlog`: backpressure on a serve core's connections.
-//! * `writes`: the scheduler, which combines `queue` (fairness), `window` (latency) and `throttle` (lag).
+//! * `writes`: the scheduler, which combines `queue` and `write_queue` (fairness), `window` (latency) and `throttle`
+//!   (lag). `cost`: what each of them is charged.
 //! * `wait`: how long a request has waited and why. `background`: the budget of background jobs.
 //! * `limits`: the bounds and the shared constants. A constant that tunes only one file stands in that file.
 //!
@@ -73,12 +77,14 @@
 
 mod background;
 mod backlog;
+mod cost;
 pub mod limits;
 mod policy;
 mod queue;
 mod throttle;
 mod wait;
 mod window;
+mod write_queue;
 mod writes;
 
 #[cfg(test)]
@@ -86,6 +92,7 @@ mod tests;
 
 pub use background::BackgroundBudget;
 pub use backlog::{BacklogShare, Backpressure, MemberBacklog, WriteBacklog, WriteLimits};
+pub use cost::WriteCost;
 pub use policy::{Flow, FlowPolicy};
 pub use queue::FairQueue;
 pub use throttle::WatchPressure;

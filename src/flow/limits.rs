@@ -10,8 +10,10 @@ pub const PROPOSALS_PENDING_MAX: usize = 20_000;
 /// have a separate limit of the same size.
 pub const API_WAITING_BYTES: usize = 64 << 20;
 
-/// A write costs its size plus this many bytes, which take about as much CPU time as handling a call.
+/// Every write costs this many bytes more, which take about as much CPU time as handling a call.
 pub const CALL_COST_BYTES: u64 = 1024;
+/// A write is costly if it costs this much more than its entry and its call.
+pub(crate) const COSTLY_WRITE_BYTES: usize = 64 << 10;
 
 /// The smallest size of the write window, which is also its size under a new leader.
 pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
@@ -19,7 +21,7 @@ pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
 pub const WINDOW_BYTES_MAX: u64 = 16 << 20;
 /// The most that is in flight while the log completes no write: the WAL batch that is being written, and the next one.
 pub(crate) const WINDOW_SILENCE_BYTES_MAX: u64 = 2 * WAL_SLOW_BATCH_BYTES_MAX as u64;
-/// Once the queued writes cost this much, further writes of flows that already have a queued write are refused.
+/// Once the queued writes take this much memory, further writes of flows that already have a queued write are refused.
 pub(crate) const WRITE_QUEUE_BYTES_MAX: u64 = 2 * API_WAITING_BYTES as u64;
 
 /// Above the moderate level, the next write passes the throttle once it has waited this long.

@@ -23,6 +23,11 @@ impl Flow {
         let id = rustc_hash::FxBuildHasher.hash_one((self.id, kind));
         Flow { id, ..self }
     }
+
+    /// The flow of this flow's costly writes, so that backpressure on those spares the cheap ones.
+    pub fn of_costly_writes(self) -> Flow {
+        self.of_kind(u64::MAX)
+    }
 }
 
 /// The flow of work that no single client has caused.

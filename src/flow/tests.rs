@@ -18,6 +18,12 @@ const LIMITS: WriteLimits = WriteLimits {
     bytes: 1 << 20,
     timeout: Duration::from_secs(7),
 };
+/// The cost of comparing many values.
+const COMPARE: WriteCost = WriteCost {
+    stored_bytes: 0,
+    work_bytes: 1 << 20,
+    is_variable: true,
+};
 
 fn flow(id: u64) -> Flow {
     Flow { id, weight: 1 }
@@ -189,12 +195,17 @@ impl FloodedLog {
     }
 
     fn arrive(&mut self, flow: Flow) -> Option<Verdict<u64>> {
+        self.arrive_costing(flow, WriteCost::default())
+    }
+
+    fn arrive_costing(&mut self, flow: Flow, cost: WriteCost) -> Option<Verdict<u64>> {
         self.token += 1;
         let (write, since) = (self.token, self.now);
         let write = PendingWrite {
             id: (0, write),
             write,
             bytes: 10_000,
+            cost,
             since,
             deadline: since + 5 * SECOND,
         };
@@ -211,7 +222,7 @@ impl FloodedLog {
                 self.scheduler.completed((0, token), true).unwrap();
                 (completed, longest) = (completed + 1, longest.max(self.now - since));
             }
-            let mut verdicts = Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll()));
+            let mut verdicts = Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll(|_| COMPARE)));
             while self.scheduler.queued().0 < queued {
                 verdicts.extend(self.arrive(flow(1)));
             }
@@ -296,7 +307,7 @@ fn flows_that_fit_into_the_headroom_get_only_their_share() {
                     verdicts.extend(log.arrive(flow(id as u64)));
                 }
             }
-            verdicts.extend(std::iter::from_fn(|| log.scheduler.poll()));
+            verdicts.extend(std::iter::from_fn(|| log.scheduler.poll(|_| COMPARE)));
             for verdict in verdicts.drain(..) {
                 let Verdict::Admit(token) = verdict else {
                     panic!("a write was refused")
@@ -357,7 +368,7 @@ fn throttle_follows_its_signals_and_never_stops_writes() {
 fn only_writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_window() {
     let mut log = FloodedLog::new(100 * SECOND);
     log.run(3);
-    assert_eq!(log.scheduler.poll(), None);
+    assert_eq!(log.scheduler.poll(|_| COMPARE), None);
     // The three that wait arrived within the first second, and have five.
     log.scheduler.update(log.signals, 4900 * MS);
     assert!(log.scheduler.take_late().is_empty(), "they can still finish");
@@ -365,7 +376,7 @@ fn only_writes_near_their_deadline_are_refused_and_a_new_leader_empties_the_wind
     log.now = 6 * SECOND;
     log.signals.leader = 2;
     log.scheduler.update(log.signals, log.now);
-    assert!((0..3).all(|_| matches!(log.scheduler.poll(), Some(Verdict::Refuse(_)))));
+    assert!((0..3).all(|_| matches!(log.scheduler.poll(|_| COMPARE), Some(Verdict::Refuse(_)))));
     assert!(matches!(log.arrive(flow(1)), Some(Verdict::Admit(_))));
 }
 
@@ -375,6 +386,76 @@ fn silent_log_takes_two_wal_batches_whatever_the_window_has_learned() {
     log.run(1000);
     let (admitted, cost) = (log.in_flight.len() as u64, CALL_COST_BYTES + 10_000);
     assert_eq!(admitted, WINDOW_SILENCE_BYTES_MAX.div_ceil(cost));
+}
+
+impl FloodedLog {
+    /// Completes the write `token`, and returns the writes that are admitted in its place.
+    fn complete(&mut self, token: u64) -> Vec<u64> {
+        self.scheduler.completed((0, token), true).unwrap();
+        let admitted = |verdict| match verdict {
+            Verdict::Admit(token) => token,
+            Verdict::Refuse(token) => panic!("write {token} was refused"),
+        };
+        Vec::from_iter(std::iter::from_fn(|| self.scheduler.poll(|_| COMPARE)).map(admitted))
+    }
+}
+
+#[test]
+fn cheap_write_passes_the_costly_writes_of_any_number_of_flows() {
+    let mut log = FloodedLog::new(MS);
+    assert_eq!(log.arrive_costing(flow(0), COMPARE), Some(Verdict::Admit(1)));
+    (1..100).for_each(|id| assert_eq!(log.arrive_costing(flow(id), COMPARE), None));
+    assert_eq!(log.arrive(flow(1)), None);
+    assert_eq!(log.complete(1), [101, 2]);
+}
+
+#[test]
+fn costly_writes_get_half_of_the_log_beside_a_flood() {
+    let mut log = FloodedLog::new(MS);
+    let mut in_flight = VecDeque::from([1]);
+    for _ in 0..10 {
+        log.arrive_costing(flow(0), COMPARE);
+    }
+    (0..2000).for_each(|_| assert_eq!(log.arrive(flow(1)), None));
+    let mut cheap = 0;
+    while let Some(token) = in_flight.pop_front().filter(|token| *token != 10) {
+        cheap += u64::from(token > 10);
+        in_flight.extend(log.complete(token));
+    }
+    let cost = |cost: WriteCost| cost.total(10_000);
+    assert_eq!(cheap, 9 * cost(COMPARE).div_ceil(cost(WriteCost::default())));
+}
+
+#[test]
+fn write_is_charged_what_it_costs_when_it_leaves_the_queue() {
+    let mut log = FloodedLog::new(MS);
+    let outdated = WriteCost {
+        work_bytes: 0,
+        ..COMPARE
+    };
+    log.arrive_costing(flow(0), COMPARE);
+    (0..10).for_each(|_| assert_eq!(log.arrive_costing(flow(0), outdated), None));
+    assert_eq!(log.complete(1), [2]);
+}
+
+#[test]
+fn write_holds_the_window_for_as_long_as_apply_is_busy() {
+    let mut log = FloodedLog::new(MS);
+    let long = WriteCost {
+        work_bytes: 2 * WINDOW_SILENCE_BYTES_MAX as usize,
+        ..COMPARE
+    };
+    log.arrive_costing(flow(0), long);
+    log.arrive_costing(flow(0), long);
+    for (is_applying, verdict) in [(true, None), (false, Some(Verdict::Admit(2)))] {
+        log.signals = Signals {
+            is_applying,
+            ..Signals::default()
+        };
+        log.scheduler.update(log.signals, SECOND);
+        assert!(log.scheduler.take_late().is_empty());
+        assert_eq!(log.scheduler.poll(|_| long), verdict);
+    }
 }
 
 #[test]
@@ -457,9 +538,9 @@ fn a_flow_for_each_write_does_not_evade_backpressure() {
 fn lost_writes_do_not_hold_the_window() {
     let mut log = FloodedLog::new(100 * SECOND);
     log.run(3);
-    assert_eq!(log.scheduler.poll(), None);
+    assert_eq!(log.scheduler.poll(|_| COMPARE), None);
     assert!(log.scheduler.take_late().is_empty());
-    assert!(matches!(log.scheduler.poll(), Some(Verdict::Admit(_))));
+    assert!(matches!(log.scheduler.poll(|_| COMPARE), Some(Verdict::Admit(_))));
 }
 
 #[test]

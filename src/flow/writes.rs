@@ -1,11 +1,12 @@
 //! Decides when each client write enters the log. It runs on the log core, so shares hold across all serve cores.
 
 use super::background::{BackgroundBudget, LoadMeter};
+use super::cost::WriteCost;
 use super::policy::Flow;
-use super::queue::FairQueue;
 use super::throttle::{WatchPressure, WriteThrottle};
 use super::wait::{Wait, WaitReason, is_too_late};
 use super::window::WriteWindow;
+use super::write_queue::WriteQueue;
 use crate::limits::PROPOSALS_PENDING_MAX;
 use crate::limits::{CALL_COST_BYTES, WINDOW_SILENCE_BYTES_MAX, WRITE_QUEUE_BYTES_MAX};
 use rustc_hash::FxHashMap;
@@ -41,6 +42,8 @@ pub struct Signals {
     /// The time between the starts of paced raft rounds, which is zero while they are not paced. `None` on a cluster's
     /// only member.
     pub round_spacing: Option<Duration>,
+    /// Whether committed entries wait for apply.
+    pub is_applying: bool,
 }
 
 /// A write that has stopped waiting.
@@ -59,14 +62,25 @@ type WriteId = (usize, u64);
 pub struct PendingWrite<T> {
     pub id: WriteId,
     pub write: T,
+    /// The length of its entry.
     pub bytes: usize,
+    pub cost: WriteCost,
     pub since: Duration,
     pub deadline: Duration,
 }
 
 impl<T> PendingWrite<T> {
-    fn cost(&self) -> u64 {
+    /// The memory that it takes in the queue.
+    fn size(&self) -> u64 {
         CALL_COST_BYTES + self.bytes as u64
+    }
+
+    fn total_cost(&self) -> u64 {
+        self.cost.total(self.bytes)
+    }
+
+    fn is_costly(&self) -> bool {
+        self.cost.is_costly(self.bytes)
     }
 
     /// Whether the write has used three quarters of its time, and the rest is too short for a log of this latency.
@@ -79,6 +93,7 @@ impl<T> PendingWrite<T> {
 /// A write that was admitted.
 struct AdmittedWrite {
     cost: u64,
+    stored_bytes: usize,
     /// Whether its cost still counts against the window.
     holds_window: bool,
     admitted_at: Duration,
@@ -87,10 +102,11 @@ struct AdmittedWrite {
 
 /// The writes of one member's clients that wait or are in flight.
 pub struct WriteScheduler<T> {
-    queue: FairQueue<PendingWrite<T>>,
-    queued_cost: u64,
+    queue: WriteQueue<PendingWrite<T>>,
+    queued_bytes: u64,
     in_flight: FxHashMap<WriteId, AdmittedWrite>,
     in_flight_cost: u64,
+    in_flight_stored_bytes: usize,
     /// When the log last completed a write, or had none.
     progressed_at: Duration,
     window: WriteWindow,
@@ -99,22 +115,25 @@ pub struct WriteScheduler<T> {
     reason: WaitReason,
     load: LoadMeter,
     leader: u64,
+    is_applying: bool,
     now: Duration,
 }
 
 impl<T> Default for WriteScheduler<T> {
     fn default() -> WriteScheduler<T> {
         WriteScheduler {
-            queue: FairQueue::default(),
-            queued_cost: 0,
+            queue: WriteQueue::default(),
+            queued_bytes: 0,
             in_flight: FxHashMap::default(),
             in_flight_cost: 0,
+            in_flight_stored_bytes: 0,
             progressed_at: Duration::ZERO,
             window: WriteWindow::default(),
             throttle: WriteThrottle::default(),
             reason: WaitReason::Wal,
             load: LoadMeter::default(),
             leader: 0,
+            is_applying: false,
             now: Duration::ZERO,
         }
     }
@@ -132,16 +151,18 @@ impl<T> WriteScheduler<T> {
         if signals.leader != 0 && std::mem::replace(&mut self.leader, signals.leader) != signals.leader {
             self.window = WriteWindow::default();
             self.in_flight.clear();
-            self.in_flight_cost = 0;
+            (self.in_flight_cost, self.in_flight_stored_bytes) = (0, 0);
         }
         self.window.round_spacing = signals.round_spacing;
+        self.is_applying = signals.is_applying;
     }
 
     /// Takes a new write. Returns `None` if it has to wait. Unless `has_capacity`, the log takes no write now.
     pub fn arrive(&mut self, flow: Flow, write: PendingWrite<T>, has_capacity: bool) -> Option<Verdict<T>> {
         // A flow with nothing queued has headroom in the window and in the queue. All writes of a busy client may fit
         // into that headroom, so beyond a burst its flow bypasses the queue only within its share.
-        let is_light = !self.queue.contains(flow);
+        let is_costly = write.is_costly();
+        let is_light = !self.queue.contains(flow, is_costly);
         if is_light && !self.queue.is_empty() {
             self.window.expect_light_flow(self.now);
         }
@@ -149,22 +170,24 @@ impl<T> WriteScheduler<T> {
         let is_open = has_capacity && self.throttle.reason().is_none();
         let fits =
             || is_below(self.window.in_flight, self.window.size) || is_below(self.in_flight_cost, self.silence_bytes());
-        if is_open && is_light && fits() && self.queue.try_bypass(flow, write.cost(), self.window.size / 2) {
-            self.throttle.admitted(write.cost());
+        let burst = self.window.size / 2;
+        if is_open && is_light && fits() && self.queue.try_bypass(flow, is_costly, write.total_cost(), burst) {
+            self.throttle.admitted(write.cost.written(write.bytes));
             return Some(self.admit(write.since, write));
         }
         let has_space = is_below(self.queue.len() as u64, PROPOSALS_PENDING_MAX as u64 / 2);
-        if !has_space || !is_below(self.queued_cost, WRITE_QUEUE_BYTES_MAX) {
+        if !has_space || !is_below(self.queued_bytes, WRITE_QUEUE_BYTES_MAX) {
             return Some(Verdict::Refuse(write.write));
         }
-        self.queued_cost += write.cost();
-        self.queue.push(flow, 0, write);
+        self.queued_bytes += write.size();
+        self.queue.push(flow, is_costly, write);
         self.assert_consistent();
         None
     }
 
-    /// The next queued write that has stopped waiting.
-    pub fn poll(&mut self) -> Option<Verdict<T>> {
+    /// The next queued write that has stopped waiting. `estimate` gives the present cost of a write whose cost is
+    /// variable, because the writes before it may have changed the store.
+    pub fn poll(&mut self, estimate: impl FnOnce(&mut T) -> WriteCost) -> Option<Verdict<T>> {
         if !self.is_window_open() {
             self.reason = WaitReason::Wal;
             return None;
@@ -172,19 +195,23 @@ impl<T> WriteScheduler<T> {
         let (now, throttled) = (self.now, self.throttle.reason());
         let popped = (self.queue)
             .pop_if(|write| throttled.is_none() || self.throttle.is_overdue(now.saturating_sub(write.since)));
-        let Some((flow, write)) = popped else {
+        let Some((flow, mut write)) = popped else {
             self.reason = throttled.unwrap_or(self.reason);
             return None;
         };
-        self.queued_cost -= write.cost();
+        self.queued_bytes -= write.size();
         if write.is_too_late(self.window.expected_latency(), now) {
             return Some(Verdict::Refuse(write.write));
         }
-        self.queue.charge(flow, write.cost());
+        let was_costly = write.is_costly();
+        if write.cost.is_variable {
+            write.cost = estimate(&mut write.write);
+        }
+        self.queue.charge(flow, was_costly, write.total_cost());
         match throttled {
             // An overdue write is not charged to the throttle, or it would use up the rate of the other flows.
             Some(reason) => self.reason = reason,
-            None => self.throttle.admitted(write.cost()),
+            None => self.throttle.admitted(write.cost.written(write.bytes)),
         }
         Some(self.admit(now, write))
     }
@@ -209,14 +236,16 @@ impl<T> WriteScheduler<T> {
             time: now.saturating_sub(write.since),
             reason: self.reason,
         };
-        let cost = write.cost();
+        let (cost, stored_bytes) = (write.total_cost(), write.cost.stored_bytes);
         if self.in_flight_cost == 0 {
             self.progressed_at = now;
         }
         self.window.admitted(cost);
         self.in_flight_cost += cost;
+        self.in_flight_stored_bytes += stored_bytes;
         let admitted = AdmittedWrite {
             cost,
+            stored_bytes,
             holds_window: true,
             admitted_at: now,
             wait,
@@ -230,6 +259,7 @@ impl<T> WriteScheduler<T> {
     pub fn completed(&mut self, id: WriteId, is_applied: bool) -> Option<Wait> {
         let write = self.in_flight.remove(&id)?;
         self.in_flight_cost -= write.cost;
+        self.in_flight_stored_bytes -= write.stored_bytes;
         self.window.in_flight -= u64::from(write.holds_window) * write.cost;
         if is_applied {
             self.progressed_at = self.now;
@@ -243,7 +273,8 @@ impl<T> WriteScheduler<T> {
     pub fn take_late(&mut self) -> Vec<T> {
         let (latency, now) = (self.window.expected_latency(), self.now);
         // A write that was lost, or that a snapshot contains, ends only when it times out. It must not hold the window.
-        for write in self.in_flight.values_mut() {
+        // While apply is busy, a write may merely be slow, and releasing it would admit more than apply completes.
+        for write in self.in_flight.values_mut().filter(|_| !self.is_applying) {
             if now >= write.admitted_at + WINDOW_HOLD_TIME.max(2 * latency) && std::mem::take(&mut write.holds_window) {
                 self.window.in_flight -= write.cost;
             }
@@ -259,7 +290,7 @@ impl<T> WriteScheduler<T> {
     /// Removes the queued writes that `is_taken` accepts.
     pub fn take_if(&mut self, is_taken: impl Fn(&PendingWrite<T>) -> bool) -> Vec<T> {
         let expired = self.queue.expire(is_taken);
-        self.queued_cost -= expired.iter().map(|write| write.cost()).sum::<u64>();
+        self.queued_bytes -= expired.iter().map(PendingWrite::size).sum::<u64>();
         self.assert_consistent();
         expired.into_iter().map(|write| write.write).collect()
     }
@@ -272,8 +303,8 @@ impl<T> WriteScheduler<T> {
         );
         debug_assert_eq!(
             self.queue.is_empty(),
-            self.queued_cost == 0,
-            "only queued writes have a queued cost"
+            self.queued_bytes == 0,
+            "only queued writes take memory in the queue"
         );
         debug_assert!(
             self.window.in_flight <= self.in_flight_cost,
@@ -293,9 +324,14 @@ impl<T> WriteScheduler<T> {
         (!self.queue.is_empty()).then(|| self.now + interval())
     }
 
-    /// The number of writes that wait, and their cost in bytes.
+    /// The number of writes that wait, and their memory.
     pub fn queued(&self) -> (usize, u64) {
-        (self.queue.len(), self.queued_cost)
+        (self.queue.len(), self.queued_bytes)
+    }
+
+    /// The bytes that the admitted writes are expected to store.
+    pub fn in_flight_stored_bytes(&self) -> usize {
+        self.in_flight_stored_bytes
     }
 
     /// The size of the write window, in bytes.

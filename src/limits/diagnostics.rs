@@ -1,4 +1,6 @@
-//! Limits for usage scans, load accounting and the audit log.
+//! Limits for usage scans, load accounting, the log and the audit log.
+
+use std::time::Duration;
 
 /// Key prefixes or clients that a load measurement tracks at once, per serve core and in its response.
 pub const LOAD_ROWS_MAX: usize = 512;
@@ -39,3 +41,12 @@ pub(crate) const AUDIT_FIELD_BYTES_MAX: usize = 48;
 // An operation has at most four fields. Half of a line remains for the texts.
 const _: () = assert!(AUDIT_OPERATIONS_MAX * 4 * AUDIT_FIELD_BYTES_MAX < AUDIT_LINE_BYTES_MAX / 2);
 const _: () = assert!(AUDIT_REFUSAL_OPERATIONS_MAX * 4 * AUDIT_FIELD_BYTES_MAX < AUDIT_REFUSAL_BYTES_MAX / 2);
+
+/// The log lines that may wait for one output. Further ones are dropped.
+pub(crate) const LOG_QUEUE_LINES: usize = 4096;
+/// The total size of the log lines that may wait for one output.
+pub(crate) const LOG_QUEUE_BYTES: usize = 2 << 20;
+/// The part of that size which only errors may use, so that the cause of an exit still finds room.
+pub(crate) const LOG_QUEUE_ERROR_BYTES: usize = LOG_QUEUE_BYTES / 16;
+/// How long an exit waits for the outputs to take the last log lines.
+pub(crate) const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -73,8 +73,7 @@ pub(crate) const API_FORWARDS: usize = 1024;
 pub(crate) const API_RENEWERS: usize = 65_536;
 /// Requests per serve core that may wait for this member to catch up, or to apply the login that issued their token.
 pub(crate) const API_DELAYED_REQUESTS: usize = 4096;
-/// Request bytes that each serve core buffers for [`API_DELAYED_REQUESTS`], and as many again while it waits for
-/// clients to half-close their gRPC streams.
+/// Request bytes that each serve core buffers for [`API_DELAYED_REQUESTS`].
 pub(crate) const API_HELD_BYTES: usize = 16 << 20;
 /// Key-values that a range request returns without spawning a task. A larger range runs as a task.
 pub(crate) const API_DIRECT_ROWS: usize = 16;

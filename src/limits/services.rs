@@ -7,9 +7,6 @@ pub(crate) const TASK_REQUEST_BYTES_MAX: usize = 64 << 20;
 pub(crate) const OPEN_TASK_REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A request up to this size is smaller than its task, and is not counted. So ordinary logins and locks always pass.
 pub(crate) const TASK_REQUEST_BYTES_FREE: usize = 2 << 10;
-/// A serve core accepts one watch for this many bytes of the memory budget. A watch takes more than that, so the limit
-/// is reached only after watches have outgrown the budget.
-pub(crate) const BUDGET_BYTES_PER_WATCH: u64 = 256;
 /// The most peer URLs of one member. Probes try them in turn.
 pub(crate) const MEMBER_URLS_MAX: usize = 64;
 /// The total length of one member's peer URLs. Each status query copies them.

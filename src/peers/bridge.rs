@@ -110,8 +110,8 @@ impl RaftTransportBridge {
     ) -> RaftTransportBridge {
         let link = Rc::new(LogCoreLink::new(mailboxes.events));
         let directory = page_file.parent().unwrap_or(Path::new(".")).to_path_buf();
-        if difference::is_recorded(&directory) {
-            link.send(TransportEvent::DifferenceRecorded);
+        if let Some(difference) = difference::recorded(&directory) {
+            link.send(TransportEvent::DifferenceRecorded(difference));
         }
         let installer = Rc::new(SnapshotInstaller::new(link.clone(), directory, compression));
         let native = NativeSnapshots::start(installer.clone(), counters.clone(), page_file.to_path_buf());
@@ -167,9 +167,9 @@ impl RaftTransportBridge {
                     }
                 }
                 TransportCommand::CompareHashes(request) => compare_hashes(request, self.transport.peers()),
-                TransportCommand::RecordDifference(differs) => {
+                TransportCommand::RecordDifference(found) => {
                     let directory = self.native.installer.directory.clone();
-                    serve::spawn(serve::run_blocking(move || difference::record(&directory, differs)));
+                    serve::spawn(serve::run_blocking(move || difference::record(&directory, found)));
                 }
                 TransportCommand::Checkpoint(report) => self.native.reported(&report),
                 TransportCommand::SnapshotDecided(decision) => self.native.installer.decided(decision),

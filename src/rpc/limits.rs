@@ -114,3 +114,9 @@ pub(crate) const GRPC_ASSEMBLY_BYTES: usize = 64 << 20;
 pub(crate) const GRPC_COMPRESSED_BYTES: usize = 256 << 10;
 /// Initial allocation for a message that spans frames. The buffer grows only as bytes arrive.
 pub(crate) const GRPC_ASSEMBLY_FIRST_BYTES: usize = 65_536;
+/// The memory of a slot in a connection's tables of streams and calls. The tables shrink only when they are empty.
+pub(crate) const GRPC_SLOT_BYTES: usize = 384;
+/// The slots that an idle connection keeps.
+pub const GRPC_SLOTS_KEPT: usize = 64;
+/// The memory that the services keep for any open call, apart from its metadata.
+pub(crate) const GRPC_CALL_BYTES: usize = 640;

@@ -39,7 +39,7 @@ impl AuditLog {
     pub(super) fn start(config: &AuditConfig, cores: &[Doorbell]) -> io::Result<(AuditLog, Vec<Auditor>)> {
         // Renaming a device, a pipe or a link such as /dev/stdout would not rotate anything.
         let is_special = fs::symlink_metadata(&config.path).is_ok_and(|metadata| !metadata.is_file());
-        let file = LogFile::open_private(&config.path, Some(config.rotation).filter(|_| !is_special))?;
+        let file = LogFile::open(&config.path, Some(config.rotation).filter(|_| !is_special))?;
         let (doorbell, counters) = (Doorbell::new("audit")?, Arc::<AuditCounters>::default());
         let mailboxes = cores.iter().map(|core| mailbox([AUDIT_MAILBOX], &doorbell, core));
         let (senders, records): (Vec<_>, Vec<_>) = mailboxes.unzip();

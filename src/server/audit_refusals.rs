@@ -91,7 +91,7 @@ impl RefusalOverflowFile {
     fn try_write(&mut self, lines: &str) -> io::Result<()> {
         let file = match &mut self.file {
             Some(file) => file,
-            closed => closed.insert(LogFile::open_private(&self.path, Some(self.rotation))?),
+            closed => closed.insert(LogFile::open(&self.path, Some(self.rotation))?),
         };
         file.follow_path();
         if self.error.is_some() {

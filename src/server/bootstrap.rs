@@ -27,7 +27,7 @@ pub(crate) struct MemberBootstrapPlan {
     pub identity: Option<Identity>,
     /// The members of a new cluster, including this one. Empty when joining or restarting.
     pub initial_members: Vec<Member>,
-    /// Whether `ringctl recover` has asked for `--force-new-cluster`.
+    /// Whether to remove all other members, for `ringctl recover` or `--force-new-cluster`.
     pub forces_new_cluster: bool,
 }
 

@@ -199,7 +199,7 @@ impl ServeCores {
         let mut observers = cores
             .start_observers(&config.diagnostics, &doorbells, &mut settings)?
             .into_iter();
-        let net = net_options(config, security, server.memory.pool());
+        let net = net_options(config, security, server.memory.pool(), roles.serve.len());
         let serving = Arc::new(AtomicUsize::new(roles.serve.len()));
         for (number, role) in roles.serve.iter().enumerate() {
             let doorbell = doorbells[number].clone();
@@ -305,12 +305,12 @@ pub(super) fn stop(stops: &[ServeCoreStopHandle], serving: Vec<ServeCore>) {
 /// The enabled corruption checks and their intervals.
 fn corruption_checks(config: &Config) -> CorruptionChecks {
     let periodic = Some(config.integrity.corrupt_check_time).filter(|time| !time.is_zero());
-    let compactions = config.gates.is_enabled("CompactHashCheck");
     CorruptionChecks {
         periodic,
-        compactions: compactions.then_some(config.integrity.compact_hash_check_time),
+        compactions: config.integrity.compact_hash_check_time,
+        raises_alarm: config.gates.is_enabled("CompactHashCheck"),
         scrub: Some(config.integrity.scrub_interval).filter(|interval| !interval.is_zero()),
-        may_repair: config.repair_limit() > 0,
+        may_repair: config.integrity.self_repair_limit > 0,
     }
 }
 
@@ -401,9 +401,16 @@ fn start_corruption_checks(
     if let Some(interval) = corruption_checks.periodic {
         serve::spawn(corruption::monitor(handle.clone(), interval));
     }
-    if let Some(interval) = corruption_checks.compactions {
-        serve::spawn(corruption::monitor_compactions(handle.clone(), interval));
-    }
+    let CorruptionChecks {
+        compactions,
+        raises_alarm,
+        ..
+    } = corruption_checks;
+    serve::spawn(corruption::monitor_compactions(
+        handle.clone(),
+        compactions,
+        raises_alarm,
+    ));
 }
 
 /// Periodically runs watch timers and times out expired requests.
@@ -576,7 +583,7 @@ fn metrics_sources(config: &Config, cores: usize) -> MetricsSources {
     }
 }
 
-fn net_options(config: &Config, security: &TlsContexts, pool: &Pool) -> net::ConnectionOptions {
+fn net_options(config: &Config, security: &TlsContexts, pool: &Pool, serve_cores: usize) -> net::ConnectionOptions {
     let keepalive = http::Keepalive {
         minimum_time: config.connections.keepalive_min_time,
         ..http::Keepalive::pinging(
@@ -603,6 +610,7 @@ fn net_options(config: &Config, security: &TlsContexts, pool: &Pool) -> net::Con
         max_body: max_body as u64,
         connections: CONNECTIONS_PER_CORE,
         pool: pool.clone(),
+        serve_cores,
         listeners: security.listeners(&config.tls, &config.listeners),
     }
 }

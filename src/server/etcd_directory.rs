@@ -104,6 +104,6 @@ fn log_outcome(outcome: &EtcdImportOutcome, quota_bytes: Option<u64>, took: Dura
         saved_database = %summary.saved[0].display(),
         saved_wal = %summary.saved[1].display(),
         ?took,
-        "imported etcd's data directory; etcd's files are saved and can be removed"
+        "imported etcd's data directory; etcd's files are saved until the next compaction"
     );
 }

@@ -1,16 +1,22 @@
 //! A log file with rotation like that of etcd's logger (lumberjack). A full file is renamed with a timestamp, for
 //! example from `ringd.log` to `ringd-2026-01-02T15-04-05.000.log`, and old files are compressed and removed.
+//!
+//! Logs name keys and users, so only their owner can read them, and the group to which an operator has opened one.
 
 use flate2::{Compression, write::GzEncoder};
+use ringd_base::io::file_system::FileSystem;
 use ringd_config::log::LogRotation;
 use ringd_rpc::http::date::utc;
-use std::fs::{self, File};
+use ringd_runtime::reactor::disk::OsFileSystem;
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const PRIVATE: u32 = 0o600;
 
 /// An open log file.
 pub(crate) struct LogFile {
@@ -18,10 +24,8 @@ pub(crate) struct LogFile {
     file: File,
     length: u64,
     rotation: Option<LogRotation>,
-    /// The permissions of new files, before the umask.
-    mode: u32,
-    /// The thread that has reported a failed rotation. Further failures are not reported until the file is replaced.
-    rotation_report: Option<JoinHandle<()>>,
+    /// Whether a failed rotation has been reported. Further failures are not reported until the file is replaced.
+    has_reported_rotation: bool,
     /// Whether a failure of [`LogFile::follow_path`] has been reported since that function last succeeded.
     has_reported_lost_path: bool,
 }
@@ -29,34 +33,29 @@ pub(crate) struct LogFile {
 impl LogFile {
     /// Opens the file for appending, creating it and its directory if needed.
     pub(super) fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<LogFile> {
-        LogFile::open_with_mode(path, rotation, 0o666)
-    }
-
-    /// Like [`LogFile::open`], but only the owner can read the files that are created.
-    pub(super) fn open_private(path: &Path, rotation: Option<LogRotation>) -> io::Result<LogFile> {
-        LogFile::open_with_mode(path, rotation, 0o600)
-    }
-
-    fn open_with_mode(path: &Path, rotation: Option<LogRotation>, mode: u32) -> io::Result<LogFile> {
         if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory)?;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
-        let file = File::options().create(true).append(true).mode(mode).open(path)?;
-        let length = file.metadata()?.len();
+        let file = File::options().create(true).append(true).mode(PRIVATE).open(path)?;
+        let found = file.metadata()?;
+        // A link such as /dev/stdout leads to a file that is somebody else's business.
+        if found.is_file() && found.mode() & 0o007 != 0 && !path.is_symlink() {
+            // Only the owner may change the mode, and another owner has chosen it.
+            let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
+        }
+        let length = found.len();
         Ok(LogFile {
             path: path.to_path_buf(),
             file,
             length,
             rotation,
-            mode,
-            rotation_report: None,
+            has_reported_rotation: false,
             has_reported_lost_path: false,
         })
     }
 
     /// Opens the path again if the file was moved or deleted, and notices if it was truncated, as logrotate does.
-    /// If that fails, the lines go to the file that is still open. The failure is logged, so the logger must not call
-    /// this function for its own files.
+    /// If that fails, the lines go to the file that is still open.
     pub(super) fn follow_path(&mut self) {
         let result = self.reopen_if_moved();
         let was_reported = std::mem::replace(&mut self.has_reported_lost_path, result.is_err());
@@ -72,7 +71,7 @@ impl LogFile {
         self.length = open.len();
         let is_same = |found: fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
         if open.is_file() && !fs::metadata(&self.path).is_ok_and(is_same) {
-            *self = LogFile::open_with_mode(&self.path, self.rotation, self.mode)?;
+            *self = LogFile::open(&self.path, self.rotation)?;
         }
         Ok(())
     }
@@ -84,9 +83,11 @@ impl LogFile {
             .rotation
             .filter(|rotation| length > rotation.bytes_max && self.length > 0)
             && let Err(error) = self.rotate(rotation)
+            && !std::mem::replace(&mut self.has_reported_rotation, true)
         {
             // The line goes to the current file, and the next line tries the rotation again.
-            self.report_failed_rotation(error);
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "failed to rotate a log file; writing to the current one");
         }
         let written = self.file.write_all(line);
         // Failed writes must not count, or a full disk would rotate the old files away.
@@ -100,37 +101,28 @@ impl LogFile {
     fn rotate(&mut self, rotation: LogRotation) -> io::Result<()> {
         let backups = RotatedFiles::of(&self.path);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        match fs::rename(&self.path, backups.path(now)) {
+        let rotated = backups.path(now);
+        match fs::rename(&self.path, &rotated) {
             // An earlier rotation may have renamed the file, and then failed to open the next one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
-        *self = LogFile::open_with_mode(&self.path, Some(rotation), self.mode)?;
+        *self = LogFile::open(&self.path, Some(rotation))?;
+        inherit_group_access(&rotated, &self.path);
         // Compression is slow, so do not block logging on it.
         // If no thread can be spawned, the next rotation cleans up these files too.
-        let _ = helper_thread().spawn(move || backups.clean_up(rotation, now));
+        let thread = thread::Builder::new().name("log-files".to_string());
+        let _ = thread.spawn(move || backups.clean_up(rotation, now));
         Ok(())
-    }
-
-    /// Logs the first of a series of failed rotations. Another thread does that, because the caller may be the logger,
-    /// which holds the lock of this very file.
-    fn report_failed_rotation(&mut self, error: io::Error) {
-        if self.rotation_report.is_some() {
-            return;
-        }
-        let path = self.path.clone();
-        let logger = tracing::dispatcher::get_default(tracing::Dispatch::clone);
-        let report = move || {
-            let _default = tracing::dispatcher::set_default(&logger);
-            tracing::warn!(path = %path.display(), %error, "failed to rotate a log file; writing to the current one");
-        };
-        // If no thread can be spawned, the next failure is reported instead.
-        self.rotation_report = helper_thread().spawn(report).ok();
     }
 }
 
-fn helper_thread() -> thread::Builder {
-    thread::Builder::new().name("log-files".to_string())
+/// Keeps a log readable for the group that could read its predecessor, such as that of a log shipper.
+fn inherit_group_access(predecessor: &Path, path: &Path) {
+    if fs::metadata(predecessor).is_ok_and(|found| found.mode() & 0o047 == 0o040) {
+        // After a failure the file stays private.
+        let _ = OsFileSystem.copy_ownership(predecessor, path, PRIVATE);
+    }
 }
 
 /// The rotated files of a log.
@@ -225,7 +217,8 @@ fn compress(path: &Path) -> io::Result<()> {
     compressed.push(".gz");
     let mut options = File::options();
     options.write(true).create(true).truncate(true);
-    let file = options.mode(fs::metadata(path)?.mode()).open(&compressed)?;
+    let file = options.mode(PRIVATE).open(&compressed)?;
+    inherit_group_access(path, compressed.as_ref());
     let mut encoder = GzEncoder::new(file, Compression::default());
     let written = io::copy(&mut File::open(path)?, &mut encoder).and_then(|_| encoder.finish());
     match written {
@@ -294,13 +287,8 @@ mod tests {
         let mut file = LogFile::open(&path, Some(ROTATION)).unwrap();
         let log = ringd_engine::logged::logged(|| {
             file.write(b"first line\n").unwrap();
-            assert!(file.rotation_report.is_none());
             file.write(b"2\n").unwrap();
-            let reporter = file.rotation_report.as_ref().unwrap().thread().id();
             file.write(b"3\n").unwrap();
-            let last = file.rotation_report.take().unwrap();
-            assert_eq!(last.thread().id(), reporter);
-            last.join().unwrap();
         });
         assert_eq!(log.matches("failed to rotate a log file").count(), 1, "{log}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "first line\n2\n3\n");

@@ -4,6 +4,8 @@
 //! parts separated by tabs, with the fields as an object at the end. Times are in UTC. An event is always one line of
 //! printable characters, whatever text clients and peers supply.
 
+pub use super::log_outputs::{flush, print_error};
+
 use super::log_outputs::{LogOutputOpenError, LogWriters};
 use ringd_base::memory::Class;
 use ringd_config::log::{LogConfig, LogLevel};
@@ -23,7 +25,7 @@ use tracing_subscriber::registry::LookupSpan;
 /// The `target` of an error that ends the process. It is logged at zap's level `fatal`, which `tracing` lacks.
 pub const FATAL: &str = "fatal";
 
-/// Installs the global logger. Call once.
+/// Installs the global logger. Call it once, and [`flush`] before the process exits.
 pub fn start(log: &LogConfig) -> Result<(), LogOutputOpenError> {
     let level = match log.level {
         LogLevel::Debug => LevelFilter::DEBUG,
@@ -32,7 +34,7 @@ pub fn start(log: &LogConfig) -> Result<(), LogOutputOpenError> {
         LogLevel::Error => LevelFilter::ERROR,
     };
     let outputs = LogWriters::open(log)?;
-    // Otherwise a failed write is reported on stderr, which panics if stderr is on the same full disk.
+    // The library would print its own errors directly to standard error, which may block.
     tracing_subscriber::fmt()
         .log_internal_errors(false)
         .with_max_level(level)

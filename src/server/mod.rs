@@ -26,16 +26,18 @@ mod discovery;
 mod etcd_directory;
 mod log_file;
 mod log_outputs;
+mod log_queue;
 mod log_thread;
 pub mod logging;
 mod peer_certificates;
 mod preflight;
+mod recovery;
 mod repairs;
 mod resources;
 mod root_password;
 mod security;
 mod spans;
-mod systemd;
+pub mod systemd;
 pub mod tcp_gateway;
 mod thread_stats;
 mod unary_call;
@@ -240,12 +242,7 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
     let budget = memory.current();
     logging::log_configuration(config);
     let termination = block_signals()?;
-    let mut available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
-    if !config.resources.cpus.is_empty() {
-        available = available.restrict(&config.resources.cpus)?;
-        // Threads that are started from now on inherit this CPU affinity mask.
-        CpuSet::of(&available.cpus).pin_this_thread();
-    }
+    let available = select_cpus(config)?;
     start_allocator(memory.clone())?;
     let roles = assign(
         (config.resources.cores > 0).then_some(config.resources.cores),
@@ -280,11 +277,12 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         }
         None => begin_bootstrap(config, &security, listeners)?,
     };
-    let Some(bootstrap) = determine_bootstrap(search, &events, &event_receiver)? else {
+    let Some(mut bootstrap) = determine_bootstrap(search, &events, &event_receiver)? else {
         return Ok(());
     };
     let _locks = locks.map_or_else(|| lock(&config.directories), Ok)?;
     etcd_directory::upgrade_layout(&config.directories)?;
+    bootstrap.forces_new_cluster = bootstrap.identity.is_none() && recovery::is_due(config)?;
     let imported = ringd_engine::conversion::imported_from(OsFileSystem, &config.directories.data)?;
     let server = Server {
         config,
@@ -302,6 +300,16 @@ pub fn run(config: &Config) -> Result<(), ServerError> {
         Some(assembly) => assembly::conclude(assembly, result, &server.event_receiver),
         None => result,
     }
+}
+
+/// Confines the calling thread and its future threads to `--cpus`, and returns the CPUs that the member may use.
+pub fn select_cpus(config: &Config) -> Result<AvailableCpus, ServerError> {
+    let mut available = AvailableCpus::of_this_process().map_err(system("read the CPU affinity mask"))?;
+    if !config.resources.cpus.is_empty() {
+        available = available.restrict(&config.resources.cpus)?;
+        CpuSet::of(&available.cpus).pin_this_thread();
+    }
+    Ok(available)
 }
 
 /// Takes the steps that a wrong flag can fail. They come first, so that such a mistake changes no file.
@@ -384,9 +392,8 @@ impl Server<'_> {
         doorbell: &Doorbell,
         shutdown: &Arc<Shutdown>,
     ) -> LogThread {
-        let recovers = bootstrap.forces_new_cluster;
         let mut boot = boot(self.config, &self.roles, &self.memory.current(), readers, bootstrap);
-        boot.repair.bumps_revision = recovers;
+        boot.repair.bumps_revision = !self.config.bootstrap.initial_contents.keeps_revisions;
         boot.pages.resident_growth_bytes = self.memory.largest_expected().ceiling(Class::Caches);
         if let Some(hold) = &self.version_hold {
             boot.cluster_version = hold.version.to_string();
@@ -403,7 +410,7 @@ impl Server<'_> {
             },
             repairs: RepairHistory {
                 directory: snap_directory(&self.config.directories.data),
-                limit: self.config.repair_limit(),
+                limit: self.config.integrity.self_repair_limit,
             },
             boot_cpus: self.roles.cpus(),
             boot,
@@ -411,13 +418,17 @@ impl Server<'_> {
             doorbell: doorbell.clone(),
             shutdown: shutdown.clone(),
             ready: Some(self.events.clone()),
+            tidying: None,
         }
     }
 
     /// Takes the steps between the log core's startup and its first message.
     fn commit_start(&self, member: &LogCoreHandles) -> Result<(), ServerError> {
-        // This runs without `auto` too, because an earlier process with `auto` may have left its markers.
-        assembly::volume(&self.config.directories).commit_start(&mut OsFileSystem.disk())?;
+        let volume = assembly::volume(&self.config.directories);
+        volume.record_force_flag(&mut OsFileSystem.disk(), self.config.bootstrap.force_new_cluster)?;
+        volume.commit_start(&mut OsFileSystem.disk())?;
+        let watching = recovery::watch(self.config, member.raft_status.clone(), self.events.clone());
+        watching.map_err(system("spawn the thread for `ringctl recover`"))?;
         let Some(assembly) = self.assembly.clone() else {
             return Ok(());
         };
@@ -643,7 +654,7 @@ fn boot(
             heartbeat_ticks: 1,
             pre_vote: config.raft.pre_vote,
             catchup_entries: config.storage.catchup_entries,
-            force_new_cluster: config.bootstrap.force_new_cluster || bootstrap.forces_new_cluster,
+            force_new_cluster: bootstrap.forces_new_cluster,
             wal: wal_options(config, budget, &disk),
             read_token: wal::TOKENS,
         },
@@ -656,6 +667,7 @@ fn boot(
             tick: config.raft.heartbeat_interval,
             election_timeout: config.raft.election_timeout,
             first_id: rand::random(),
+            started_at: repairs::unix_time(),
             learners_max: config.raft.learners_max,
             membership: config.membership,
             strict_reconfiguration: config.raft.strict_reconfiguration,
@@ -699,6 +711,7 @@ fn wal_options(config: &Config, budget: &MemoryBudget, disk: &DiskLimits) -> wal
         // Backpressure begins at half of this share, which leaves the other half for a batch's copy of the writes.
         slow_batch_bytes: budget.log_core.pending_max / 2,
         pad_batches: config.storage.wal_pad_batches,
+        end_file: Some(snap_directory(&config.directories.data).join(wal::DURABLE_END_FILE)),
         ..wal::Options::new(rand::random(), 0..wal::TOKENS)
     }
 }

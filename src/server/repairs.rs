@@ -10,7 +10,9 @@ use ringd_runtime::reactor::disk::OsFileSystem;
 use ringd_runtime::reactor::roles::CpuSet;
 use ringd_storage::wal::CORRUPT_SUFFIX;
 use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The period in which `--self-repair-limit` counts repairs.
@@ -68,7 +70,8 @@ impl RepairHistory {
     pub(super) fn record(&self, unix_time: Duration) {
         let repairs = self.repairs();
         let number = repairs.last().map_or(0, |(number, _)| *number).saturating_add(1);
-        if let Err(error) = File::create(self.path((number, unix_time.as_secs()))) {
+        let path = self.path((number, unix_time.as_secs()));
+        if let Err(error) = File::options().create(true).append(true).mode(0o600).open(path) {
             return tracing::warn!(%error, "failed to record the repair");
         }
         for repair in repairs.into_iter().rev().skip(self.limit.saturating_sub(1)) {
@@ -79,23 +82,34 @@ impl RepairHistory {
     }
 
     /// Ends the repairs of a member that is ready and has its entries again. Until then the corrupt files may have the
-    /// only copy of an entry. They are deleted in the background, except the newest if their disk has space to spare.
-    pub(super) fn conclude(&self, wal_directory: &Path) {
+    /// only copy of an entry. They are deleted, except the newest if their disk has space to spare.
+    ///
+    /// Join the returned thread before the next repair begins, or it could delete that repair's files.
+    pub(super) fn conclude(&self, wal_directory: &Path) -> Option<JoinHandle<()>> {
+        let history = self.clone();
+        let wal_directory = wal_directory.to_path_buf();
+        let run = move || {
+            CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
+            history.delete_leftovers(&wal_directory);
+        };
+        let warn =
+            |error: &std::io::Error| tracing::warn!(%error, "failed to spawn the thread that deletes corrupt files");
+        thread::Builder::new()
+            .name("tidy".to_string())
+            .spawn(run)
+            .inspect_err(warn)
+            .ok()
+    }
+
+    fn delete_leftovers(&self, wal_directory: &Path) {
         for name in names(&self.directory).filter(|name| name.starts_with(lost_term::PREFIX)) {
             if let Err(error) = fs::remove_file(self.directory.join(&name)) {
                 tracing::warn!(name, %error, "failed to delete the record of a lost log; retrying at the next startup");
             }
         }
-        if self.limit == 0 || self.repairs().is_empty() {
-            return;
-        }
-        let directories = [self.directory.clone(), wal_directory.to_path_buf()];
-        let tidy_all = move || {
-            CpuSet::of_this_process().iter().for_each(CpuSet::pin_this_thread);
-            directories.iter().for_each(|directory| tidy(directory));
-        };
-        if let Err(error) = std::thread::Builder::new().name("tidy".to_string()).spawn(tidy_all) {
-            tracing::warn!(%error, "failed to spawn the thread that deletes corrupt files");
+        if self.limit > 0 && !self.repairs().is_empty() {
+            tidy(&self.directory);
+            tidy(wal_directory);
         }
     }
 }

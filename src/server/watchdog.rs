@@ -6,7 +6,9 @@
 //! * The log core postpones lease expiries while a core is late, and hands over while a serve core is stuck.
 //! * The serve cores fail the probes. While the log core is stuck, they also send their clients away.
 //! * The acceptor gives a stuck serve core no connection.
+//! * systemd gets no more notifications, and restarts the member if the core stays stuck for `WatchdogSec=`.
 
+use super::systemd;
 use ringd_engine::log_core::mailbox::raft_status::SharedRaftStatus;
 use ringd_runtime::limits::{PROGRESS_SAMPLE_INTERVAL, STUCK_TIME_MIN};
 use ringd_runtime::reactor::activity::ThreadStats;
@@ -63,7 +65,7 @@ impl Watchdog {
             .with_if(MemberState::LogCoreStuck, self.is_log_core_stuck());
         let has_late_core = self.stats.threads().any(|(_, core)| !core.is(Progress::Advancing));
         self.raft_status.set_progress(stuck, has_late_core);
-        // Logging comes last, because the log's output may be what blocks the thread.
+        systemd::set_stuck(stuck != MemberStates::NONE);
         for (thread, activity) in changed {
             if activity.is(Progress::Stuck) {
                 let state = if activity.is_asleep() { "blocked" } else { "spinning" };
@@ -76,5 +78,12 @@ impl Watchdog {
                 tracing::warn!(thread, "a stuck thread has resumed");
             }
         }
+    }
+}
+
+impl Drop for Watchdog {
+    /// The process may outlive its cores, and nothing would revise the last verdict.
+    fn drop(&mut self) {
+        systemd::set_stuck(false);
     }
 }

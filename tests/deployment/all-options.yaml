@@ -20,7 +20,7 @@ tolerations: [{operator: Exists}]
 priorityClassName: system-cluster-critical
 serviceAccount: {name: default}
 preUpgradeJob: {podAnnotations: {a: b}}
-backup: {enabled: true, url: "s3://bucket/new", existingSecret: s3, extraArgs: [--full-interval=6h]}
+backup: {enabled: true, url: "s3://bucket/new", existingSecret: s3, recipients: [age1a], extraArgs: [--full-interval=6h]}
 startFromBackup: {enabled: true, url: "s3://bucket/old", existingSecret: s3, identitySecret: age, extraArgs: [--to-time=1h ago]}
 metrics:
   serviceMonitor: {enabled: true, additionalLabels: {release: prometheus}}

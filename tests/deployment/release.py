@@ -3,7 +3,7 @@
 import json
 
 from node import Node, Pod
-from tools import NAMESPACE, Json, certificate, render, wait_until
+from tools import NAMESPACE, RINGCTL, Json, certificate, render, run, wait_until
 
 # For debug builds on a busy machine.
 TEST_SETTINGS = {"ETCD_ELECTION_TIMEOUT": "5000", "ETCD_BCRYPT_COST": "4", "ETCD_MEMBER_STABLE_TIME": "1s"}
@@ -29,7 +29,11 @@ class Release:
         """Installs or upgrades the release, and waits until it is ready. Other values keep their last setting."""
         old = self.stateful_set if self.objects else {"replicas": 0}
         self.values |= values
-        self.objects = render(self.values, f"--is-upgrade={bool(self.objects)}", release=self.name)
+        flags = [f"--is-upgrade={bool(self.objects)}"]
+        if self.objects and "secureTransport" not in self.values.get("auth", {}).get("client", {}):
+            # With an apiserver, the chart looks this up itself.
+            flags.append(f"--set=auth.client.secureTransport={json.dumps('client-urls=https' in json.dumps(old))}")
+        self.objects = render(self.values, *flags, release=self.name)
         new = self.stateful_set
         # With an apiserver, the chart looks the size up and omits the hook itself.
         hooks = self.objects if new["replicas"] < old["replicas"] else {}
@@ -76,6 +80,11 @@ class Release:
             del self.node.claims[f"data-{self.name}-{ordinal}"]
         for ordinal in ordinals:
             self.start(ordinal)
+
+    def get_as_nobody(self, key: str) -> str:
+        """Reads a key over TLS, without credentials."""
+        flags = (f"--endpoints=https://{self[0].address}:2379", "--insecure-skip-tls-verify", "--command-timeout=30s")
+        return run(RINGCTL, *flags, "get", key)
 
     def voters(self) -> dict[str, int]:
         """The member IDs by name. Fails unless the members are exactly the replicas, and all vote."""

@@ -136,6 +136,16 @@ class ControlPlane(unittest.TestCase):
             self.kubectl("apply", "--filename=-", stdin=self.helm("template", "ringd", CHART, "--no-hooks"))
         self.assertEqual(self.kubectl(*query), generated)
 
+    def test_installation_gets_client_tls_and_an_upgrade_keeps_what_it_has(self) -> None:
+        query = ("get", "statefulset", "ringd", "--output=json")
+        own_peers = "--set=auth.peer.existingSecret=own"
+        self.upgrade(own_peers)
+        self.assertIn("--listen-client-urls=https://", self.kubectl(*query))
+        for setting, scheme in (("false", "http"), ("true", "https")):
+            self.upgrade(own_peers, f"--set=auth.client.secureTransport={setting}")
+            self.upgrade(own_peers, "--reset-values")
+            self.assertIn(f"--listen-client-urls={scheme}://", self.kubectl(*query))
+
     def test_upgrades_that_the_cluster_cannot_follow_are_refused(self) -> None:
         self.upgrade()
         self.kubectl("create", "secret", "generic", "line", "--from-literal=etcd-root-password=secret\r\n")

@@ -173,7 +173,8 @@ class Restores(InNamespace):
             self.sh(install)
         self.sh(f"{install} --set auth.rbac.rootPassword=secret")
         with self.assertRaisesRegex(CommandFailed, "user name is empty"):
-            self.sh(f"ringctl --endpoints {self.pods()[0]['status']['podIP']}:2379 --command-timeout 60s get key")
+            endpoint = f"https://{self.pods()[0]['status']['podIP']}:2379"
+            self.sh(f"ringctl --endpoints {endpoint} --insecure-skip-tls-verify --command-timeout 60s get key")
         self.sh(f"{uninstall}; {install}")
         self.await_cluster(1)
 
@@ -181,7 +182,7 @@ class Restores(InNamespace):
 class Upgrades(InNamespace):
     def test_rollback_undoes_client_tls_and_a_wrong_image(self) -> None:
         self.enter("rollback")
-        self.sh(f"{UPGRADE} --set replicaCount=1")
+        self.sh(f"{UPGRADE} --set replicaCount=1,auth.client.secureTransport=false")
         self.put()
         self.sh(f"{UPGRADE} --set auth.client.secureTransport=true")
         self.await_cluster(1)
@@ -215,13 +216,17 @@ class CachedNames(InNamespace):
 
 
 class Rendering(InNamespace):
+    def commands(self) -> str:
+        # With client TLS, a pod's variables name the endpoint, and this test reads through the Service.
+        return documented("kubectl apply").replace("secureTransport=true", "secureTransport=false")
+
     def apply(self, size: int) -> None:
-        command = documented("kubectl apply").splitlines()[-1]
+        command = self.commands().partition("\n")[2]
         self.sh(command.replace("$CHART", f"$CHART {SMALL} --set replicaCount={size}"))
 
     def test_shrinking_without_pruning_and_growing_again_leaves_one_ready_cluster(self) -> None:
         self.enter("rendering")
-        self.sh(documented("kubectl apply").replace("$CHART", f"$CHART {SMALL}"))
+        self.sh(self.commands().replace("$CHART", f"$CHART {SMALL}"))
         self.put()
         self.apply(1)
         self.wait("the last pod has no quorum", lambda: list(map(is_ready, self.pods())) == [False])

@@ -6,17 +6,21 @@ import unittest
 
 from node import Node, Pod
 from release import Release
-from tools import RINGCTL, CommandFailed, run, wait_until
+from tools import CommandFailed, wait_until
 
 MEMBERS_MAX = 5
 
 
 def start_load(release: Release, value_bytes: int = 256) -> Pod:
-    endpoints = ",".join(f"{release.host(ordinal)}:2379" for ordinal in range(MEMBERS_MAX))
+    endpoints = ",".join(f"https://{release.host(ordinal)}:2379" for ordinal in range(MEMBERS_MAX))
     password = release.node.secret(release.name)["etcd-root-password"]
     command = ["steady-client", f"--endpoints={endpoints}", f"--user=root:{password}", "--rate=20"]
     command.append(f"--value-bytes={value_bytes}")
-    load = Pod(release.node, "load", {"containers": [{"command": command}]})
+    container = {"command": command, "env": [{"name": "SSL_CERT_FILE", "value": "/etc/ringd/client/ca.crt"}]}
+    container["volumeMounts"] = [{"name": "client", "mountPath": "/etc/ringd/client"}]
+    volumes = release.stateful_set["template"]["spec"]["volumes"]
+    spec = {"containers": [container], "volumes": [each for each in volumes if each["name"] == "client"]}
+    load = Pod(release.node, "load", spec)
     wait_until("the load runs", lambda: "ready" in load.log())
     return load
 
@@ -31,7 +35,7 @@ class Lifecycle(unittest.TestCase):
             release = Release(node)
             release.apply(replicaCount=1)
             with self.assertRaisesRegex(CommandFailed, "user name is empty"):
-                run(RINGCTL, f"--endpoints={release[0].address}:2379", "--command-timeout=30s", "get", "key")
+                release.get_as_nobody("key")
             load = start_load(release)
             self.scale_upgrade_and_lose_one_volume(release)
             load.wait()

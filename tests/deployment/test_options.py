@@ -1,5 +1,6 @@
 """The chart's options, in running containers."""
 
+import json
 import re
 import subprocess
 import unittest
@@ -7,10 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 from node import Node, Pod
 from release import Release
-from tools import CHART, ENVIRONMENT, RINGCTL, ROOT, CommandFailed, certificate, run, wait_until
+from tools import CHART, ENVIRONMENT, ROOT, CommandFailed, certificate, wait_until
 
 AGE_IDENTITY = (ROOT / "tests/blackbox/fixtures/backup-v1/identity.txt").read_text()
 [AGE_RECIPIENT] = (word for word in AGE_IDENTITY.split() if word.startswith("age1"))
+WITHOUT_TLS = {"secureTransport": False}
 
 
 class Options(unittest.TestCase):
@@ -43,6 +45,7 @@ class Options(unittest.TestCase):
             backup.await_probes("readinessProbe")
             self.assertLess(backup.metric("ringd_backup_age_seconds"), 60)
             self.assert_alerts_use_exported_series(first[0], backup)
+            [timeline] = json.loads(backup.ringctl("backup", "list", "/backup/ringd", "-wjson"))["timelines"]
             backup.delete()
             # The second member returns with the volume that it had before its removal.
             for count in (1, 2):
@@ -52,12 +55,13 @@ class Options(unittest.TestCase):
             second = Release(node, "ringd-second")
             # Its password is generated, and replaces the backup's.
             auth = {"client": {"secureTransport": True}}
-            second.apply(auth=auth, backup=first.values["backup"], startFromBackup=target | {"identitySecret": "own"})
+            successor = first.values["backup"] | {"extraArgs": [f"--replaces-timeline={timeline['id']}"]}
+            second.apply(auth=auth, backup=successor, startFromBackup=target | {"identitySecret": "own"})
             self.assertIn("seccomp", second[0].log())
             self.assertEqual(second[2].ringctl("get", "key"), "key\nkept\n")
             backup = second.start_backup()
             backup.await_probes("readinessProbe")
-            self.assertIn("taking over the abandoned backup", backup.log())
+            self.assertIn("the cluster ID changed", backup.log())
             backup.delete()
             # A member that has data restarts without the backup.
             del node.claims["backups"]
@@ -71,7 +75,7 @@ class Options(unittest.TestCase):
 
     def test_cluster_without_tls_users_and_volumes_starts_from_a_snapshot(self) -> None:
         with Node() as node:
-            auth = {"rbac": {"create": False}, "peer": {"secureTransport": False}}
+            auth = {"rbac": {"create": False}, "peer": WITHOUT_TLS, "client": WITHOUT_TLS}
             values = {"replicaCount": 1, "auth": auth, "persistence": {"enabled": False}}
             first, second = Release(node), Release(node, "ringd-second")
             first.apply(**values)
@@ -81,12 +85,20 @@ class Options(unittest.TestCase):
             snapshot = {"enabled": True, "existingClaim": "saved", "snapshotFilename": "a b.db"}
             second.apply(**values, startFromSnapshot=snapshot)
             self.assertEqual(second[0].ringctl("get", "key"), "key\nkept\n")
-            self.assertIn('"revision":1000000002', second[0].ringctl("get", "key", "-wjson"))
+            self.assertRegex(second[0].ringctl("get", "key", "-wjson"), r'"revision":\d{16}')
+
+    def test_member_rejoins_a_release_that_has_a_password_and_no_tls(self) -> None:
+        with Node() as node:
+            release = Release(node)
+            release.apply(auth={"peer": WITHOUT_TLS, "client": WITHOUT_TLS})
+            release.lose_volumes(1)
+            release.await_ready()
+            release.voters()
 
     def test_rollback_hook_needs_the_cluster_only_to_shrink_it(self) -> None:
         with Node() as node:
             release = Release(node)
-            release.apply(replicaCount=1)
+            release.apply(replicaCount=1, auth={"client": WITHOUT_TLS})
             target = release.objects
             release.apply(auth={"client": {"secureTransport": True}})
             release.run_hooks("pre-rollback", target)
@@ -109,7 +121,7 @@ class Options(unittest.TestCase):
             first[0].delete()
             second.apply(replicaCount=1)
             with self.assertRaisesRegex(CommandFailed, "user name is empty"):
-                run(RINGCTL, f"--endpoints={second[0].address}:2379", "--command-timeout=30s", "get", "key")
+                second.get_as_nobody("key")
             self.assertEqual(second[0].ringctl("get", "key"), "key\nkept\n")
 
     def test_commands_of_the_bitnami_page_move_keys_leases_and_users(self) -> None:
@@ -127,7 +139,7 @@ class Options(unittest.TestCase):
                 etcd.ringctl(*command.split())
             node.add_secret("ringd-root", {"etcd-root-password": "secret"})
             release = Release(node)
-            release.apply(replicaCount=1, auth={"rbac": {"existingSecret": "ringd-root"}})
+            release.apply(replicaCount=1, auth={"rbac": {"existingSecret": "ringd-root"}, "client": WITHOUT_TLS})
 
             page = (ROOT / "docs/start/bitnami.md").read_text()
             page = page.replace("$OLD", f"{old}:2379").replace("$NEW", f"{release.host(0)}:2379")

@@ -26,11 +26,11 @@ MISTAKES = {
     "auth: {rbac: {create: 'false'}}": "create",
     "auth: {rbac: {create: false, rootPassword: a}}": "would be open",
     "auth: {rbac: {enabled: false}}": "differs from auth.rbac.create",
-    "auth: {tls: {enabled: true}}": "secureTransport",
+    "auth: {tls: {enabled: true}, client: {secureTransport: false}}": "secureTransport",
     "service: {peerPort: 2390}": "peerPort",
-    "auth: {client: {existingSecret: a}}": "secureTransport",
+    "auth: {client: {existingSecret: a, secureTransport: false}}": "secureTransport",
     "auth: {client: {secureTransport: true, enableAuthentication: true}}": "signs no clients",
-    "auth: {peer: {existingSecret: a, issuerRef: {name: b}}}": "set either",
+    "auth: {client: {existingSecret: a, issuerRef: {name: b}}}": "set either",
     "backup: {enabled: true}": "backup.url",
     "backup: {enabled: true, url: /var/tmp}": "url",
     "startFromSnapshot: {enabled: true}": "snapshotFilename",
@@ -97,6 +97,18 @@ class Templates(unittest.TestCase):
             self.assertTrue(context["runAsNonRoot"] and context["readOnlyRootFilesystem"])
             self.assertEqual(context["capabilities"], {"drop": ["ALL"]})
 
+    def test_new_release_has_client_tls_and_a_rendering_that_may_be_an_upgrade_must_say_so(self) -> None:
+        objects = render({})
+        self.assertIn("Secret/ringd-client-tls", objects)
+        self.assertIn("--listen-client-urls=https://", json.dumps(objects["StatefulSet/ringd"]))
+        for flag in ("--is-upgrade", "--set=auth.createSecrets=false", "--set=auth.peer.existingSecret=own"):
+            with self.subTest(flag):
+                with self.assertRaisesRegex(CommandFailed, "set auth.client.secureTransport"):
+                    render({}, flag)
+                plain = render({"auth": {"client": {"secureTransport": False}}}, flag)
+                self.assertIn("--listen-client-urls=http://", json.dumps(plain["StatefulSet/ringd"]))
+        self.assertNotIn("Secret/ringd-client-tls", render({"auth": {"tls": {"enabled": False}}}))
+
     def test_options_reach_their_objects(self) -> None:
         objects = render({}, "--values", ALL_OPTIONS)
         pods = pod_templates(objects)
@@ -120,19 +132,26 @@ class Templates(unittest.TestCase):
             self.assertEqual([each["value"] for each in variables if each["name"] == f"ETCD_{name}"], [value])
         self.assertEqual(json.loads(objects["ConfigMap/ringd-dashboard"]["data"]["grafana-ringd.json"])["uid"], "ringd")
 
-    def test_backup_adopts_only_the_target_that_the_release_starts_from(self) -> None:
+    def test_restored_release_neither_takes_its_source_over_unasked_nor_drops_its_encryption(self) -> None:
         bucket = {"enabled": True, "url": "s3://bucket/a"}
         claim = {"enabled": True, "existingClaim": "a"}
-        for backup, source, adopts in (
-            (bucket, bucket | {"url": "s3://bucket/a/"}, True),
-            (claim, claim, True),
-            (bucket, bucket | {"url": "s3://bucket/b"}, False),
-            (bucket, bucket | {"enabled": False}, False),
-            (bucket, claim, False),
+        encrypted = claim | {"identitySecret": "age"}
+        for backup, source, error in (
+            (bucket, bucket | {"url": "s3://bucket/a/"}, "--replaces-timeline"),
+            (claim, claim, "--replaces-timeline"),
+            (bucket | {"extraArgs": ["--replaces-cluster=1"]}, bucket, "--replaces-timeline"),
+            (bucket, encrypted, "backup.recipients"),
         ):
-            pod = pod_templates(render({"backup": backup, "startFromBackup": source}))["Deployment/ringd-backup"]
-            names = [each["name"] for each in pod["spec"]["containers"][0]["env"]]
-            self.assertEqual("RINGCTL_ADOPT_ABANDONED_BACKUP" in names, adopts, (backup, source))
+            with self.subTest((backup, source)), self.assertRaisesRegex(CommandFailed, error):
+                render({"backup": backup, "startFromBackup": source})
+        for backup, source in (
+            (bucket | {"extraArgs": ["--replaces-timeline=000001-1af371ed"]}, bucket),
+            (bucket, bucket | {"url": "s3://bucket/b"}),
+            (bucket, bucket | {"enabled": False}),
+            (bucket, claim),
+            (bucket | {"recipients": ["age1a"]}, encrypted),
+        ):
+            self.assertIn("Deployment/ringd-backup", render({"backup": backup, "startFromBackup": source}))
 
     def test_longest_release_name_gives_valid_names(self) -> None:
         for each in render({}, "--values", ALL_OPTIONS, release="a.b" + 50 * "c").values():
@@ -171,7 +190,8 @@ class Templates(unittest.TestCase):
         self.assertNotRegex(json.dumps(render(values)["StatefulSet/ringd"]), "ringd.invalid|memory|runAsUser")
 
     def test_rendering_without_secrets_and_hooks_is_repeatable(self) -> None:
-        values = {"auth": {"createSecrets": False}, "preUpgradeJob": {"enabled": False}}
+        auth = {"createSecrets": False, "client": {"secureTransport": True}}
+        values = {"auth": auth, "preUpgradeJob": {"enabled": False}}
         others = {key: each for key, each in render({}).items() if each["kind"] not in ("Secret", "Job")}
         self.assertEqual(render(values), others)
 

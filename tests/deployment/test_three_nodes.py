@@ -164,15 +164,14 @@ class ThreeNodes(unittest.TestCase):
     def recover_the_quorum(self) -> None:
         """The second node loses its member, and the third is replaced by a new machine."""
         survivor, second, third = self.nodes
-        stop, force, unforce, restart, add, start, promote = manual.commands(f"{LOST_QUORUM}#With kubeadm")
+        stop, start = manual.commands(f"{LOST_MEMBER}#With kubeadm")
+        add, promote = (manual.find(LOST_QUORUM, f"ringctl member {verb}") for verb in ("add", "promote"))
         self.cluster.lose(third)
         third.erase()
         paste(second, stop)
         wait("the quorum is lost", lambda: "LOST" in paste(survivor, "ringctl status || true"))
-        for step in (stop, force, unforce):
-            paste(survivor, step)
-        for node in (survivor, second):
-            paste(node, restart)
+        paste(survivor, "ringctl recover --data-dir /var/lib/etcd")
+        paste(survivor, "until ringctl endpoint health; do sleep 1; done")
         added = paste(survivor, f"NAME={second.name} PEER_URL={second.peer_url}\n{add}")
         paste(second, f"MEMBERS={printed_members(added)}\n{start}")
         wait("it is promoted", lambda: paste(survivor, f"ID={added.split()[1]}\n{promote}\necho"))

@@ -45,7 +45,7 @@ fn check(changes: &[u8], problem: Option<&str>) {
                 sequence,
                 changes: Bytes::copy_from_slice(part),
                 is_partial: !part.is_empty(),
-                is_pipelined: false,
+                ..Default::default()
             };
             if let Err(status) = channel.call::<()>("/ringdpb.Admin/StandbyAppend", &append).await {
                 return Some(status.message);

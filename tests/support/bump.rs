@@ -9,9 +9,16 @@ use std::process::Command;
 /// The bump that etcd's manual advises for Kubernetes.
 pub const BUMP: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 
-/// Restores `file` with the tool that belongs to the server's program. `cluster` is the `--initial-cluster`; `None`
-/// for a single-node server.
+/// Restores `file` as etcdutl does, with the tool that belongs to the server's program. `cluster` is the
+/// `--initial-cluster`; `None` for a single-node server.
 pub fn restore(server: &Server, file: &Path, cluster: Option<&str>, flags: &[&str]) {
+    let keeps = server.program() == Program::Ringd && !flags.contains(&"--mark-compacted");
+    let flags = Vec::from_iter(flags.iter().copied().chain(keeps.then_some("--keep-revisions")));
+    restore_with_only(server, file, cluster, &flags);
+}
+
+/// Like [`restore`], but with the tool's own default for the revision.
+pub fn restore_with_only(server: &Server, file: &Path, cluster: Option<&str>, flags: &[&str]) {
     let mut command = match server.program() {
         Program::Ringd => Command::new(ringctl_path()),
         _ => Command::new(tool("reference/etcdutl")),

@@ -44,33 +44,42 @@ pub fn compare_value(key: usize) -> pb::TxnRequest {
     }
 }
 
-/// Flips one bit in the value of `key`, once a checkpoint has written it.
+/// Flips a bit in each copy of the value of `key`, once a checkpoint has written it. If a later one has moved it,
+/// nothing shows which copy is in use.
 pub async fn flip_bit(server: &Server, key: usize) {
     let path = server.page_file();
-    flip_bit_at(&path, offset_of_value(server, key).await);
+    for offset in offsets_of_value(server, key).await {
+        flip_bit_at(&path, offset);
+    }
 }
 
-/// An offset within the value of `key` in the page file, once a checkpoint has written it.
-pub async fn offset_of_value(server: &Server, key: usize) -> u64 {
+/// Some bytes from the middle of the value of `key`, once a checkpoint has written it.
+pub async fn part_of_value(server: &Server, key: usize) -> Vec<u8> {
+    offsets_of_value(server, key).await;
+    incompressible(key, VALUE_BYTES)[VALUE_BYTES / 2..][..16].to_vec()
+}
+
+/// An offset within each copy of the value of `key` in the page file, once a checkpoint has written it.
+async fn offsets_of_value(server: &Server, key: usize) -> Vec<u64> {
     if key == KEY_ON_DISK && server.is_started() {
         wait::until_async("the value has left the memory", async || has_left_memory(server)).await;
     }
     let path = server.page_file();
     let value = incompressible(key, VALUE_BYTES);
-    let mut offset = None;
     wait::until_async("the value is in the page file", async || {
         let bytes = fs::read(&path).expect("the page file");
-        let mut blocks = (0..bytes.len().saturating_sub(16)).step_by(VALUE_BYTES / 2);
-        offset = blocks.find(|at| is_part_of(&bytes[*at..at + 16], &value));
-        offset.is_some()
+        let blocks = (0..bytes.len().saturating_sub(16)).step_by(VALUE_BYTES / 2);
+        let found = blocks.filter(|at| is_part_of(&bytes[*at..at + 16], &value));
+        let mut offsets = Vec::from_iter(found.map(|at| at as u64));
+        offsets.dedup_by(|next, kept| *next - *kept < VALUE_BYTES as u64);
+        (!offsets.is_empty()).then_some(offsets)
     })
-    .await;
-    offset.expect("it was found") as u64
+    .await
 }
 
 /// Whether `KEY_ON_DISK` has left both the event window and the resident set. A follower may still be applying the
 /// writes of `fill`, and checkpoints may still be storing them, which is what evicts the older values.
-fn has_left_memory(server: &Server) -> bool {
+pub fn has_left_memory(server: &Server) -> bool {
     let metrics = server.metrics();
     let gauge = |name: &str| {
         let value = |line: &str| line.strip_prefix(name)?.trim_start().parse::<f64>().ok();
@@ -90,7 +99,7 @@ pub fn flip_bit_at(path: &Path, offset: u64) {
     file.sync_all().expect("a sync");
 }
 
-fn is_part_of(part: &[u8], whole: &[u8]) -> bool {
+pub(crate) fn is_part_of(part: &[u8], whole: &[u8]) -> bool {
     // SAFETY: both pointers are valid for their lengths. A search in Rust would take seconds without optimization.
     !unsafe { libc::memmem(whole.as_ptr().cast(), whole.len(), part.as_ptr().cast(), part.len()) }.is_null()
 }

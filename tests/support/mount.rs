@@ -1,6 +1,6 @@
 //! Private file systems, for full and failing disks. They require permission to mount.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -38,7 +38,12 @@ impl MountedFileSystem {
     /// An ext4 file system of this size on a loop device. Reports a skip and returns `None` if this process may not
     /// mount.
     pub fn ext4(bytes: u64) -> Option<Self> {
-        let (mount, image) = Self::unmounted_ext4(bytes, &[])?;
+        Self::ext4_at(None, bytes)
+    }
+
+    /// Like [`Self::ext4`], with the device's image at this path, if one is given.
+    pub fn ext4_at(image: Option<&Path>, bytes: u64) -> Option<Self> {
+        let (mount, image) = Self::unmounted_ext4(image, bytes, &[])?;
         run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount.path()))?;
         Some(mount)
     }
@@ -46,7 +51,7 @@ impl MountedFileSystem {
     /// Like [`Self::ext4`], on a device with sectors of this size. Only recent kernels allow more than a memory page.
     pub fn ext4_with_sectors(bytes: u64, sector_bytes: u32) -> Option<Self> {
         let sector = sector_bytes.to_string();
-        let (mount, image) = Self::unmounted_ext4(bytes, &["-b", &sector, "-O", "^has_journal"])?;
+        let (mount, image) = Self::unmounted_ext4(None, bytes, &["-b", &sector, "-O", "^has_journal"])?;
         let device = run(Command::new("losetup")
             .args(["--find", "--show", "--sector-size", &sector])
             .arg(image))?;
@@ -56,9 +61,9 @@ impl MountedFileSystem {
         mounted.and(Some(mount))
     }
 
-    fn unmounted_ext4(bytes: u64, options: &[&str]) -> Option<(Self, PathBuf)> {
+    fn unmounted_ext4(image: Option<&Path>, bytes: u64, options: &[&str]) -> Option<(Self, PathBuf)> {
         let directory = temporary_directory();
-        let image = directory.path().join("image");
+        let image = image.map_or_else(|| directory.path().join("image"), Path::to_path_buf);
         let file = std::fs::File::create(&image).expect("an image file");
         file.set_len(bytes).expect("its length");
         run(Command::new("mkfs.ext4").args(["-q", "-F"]).args(options).arg(&image))?;

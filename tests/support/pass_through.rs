@@ -42,8 +42,18 @@ struct FuseInodeTable {
     sync_time: Duration,
     directory_sync_time: Duration,
     opened: u64,
-    /// The file, offset and error number of a bad sector.
-    bad_sector: Option<(INodeNo, u64, i32)>,
+    /// The file, place and error number of a bad sector.
+    bad_sector: Option<(INodeNo, BadSector, i32)>,
+    /// Whether reads and writes fail with EAGAIN.
+    is_busy: bool,
+}
+
+/// Which reads of a file fail.
+pub enum BadSector {
+    /// Those of the byte at this offset.
+    At(u64),
+    /// Those of these bytes, wherever a checkpoint has moved them.
+    Holding(Vec<u8>),
 }
 
 struct WalWrite {
@@ -94,10 +104,10 @@ impl PassThroughFuseMount {
         lock(&self.table).sync_time = time;
     }
 
-    /// Fails every read of the byte at `offset` of this file with `errno`, in place of any earlier bad sector.
-    pub fn fail_reads(&self, file: &Path, offset: u64, errno: i32) {
+    /// Fails every read of `sector` in this file with `errno`, in place of any earlier bad sector.
+    pub fn fail_reads(&self, file: &Path, sector: BadSector, errno: i32) {
         let inode = INodeNo(fs::metadata(file).expect("a file").ino());
-        lock(&self.table).bad_sector = Some((inode, offset, errno));
+        lock(&self.table).bad_sector = Some((inode, sector, errno));
     }
 
     /// The same for directories.
@@ -108,6 +118,11 @@ impl PassThroughFuseMount {
     /// Answers no request until the result is dropped, like a file system whose server hangs.
     pub fn stall(&self) -> impl Sized {
         lock(&self.table)
+    }
+
+    /// Makes all reads and writes fail with EAGAIN, or ends that.
+    pub fn set_busy(&self, is_busy: bool) {
+        lock(&self.table).is_busy = is_busy;
     }
 
     /// Keeps what is written to WAL segments from now on, for [`Self::wal_has_synced`].
@@ -384,15 +399,23 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let is_read =
-            |(bad, at, _): &(INodeNo, u64, i32)| *bad == inode && (offset..offset + u64::from(size)).contains(at);
-        if let Some((.., errno)) = lock(&self.table).bad_sector.filter(is_read) {
-            return reply.error(io::Error::from_raw_os_error(errno).into());
+        if lock(&self.table).is_busy {
+            return reply.error(Errno::EAGAIN);
         }
         let (file, mut bytes) = (self.opened(handle), vec![0; size as usize]);
-        match file.read_at(&mut bytes, offset) {
-            Ok(read) => reply.data(&bytes[..read]),
-            Err(error) => reply.error(error.into()),
+        let read = match file.read_at(&mut bytes, offset) {
+            Ok(read) => &bytes[..read],
+            Err(error) => return reply.error(error.into()),
+        };
+        let is_read = |sector: &BadSector| match sector {
+            BadSector::At(at) => (offset..offset + u64::from(size)).contains(at),
+            BadSector::Holding(content) => super::corruption::is_part_of(content, read),
+        };
+        match &lock(&self.table).bad_sector {
+            Some((bad, sector, errno)) if *bad == inode && is_read(sector) => {
+                reply.error(io::Error::from_raw_os_error(*errno).into())
+            }
+            _ => reply.data(read),
         }
     }
 
@@ -408,6 +431,9 @@ impl Filesystem for FuseHandler {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        if lock(&self.table).is_busy {
+            return reply.error(Errno::EAGAIN);
+        }
         lock(&self.table).record_write(inode, data);
         match self.opened(handle).write_all_at(data, offset) {
             Ok(()) => reply.written(data.len() as u32),

@@ -24,6 +24,8 @@ use tempfile::TempDir;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for exiting after SIGTERM, on a loaded machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for ringd to write the lines that it has queued. A member that logs all the time may never be done.
+const LOG_WRITER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Startup attempts, in case another process takes a port in between.
 const PORT_ATTEMPTS: u32 = 5;
 /// How much of a server's log a failing test prints. More would bury the test's own message.
@@ -349,7 +351,9 @@ impl Server {
             if let Some(status) = self.exit_status() {
                 return Ok(Some(status));
             }
-            let response = self.http_get("/health").map_err(|error| error.to_string())?;
+            let response = self
+                .http_get("/health?exclude=current_data")
+                .map_err(|error| error.to_string())?;
             let is_serving = response.contains("\"health\":\"true\"") || response.contains("writes are refused");
             is_serving.then_some(None).ok_or(response)
         });
@@ -404,6 +408,7 @@ impl Server {
 
     /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
+        self.await_log_writer();
         let mut child = self.child.take().expect("the server is running");
         child.kill().expect("kill a child");
         child.wait().expect("wait for a child");
@@ -497,12 +502,25 @@ impl Server {
         self.directory.path().join("data")
     }
 
+    /// Waits until the lines that ringd has logged so far are in the file. Its writer sleeps only on an empty queue.
+    fn await_log_writer(&self) {
+        let writer = self
+            .child
+            .as_ref()
+            .and_then(|child| thread_directory(child.id(), "out-stderr"));
+        let Some(writer) = writer else { return };
+        let is_busy = |status: String| status.contains("State:\tR") || status.contains("State:\tD");
+        let is_idle = || !fs::read_to_string(writer.join("status")).is_ok_and(is_busy);
+        let _ = wait::try_within(LOG_WRITER_TIMEOUT, is_idle);
+    }
+
     fn log_path(&self) -> PathBuf {
         self.directory.path().join("log")
     }
 
     /// The server's stdout and stderr since it was first started.
     pub fn log(&self) -> String {
+        self.await_log_writer();
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
 
@@ -541,6 +559,13 @@ impl Drop for Server {
             eprint!("--- {program:?} {name}, from {} ---\n{tail}", kept.display());
         }
     }
+}
+
+/// The directory in `/proc` of the process's oldest thread with this name. Its helpers may briefly share the name.
+pub fn thread_directory(process: u32, name: &str) -> Option<PathBuf> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).ok()?;
+    let has_name = |path: &PathBuf| fs::read_to_string(path.join("comm")).is_ok_and(|found| found.trim() == name);
+    threads.flatten().map(|thread| thread.path()).find(has_name)
 }
 
 /// A command whose process the kernel kills when the calling thread exits, even by an abort. This needs `setpriv`,

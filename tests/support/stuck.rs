@@ -1,10 +1,11 @@
-//! An injected bug that makes a core spin or block. Only debug builds with the feature `testing` have it.
+//! An injected bug that makes a core spin, block or panic. Only debug builds with the feature `testing` have it.
 //!
 //! `RINGD_STUCK_THREADS` gives the member a directory, in which a file with the name of a thread switches the bug on.
 
 use crate::server::{Program, Server};
 use crate::wait;
 use std::fs;
+use std::process::Command;
 use tempfile::TempDir;
 
 /// The switch for the bug in one member.
@@ -13,6 +14,13 @@ pub struct StuckCoreBug(TempDir);
 impl StuckCoreBug {
     /// Starts `member` with the bug switched off.
     pub fn spawn(member: &mut Server) -> StuckCoreBug {
+        let (bug, command) = StuckCoreBug::prepare(member);
+        member.spawn_command(command).unwrap();
+        bug
+    }
+
+    /// Like [`Self::spawn`], but returns the command instead of running it.
+    pub fn prepare(member: &mut Server) -> (StuckCoreBug, Command) {
         let directory = tempfile::tempdir().unwrap();
         // `RINGD_BINARY` may name a release build.
         let built = ["CARGO_BIN_EXE_ringd-under-test", "CARGO_BIN_EXE_ringd"];
@@ -21,8 +29,12 @@ impl StuckCoreBug {
         }
         let mut command = member.command(Program::Ringd);
         command.env("RINGD_STUCK_THREADS", directory.path());
-        member.spawn_command(command).unwrap();
-        StuckCoreBug(directory)
+        (StuckCoreBug(directory), command)
+    }
+
+    /// Makes `thread` panic.
+    pub fn panic(&self, thread: &str) {
+        fs::write(self.0.path().join(thread), "panic").unwrap();
     }
 
     /// Makes `thread` `spin` or `block`, and waits until the member's log names it.

@@ -9,7 +9,6 @@ from machine import LAB, MACHINES, Machine
 
 LOST_QUORUM = "runbooks/lost-quorum.md"
 RESTORE = "runbooks/restore-cluster.md"
-BUMP = 1_000_000_000
 
 
 def peer_url(machine: Machine) -> str:
@@ -29,6 +28,7 @@ class LostQuorum(ClusterTest):
 
     def verify(self) -> None:
         self.assert_healthy()
+        self.assertGreater(self.revision(), 2**50)
         [doctor] = pages.blocks(LOST_QUORUM, "Verification")
         self.assert_no_findings(M1.attempt(doctor).stdout)
         # No step may leave a setting behind that harms the next start.
@@ -43,15 +43,15 @@ class LostQuorum(ClusterTest):
 class LostQuorumWithSelfAssembly(LostQuorum):
     def test_survivor_recovers_and_the_others_join(self) -> None:
         self.lose_quorum()
-        empty, recover = pages.blocks(LOST_QUORUM, "With systemd and self-assembly")
+        empty, start, recover, *_ = pages.blocks(LOST_QUORUM, "Commands")
         production.prepare_replacement(M2)
         M2.run(pages.blocks(production.PAGE, production.STEPS[4])[1])
+        M3.run(empty)
         for machine in (M2, M3):
-            machine.run(empty)
+            machine.run(start)
         self.await_output(M2, "ringctl status", "recover --data-dir DATA-DIR` on m1")
-        self.assertIn("restarts as the only voter", M1.run(recover))
+        self.assertIn("has restarted as the only voter", M1.run(recover))
         self.verify()
-        self.assertGreater(self.revision(), BUMP)
 
 
 class LostQuorumWithoutSelfAssembly(LostQuorum):
@@ -59,13 +59,12 @@ class LostQuorumWithoutSelfAssembly(LostQuorum):
 
     def test_survivor_continues_alone_and_the_others_are_added(self) -> None:
         self.lose_quorum()
-        stop, force, unforce, add, start, promote = pages.blocks(LOST_QUORUM, "With systemd")
+        stop, _, recover, _, add, start, promote = pages.blocks(LOST_QUORUM, "Commands")
         M3.run(stop)
         M3.power_off()
         M3.power_on()
         self.assertEqual(M3.unit("ringd", "ActiveState"), "inactive")
-        M1.run(force)
-        M1.run(unforce)
+        M1.run(recover)
         self.await_output(M1, "ringctl status", "1 of 1 voter healthy")
         production.prepare_replacement(M2)
         for machine in (M2, M3):
@@ -100,7 +99,7 @@ class Restore(ClusterTest):
         for machine in MACHINES:
             machine.run(f"NAME={machine.name} PEER_URL={peer_url(machine)} MEMBERS={members} TOKEN=restored\n{restore}")
         [status] = pages.blocks(RESTORE, "Verification")
-        self.assertIn(f"revision {revision + BUMP}", self.await_output(M1, status, "3 of 3 voters healthy"))
+        self.assertRegex(self.await_output(M1, status, "3 of 3 voters healthy"), r"revision \d{16}")
         self.assert_healthy()
 
     def continue_backup(self, message: str) -> None:

@@ -13,6 +13,7 @@ use crate::format::name::{self, FullBackupName, NOT_SYNCED, SegmentName};
 use crate::format::object::BackupFileReader;
 use crate::format::{BackupHeadMetadata, BackupPosition, FullBackupMetadata};
 use crate::{BackupTarget, Error, Moment, Result, Timestamp};
+use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 
 /// A range of points in the cluster's history that can all be restored.
@@ -143,6 +144,22 @@ impl BackupTimeline {
 
     pub fn is_encrypted(&self) -> Option<bool> {
         self.head.as_ref().map(|head| head.position.recipients.is_some())
+    }
+
+    /// Like `is_encrypted`, but without a head the first readable object decides.
+    pub(crate) async fn has_encrypted_objects(&self, target: &BackupTarget) -> Result<bool> {
+        if let Some(is_encrypted) = self.is_encrypted() {
+            return Ok(is_encrypted);
+        }
+        let fulls = self.fulls.iter().map(|full| (full.name.path(&self.id), full.size));
+        let segments = (self.segments.iter()).map(|segment| (segment.name.path(&self.id), segment.size));
+        for (path, size) in fulls.chain(segments) {
+            match BackupFileReader::open::<IgnoredAny>(target, &path, size).await {
+                Err(Error::Damaged { .. }) => {}
+                opened => return opened.map(|(reader, _)| reader.is_encrypted),
+            }
+        }
+        Ok(false)
     }
 
     /// Why the previous timeline ended, if that was recorded.

@@ -25,9 +25,9 @@ use plan::RestorePlan;
 use replay::{ReplayedBackupItem, replay};
 use std::path::Path;
 
-const FENCE_DROPPED: &str = "the cluster was fenced by a switchover, and the fence is dropped: a cluster that is \
-                             restored from this file takes writes, and lacks those of the destination. Start it only \
-                             if the destination is lost";
+const FENCE_DROPPED: &str = "the cluster was fenced by a switchover or was a stale standby, and the fence is dropped: \
+                             a cluster that is restored from this file takes writes, and lacks those of the other \
+                             cluster. Start it only if that one is lost";
 
 /// A restore's policy if users or roles changed after the full backup that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

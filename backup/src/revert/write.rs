@@ -1,23 +1,31 @@
-//! Writes the changes of a revert in transactions.
+//! Writes the changes of a revert, each in a revision of its own.
+//!
+//! kube-apiserver hands the events of a revision to its clients one by one, and disconnects a client that falls behind.
+//! That client resumes after the last revision that it saw, and so would never get that revision's other keys. The
+//! writes are also paced, so that clients do not fall behind in the first place.
 //!
 //! Each change is conditional on the key's mod revision in the plan, so a newer write is never overwritten. No
-//! condition detects a key that was created and deleted again, so a watch finds those before each transaction.
+//! condition detects a key that was created and deleted again, so a watch finds those before each burst of writes.
 
 use super::listing::ValueWithLease;
 use super::plan::KeyChange;
-use crate::limits::{REVERT_BATCH_BYTES, REVERT_BATCH_KEYS};
+use crate::limits::REVERT_BURST_KEYS;
 use crate::server_errors::exceeds_size_or_quota;
 use crate::watch::CatchUpWatch;
-use crate::{Error, KeySelection, Result};
+use crate::{KeySelection, Result};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use ringd_client::proto::compare::CompareResult;
 use ringd_client::proto::response_op::Response;
 use ringd_client::proto::watch_create_request::FilterType;
 use ringd_client::proto::{
-    Compare, DeleteRangeRequest, Event, PutRequest, RangeRequest, ResponseOp, TxnRequest, WatchCreateRequest,
+    Compare, DeleteRangeRequest, Event, PutRequest, RangeRequest, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use ringd_client::{Client, Error as ClientError, Reason};
 use std::collections::HashSet;
+use std::num::NonZeroU32;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// The number of attempts for a transaction whose outcome is unknown.
 const REVERT_ATTEMPTS: usize = 3;
@@ -40,13 +48,19 @@ pub struct RevertWriter<'a> {
     deletions: Vec<CatchUpWatch>,
     /// The selected keys that were deleted after the revert was planned.
     deleted: HashSet<Bytes>,
-    /// The number of changes in one transaction, lowered if the cluster refuses that many.
-    operations_max: usize,
+    /// The most keys that are written in a second.
+    rate: NonZeroU32,
+    next_burst: Instant,
 }
 
 impl<'a> RevertWriter<'a> {
     /// Prepares to write changes of the keys in `selection` that were planned at `revision`.
-    pub async fn open(client: &'a Client, selection: &'a KeySelection, revision: i64) -> Result<RevertWriter<'a>> {
+    pub async fn open(
+        client: &'a Client,
+        selection: &'a KeySelection,
+        revision: i64,
+        rate: NonZeroU32,
+    ) -> Result<RevertWriter<'a>> {
         let mut deletions = Vec::new();
         for range in selection.ranges() {
             let request = WatchCreateRequest::range(range.key, range.range_end).with_filter(FilterType::Noput);
@@ -58,67 +72,62 @@ impl<'a> RevertWriter<'a> {
             revision,
             deletions,
             deleted: HashSet::new(),
-            operations_max: REVERT_BATCH_KEYS,
+            rate,
+            next_burst: Instant::now(),
         })
     }
 
-    /// Applies `changes` in their order, in batches that are each one transaction and thus one revision. `progress`
-    /// gets the number of changes that are done, and of all.
+    /// Applies `changes` in consecutive bursts. The writes of one burst are concurrent, so that an owner and its first
+    /// dependents appear at practically the same time. `progress` gets the number of changes that are done, and of all.
     pub async fn write(
         &mut self,
         changes: &[KeyChange],
         outcome: &mut RevertOutcome,
         progress: &dyn Fn(u64, u64),
     ) -> Result<()> {
-        let (mut rest, mut keys_max, mut attempts) = (changes, self.operations_max, 1);
-        while let Some(first) = rest.first() {
-            progress((changes.len() - rest.len()) as u64, changes.len() as u64);
-            self.find_deletions(&first.key).await?;
-            while let Some(change) = rest.first().filter(|change| self.was_deleted(change)) {
-                outcome.conflicts.push(change.key.clone());
-                rest = &rest[1..];
-            }
-            let mut bytes = 0;
-            let fitting = rest.iter().take(keys_max).take_while(|change| {
-                bytes += 3 * change.key.len() + change.wanted.as_ref().map_or(0, |stored| stored.value.len());
-                bytes <= REVERT_BATCH_BYTES && !self.was_deleted(change)
-            });
-            let Some(batch) = rest.get(..fitting.count().max(1)) else {
-                break;
-            };
-            let request = (batch.iter()).fold(TxnRequest::new(), |request, change| {
-                request.then(conditional_write(change))
-            });
-            match self.client.txn(request).await {
-                Ok(response) if response.responses.len() == batch.len() => {
-                    for (change, response) in batch.iter().zip(&response.responses) {
-                        match is_in_effect(change, response) {
-                            true => outcome.applied += 1,
-                            false => outcome.conflicts.push(change.key.clone()),
-                        }
+        let burst_keys = REVERT_BURST_KEYS.min(self.rate.get() as usize);
+        for (number, burst) in changes.chunks(burst_keys).enumerate() {
+            progress((number * burst_keys) as u64, changes.len() as u64);
+            sleep_until(self.next_burst).await;
+            self.find_deletions(&burst[0].key).await?;
+            self.next_burst = Instant::now() + Duration::from_secs(burst.len() as u64) / self.rate.get();
+            let results = join_all(burst.iter().map(|change| self.apply(change))).await;
+            let mut failure = Ok(());
+            for (change, mut result) in burst.iter().zip(results) {
+                // The write may have overtaken an earlier one of its burst, which frees the space that it needs.
+                if result.as_ref().is_err_and(exceeds_size_or_quota) {
+                    result = self.apply(change).await;
+                }
+                match result {
+                    Ok(true) => outcome.applied += 1,
+                    Ok(false) => outcome.conflicts.push(change.key.clone()),
+                    Err(error) if is_caused_by_a_key(&error) => {
+                        let cause = error
+                            .status()
+                            .map_or(error.to_string(), |status| status.message().to_string());
+                        outcome.rejected.push((change.key.clone(), cause));
                     }
-                    (rest, attempts) = (&rest[batch.len()..], 1);
-                    keys_max = self.operations_max.min(2 * keys_max);
+                    Err(error) => failure = failure.and(Err(error)),
                 }
-                Ok(_) => return Err(Error::Cluster("a transaction's response is incomplete".to_string())),
-                Err(error) if error.reason() == Some(Reason::TooManyOperations) && batch.len() > 1 => {
-                    self.operations_max = batch.len() / 2;
-                    keys_max = self.operations_max;
-                }
-                Err(error) if is_caused_by_a_key(&error) && batch.len() > 1 => keys_max = batch.len() / 2,
-                Err(error) if is_caused_by_a_key(&error) => {
-                    let cause = error
-                        .status()
-                        .map_or(error.to_string(), |status| status.message().to_string());
-                    outcome.rejected.push((batch[0].key.clone(), cause));
-                    rest = &rest[1..];
-                }
-                // The mod revision compares make a second attempt of the transaction harmless.
-                Err(ClientError::OutcomeUnknown(_)) if attempts < REVERT_ATTEMPTS => attempts += 1,
-                Err(error) => return Err(error.into()),
             }
+            failure?;
         }
         Ok(())
+    }
+
+    /// Returns whether the change is in effect, and not in conflict with a newer write.
+    async fn apply(&self, change: &KeyChange) -> Result<bool, ClientError> {
+        if change.wanted.is_some() && self.deleted.contains(&change.key) {
+            return Ok(false);
+        }
+        let mut attempts = 1;
+        loop {
+            match self.client.txn(conditional_write(change)).await {
+                // The comparison of the mod revision makes a second attempt harmless.
+                Err(ClientError::OutcomeUnknown(_)) if attempts < REVERT_ATTEMPTS => attempts += 1,
+                result => return result.map(|response| is_in_effect(change, &response)),
+            }
+        }
     }
 
     /// Reads the delete events up to the current revision, which a read of `key` provides.
@@ -139,13 +148,9 @@ impl<'a> RevertWriter<'a> {
         }
         Ok(())
     }
-
-    fn was_deleted(&self, change: &KeyChange) -> bool {
-        change.wanted.is_some() && self.deleted.contains(&change.key)
-    }
 }
 
-/// Whether the error is caused by particular keys, so that the transaction may succeed without them.
+/// Whether the error is caused by the key that was written, so that the other keys may still succeed.
 fn is_caused_by_a_key(error: &ClientError) -> bool {
     exceeds_size_or_quota(error) || matches!(error.reason(), Some(Reason::RequestTooLarge | Reason::LeaseNotFound))
 }
@@ -166,10 +171,7 @@ fn conditional_write(change: &KeyChange) -> TxnRequest {
 
 /// Whether the revert of this key was applied, or the key already had the wanted value, as after an earlier
 /// attempt.
-fn is_in_effect(change: &KeyChange, response: &ResponseOp) -> bool {
-    let Some(Response::ResponseTxn(response)) = &response.response else {
-        return false;
-    };
+fn is_in_effect(change: &KeyChange, response: &TxnResponse) -> bool {
     match response.responses.first().and_then(|first| first.response.as_ref()) {
         Some(Response::ResponseRange(current)) => current.kvs.first().map(ValueWithLease::of) == change.wanted,
         _ => response.succeeded,

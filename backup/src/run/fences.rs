@@ -54,11 +54,23 @@ pub async fn alarm_fences(client: &impl Connection) -> Result<Vec<u64>> {
     Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
 }
 
-/// The fences of a cluster of ringd or etcd, alarms included.
+/// The fences of a cluster of ringd or etcd, alarms included. A standby cluster that is not following counts as fenced
+/// for its source, which takes the writes that it lacks.
 pub(crate) async fn read(client: &impl Connection) -> Result<Vec<Fence>> {
     let mut fences = match client.call(StandbyStatusRequest {}).await {
         Err(error) if error.code() == Code::Unimplemented => Vec::new(),
-        response => response?.state.unwrap_or_default().fences,
+        response => {
+            let response = response?;
+            let mut state = response.state.unwrap_or_default();
+            state
+                .fences
+                .extend(state.source.filter(|_| response.is_stale).map(|source| Fence {
+                    destination_id: source.cluster_id,
+                    prefixes: Vec::new(),
+                    revision: source.revision,
+                }));
+            state.fences
+        }
     };
     // Listing the alarms is a raft entry, which would keep an idle cluster's disks busy.
     let status = client.call(StatusRequest {}).await?;
@@ -164,7 +176,8 @@ impl ObservedFences {
                 } else {
                     prefixes.join(",")
                 },
-                "the source is fenced, so later writes to these keys are missed; follow the switchover's destination"
+                "the source is fenced, or is a stale standby cluster, so later writes to these keys are missed; \
+                 follow the cluster that takes them"
             );
         }
     }

@@ -60,8 +60,9 @@ pub struct Options {
     pub timeline_retention: Option<Duration>,
     /// The IDs of earlier clusters, whose backup this process may take over and expire.
     pub replaced_clusters: Vec<u64>,
-    /// Whether to take over the backup of any cluster, provided that no process writes it any more.
-    pub adopts_abandoned: bool,
+    /// The ID of a timeline after which this process may take over. Unlike a cluster's ID, which a restored cluster can
+    /// have again, it permits only one takeover, so settings that are copied later permit none.
+    pub replaced_timeline: Option<String>,
     pub recipients: Recipients,
     /// The directory for the temporary copy of the cluster's database.
     pub spool_directory: PathBuf,
@@ -71,6 +72,8 @@ pub struct Options {
 /// Runs the continuous backup until `stop` completes. Failures of the cluster and of the backup target are retried.
 pub async fn run(client: Client, target: BackupTarget, options: Options, stop: impl Future<Output = ()>) -> Result<()> {
     spool::create(&options.spool_directory)?;
+    // The backup keeps the last writes of a fenced cluster too, and reports the fence itself.
+    let client = client.with_allow_stale(true);
     let metrics = Arc::new(Metrics::default());
     if let Some(address) = options.metrics_address {
         let metrics = metrics.clone();

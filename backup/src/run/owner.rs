@@ -2,49 +2,46 @@
 //!
 //! Clusters with default flags share an ID, and a restored cluster can have a new history under its old one. So within
 //! one ID only a process that is still writing shows that the other history belongs to a second cluster.
+//!
+//! Another ID always needs the operator's word. Nothing else tells a restore that replaces a cluster from a rehearsal
+//! while that cluster's backup happens to be down.
 
 use super::backlog::Backlog;
 use super::failure_log::FailureLog;
 use super::reader::{poll, while_connected};
 use super::session::BackupContext;
 use super::{proof, scheduler};
-use crate::catalog::{self, newest_position};
+use crate::catalog::{self, BackupTimeline, newest_position};
 use crate::format::BackupPosition;
 use crate::limits::{POLL_INTERVAL, RECONNECT_DELAY};
 use crate::{Error, Result};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 /// A backup that was written this recently may still have a running process.
 const OWNER_ACTIVE_AGE: Duration = Duration::from_secs(60);
 /// How many flush intervals a starting process waits for the previous process to write.
 const OWNER_WAIT_FLUSHES: u32 = 3;
 
-/// Fails if the target holds the backup of a cluster that the operator has not named as replaced, unless that backup
-/// is abandoned and may be adopted.
-pub(super) async fn check(context: &BackupContext) -> Result<()> {
-    let timelines = match catalog::load_any(&context.target).await {
-        // The directory of a first backup does not exist yet.
-        Err(Error::Target { .. }) => {
-            context.target.prepare().await?;
-            catalog::load_any(&context.target).await?
-        }
-        loaded => loaded?,
-    };
-    let Some(end) = newest_position(&timelines) else {
+/// Fails if the target holds the backup of a cluster that the operator has not named as replaced.
+pub(super) async fn check(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
+    let Some(end) = newest_position(timelines) else {
         return Ok(());
     };
-    if context.options.replaced_clusters.contains(&end.cluster_id) {
+    let options = &context.options;
+    let newest = timelines.iter().rfind(|timeline| timeline.head.is_some());
+    if options.replaced_clusters.contains(&end.cluster_id)
+        || newest.is_some_and(|newest| options.replaced_timeline.as_ref() == Some(&newest.id))
+    {
         return Ok(());
     }
     // The cluster may be down for long, and the alerts need the backup's age meanwhile.
     context.metrics.target_up.set(1);
-    scheduler::correct_age(context, &timelines).await?;
+    scheduler::correct_age(context, timelines).await?;
     let (url, owner) = (context.target.url(), end.cluster_id);
-    let flushes = OWNER_ACTIVE_AGE.min(OWNER_WAIT_FLUSHES * context.options.flush_interval);
+    let flushes = OWNER_ACTIVE_AGE.min(OWNER_WAIT_FLUSHES * options.flush_interval);
     let problem = match compare(context, end).await {
-        Cluster::Other(_) if context.options.adopts_abandoned => return adopt(context, end, flushes).await,
         Cluster::Other(id) => format!("{url} holds the backup of cluster {owner:x}, but this is cluster {id:x}"),
         Cluster::Diverged if is_being_written(context, end, flushes).await? => {
             format!("another process is backing up a cluster with the same ID, but other keys or recipients, to {url}")
@@ -55,25 +52,6 @@ pub(super) async fn check(context: &BackupContext) -> Result<()> {
         "{problem}; give each cluster its own URL. If this one replaces the other, as after a restore or a \
          switchover, add --replaces-cluster={owner:x}"
     )))
-}
-
-/// Returns once another cluster's backup has proved abandoned. It is observed for at least `flushes`, because its age
-/// rests on two clocks.
-async fn adopt(context: &BackupContext, end: &BackupPosition, flushes: Duration) -> Result<()> {
-    let cluster = format!("{:x}", end.cluster_id);
-    if !is_being_written(context, end, flushes.max(time_until_abandoned(context, end))).await? {
-        warn!(cluster, "taking over the abandoned backup of another cluster");
-        return Ok(());
-    }
-    // After an exit, this process would be restarted until it happens to meet a pause of the other.
-    loop {
-        error!(
-            "{} holds the backup of cluster {cluster}, which is still running; writing nothing. Give each cluster its \
-             own URL, or add --replaces-cluster={cluster}",
-            context.target.url()
-        );
-        sleep(OWNER_ACTIVE_AGE).await;
-    }
 }
 
 /// How much longer the process that wrote `end` may be running without another write.

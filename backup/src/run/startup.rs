@@ -46,7 +46,9 @@ async fn report_age(context: &BackupContext) {
 pub(super) async fn first_session(context: &BackupContext) -> Result<BackupUploadSession<'_>> {
     let next_cleanup = Cell::new(Instant::now());
     let attempt = async || {
-        owner::check(context).await?;
+        let found = list_timelines(&context.target).await?;
+        check_encryption(context, &found).await?;
+        owner::check(context, &found).await?;
         claim(context, &next_cleanup).await?;
         let mut timelines = catalog::load_any(&context.target).await?;
         context.resume_runtime(&timelines);
@@ -56,6 +58,36 @@ pub(super) async fn first_session(context: &BackupContext) -> Result<BackupUploa
         }
     };
     context.retry(attempt).await
+}
+
+async fn list_timelines(target: &BackupTarget) -> Result<Vec<BackupTimeline>> {
+    match catalog::load_any(target).await {
+        // The directory of a first backup does not exist yet.
+        Err(Error::Target { .. }) => {
+            target.prepare().await?;
+            catalog::load_any(target).await
+        }
+        loaded => loaded,
+    }
+}
+
+/// Fails if this process would add plain text to an encrypted backup. It cannot go on with the earlier recipients,
+/// because the backup does not store them.
+async fn check_encryption(context: &BackupContext, timelines: &[BackupTimeline]) -> Result<()> {
+    if !context.options.recipients.is_empty() {
+        return Ok(());
+    }
+    for timeline in timelines {
+        if timeline.has_encrypted_objects(&context.target).await? {
+            return Err(Error::Refused(format!(
+                "{} holds an encrypted backup, in timeline {}, and takes no plain text; pass --recipient or \
+                 --recipients-file, or give an unencrypted backup its own URL",
+                context.target.url(),
+                timeline.id
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn claim(context: &BackupContext, next_cleanup: &Cell<Instant>) -> Result<()> {

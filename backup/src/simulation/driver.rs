@@ -180,7 +180,7 @@ impl Simulation {
             retention: Some(RETENTION),
             timeline_retention: Some(TIMELINE_RETENTION),
             replaced_clusters: (1..=ACTIONS as u64 + 1).collect(),
-            adopts_abandoned: false,
+            replaced_timeline: None,
             recipients: Default::default(),
             spool_directory: Default::default(),
             metrics_address: None,

@@ -32,6 +32,8 @@ pub struct RoleStatus {
     /// The limits of the member that responded, and why it has no space for a put, if so. 0.2.0 reports neither.
     pub limits: Vec<MemberLimit>,
     pub shortage: String,
+    /// Whether that member refuses linearizable reads, because its keys may be stale.
+    pub is_stale: bool,
 }
 
 impl RoleStatus {
@@ -54,6 +56,7 @@ impl RoleStatus {
             max_batch_bytes: usize::try_from(response.max_batch_bytes).unwrap_or(usize::MAX),
             limits: response.limits,
             shortage: response.shortage,
+            is_stale: response.is_stale,
         }))
     }
 

@@ -10,6 +10,7 @@ mod fence_id;
 mod leases;
 pub(crate) mod metrics;
 mod outbox;
+mod protection;
 mod replicator;
 mod sender;
 mod source_stop;
@@ -17,6 +18,7 @@ mod switchover;
 
 pub use crate::run::fences::alarm_fences;
 pub use clusters::{Clusters, RoleStatus};
+pub use protection::protect;
 pub use switchover::{FenceKind, Switchover, SwitchoverOptions, SwitchoverOutcome, SwitchoverStep, promote, unfence};
 
 use crate::limits::{RECONNECT_DELAY, STANDBY_POLL_INTERVAL, TAKEOVER_DELAY};
@@ -47,7 +49,19 @@ pub async fn replicate(clusters: &Clusters, prefixes: &[Bytes], metrics_address:
         };
         serve(address, render).await?;
     }
-    run_process(clusters, prefixes, metrics).await
+    let mut users = None;
+    let receive_users = async {
+        users = protection::await_enabling(&clusters.source).await;
+        std::future::pending().await
+    };
+    let result = tokio::select! {
+        result = run_process(clusters, prefixes, metrics.clone()) => result,
+        never = receive_users => never,
+    };
+    if result.is_err() {
+        protect(clusters, users, metrics.revision.get() > 0).await;
+    }
+    result
 }
 
 pub(crate) async fn run_process(

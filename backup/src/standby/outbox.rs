@@ -4,7 +4,7 @@
 //! part of one that is too large.
 
 use super::metrics::ReplicationMetrics;
-use crate::limits::{OUTBOX_BYTES, OUTBOX_MOMENTS};
+use crate::limits::{OUTBOX_BYTES, OUTBOX_MOMENTS, STANDBY_LAG_MAX};
 use crate::{Error, Result};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -12,7 +12,7 @@ use ringd_client::proto::admin_latest::{ReplicatedChanges, ReplicatedRecord, Sta
 use ringd_state_machine::limits::standby::STANDBY_CHANGES_BYTES_MAX;
 use ringd_state_machine::mvcc::record::KeyValueView;
 use ringd_state_machine::state::standby::extend_digest;
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -23,6 +23,8 @@ pub(crate) struct Outbox {
     pub changed: Notify,
     batch_bytes: usize,
     pub metrics: Arc<ReplicationMetrics>,
+    /// Whether the last batch that was sent has let the destination serve linearizable reads.
+    was_current: Cell<bool>,
 }
 
 #[derive(Default)]
@@ -88,6 +90,7 @@ impl Outbox {
             changed: Notify::new(),
             batch_bytes,
             metrics,
+            was_current: Cell::new(false),
         }
     }
 
@@ -127,12 +130,32 @@ impl Outbox {
     }
 
     /// Notes that the source was at most at `revision` at `instant`, for the lag.
-    pub(super) fn note_moment(&self, instant: Instant, revision: i64) {
+    pub(super) fn note_moment(&self, instant: Instant, revision: i64) -> Result<()> {
         self.metrics.source_revision.set(revision);
         self.update(|state| {
             state.moments.truncate(OUTBOX_MOMENTS - 1);
             state.moments.push_back((instant, revision));
         });
+        // The destination need not wait for the next heartbeat to serve reads again.
+        let queued = self.state().revision;
+        if !self.was_current.get() && self.is_current_at(queued) {
+            self.push(&ReplicatedChanges::default())?;
+        }
+        Ok(())
+    }
+
+    /// Whether a destination that has reached `revision` is close behind the cluster that takes the writes.
+    fn is_current_at(&self, revision: i64) -> bool {
+        let state = self.state();
+        let reached = state.moments.iter().rfind(|(_, at)| *at <= revision);
+        let moment = (self.metrics.fences.limit(reached.map(|(instant, _)| *instant))).max(self.metrics.synced_at());
+        moment.is_some_and(|moment| moment.elapsed() <= STANDBY_LAG_MAX)
+    }
+
+    /// Whether the destination still lags after a batch that is about to be sent (safety rule 70).
+    pub(super) fn lags_after(&self, batch: &Batch) -> bool {
+        self.was_current.set(self.is_current_at(batch.revision));
+        !self.was_current.get()
     }
 
     pub(super) fn note_compaction(&self, revision: i64) {

@@ -112,6 +112,7 @@ impl<'a> Sender<'a> {
             changes,
             is_partial: batch.items == 0,
             is_pipelined: in_flight > 0,
+            is_lagging: self.outbox.lags_after(batch),
         })
     }
 }

@@ -22,7 +22,8 @@ def restore(deployment: Deployment, revision: int) -> None:
     file = str(server.directory / "backup.db")
     deployment.control([], "backup", "verify", backup)
     deployment.control([], "backup", "restore", backup, f"--to-revision={revision}", f"--output={file}")
-    deployment.control([], "snapshot", "restore", file, *server.place([server]).identity_flags(server.data))
+    identity = server.place([server]).identity_flags(server.data)
+    deployment.control([], "snapshot", "restore", file, "--keep-revisions", *identity)
     deployment.start_server(server, [server])
 
 

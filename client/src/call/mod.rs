@@ -30,6 +30,7 @@ pub(crate) struct Channel {
     pub namespace: Bytes,
     pub timeout: Option<Duration>,
     pub require_leader: bool,
+    pub allow_stale: bool,
 }
 
 pub(crate) struct SharedChannelState {
@@ -46,6 +47,7 @@ impl Channel {
             namespace: Bytes::new(),
             timeout,
             require_leader: false,
+            allow_stale: false,
         }
     }
 

@@ -7,6 +7,8 @@ use crate::{Code, Error, Reason, Status};
 
 /// ringd's refusal of a call that waited in vain for a starting member to catch up.
 const NOT_READY: &str = "etcdserver: member has not caught up with its cluster yet";
+/// The start of the refusal by a ringd member that is out of service. The cause follows.
+const OUT_OF_SERVICE: &str = "etcdserver: member is out of service: ";
 /// The start of ringd's refusal of a write that exceeds the quota of a prefix.
 const PREFIX_QUOTA_EXCEEDED: &str = "etcdserver: mvcc: database space exceeded: prefix ";
 
@@ -38,7 +40,9 @@ pub(super) fn decide<T>(failure: AttemptFailure, options: CallOptions) -> Attemp
                 | Reason::ProposalDropped
                 | Reason::TooManyRequests,
             ) => Attempt::Retry(status),
-            _ if status.message() == NOT_READY => Attempt::Retry(status),
+            _ if status.message() == NOT_READY || status.message().starts_with(OUT_OF_SERVICE) => {
+                Attempt::Retry(status)
+            }
             _ if is_read && is_transient(&status) => Attempt::Retry(status),
             _ if is_read || is_refusal(&status) => Attempt::Fail(Error::Rejected(status)),
             _ => Attempt::Fail(Error::OutcomeUnknown(status)),
@@ -124,6 +128,12 @@ mod tests {
             (Code::Unavailable, "etcdserver: no leader", "retry", "retry"),
             (Code::Unknown, "etcdserver: too many requests", "retry", "retry"),
             (Code::Unknown, "raft proposal dropped", "retry", "retry"),
+            (
+                Code::Unavailable,
+                "etcdserver: member is out of service: a cause",
+                "retry",
+                "retry",
+            ),
             (Code::Unavailable, "etcdserver: leader changed", "retry", "unknown"),
             (Code::Unavailable, "etcdserver: request timed out", "retry", "unknown"),
             (Code::Unavailable, "etcdserver: server stopped", "retry", "unknown"),

@@ -39,6 +39,7 @@ impl Channel {
             let mut exchange = route.exchange(options.method.path);
             exchange.token = token.cloned();
             exchange.checks_leader = options.checks_leader || self.require_leader;
+            exchange.allows_stale = self.allow_stale;
             exchange.max_receive_bytes = self.shared.max_receive_bytes;
             let result = self.supervise(options, &route, attempt(exchange, &route)).await;
             let status = match self.conclude(options, &route, result) {

@@ -174,9 +174,11 @@ impl ClientBuilder {
             let message = "the dial timeout, the keep-alive times and the sync interval must be greater than zero";
             return Err(Error::Config(message.into()));
         }
+        let has_credentials = !matches!(self.credentials, Credentials::None);
+        let dialer = Dialer::new(self.dial, &self.endpoints, has_credentials);
         let shared = SharedChannelState {
             authenticator: Arc::new(Authenticator::new(self.credentials)?),
-            balancer: Balancer::new(Arc::new(Dialer::new(self.dial)), self.endpoints, self.preference)?,
+            balancer: Balancer::new(Arc::new(dialer), self.endpoints, self.preference)?,
             max_send_bytes: self.max_send_bytes,
             max_receive_bytes: self.max_receive_bytes,
         };

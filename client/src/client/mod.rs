@@ -35,6 +35,8 @@ impl Client {
     /// | `http://host:port` | never |
     /// | `https://host:port`, `unixs:///path` | always |
     /// | `host:port`, `unix:///path`, `unix:relative-path` | with [`ClientBuilder::tls`] |
+    ///
+    /// If all of these use TLS, a client with a password or a token refuses any later endpoint that does not.
     pub fn builder(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientBuilder {
         ClientBuilder::new(endpoints.into_iter().map(Into::into).collect())
     }
@@ -51,6 +53,16 @@ impl Client {
     #[must_use]
     pub fn with_require_leader(&self, require_leader: bool) -> Self {
         let channel = self.channel.with_require_leader(require_leader);
+        Self { channel }
+    }
+
+    /// Returns a handle whose reads, watches and snapshots also reach a fenced cluster, and a standby cluster that has
+    /// lost its replicator. By default they fail with [`Reason::Moved`](crate::Reason::Moved) or
+    /// [`Reason::StandbyBehind`](crate::Reason::StandbyBehind). Its snapshots need no quorum.
+    #[must_use]
+    pub fn with_allow_stale(&self, allow_stale: bool) -> Self {
+        let mut channel = self.channel.clone();
+        channel.allow_stale = allow_stale;
         Self { channel }
     }
 
@@ -114,7 +126,9 @@ impl Client {
     pub async fn sync_endpoints(&self) -> Result<()> {
         let members = self.cluster().members().await?.members;
         let voters = members.into_iter().filter(|member| !member.is_learner);
-        self.set_endpoints(voters.flat_map(|member| member.client_ur_ls))
+        let dialer = self.channel.balancer().dialer();
+        let urls = voters.flat_map(|member| member.client_ur_ls);
+        self.set_endpoints(urls.filter(|url| !dialer.would_expose(url)))
     }
 
     /// Lists and changes the cluster's members.

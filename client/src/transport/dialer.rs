@@ -6,9 +6,9 @@ use super::endpoint::{Address, Endpoint};
 use super::first_read::{FirstRead, ObservedSocket};
 use super::tcp::connect_tcp;
 use super::tls::{TlsContext, TlsOptions, TlsTarget};
-use crate::Result;
 use crate::limits::{CONNECTION_WINDOW, STREAM_WINDOW, TLS_WARNING_INTERVAL};
 use crate::texts::CA_CERTIFICATE;
+use crate::{Error, Result};
 use http::uri::{Authority, Scheme};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -55,13 +55,18 @@ pub(super) struct Connection {
 pub(crate) struct Dialer {
     options: DialOptions,
     tls: TlsContext,
+    /// Whether the client has credentials, and was built with only endpoints that use TLS. An endpoint that it learns
+    /// later, as from a member list, must not expose those credentials.
+    requires_tls: bool,
     /// When each cause of a TLS failure was last logged.
     warned_at: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Dialer {
-    pub(crate) fn new(options: DialOptions) -> Self {
+    pub(crate) fn new(options: DialOptions, endpoints: &[String], has_credentials: bool) -> Self {
+        let uses_tls = |text: &String| Endpoint::parse(text, options.tls.is_some()).is_ok_and(|parsed| parsed.uses_tls);
         Self {
+            requires_tls: has_credentials && endpoints.iter().all(uses_tls),
             options,
             tls: TlsContext::default(),
             warned_at: Mutex::default(),
@@ -72,7 +77,16 @@ impl Dialer {
         self.options.timeout
     }
 
+    /// Whether calls to an endpoint would carry credentials in plain text that are meant for TLS.
+    pub(crate) fn would_expose(&self, text: &str) -> bool {
+        self.requires_tls && Endpoint::parse(text, self.options.tls.is_some()).is_ok_and(|parsed| !parsed.uses_tls)
+    }
+
     pub(super) fn target(&self, text: &str) -> Result<DialTarget> {
+        if self.would_expose(text) {
+            let problem = "it has no TLS, so the password or token is not sent there";
+            return Err(Error::Config(format!("endpoint {text:?}: {problem}")));
+        }
         let options = self.options.tls.as_ref();
         let endpoint = Endpoint::parse(text, options.is_some())?;
         let tls = endpoint

@@ -88,6 +88,7 @@ pub(crate) struct Exchange {
     pub token: Option<HeaderValue>,
     /// Whether a member without a leader should refuse the call, and end it if it is a stream.
     pub checks_leader: bool,
+    pub allows_stale: bool,
     pub max_receive_bytes: usize,
 }
 
@@ -98,6 +99,7 @@ impl Exchange {
             path,
             token: None,
             checks_leader: false,
+            allows_stale: false,
             max_receive_bytes: 4 << 20,
         }
     }
@@ -178,9 +180,20 @@ impl Exchange {
         headers.insert(CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") });
         headers.insert(TE, const { HeaderValue::from_static("trailers") });
         headers.insert(USER_AGENT, AGENT);
+        // A member that is out of service then names the cause, instead of ending the connection.
+        headers.insert(
+            const { HeaderName::from_static("ringd-redials") },
+            const { HeaderValue::from_static("true") },
+        );
         if self.checks_leader {
             headers.insert(
                 const { HeaderName::from_static("hasleader") },
+                const { HeaderValue::from_static("true") },
+            );
+        }
+        if self.allows_stale {
+            headers.insert(
+                const { HeaderName::from_static("ringd-allow-stale") },
                 const { HeaderValue::from_static("true") },
             );
         }

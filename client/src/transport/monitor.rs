@@ -3,11 +3,14 @@
 //! A healthy endpoint is probed only when a call on it stalls or fails, so an idle client sends nothing. An unhealthy
 //! one is probed until it recovers. A probe is a gRPC health check with the require-leader flag: it needs no token,
 //! and both ringd and etcd refuse it on a learner and on a member without a leader.
+//!
+//! An endpoint may be a proxy that gives each connection to another member. So a degraded endpoint is also dialed
+//! again, and a healthy connection replaces the degraded one, which serves what it can until then.
 
 use super::dialer::{Connection, Dialer};
 use super::slot::{EndpointHandle, EndpointHealth, Slot};
 use super::{AttemptFailure, Exchange, decode};
-use crate::limits::{PROBE_TIMEOUT, RECONNECT_DELAYS};
+use crate::limits::{PROBE_TIMEOUT, RECONNECT_DELAYS, REDIAL_DELAYS, STALL_DELAY};
 use crate::{Code, Reason, backoff::Backoff};
 use bytes::Bytes;
 use std::{pin::pin, sync::Arc};
@@ -30,24 +33,23 @@ pub(super) struct HealthMonitor {
     pub slots: watch::Sender<Vec<Slot>>,
 }
 
+/// A connection that has responded to its first probe.
+struct Probed {
+    connection: Arc<Connection>,
+    health: EndpointHealth,
+    closed: JoinHandle<()>,
+}
+
 impl HealthMonitor {
     pub(crate) async fn run(self) {
         let mut backoff = Backoff::new(RECONNECT_DELAYS);
         loop {
-            let problem = match timeout(self.dialer.timeout(), self.connect()).await {
-                Ok(Ok((connection, health, closed))) => {
+            let problem = match self.connect().await {
+                Ok(probed) => {
                     backoff.reset();
-                    self.update(|slot| {
-                        (slot.connection, slot.health) = (Ok(connection.clone()), health);
-                        true
-                    });
-                    tokio::select! {
-                        _ = closed => "the connection was closed".to_string(),
-                        problem = self.track_health(&connection, health) => problem,
-                    }
+                    self.serve(probed).await
                 }
-                Ok(Err(problem)) => problem,
-                Err(_) => self.no_response(),
+                Err(problem) => problem,
             };
             tracing::debug!(
                 endpoint = self.handle.target.endpoint.text,
@@ -61,15 +63,72 @@ impl HealthMonitor {
 
     /// Connects, and waits for a first response. The kernel accepts connections for a paused process, and a TLS 1.3
     /// server rejects a client certificate after the handshake; a write sent there would have an unknown outcome.
-    async fn connect(&self) -> Result<(Arc<Connection>, EndpointHealth, JoinHandle<()>), String> {
+    async fn connect(&self) -> Result<Probed, String> {
         let target = &self.handle.target;
-        let dialed = self.dialer.dial(target).await;
-        let (connection, closed) = dialed.map_err(|error| self.dialer.explain_error(target, &error))?;
-        let connection = Arc::new(connection);
-        let health = probe(&connection)
-            .await
-            .map_err(|problem| self.dialer.explain_refusal(target, &connection, problem))?;
-        Ok((connection, health, closed))
+        let connecting = async {
+            let dialed = self.dialer.dial(target).await;
+            let (connection, closed) = dialed.map_err(|error| self.dialer.explain_error(target, &error))?;
+            let connection = Arc::new(connection);
+            let health = probe(&connection)
+                .await
+                .map_err(|problem| self.dialer.explain_refusal(target, &connection, problem))?;
+            Ok(Probed {
+                connection,
+                health,
+                closed,
+            })
+        };
+        let connected = timeout(self.dialer.timeout(), connecting).await;
+        connected.unwrap_or_else(|_| Err(self.no_response()))
+    }
+
+    /// Dials again, and keeps the connection only if its member is healthy.
+    async fn redial(&self) -> Option<Probed> {
+        let probed = self.connect().await.ok()?;
+        (probed.health == EndpointHealth::Healthy).then_some(probed)
+    }
+
+    /// Gives the balancer this connection, and later any that is better. Returns why the last one has failed.
+    async fn serve(&self, mut probed: Probed) -> String {
+        // Calls are waiting, and a write cannot leave a member that holds it while it catches up.
+        if probed.health == EndpointHealth::Degraded
+            && let Ok(Some(healthy)) = timeout(STALL_DELAY, self.redial()).await
+        {
+            probed = healthy;
+        }
+        loop {
+            self.update(|slot| {
+                (slot.connection, slot.health) = (Ok(probed.connection.clone()), probed.health);
+                true
+            });
+            probed = tokio::select! {
+                _ = &mut probed.closed => return "the connection was closed".to_string(),
+                problem = self.track_health(&probed.connection, probed.health) => return problem,
+                healthy = self.redial_while_degraded() => healthy,
+            };
+        }
+    }
+
+    /// Completes with a healthy connection that was dialed while the current one was degraded.
+    async fn redial_while_degraded(&self) -> Probed {
+        let is_own = |slot: &Slot| Arc::ptr_eq(&slot.handle, &self.handle);
+        let is_degraded = |slots: &Vec<Slot>| {
+            let mut slots = slots.iter();
+            slots.any(|slot| is_own(slot) && slot.health == EndpointHealth::Degraded)
+        };
+        let mut changes = self.slots.subscribe();
+        let mut backoff = Backoff::new(REDIAL_DELAYS);
+        loop {
+            // Waiting cannot fail while `self` holds the channel's sender.
+            let _ = changes.wait_for(is_degraded).await;
+            // The first delay outlasts most elections.
+            backoff.wait().await;
+            if !is_degraded(&changes.borrow()) {
+                backoff.reset();
+            } else if let Some(healthy) = self.redial().await {
+                return healthy;
+            }
+        }
     }
 
     /// Tracks the endpoint's health until the connection should be replaced, and returns the reason.

@@ -8,7 +8,7 @@ auth:
   createSecrets: true
   rbac: {create: true}
   token: {enabled: true, type: jwt, signMethod: ES256, ttl: 10m, privateKey: {filename: jwt-token.pem}}
-  client: {secureTransport: false, extraDnsNames: []}
+  client: {extraDnsNames: []}
   peer: {secureTransport: true}
 persistence: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce]}
 logLevel: info
@@ -57,7 +57,32 @@ metrics: {serviceMonitor: {interval: 30s}, prometheusRule: {}, dashboard: {addit
 {{- end }}
 {{- end }}
 
+{{/* Client TLS if the values do not set it. An upgrade must not change it, because clients could not follow. */}}
+{{- define "ringd.chooseClientTls" -}}
+{{- $auth := .Values.auth }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ringd.fullname" .) }}
+{{- $usesTls := true }}
+{{- if or $auth.client.existingSecret $auth.client.issuerRef $auth.client.enableAuthentication }}
+{{- else if $live }}
+{{- $usesTls = toJson $live.spec.template | contains "--listen-client-urls=https:" }}
+{{- else if kindIs "bool" ($auth.tls).enabled }}
+{{- /* An embedding chart says here what its own client speaks. */}}
+{{- $usesTls = $auth.tls.enabled }}
+{{- else }}
+{{- /* `helm template` calls everything an installation, and finds not even an empty list. What it renders is a new
+release if it has a new peer certificate, which the immutable Secret of an existing release would refuse. */}}
+{{- $hasOwnCertificate := or $auth.peer.existingSecret $auth.peer.issuerRef }}
+{{- $isNew := and $auth.createSecrets $auth.peer.secureTransport (not $hasOwnCertificate) }}
+{{- if or .Release.IsUpgrade (not (or $isNew (lookup "v1" "Secret" .Release.Namespace ""))) }}
+{{- $remedy := "set auth.client.secureTransport to true for a new release, and to false for one that runs without it" }}
+{{- fail (print "the chart cannot see whether this release has client TLS; " $remedy) }}
+{{- end }}
+{{- end }}
+{{- $_ := set $auth.client "secureTransport" $usesTls }}
+{{- end }}
+
 {{/* Every file starts with this, because Helm promises no order. */}}
 {{- define "ringd.fillEmptyKeys" -}}
 {{ include "ringd.fill" (list .Values (include "ringd.defaults" . | fromYaml) "") }}
+{{- if not (hasKey .Values.auth.client "secureTransport") }}{{ include "ringd.chooseClientTls" . }}{{ end }}
 {{- end }}

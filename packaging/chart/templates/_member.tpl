@@ -59,9 +59,6 @@ also keeps out the other certificates of a shared CA. */}}
   "ETCD_LOG_LEVEL" .Values.logLevel
   "ETCD_MAX_LEARNERS" "2"
 }}
-{{- if or .Values.startFromBackup.enabled .Values.startFromSnapshot.enabled }}
-{{- $_ := set $settings "ETCD_INITIAL_SNAPSHOT_BUMP_REVISION" "1000000000" }}
-{{- end }}
 {{- $_ := set $settings "ETCD_ENFORCE_ROOT_PASSWORD" .Values.auth.rbac.create }}
 {{- range .Values.extraEnvVars }}{{ $_ := unset $settings .name }}{{ end }}
 {{- $variables := list }}

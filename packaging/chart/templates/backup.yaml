@@ -1,7 +1,22 @@
 {{- include "ringd.fillEmptyKeys" . -}}
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
-{{- $tls := .Values.auth.client -}}
+{{- $tls := .Values.auth.client }}
+{{- $source := .Values.startFromBackup }}
+{{- if $source.enabled }}
+{{- $flags := join " " $backup.extraArgs }}
+{{- $from := $source.url | default $source.existingClaim | toString | lower | trimAll "/" }}
+{{- $to := $backup.url | default $backup.existingClaim | toString | lower | trimAll "/" }}
+{{- /* The backup pod cannot tell a rehearsal from a real restore. With the same names, even the cluster IDs are equal. */}}
+{{- if and (eq $from $to) (not (contains "--replaces-timeline" $flags)) }}
+{{- fail (print "backup names the target of startFromBackup, which belongs to the cluster that wrote it. Give this release "
+  "another target, or none for a rehearsal. If it replaces that cluster, add --replaces-timeline=ID to backup.extraArgs, "
+  "with the newest timeline of `ringctl backup list`. If its restore is over, set startFromBackup.enabled=false") }}
+{{- end }}
+{{- if and $source.identitySecret (not $backup.recipients) (not (contains "--recipient" $flags)) }}
+{{- fail "startFromBackup restores an encrypted backup, which this release would back up in plain text; set backup.recipients" }}
+{{- end }}
+{{- end -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "ringd.metadata" (list . "-backup" "backup") | nindent 2 }}
@@ -31,13 +46,6 @@ spec:
             - {{ quote . }}
             {{- end }}
           env: {{- include "ringd.clientEnv" (list . (include "ringd.endpoints" .)) | indent 12 }}
-            {{- /* A release that starts from its own target succeeds the cluster that wrote it, under a new ID. */}}
-            {{- $source := .Values.startFromBackup }}
-            {{- $from := $source.url | default $source.existingClaim | toString | trimSuffix "/" }}
-            {{- $to := $backup.url | default $backup.existingClaim | toString | trimSuffix "/" }}
-            {{- if and $source.enabled (eq $from $to) }}
-            - {name: RINGCTL_ADOPT_ABANDONED_BACKUP, value: "true"}
-            {{- end }}
           {{- with $backup.existingSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}

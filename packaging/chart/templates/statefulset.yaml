@@ -105,7 +105,9 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          {{- range $probe, $path := dict "startupProbe" "/livez" "livenessProbe" "/livez" "readinessProbe" "/readyz" }}
+          {{- /* The Service must reach a standby or fenced cluster, which itself refuses what would be stale. */}}
+          {{- $ready := "/readyz?exclude=current_data" }}
+          {{- range $probe, $path := dict "startupProbe" "/livez" "livenessProbe" "/livez" "readinessProbe" $ready }}
           {{- $settings := get $.Values $probe }}
           {{- if $settings.enabled }}
           {{ $probe }}:

@@ -102,8 +102,8 @@ pub(super) async fn select_endpoints(connector: &Connector, is_cluster: bool) ->
         })?;
     Ok(list
         .members
-        .into_iter()
-        .flat_map(|member| member.client_ur_ls)
+        .iter()
+        .flat_map(|member| connector.usable_urls(&member.client_ur_ls))
         .collect())
 }
 

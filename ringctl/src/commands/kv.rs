@@ -105,7 +105,7 @@ pub(crate) struct Del {
     /// Delete the key and all greater keys
     #[arg(long)]
     from_key: bool,
-    /// Delete up to range_end without the warning and its delay
+    /// Confirm that the second argument is range_end; without this, etcdctl only warns and waits
     #[arg(long)]
     range: bool,
 }
@@ -119,6 +119,7 @@ pub(crate) struct Compaction {
 
 impl GetCommand {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
+        check_nothing_dropped(&invocation.operands.values, invocation.program)?;
         let mut request = self.get.request(&invocation.operands.values)?;
         let point = match self.source.point.parse()? {
             RestorePoint::Latest if request.revision > 0 => RestorePoint::Revision(request.revision),
@@ -267,6 +268,7 @@ async fn collect_stream(client: &Client, request: &RangeRequest) -> Result<Range
 
 impl Put {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
+        check_nothing_dropped(&invocation.operands.values, invocation.program)?;
         let from_stdin = || terminal::read_to_end().ok().filter(|value| !value.is_empty());
         let request = self.request(&invocation.operands.values, from_stdin)?;
         let (client, printer) = invocation.connect().await?;
@@ -305,12 +307,12 @@ impl Put {
 
 impl Del {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
-        let request = self.request(&invocation.operands.values).await?;
+        let request = self.request(&invocation.operands.values, invocation.program).await?;
         let (client, printer) = invocation.connect().await?;
         printer.print(&client.call(request).await?)
     }
 
-    pub(super) async fn request(&self, operands: &[Bytes]) -> Result<DeleteRangeRequest> {
+    pub(super) async fn request(&self, operands: &[Bytes], program: Program) -> Result<DeleteRangeRequest> {
         let ([key] | [key, _]) = operands else {
             let message = "del command needs one argument as key and an optional argument as range_end";
             return Err(Failure::bad_arguments(message));
@@ -318,6 +320,11 @@ impl Del {
         check_exclusive(("prefix", self.prefix), ("from-key", self.from_key))?;
         let (key, range_end) = key_range(key, operands.get(1), self.prefix, self.from_key)?;
         if operands.len() == 2 && !self.range {
+            if program != Program::Etcdctl {
+                return Err(Failure::bad_arguments(
+                    "two arguments delete all keys between them; pass --range for that, or delete one key at a time",
+                ));
+            }
             stderr_line!(
                 "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds \
                  to cancel. You can provide `--range` flag to avoid the delay.",
@@ -354,6 +361,16 @@ impl Compaction {
         client.call(CompactionRequest { revision, physical }).await?;
         terminal::write_line(format!("compacted revision {revision}"))
     }
+}
+
+/// etcdctl ignores all operands of `get` and `put` after the second.
+pub(super) fn check_nothing_dropped(operands: &[Bytes], program: Program) -> Result {
+    if operands.len() > 2 && program != Program::Etcdctl {
+        return Err(Failure::bad_arguments(
+            "too many arguments: a request takes at most two; quote a key or a value that has blanks",
+        ));
+    }
+    Ok(())
 }
 
 /// Interprets `--consistency`.

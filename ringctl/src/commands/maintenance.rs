@@ -7,11 +7,13 @@ use crate::online::print::{DowngradeResult, HeaderOnlyOutput};
 use crate::program::Program;
 use ringd_client::proto::alarm_request::AlarmAction;
 use ringd_client::proto::downgrade_request::DowngradeAction;
-use ringd_client::proto::{AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, MoveLeaderRequest, StatusRequest};
+use ringd_client::proto::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeRequest, MoveLeaderRequest, StatusRequest,
+};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Alarm {
-    /// Clears all alarms, or with ringctl only those of one type
+    /// Clears the alarms of one type, by default NOSPACE; etcdctl clears all
     #[command(override_usage = "[NOSPACE | CORRUPT]")]
     Disarm,
     /// Lists the active alarms
@@ -53,12 +55,12 @@ impl Alarm {
         if let Alarm::List = self {
             return printer.print(&active);
         }
+        // A CORRUPT alarm guards wrong data, or is the fence of a switchover, so it must be named.
+        let is_selected = |alarm: &&AlarmMember| {
+            invocation.program == Program::Etcdctl || alarm.alarm() == selected.unwrap_or(AlarmType::Nospace)
+        };
         let mut cleared = AlarmResponse::default();
-        for alarm in active
-            .alarms
-            .iter()
-            .filter(|alarm| selected.is_none_or(|kind| alarm.alarm() == kind))
-        {
+        for alarm in active.alarms.iter().filter(is_selected) {
             let request = AlarmRequest {
                 action: AlarmAction::Deactivate.into(),
                 member_id: alarm.member_id,
@@ -66,7 +68,13 @@ impl Alarm {
             };
             cleared.alarms.extend(client.call(request).await?.alarms);
         }
-        printer.print(&cleared)
+        printer.print(&cleared)?;
+        if selected.is_none() && !active.alarms.iter().all(|alarm| is_selected(&alarm)) {
+            return Err(Failure::error(
+                "a CORRUPT alarm remains; `doctor` shows its cause, and `alarm disarm CORRUPT` clears it",
+            ));
+        }
+        Ok(())
     }
 }
 

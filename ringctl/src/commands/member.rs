@@ -51,8 +51,9 @@ pub(crate) enum Member {
     Promote,
     /// Removes the members that a list no longer names, before they are stopped
     ///
-    /// Standbys and read-only replicas stay. The command can be interrupted and repeated, and succeeds if there is
-    /// nothing to remove. If it keeps all of the list in RINGCTL_CURRENT_CLUSTER, a failure is only a warning.
+    /// Standbys and read-only replicas stay. Nothing is removed if the list has a name that no member has. The command
+    /// can be interrupted and repeated, and succeeds if there is nothing to remove. If it keeps all of the list in
+    /// RINGCTL_CURRENT_CLUSTER, a failure is only a warning.
     Prune {
         /// The members that stay: NAME=URL,NAME=URL as for ringd, or only their names
         #[arg(long, default_value = "")]

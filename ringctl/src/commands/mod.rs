@@ -58,8 +58,8 @@ pub(crate) enum Command {
     Del(kv::Del),
     /// Runs a transaction from standard input
     ///
-    /// The input has three sections, each ended by an empty line: the comparisons, the requests to run if all of them
-    /// hold, and the requests to run otherwise. A request is a get, put or del command. For example:
+    /// The input has three sections, each ended by one empty line: the comparisons, the requests to run if all of them
+    /// hold, and the requests to run otherwise. Each line has one comparison, or one get, put or del. For example:
     ///
     ///   mod("key") > "0"
     ///

@@ -229,9 +229,6 @@ fn warn_of_connection_flags(command: &str, path: &CommandPath, scanned: &Scanned
             "password" if !is_set("user") => "--user is not set",
             "user" | "password" if is_set("auth-jwt-token") => "--auth-jwt-token is set",
             "discovery-srv-name" | "insecure-discovery" if !is_set("discovery-srv") => "--discovery-srv is not set",
-            "endpoints" if command == "diff" && !has_source(scanned, |place| *place == Place::DefaultCluster) => {
-                "neither source is `cluster`"
-            }
             "endpoints" if is_set("discovery-srv") => "--discovery-srv is set, unless that finds no endpoint",
             _ => continue,
         };

@@ -17,6 +17,10 @@ use std::cell::OnceCell;
 use std::ffi::{OsStr, OsString};
 
 const YAML_COMMANDS: [&str; 4] = ["get", "history", "revert", "watch"];
+/// The commands whose operands are keys or values, in which every byte counts.
+const KEY_COMMANDS: [&str; 11] = [
+    "del", "elect", "get", "history", "lock", "ls", "put", "quota", "reclaim", "usage", "watch",
+];
 
 /// Command-line client for ringd and etcd
 #[derive(clap::Parser)]
@@ -106,6 +110,9 @@ pub(super) fn parse(
         ["completion"] => program.completion(shell(program, &operands.texts()?).map_err(with_usage)?, root.clone()),
         ["help"] => help_topic(program, root, &operands.values)?.into_bytes(),
         _ => {
+            if program == Program::Ringctl && !has_key_operands(&path.names()[1..]) {
+                scanned.operands.drop_carriage_returns();
+            }
             let variables = Variables::for_line(&scanned);
             own_flags::check(&path, &mut scanned, &variables)?;
             let environment = environment::apply(&path, &mut scanned, variables);
@@ -114,6 +121,7 @@ pub(super) fn parse(
             }
             let mut line: CommandLine = convert(path.matches(&scanned)).map_err(Failure::error)?;
             line.globals.is_own_command = own_flags::is_own(&path, &scanned);
+            line.globals.is_etcdctl = program == Program::Etcdctl;
             let has_timeout = !scanned.values("command-timeout").is_empty();
             let invocation = Invocation {
                 program,
@@ -128,6 +136,13 @@ pub(super) fn parse(
         }
     };
     terminal::write(output).map(|()| None)
+}
+
+fn has_key_operands(names: &[&str]) -> bool {
+    match names {
+        ["role", name] => name.ends_with("-permission"),
+        names => names.first().is_some_and(|name| KEY_COMMANDS.contains(name)),
+    }
 }
 
 /// A command's help, and which of the global flags for the output it lacks.

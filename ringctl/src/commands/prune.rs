@@ -19,11 +19,11 @@ const CURRENT_CLUSTER: &str = "RINGCTL_CURRENT_CLUSTER";
 /// How long to look for stray members if the list does not shrink.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The names and peer URLs of the members that stay.
+/// The members that stay.
 #[derive(Default)]
 struct KeptMembers {
-    names: Vec<String>,
-    peer_urls: Vec<String>,
+    /// Each name, and its peer URL if the list has one.
+    entries: Vec<(String, Option<String>)>,
 }
 
 impl KeptMembers {
@@ -39,21 +39,40 @@ impl KeptMembers {
             if name.is_empty() || name.contains("://") {
                 return Err(format!("{entry:?} is neither a name nor of the form name=URL"));
             }
-            kept.names.push(name.to_string());
-            if let Some((_, url)) = entry.split_once('=') {
-                kept.peer_urls
-                    .push(values::url(url).map_err(|error| error.to_string())?.text);
+            let url = entry.split_once('=').map(|(_, url)| values::url(url)).transpose();
+            let parsed = (
+                name.to_string(),
+                url.map_err(|error| error.to_string())?.map(|url| url.text),
+            );
+            if kept.entries.contains(&parsed) {
+                return Err(format!("{entry:?} is listed twice"));
             }
+            kept.entries.push(parsed);
         }
-        if kept.names.is_empty() {
+        if kept.entries.is_empty() {
             return Err("list the members that stay".to_string());
         }
         Ok(kept)
     }
 
-    fn contains(&self, member: &Member) -> bool {
-        self.names.contains(&member.name) || member.peer_ur_ls.iter().any(|url| self.peer_urls.contains(url))
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.entries.iter().map(|(name, _)| name)
     }
+
+    fn contains(&self, member: &Member) -> bool {
+        self.entries.iter().any(|entry| is_entry_of(entry, member))
+    }
+
+    /// The names that stand for no member. Each may be a mistyped name of a member that would be removed.
+    fn strangers(&self, members: &[Member]) -> Vec<String> {
+        let is_stranger = |entry: &&_| !members.iter().any(|member| is_entry_of(entry, member));
+        let strangers = self.entries.iter().filter(is_stranger);
+        strangers.map(|(name, _)| format!("{name:?}")).collect()
+    }
+}
+
+fn is_entry_of((name, url): &(String, Option<String>), member: &Member) -> bool {
+    *name == member.name || url.as_ref().is_some_and(|url| member.peer_ur_ls.contains(url))
 }
 
 /// The result of one step.
@@ -82,7 +101,7 @@ pub(super) async fn run(invocation: &Invocation, list: &str) -> Result {
     let current = std::env::var(CURRENT_CLUSTER)
         .ok()
         .and_then(|list| KeptMembers::parse(&list).ok());
-    let may_shrink = current.is_none_or(|current| current.names.iter().any(|name| !kept.names.contains(name)));
+    let may_shrink = current.is_none_or(|current| current.names().any(|name| kept.names().all(|own| own != name)));
     if may_shrink {
         return prune(invocation, kept).await;
     }
@@ -181,6 +200,15 @@ impl Pruning {
             return Ok(Progress::Refused(
                 "--initial-cluster lists no voter of this cluster".to_string(),
             ));
+        }
+        let strangers = self.kept.strangers(&members);
+        if !strangers.is_empty() {
+            let names = Vec::from_iter(members.iter().map(|member| format!("{:?}", member.name)));
+            return Ok(Progress::Refused(format!(
+                "--initial-cluster lists {}, but the members are {}; it must list only members for any to be removed",
+                strangers.join(", "),
+                names.join(", ")
+            )));
         }
         let mut responding = Vec::new();
         for voter in &voters {

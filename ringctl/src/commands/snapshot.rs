@@ -3,7 +3,8 @@
 //! The backup is written to `FILE.part`, verified against its trailing SHA-256, synced and then renamed. So an existing
 //! `FILE` is only ever replaced by a complete backup. Standard output gets the hash only once it is verified.
 //!
-//! Unlike etcdctl, ringctl chooses among several endpoints, and keeps a `FILE` that is not a snapshot, or is newer.
+//! Unlike etcdctl, ringctl chooses among several endpoints, refuses stale data, and keeps a `FILE` that is not a
+//! snapshot, or is newer.
 
 use super::overwrite::keep_if_newer;
 use super::replace::STATUS_TIMEOUT;
@@ -18,14 +19,13 @@ use crate::progress::Progress;
 use crate::table::size;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringd_client::Client;
-use ringd_client::proto::StatusRequest;
+use ringd_client::proto::{RangeRequest, StatusRequest};
+use ringd_client::{Client, Error, Reason};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -36,7 +36,11 @@ const SECTOR: u64 = 512;
 pub(crate) enum Snapshot {
     /// Saves a backup of one member to a file, or with ringctl and `-` to standard output
     #[command(override_usage = "<file>")]
-    Save,
+    Save {
+        /// Save what the member has even if it may be stale: without a quorum, or from a fenced or standby cluster
+        #[arg(long)]
+        allow_stale: bool,
+    },
 }
 
 /// The temporary file that a snapshot is downloaded to. It is removed on drop.
@@ -84,6 +88,14 @@ impl Snapshot {
             };
             log::enable_client_warnings();
             let client = connector.connect().await?.with_timeout(invocation.explicit_timeout);
+            let Snapshot::Save { allow_stale } = *self;
+            let client = client.with_allow_stale(allow_stale);
+            let client = if is_ringctl && !allow_stale {
+                check_current(&client.with_timeout(invocation.globals.command_timeout)).await?;
+                client.with_require_leader(true)
+            } else {
+                client
+            };
             if is_streamed {
                 return download(&client, endpoint, &mut io::stdout()).await;
             }
@@ -110,6 +122,27 @@ impl Snapshot {
             false => terminal::write_line(format!("Server version {version}")),
         }
     }
+}
+
+/// Fails unless the member has every acknowledged write. etcd would give a snapshot without checking that.
+async fn check_current(client: &Client) -> Result {
+    let read = RangeRequest {
+        count_only: true,
+        ..RangeRequest::key([0])
+    };
+    match client.get(read).await {
+        Err(error) if matches!(error.reason(), Some(Reason::Moved | Reason::StandbyBehind)) => Err(stale(error)),
+        // A learner refuses the read, and confirms the snapshot itself. The download reports any other refusal.
+        Ok(_) | Err(Error::Rejected(_)) => Ok(()),
+        Err(error) => Err(stale(error)),
+    }
+}
+
+fn stale(error: Error) -> Failure {
+    Failure::error(format!(
+        "the member's data may be stale ({}); pass --allow-stale to save what it has",
+        describe(error)
+    ))
 }
 
 /// The endpoint of the member with the newest data: a voter with a leader and without an alarm, if there is one.
@@ -232,13 +265,7 @@ impl PartialBackup {
     fn create(target: &Path) -> Result<PartialBackup> {
         let mut path = target.as_os_str().to_os_string();
         path.push(".part");
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path);
-        let file = file.map_err(|error| {
+        let file = output_file::create_private(Path::new(&path)).map_err(|error| {
             let (path, cause) = (path.display(), go::os_error(&error));
             Failure::error(format!("could not open {path} (open {path}: {cause})"))
         })?;

@@ -5,9 +5,19 @@ use crate::online::cli::parse_line;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::{go, terminal};
+use crate::program::Program;
 use ringd_client::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringd_client::proto::request_op::Request;
 use ringd_client::proto::{Compare, RequestOp, TxnRequest};
+use std::io::{IsTerminal, stdin};
+
+/// The sections of a transaction.
+const PROMPTS: [&str; 3] = [
+    "compares:",
+    "success requests (get, put, del):",
+    "failure requests (get, put, del):",
+];
+const LAYOUT: &str = "one empty line each separates the comparisons, the success requests and the failure requests";
 
 #[derive(clap::Args)]
 pub(crate) struct Txn {
@@ -28,20 +38,57 @@ impl Txn {
     pub(super) async fn run(&self, invocation: &Invocation) -> Result {
         let [] = invocation.operands.exactly("txn command does not accept argument")?;
         let (client, printer) = invocation.connect_without_default_timeout().await?;
+        let request = if invocation.program == Program::Etcdctl || stdin().is_terminal() {
+            self.read_typed(invocation.program).await?
+        } else {
+            self.read_file().await?
+        };
+        printer.print(&client.call(request).await?)
+    }
+
+    /// Ends at the third empty line. Input that ends earlier is an error, so that Ctrl-D commits nothing.
+    async fn read_typed(&self, program: Program) -> Result<TxnRequest> {
         let mut request = TxnRequest::default();
-        self.prompt("compares:")?;
-        while let Some(line) = next_in_section().await? {
-            request
-                .compare
-                .push(parse_comparison(&line).map_err(Failure::invalid_input)?);
-        }
-        for (name, operations) in [("success", &mut request.success), ("failure", &mut request.failure)] {
-            self.prompt(&format!("{name} requests (get, put, del):"))?;
-            while let Some(line) = next_in_section().await? {
-                operations.push(parse_operation(&line).await?);
+        for (section, prompt) in PROMPTS.iter().enumerate() {
+            self.prompt(prompt)?;
+            loop {
+                let line = terminal::read_line().await.map_err(Failure::invalid_input)?;
+                match line.trim_ascii() {
+                    [] => break,
+                    line => add_line(&mut request, section, line, program).await?,
+                }
             }
         }
-        printer.print(&client.call(request).await?)
+        Ok(request)
+    }
+
+    /// Reads all input before anything is sent, so that no part of it is left out.
+    async fn read_file(&self) -> Result<TxnRequest> {
+        PROMPTS.iter().try_for_each(|prompt| self.prompt(prompt))?;
+        let input = tokio::task::spawn_blocking(terminal::read_to_end).await;
+        let input = input.map_err(|error| Failure::invalid_input(error.to_string()))?;
+        let input = input.map_err(|error| Failure::invalid_input(go::os_error(&error)))?;
+        let mut request = TxnRequest::default();
+        let mut empty_lines = 0;
+        let text = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&input);
+        for (number, line) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
+            let added = match line.trim_ascii() {
+                [] => {
+                    empty_lines += 1;
+                    continue;
+                }
+                _ if !line.ends_with(b"\n") => Err(Failure::invalid_input(
+                    "it does not end with a line break, so the input may be truncated",
+                )),
+                _ if empty_lines >= PROMPTS.len() => Err(Failure::invalid_input(format!(
+                    "it follows the third empty line; {LAYOUT}"
+                ))),
+                line => add_line(&mut request, empty_lines, line, Program::Ringctl).await,
+            };
+            added.map_err(|failure| Failure::new(failure.code, format!("line {number}: {}", failure.message)))?;
+        }
+        check_layout(&request, empty_lines)?;
+        Ok(request)
     }
 
     fn prompt(&self, text: &str) -> Result {
@@ -53,42 +100,67 @@ impl Txn {
     }
 }
 
-/// Returns `None` at the empty line that ends a section. Input that ends early is an error, so that a truncated
-/// transaction is never committed.
-async fn next_in_section() -> Result<Option<Vec<u8>>> {
-    let line = terminal::read_line().await.map_err(Failure::invalid_input)?;
-    Ok(Some(line.trim_ascii().to_vec()).filter(|line| !line.is_empty()))
+/// A doubled empty line turns success requests into failure requests. So a transaction without success requests must
+/// have exactly the layout that etcdctl needs, and a comparison that can fail.
+fn check_layout(request: &TxnRequest, empty_lines: usize) -> Result {
+    let problem = match (&request.compare[..], &request.success[..], &request.failure[..]) {
+        (_, [], []) if empty_lines < PROMPTS.len() => "the input ends before any request",
+        ([], _, [_, ..]) => "there are failure requests, which never run without a comparison",
+        (_, [], [_, ..]) if empty_lines != PROMPTS.len() => {
+            "two empty lines make the requests failure requests; if that is meant, end with exactly one empty line"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::invalid_input(format!("{problem}; {LAYOUT}")))
 }
 
-async fn parse_operation(line: &[u8]) -> Result<RequestOp> {
+/// `section` is a position in [`PROMPTS`].
+async fn add_line(request: &mut TxnRequest, section: usize, line: &[u8], program: Program) -> Result {
+    match section {
+        0 => {
+            let comparison = parse_comparison(line, program).map_err(Failure::invalid_input)?;
+            request.compare.push(comparison);
+        }
+        1 => request.success.push(parse_operation(line, program).await?),
+        _ => request.failure.push(parse_operation(line, program).await?),
+    }
+    Ok(())
+}
+
+async fn parse_operation(line: &[u8], program: Program) -> Result<RequestOp> {
     let text = String::from_utf8_lossy(line);
-    let words = words::split(line)?;
+    let words = words::split(line, program)?;
     if words.len() < 2 {
         return Err(Failure::invalid_input(format!("invalid txn compare request: {text}")));
     }
     let parsed = parse_line(&words).map_err(|_| Failure::invalid_input(format!("invalid txn request: {text}")));
     let (operation, operands) = parsed?;
+    kv::check_nothing_dropped(&operands.values, program)?;
     let request = match operation {
         TxnOperation::Get(get) => Request::RequestRange(get.request(&operands.values)?),
         TxnOperation::Put(put) => Request::RequestPut(put.request(&operands.values, || None)?),
-        TxnOperation::Del(del) => Request::RequestDeleteRange(del.request(&operands.values).await?),
+        TxnOperation::Del(del) => Request::RequestDeleteRange(del.request(&operands.values, program).await?),
     };
     Ok(RequestOp { request: Some(request) })
 }
 
 /// Parses `TARGET("KEY") OPERATOR "VALUE"`.
-fn parse_comparison(line: &[u8]) -> Result<Compare, String> {
+fn parse_comparison(line: &[u8], program: Program) -> Result<Compare, String> {
     let text = String::from_utf8_lossy(line);
     let malformed = |detail: String| format!("malformed comparison: {text}{detail}");
     let open = line.iter().position(|byte| *byte == b'(');
     let open = open.ok_or_else(|| malformed(String::new()))?;
     let target = String::from_utf8_lossy(&line[..open]);
     let mut parts = ComparisonParts::default();
-    let is_complete = parts.scan(&line[open + 1..]).is_some();
+    let rest = parts.scan(&line[open + 1..]);
     let ComparisonParts { key, operator, value } = parts;
-    if !is_complete {
+    let Some(rest) = rest else {
         let (key, value) = (go::quote(key), go::quote(value));
         return Err(malformed(format!("; got {target}({key}) {operator} {value}")));
+    };
+    if !rest.is_empty() && program != Program::Etcdctl {
+        let cause = " (text follows the value; write one comparison on each line, and all must hold)";
+        return Err(malformed(cause.to_string()));
     }
     let number = |radix| {
         go::parse_int(&String::from_utf8_lossy(&value), radix)
@@ -127,16 +199,18 @@ struct ComparisonParts {
 }
 
 impl ComparisonParts {
-    /// Parses the rest of a `txn` comparison after its opening parenthesis: `"KEY") OPERATOR "VALUE"`.
-    fn scan(&mut self, text: &[u8]) -> Option<()> {
+    /// Parses the rest of a `txn` comparison after its opening parenthesis: `"KEY") OPERATOR "VALUE"`. Returns the
+    /// text after it.
+    fn scan<'a>(&mut self, text: &'a [u8]) -> Option<&'a [u8]> {
         let (key, rest) = scan_string(text)?;
         self.key = key;
         let rest = rest.strip_prefix(b")")?;
         rest.first().filter(|byte| byte.is_ascii_whitespace())?;
         let (operator, rest) = words::split_word(rest.trim_ascii_start());
         self.operator = String::from_utf8_lossy(operator).into_owned();
-        self.value = scan_string(rest)?.0;
-        Some(())
+        let (value, rest) = scan_string(rest)?;
+        self.value = value;
+        Some(rest)
     }
 }
 
@@ -166,7 +240,7 @@ mod tests {
             ("mod(`k`) >= `1`", Err("unknown operator >=")),
             ("mod(`k`) = 1", Err(r#"got mod("k") = """#)),
         ] {
-            match parse_comparison(line.as_bytes()) {
+            match parse_comparison(line.as_bytes(), Program::Ringctl) {
                 Ok(compare) => assert_eq!(Ok(compare.target_union.unwrap()), expected),
                 Err(error) => assert!(error.contains(expected.expect_err(&error)), "{error}"),
             }

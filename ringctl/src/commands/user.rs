@@ -4,7 +4,8 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::print::{HeaderOnlyOutput, RolePermissions, UserRoles};
 use crate::online::terminal;
-use crate::password::{first_word, warn_of_blanks};
+use crate::password::{first_word, trimmed, warn_of_blanks};
+use crate::program::Program;
 use clap::ArgAction;
 use ringd_client::proto::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
@@ -53,7 +54,7 @@ pub(crate) struct UserAddArgs {
 
 #[derive(clap::Args)]
 pub(crate) struct PasswordInput {
-    /// Prompt twice for the password; if false, read one word from standard input
+    /// Prompt twice for the password; if false, read it once from standard input
     #[arg(long, default_value = "true", action = ArgAction::Set)]
     interactive: bool,
 }
@@ -78,8 +79,10 @@ impl User {
             }
             User::Passwd(input) => {
                 let [name] = operands.exactly("user passwd command requires user name as its argument")?;
+                let password = input.read(&name, invocation.program)?;
+                check_not_empty(&password, invocation.program)?;
                 let request = AuthUserChangePasswordRequest {
-                    password: input.read(&name)?,
+                    password,
                     name,
                     hashed_password: String::new(),
                 };
@@ -116,13 +119,12 @@ impl UserAddArgs {
             _ if self.no_password => (operand.as_str(), String::new()),
             _ if !self.new_user_password.is_empty() => (operand.as_str(), self.new_user_password.clone()),
             Some(("", _)) => return Err(Failure::bad_arguments("empty user name is not allowed")),
-            Some((name, "")) => {
-                stderr_line!("Warning: the password is empty, because nothing follows the colon");
-                (name, String::new())
-            }
             Some((name, password)) => (name, password.to_string()),
-            None => (operand.as_str(), self.input.read(&operand)?),
+            None => (operand.as_str(), self.input.read(&operand, invocation.program)?),
         };
+        if !self.no_password {
+            check_not_empty(&password, invocation.program)?;
+        }
         warn_of_blanks(&password, "the command line");
         let no_password = self.no_password;
         let request = AuthUserAddRequest {
@@ -137,13 +139,32 @@ impl UserAddArgs {
     }
 }
 
+/// An empty password admits anybody who knows the user's name. etcdctl accepts one.
+fn check_not_empty(password: &str, program: Program) -> Result {
+    if !password.trim().is_empty() {
+        return Ok(());
+    }
+    if program == Program::Etcdctl {
+        stderr_line!("Warning: the password is empty");
+        return Ok(());
+    }
+    Err(Failure::bad_arguments(
+        "the password is empty, so nothing was changed; `user add --no-password` is for a user with a certificate",
+    ))
+}
+
 impl PasswordInput {
-    fn read(&self, user: &str) -> Result<String> {
+    fn read(&self, user: &str, program: Program) -> Result<String> {
         let failed = |cause: String| Failure::bad_arguments(format!("failed to ask password: {cause}"));
         if !self.interactive {
             let line = terminal::read_line_blocking().map_err(|error| failed(error.to_string()))?;
             let line = String::from_utf8(line).map_err(|_| failed("the password is not valid UTF-8".to_string()))?;
-            return Ok(first_word(&line).to_string());
+            let password = if program == Program::Etcdctl {
+                first_word(&line)
+            } else {
+                trimmed(&line)
+            };
+            return Ok(password.to_string());
         }
         let ask = |prompt: String| terminal::ask_password(&prompt).map_err(|failure| failed(failure.message));
         let password = ask(format!("Password of {user}: "))?;

@@ -6,6 +6,7 @@ use crate::online::failure::{Failure, Result, describe, exit};
 use crate::online::invocation::Invocation;
 use crate::online::print::{Format, Printer};
 use crate::online::{exec, go, terminal};
+use crate::program::Program;
 use ringd_client::proto::{WatchCreateRequest, WatchResponse};
 use ringd_client::{Bytes, Client, Error, Watcher};
 use std::os::unix::ffi::OsStringExt;
@@ -45,7 +46,13 @@ impl Watch {
         let default_range = range_from_environment()?;
         if self.interactive {
             let (client, printer) = invocation.connect_without_timeout().await?;
-            return run_interactively(&client.with_require_leader(true), printer, &default_range).await;
+            return run_interactively(
+                &client.with_require_leader(true),
+                printer,
+                &default_range,
+                invocation.program,
+            )
+            .await;
         }
         let (range, command) = split_operands(&invocation.operands, &default_range)?;
         let request = self.request(&range).map_err(Failure::bad_arguments)?;
@@ -101,13 +108,13 @@ fn split_operands(operands: &PositionalArgs, default_range: &[Bytes]) -> Result<
 }
 
 /// Starts a watch for each `watch` line, until standard input ends.
-async fn run_interactively(client: &Client, printer: Printer, default_range: &[Bytes]) -> Result {
+async fn run_interactively(client: &Client, printer: Printer, default_range: &[Bytes], program: Program) -> Result {
     let progress_requests = watch::Sender::new(());
     let mut watches = JoinSet::new();
     loop {
         let line = next_line(&mut watches).await?;
         let text = String::from_utf8_lossy(&line);
-        let words = words::split(&line)?;
+        let words = words::split(&line, program)?;
         match words.split_first().map(|(name, arguments)| (&name[..], arguments)) {
             None => stderr_line!("Invalid command: {text} (watch and progress supported)"),
             Some((b"watch", [])) if default_range.is_empty() => {

@@ -2,10 +2,17 @@
 
 use crate::online::failure::{Failure, Result};
 use crate::online::go;
+use crate::program::Program;
 use ringd_client::Bytes;
 
-/// Splits at white space. Double quotes take Go's escapes, and single quotes take none. An unmatched quote is skipped.
-pub(super) fn split(mut line: &[u8]) -> Result<Vec<Bytes>> {
+/// Splits at white space. Double quotes take Go's escapes, and single quotes take none.
+///
+/// etcdctl skips an unmatched quote.
+pub(super) fn split(mut line: &[u8], program: Program) -> Result<Vec<Bytes>> {
+    let check_unmatched = || match program {
+        Program::Etcdctl => Ok(()),
+        _ => Err(Failure::invalid_input("a quote is not closed on its line")),
+    };
     let mut words = Vec::new();
     loop {
         line = line.trim_ascii_start();
@@ -17,14 +24,14 @@ pub(super) fn split(mut line: &[u8]) -> Result<Vec<Bytes>> {
                     words.push(word.into());
                     rest
                 }
-                None => after_quote,
+                None => check_unmatched().map(|()| after_quote)?,
             },
             [b'\'', after_quote @ ..] => match after_quote.iter().position(|byte| *byte == b'\'') {
                 Some(end) => {
                     words.push(Bytes::copy_from_slice(&after_quote[..end]));
                     &after_quote[end + 1..]
                 }
-                None => after_quote,
+                None => check_unmatched().map(|()| after_quote)?,
             },
             _ => {
                 let (word, rest) = split_word(line);
@@ -46,8 +53,8 @@ mod tests {
 
     #[test]
     fn only_double_quotes_take_escapes() {
-        let words = split(br#" put "a b\x21\n" 'c \n' "" "open"#).unwrap();
+        let words = split(br#" put "a b\x21\n" 'c \n' "" "open"#, Program::Etcdctl).unwrap();
         assert_eq!(words, ["put", "a b!\n", r"c \n", "", "open"]);
-        assert!(split(br#""\q""#).is_err());
+        assert!(split(br#""\q""#, Program::Etcdctl).is_err());
     }
 }

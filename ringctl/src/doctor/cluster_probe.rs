@@ -7,6 +7,7 @@ use super::probe::{Access, Fact, Probe, Unknown};
 use crate::online::failure::Result;
 use futures_util::future::join_all;
 use ringd_backup::server_errors::StatusError;
+use ringd_state_machine::state_table::MemberState;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,6 +38,8 @@ pub(crate) enum State {
     Split,
     Repairing,
     Leaderless,
+    /// A quorum has other data, so it serves no reads.
+    Diverged,
     /// It knows a leader, but serves no linearizable read.
     Stalled,
 }
@@ -51,6 +54,7 @@ impl State {
             State::Split => "split",
             State::Repairing => "repairing",
             State::Leaderless => "no leader",
+            State::Diverged => "diverged",
             State::Stalled => "stalled",
         }
     }
@@ -79,6 +83,7 @@ impl Member {
                 Ok(()) => State::Healthy,
                 Err(_) if !probe.has_leader() => State::Leaderless,
                 Err(cause) if cause.is_denied() || !self.is_voter() => State::Healthy,
+                Err(_) if probe.is_in(MemberState::Diverged) => State::Diverged,
                 Err(_) => State::Stalled,
             },
         }
@@ -86,8 +91,13 @@ impl Member {
 
     /// Why the member is not healthy.
     pub(super) fn problem(&self) -> Option<String> {
+        let is_out_of_service = |probe: &Probe| probe.metric("ringd_out_of_service") == Some(1.0);
         match &self.probe {
             _ if self.state() == State::Healthy => None,
+            // The read of a member that is out of service has only timed out.
+            Ok(probe) if is_out_of_service(probe) && matches!(self.state(), State::Diverged | State::Stalled) => {
+                Some(probe.complaints().join("; "))
+            }
             Ok(probe) => probe.confirmation.as_ref().err().map(Unknown::to_string),
             Err(cause) => Some(cause.to_string()),
         }
@@ -283,7 +293,9 @@ fn failures_survived(neighbours: &[u32], quorum: usize) -> usize {
 /// The URLs that only one member advertises, and then the given ones, which may be load balancers. A sole member is
 /// reached as given, because it often advertises the default URL.
 fn urls_to_probe(access: &Access, listings: &[Listing]) -> Vec<String> {
-    let advertised = || listings.iter().flat_map(|listing| &listing.client_urls);
+    let usable = |listing: &Listing| access.connector.usable_urls(&listing.client_urls);
+    let advertised = Vec::from_iter(listings.iter().flat_map(usable));
+    let advertised = || advertised.iter();
     let own = advertised().filter(|url| listings.len() > 1 && advertised().filter(|other| other == url).count() == 1);
     let mut urls: Vec<String> = own.cloned().collect();
     for given in &access.connector.endpoints {

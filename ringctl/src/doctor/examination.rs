@@ -14,8 +14,8 @@ use crate::online::connect::read_file;
 use crate::online::load::LOAD;
 use crate::source::{Keyspace, Scan, USAGE};
 use futures_util::future::join_all;
-use ringd_client::Bytes;
-use ringd_client::proto::{AuthStatusRequest, AuthUserListRequest};
+use ringd_client::proto::{AuthStatusRequest, AuthUserListRequest, AuthenticateRequest};
+use ringd_client::{Bytes, Error};
 use ringd_proto::ringdpb::{LoadRequest, LoadResponse, UsageRequest, UsageResponse};
 use ringd_state_machine::mvcc::usage::KeyspaceUsageTotals;
 use std::time::Duration;
@@ -61,6 +61,8 @@ pub(crate) struct Examination<'a> {
     /// Whether a call has passed through the log.
     pub commit: Fact<()>,
     pub has_authentication: Fact<bool>,
+    /// Whether authentication is enabled, and root can log in with an empty password.
+    pub is_root_open: Fact<bool>,
     /// The part of the keys and values that is only history, if that was measured.
     pub history_share: Option<f64>,
     pub hashes: Hashes,
@@ -105,6 +107,10 @@ impl<'a> Examination<'a> {
             join_all(members.iter_mut().map(|member| member.sample(access, plan))),
         );
         join_all(members.iter_mut().map(|member| member.finish(access, plan))).await;
+        let is_root_open = match has_authentication {
+            Ok(true) => try_empty_password(access, cluster_probe, plan.deadline()).await,
+            _ => Ok(false),
+        };
         let history_share = measure_history(access, cluster_probe, plan).await;
         // Hashing loads the members, so it follows the measurements.
         let hashes = match plan.hash_timeout {
@@ -136,6 +142,7 @@ impl<'a> Examination<'a> {
             members,
             commit,
             has_authentication,
+            is_root_open,
             history_share,
             hashes,
             certificates,
@@ -195,6 +202,23 @@ async fn authentication_status(access: &Access, probe: &Probe, deadline: Instant
     let users = by(deadline, client.call(AuthUserListRequest {})).await?.users;
     let may_be_root = !access.connector.tls.cert.is_empty() && users.iter().any(|user| user == "root");
     Ok((!may_be_root).then_some(false))
+}
+
+/// No call shows a password's hash, so only a login can tell.
+async fn try_empty_password(access: &Access, cluster_probe: &ClusterProbe, deadline: Instant) -> Fact<bool> {
+    let best = cluster_probe.best().ok_or(Unknown::new("no member responds"))?;
+    let client = access.anonymous_client(&best.contact.url)?.with_require_leader(true);
+    let request = AuthenticateRequest {
+        name: "root".to_string(),
+        password: String::new(),
+    };
+    let login = async {
+        match client.call(request).await {
+            Err(Error::Rejected(_)) => Ok(false),
+            result => result.map(|_| true),
+        }
+    };
+    by(deadline, login).await
 }
 
 /// A member reads its whole index or its values for this, so it is asked only if the history could be a finding.

@@ -1,9 +1,11 @@
 //! The voters' hashes at one revision. Learners refuse the call.
 //!
-//! etcd applies no write while it hashes its store, so it is asked only on request. It does remember the hashes of its
-//! last compactions, but nothing shows beforehand whether it has one, and without it the same call scans.
+//! etcd applies no write while it hashes its store, so it is asked only on request, and otherwise `contents` reads its
+//! keys. It does remember the hashes of its last compactions, but nothing shows beforehand whether it has one, and
+//! without it the same call scans.
 
 use super::cluster_probe::ClusterProbe;
+use super::contents;
 use super::limits::HASH_ATTEMPTS;
 use super::probe::{Fact, Probe, Unknown, by};
 use futures_util::future::join_all;
@@ -17,8 +19,8 @@ use tokio::time::Instant;
 pub(crate) struct Hashes {
     pub revision: i64,
     pub by_member: BTreeMap<u64, Fact<u32>>,
-    /// The etcd voters that were not asked.
-    pub spared: Vec<u64>,
+    /// The members that lack revisions which another has, each with both revisions.
+    pub incomplete: BTreeMap<u64, (i64, i64)>,
 }
 
 impl Hashes {
@@ -27,7 +29,6 @@ impl Hashes {
         let mut probes = Vec::new();
         for probe in cluster_probe.voters().filter_map(|member| member.probe.as_ref().ok()) {
             match &probe.status {
-                _ if !scans_etcd && !probe.is_ringd() => hashes.spared.push(probe.id),
                 Ok(_) => probes.push(probe),
                 Err(cause) => drop(hashes.by_member.insert(probe.id, Err(cause.clone()))),
             }
@@ -35,13 +36,19 @@ impl Hashes {
         if probes.len() < 2 {
             return hashes;
         }
+        hashes.find_incomplete(&probes, deadline).await;
+        let asks_members = scans_etcd || probes.iter().all(|probe| probe.is_ringd());
         // A difference must show twice, because a compaction in progress can change etcd's hash.
         let mut has_differed = false;
         for attempt in 0..HASH_ATTEMPTS {
-            hashes.attempt(&probes, attempt % 2 == 1, deadline).await;
+            if asks_members {
+                hashes.attempt(&probes, attempt % 2 == 1, deadline).await;
+            } else {
+                hashes.compare_contents(&probes, deadline).await;
+            }
             let known = hashes.by_member.values().flatten().count();
             let differs = hashes.differ();
-            if (known == probes.len() && (!differs || has_differed)) || Instant::now() >= deadline {
+            if (known == probes.len() && (!differs || has_differed || !asks_members)) || Instant::now() >= deadline {
                 break;
             }
             has_differed |= differs;
@@ -49,18 +56,38 @@ impl Hashes {
         hashes
     }
 
+    /// Hashes cover only the revisions that all members have, so they miss a member that has lost the latest writes.
+    /// After a linearizable read, a member must have every revision that any member had before.
+    async fn find_incomplete(&mut self, probes: &[&Probe], deadline: Instant) {
+        let soon = deadline - deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let highest = revisions(probes, soon).await.into_iter().max().unwrap_or(0);
+        let confirmed = probes.iter().filter(|probe| probe.confirmation.is_ok());
+        let reads = confirmed.map(|probe| async move {
+            let (contact, client) = (&probe.contact, &probe.contact.client);
+            by(soon, contact.read(client, true)).await.ok()?;
+            let revision = by(soon, client.call(StatusRequest {})).await.ok()?.header?.revision;
+            (revision < highest).then_some((probe.id, (revision, highest)))
+        });
+        self.incomplete = join_all(reads).await.into_iter().flatten().collect();
+    }
+
+    async fn compare_contents(&mut self, probes: &[&Probe], deadline: Instant) {
+        let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        // Revision 0 would read each page at another revision.
+        let revision = revisions(probes, soon).await.into_iter().min().unwrap_or(1);
+        let hashes = contents::hash(probes, revision, deadline).await;
+        // What an earlier attempt found is worth more than a timeout.
+        if Instant::now() < deadline || self.by_member.values().flatten().count() < 2 {
+            self.revision = revision;
+            self.by_member.extend(probes.iter().map(|probe| probe.id).zip(hashes));
+        }
+    }
+
     /// The revision of the last compaction is refused by etcd 3.5, and has another hash after a restart. So if the
     /// members are idle, `prefers_current` asks for their current hashes.
     async fn attempt(&mut self, probes: &[&Probe], prefers_current: bool, deadline: Instant) {
-        let clients = || probes.iter().map(|probe| &probe.contact.client);
         let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-        let statuses = join_all(clients().map(|client| by(soon, client.call(StatusRequest {})))).await;
-        let revisions = Vec::from_iter(
-            statuses
-                .iter()
-                .flatten()
-                .filter_map(|status| Some(status.header?.revision)),
-        );
+        let revisions = revisions(probes, soon).await;
         let lowest = revisions.iter().copied().min().unwrap_or(0);
         let is_idle = lowest == self.revision && revisions.iter().all(|revision| *revision == lowest);
         let revision = if prefers_current && is_idle { 0 } else { lowest };
@@ -117,6 +144,14 @@ impl Hashes {
             }
         }
     }
+}
+
+/// The current revisions of the members that respond.
+async fn revisions(probes: &[&Probe], deadline: Instant) -> Vec<i64> {
+    let clients = probes.iter().map(|probe| &probe.contact.client);
+    let statuses = join_all(clients.map(|client| by(deadline, client.call(StatusRequest {})))).await;
+    let headers = statuses.into_iter().flatten().filter_map(|status| status.header);
+    headers.map(|header| header.revision).collect()
 }
 
 /// etcd members take turns, so that the others keep serving their clients.

@@ -5,6 +5,7 @@ mod bundle;
 mod checks;
 mod cluster_probe;
 mod clusters;
+mod contents;
 mod cure;
 mod discovery;
 mod examination;
@@ -76,7 +77,7 @@ pub(crate) struct Doctor {
     /// Also exit with 2 if a check needs more than etcd or an older ringd shows
     #[arg(long)]
     strict: bool,
-    /// Let etcd members read their whole store, for hashes, history and bundle; each stops its writes while it hashes
+    /// Let etcd members hash their history too, which stops their writes, and measure their space
     #[arg(long)]
     scan_etcd: bool,
 }

@@ -319,7 +319,8 @@ impl Contact {
                 .call(StandbyStatusRequest::default()),
         )
         .await;
-        let state = response.ok().and_then(|response| response.state).unwrap_or_default();
+        let response = response.unwrap_or_default();
+        let state = response.state.unwrap_or_default();
         let keys = |prefixes: &[Bytes]| match prefixes {
             [] => "all keys".to_string(),
             _ => Vec::from_iter(prefixes.iter().map(|prefix| printable(prefix))).join(", "),
@@ -340,7 +341,8 @@ impl Contact {
                 fence.revision
             )
         });
-        source.chain(fences).collect()
+        let stale = (response.is_stale).then(|| "STALE: it refuses linearizable reads".to_string());
+        source.chain(fences).chain(stale).collect()
     }
 }
 
@@ -459,14 +461,18 @@ impl Probe {
         metrics.is_ok_and(|metrics| !metrics.ids(ACTIVE_PEERS, "Remote").contains(&id))
     }
 
+    pub(super) fn is_in(&self, state: MemberState) -> bool {
+        let letters = self.labels("ringd_member_state", "state");
+        letters.contains(&state.letter().to_string())
+    }
+
     /// What it reports against itself, although it may still confirm reads.
     pub(super) fn complaints(&self) -> Vec<String> {
-        let letters = self.labels("ringd_member_state", "state");
         let stays_a_learner = (self.roles.as_ref()).is_some_and(|roles| roles.is_meant_to_stay_a_learner(self.id));
         let states = MemberState::ALL.iter().filter(|state| match state {
             MemberState::Serving => false,
             MemberState::Newcomer if stays_a_learner => false,
-            state => letters.contains(&state.letter().to_string()),
+            state => self.is_in(**state),
         });
         let is_stalled = self.metric("ringd_apply_stalled") == Some(1.0);
         let stall = is_stalled.then(|| "apply is stalled".to_string());

@@ -66,6 +66,9 @@ pub(crate) struct Report {
     pub skipped: Vec<&'static str>,
     /// What else the reader must know, in sentences.
     pub notes: Vec<String>,
+    /// Whether a part of a check was left out without `--skip`.
+    #[serde(skip)]
+    pub is_partial: bool,
 }
 
 impl Report {
@@ -86,6 +89,8 @@ impl Report {
     pub(super) fn summary(&self) -> String {
         let unchecked = std::collections::BTreeSet::from_iter(self.unchecked.iter().flat_map(|gap| &gap.checks));
         let mut text = match self.findings.len() {
+            0 if !unchecked.is_empty() => "Incomplete".to_string(),
+            0 if self.is_partial || !self.hidden.is_empty() => "No findings in what is visible".to_string(),
             0 => "No findings".to_string(),
             count => counted(count, "finding"),
         };

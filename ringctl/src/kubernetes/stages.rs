@@ -9,8 +9,8 @@
 //! * A controller that sees an owner without its dependents creates new ones. The apiserver refuses to create or update
 //!   objects in a namespace that does not exist, so the Namespace is written last.
 //!
-//! If the namespace exists, nothing holds the controllers back. An owner is then written in one transaction with its
-//! direct dependents, which is safe because the collector only examines an owner that has no owner itself.
+//! If the namespace exists, nothing holds the controllers back. An owner is then written together with its direct
+//! dependents, which is safe because the collector only examines an owner that has no owner itself.
 
 use super::object::Metadata;
 use ringd_backup::revert::KeyChange;
@@ -31,14 +31,14 @@ impl ObjectChange {
     }
 }
 
-/// Groups of writes. No group shares a transaction with another, so that a small group is written atomically.
+/// Groups of writes. No group shares a burst of writes with another, so that a small group appears at once.
 pub(crate) type Stage = Vec<Vec<ObjectChange>>;
 
 /// The parts of a recovery, in their order. Each has one stage for each level of ownership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Owners,
-    /// Dependents that own nothing. They share a stage, so that no controller sees an EndpointSlice without its Pods.
+    /// Dependents that own nothing. They share a stage, in which EndpointSlices follow their Pods.
     Leaves,
     /// Values whose owners cannot be read, and so may be any of the above.
     Unreadable,
@@ -83,11 +83,16 @@ pub(super) fn arrange(objects: Vec<ObjectChange>, namespace_key: &[u8]) -> Vec<S
     stages
 }
 
-/// A large group takes several transactions, so its owner goes first. So do ServiceAccounts, because the token
-/// controller deletes a Secret whose ServiceAccount is missing.
-fn order_within_group(object: &ObjectChange) -> (bool, bool) {
-    let describe = |metadata: &Metadata| (!metadata.owners.is_empty(), metadata.kind != "ServiceAccount");
-    object.metadata.as_ref().map_or((true, true), describe)
+/// A large group takes time, so its owner goes first. So do ServiceAccounts, because the token controller deletes a
+/// Secret whose ServiceAccount is missing. EndpointSlices go last, because their controller deletes one without Pods.
+fn order_within_group(object: &ObjectChange) -> (bool, bool, bool) {
+    object.metadata.as_ref().map_or((true, true, false), |metadata| {
+        (
+            !metadata.owners.is_empty(),
+            metadata.kind != "ServiceAccount",
+            metadata.kind == "EndpointSlice",
+        )
+    })
 }
 
 /// The indexes of each object's direct dependents.

@@ -87,7 +87,9 @@ fn not_a_data_directory(directory: &Path) -> Box<dyn Error> {
 /// Warns if the WAL beside etcd's database has later entries. Only a server can apply those.
 fn warn_of_later_entries(database: &Path, applied: u64) {
     let wal = database.ancestors().nth(2).map(|member| member.join("wal"));
-    let log = wal.filter(|wal| wal.is_dir()).map(|wal| log::read_after(&wal, applied));
+    let log = wal
+        .filter(|wal| wal.is_dir())
+        .map(|wal| log::read_after(&wal, database, applied));
     let Some(Ok(log)) = log else { return };
     let later = log.entries.iter().filter(|entry| entry.index > applied);
     if let count @ 1.. = later.filter(|entry| !entry.data.is_empty()).count() {

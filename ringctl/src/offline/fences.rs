@@ -4,6 +4,7 @@
 use super::database::Database;
 use ringd_proto::keys::printable;
 use ringd_proto::ringdpb::{Fence, StandbyState};
+use ringd_state_machine::state::standby::StandbyTracker;
 
 /// Warns of the role and the fences in a database. If they are unreadable, so is the database for its command.
 pub(super) fn warn_of_database(database: &mut Database) {
@@ -22,6 +23,10 @@ pub(super) fn warn_of_state(state: &StandbyState) {
 }
 
 pub(super) fn warn(fence: &Fence) {
+    // The fence of a restored member that has not started yet has moved no keys.
+    if fence.destination_id == StandbyTracker::RECOVERY_DESTINATION {
+        return;
+    }
     let prefixes = Vec::from_iter(fence.prefixes.iter().map(|prefix| printable(prefix)));
     let keys = match &prefixes[..] {
         [] => "all keys".to_string(),

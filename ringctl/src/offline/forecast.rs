@@ -93,7 +93,7 @@ pub(super) fn describe(forecast: &ImportForecast, budget: &MemoryBudget, quota: 
         format!("Memory:    {index} of index; needs a budget of {advised}, and has {total}"),
         format!("Pause:     about {pause} s, after etcd has stopped"),
         format!("Way back:  {way_back}; ringctl export --etcd-version {version}"),
-        "Copies:    member/snap/db will have ringd's format, and lag by about 5 s; etcd's tools and".to_string(),
+        "Copies:    member/snap/db will have ringd's format, and lag by 1 to 5 s; etcd's tools and".to_string(),
         "           Talos's recovery read a copy only after `ringctl snapshot convert`".to_string(),
     ]);
     let warnings = warnings(forecast, budget, quota);

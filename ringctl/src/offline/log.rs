@@ -13,9 +13,24 @@ pub(super) fn read(directory: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
     Ok(wal::recover_all(&mut open(directory)?, directory, options())?)
 }
 
-/// Reads and validates the WAL from the entry after `index` on.
-pub(super) fn read_after(directory: &Path, index: u64) -> Result<RecoveredWal, Box<dyn Error>> {
-    Ok(wal::recover(&mut open(directory)?, directory, options(), index, 1)?)
+/// Like [`read`], and checks that the WAL reaches the end that is recorded beside `page_file`.
+pub(super) fn read_to_end(directory: &Path, page_file: &Path) -> Result<RecoveredWal, Box<dyn Error>> {
+    Ok(wal::recover_all(
+        &mut open(directory)?,
+        directory,
+        options_beside(page_file),
+    )?)
+}
+
+/// Like [`read_to_end`], from the entry after `index` on.
+pub(super) fn read_after(directory: &Path, page_file: &Path, index: u64) -> Result<RecoveredWal, Box<dyn Error>> {
+    Ok(wal::recover(
+        &mut open(directory)?,
+        directory,
+        options_beside(page_file),
+        index,
+        1,
+    )?)
 }
 
 fn open(directory: &Path) -> std::io::Result<ReadOnlyDisk> {
@@ -27,6 +42,13 @@ fn open(directory: &Path) -> std::io::Result<ReadOnlyDisk> {
 fn options() -> Options {
     // Nothing is written to the WAL here, so 0 will do for the random key that marks new write batches.
     Options::new(0, 0..TOKENS)
+}
+
+fn options_beside(page_file: &Path) -> Options {
+    Options {
+        end_file: Some(page_file.with_file_name(wal::DURABLE_END_FILE)),
+        ..options()
+    }
 }
 
 /// The index of the WAL's last entry.

@@ -89,7 +89,7 @@ enum Command {
     Verify(verify::Arguments),
     /// Writes a backup of what is intact in a corrupt data directory, and lists what is lost
     Salvage(salvage::Arguments),
-    /// Lets a running member continue alone after a majority of the volumes is lost
+    /// Makes a member the only voter after its cluster has lost its quorum
     Recover(recover::Arguments),
     /// Empties a stopped member's directories, and keeps their data
     SetAside(set_aside::Arguments),
@@ -205,7 +205,7 @@ fn exit_code(error: &clap::Error, command: Option<&OsString>) -> u8 {
 fn run(program: Program, tree: &clap::Command, line: &CommandLine) -> Result<(), Box<dyn Error>> {
     match &line.command {
         Command::Snapshot(Snapshot::Status(arguments)) => status::run(arguments, line.write_out, line.timeout),
-        Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(arguments, line.timeout),
+        Command::Snapshot(Snapshot::Restore(arguments)) => restore::run(program, arguments, line.timeout),
         Command::Snapshot(Snapshot::Convert(arguments)) => to_snapshot::run(arguments, line.timeout),
         Command::Hashkv(arguments) => hashkv::run(arguments, line.write_out, line.timeout),
         Command::Defrag(arguments) => defrag::run(arguments, line.timeout),

@@ -1,65 +1,134 @@
-//! `recover`: takes a member's offer to continue alone after its cluster has lost a majority of its volumes.
+//! `recover`: makes a member the only voter after its cluster has lost its quorum.
 //!
 //! The request is a file, because no call can be authorized without a quorum. It is no flag, because a flag would apply
-//! to every member of a StatefulSet, and at every startup.
+//! to every member of a StatefulSet. The member decides, since only it knows whether the quorum is lost.
 
+use super::directory::{DirectoryError, LockMode, check_layout, check_states, lock, names_in};
 use super::output;
-use ringd_engine::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
+use ringd_engine::assembly::volume::{
+    RECOVERY_ACCEPTED, RECOVERY_ASKED, RECOVERY_FORCED, RECOVERY_OFFERED, RECOVERY_REFUSED, RECOVERY_REQUESTED,
+};
+use ringd_engine::log_core::boot::database::has_files_of_ringd;
+use ringd_engine::log_core::boot::directory::snap_directory;
+use ringd_state_machine::state_table::Operation;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the member may take to confirm the loss once more.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it may take to make its offer after another member has reported the loss.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the member may take to confirm the loss.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it may take to restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// The data directory of the running member that /readyz names
+    /// The data directory of the survivor that `ringctl status` names
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: PathBuf,
+    /// Let a self-assembling member recover although the lost members do not run, and so cannot prove the loss
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
-    let directory = &arguments.data_dir;
-    request(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-    output::print("The member restarts as the only voter; the other members will join it\n")
+    let data = &arguments.data_dir;
+    check_layout(data)?;
+    let is_running = match lock(data, LockMode::Shared, POLL_INTERVAL) {
+        Ok(_) => false,
+        Err(DirectoryError::InUse { .. }) => true,
+        Err(error) => return Err(error.into()),
+    };
+    let snap = snap_directory(data);
+    let named = |error: io::Error| format!("{}: {error}", data.display());
+    if !has_files_of_ringd(&names_in(&snap)) {
+        let reason = "the directory has no data of ringd; for etcd's, use --force-new-cluster";
+        return Err(named(refused(reason)).into());
+    }
+    check_states(&snap, Operation::ForceNewCluster)?;
+    if !is_running {
+        ask(data, RECOVERY_FORCED).map_err(named)?;
+        return output::print("The member is stopped. Start it: unless it finds a leader, it becomes the only voter\n");
+    }
+    recover(data, arguments.force).map_err(named)?;
+    output::print("The member has restarted as the only voter\n")
 }
 
-fn request(directory: &Path) -> io::Result<()> {
-    let Some(offer) = poll(OFFER_TIMEOUT, || find_offer(directory))? else {
+fn recover(data: &Path, is_forced: bool) -> io::Result<()> {
+    let member = data.join("member");
+    if !take_offer(data)? {
+        await_response(&ask(data, if is_forced { RECOVERY_FORCED } else { RECOVERY_ASKED })?)?;
+        if let Some(reason) = take_refusal(&member)?
+            && !take_offer(data)?
+        {
+            return Err(refused(&reason));
+        }
+    }
+    if !await_removal(&member.join(RECOVERY_ACCEPTED), RESTART_TIMEOUT)? {
         return Err(io::Error::other(
-            "this member offers no recovery, and nothing was changed; run the command on the member that /readyz \
-             names, while that runs with --initial-cluster-state=auto and reports a lost majority",
+            "the member has accepted the request, but has not restarted yet; see its log",
         ));
+    }
+    Ok(())
+}
+
+fn refused(reason: &str) -> io::Error {
+    io::Error::other(format!(
+        "this member offers no recovery, and nothing was changed: {reason}"
+    ))
+}
+
+/// Leaves the request `name` for the member, and returns its path.
+fn ask(data: &Path, name: &str) -> io::Result<PathBuf> {
+    let member = data.join("member");
+    take_refusal(&member)?;
+    let request = member.join(name);
+    fs::write(&request, "")?;
+    fs::File::open(member)?.sync_all()?;
+    Ok(request)
+}
+
+fn take_refusal(member: &Path) -> io::Result<Option<String>> {
+    let path = member.join(RECOVERY_REFUSED);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        reason => fs::remove_file(path).and(reason.map(Some)),
+    }
+}
+
+/// Takes the offer of a self-assembling member that has proof of the loss. Returns false if there is none.
+fn take_offer(data: &Path) -> io::Result<bool> {
+    let Some(offer) = names_in(data)
+        .into_iter()
+        .find(|name| name.starts_with(RECOVERY_OFFERED))
+    else {
+        return Ok(false);
     };
-    let requested = directory.join(offer.replacen(RECOVERY_OFFERED, RECOVERY_REQUESTED, 1));
-    fs::rename(directory.join(offer), &requested)?;
-    poll(ACCEPT_TIMEOUT, || Ok((!requested.try_exists()?).then_some(())))?;
-    match fs::remove_file(&requested) {
+    let request = data.join(offer.replacen(RECOVERY_OFFERED, RECOVERY_REQUESTED, 1));
+    fs::rename(data.join(offer), &request)?;
+    await_response(&request).map(|()| true)
+}
+
+/// Waits until the member has taken a request, or else withdraws it.
+fn await_response(request: &Path) -> io::Result<()> {
+    await_removal(request, ACCEPT_TIMEOUT)?;
+    match fs::remove_file(request) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
         Ok(()) => Err(io::Error::other(
-            "the member has not accepted the request, and nothing was changed; check that it runs, and its /readyz",
+            "the member has not responded to the request, and nothing was changed; check its log and its /readyz",
         )),
     }
 }
 
-fn find_offer(directory: &Path) -> io::Result<Option<String>> {
-    let entries = fs::read_dir(directory)?.flatten();
-    let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    Ok(names.find(|name| name.starts_with(RECOVERY_OFFERED)))
-}
-
-fn poll<T>(timeout: Duration, find: impl Fn() -> io::Result<Option<T>>) -> io::Result<Option<T>> {
+fn await_removal(path: &Path, timeout: Duration) -> io::Result<bool> {
     let deadline = Instant::now() + timeout;
-    loop {
-        match find()? {
-            None if Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
-            found => return Ok(found),
+    while path.try_exists()? {
+        if Instant::now() >= deadline {
+            return Ok(false);
         }
+        thread::sleep(POLL_INTERVAL);
     }
+    Ok(true)
 }

@@ -20,7 +20,7 @@ pub(super) fn changes(
     directory: &Path,
 ) -> Result<Option<CheckpointChanges>, Box<dyn Error>> {
     let checkpoint = applied(store.root(), store.path())?;
-    let log = log::read_after(directory, checkpoint.position.index)?;
+    let log = log::read_after(directory, store.path(), checkpoint.position.index)?;
     if let Some(problem) = log::find_mismatch(&checkpoint, &log) {
         return Err(problem.into());
     }

@@ -7,8 +7,10 @@ use super::input::location;
 use super::source::Source;
 use super::staging::{RestorePathContents, StagingDirectory, StagingError, make_directory, target_state};
 use super::{BadFlags, backup, fences, page_file};
+use crate::program::Program;
 use crate::progress::Progress;
 use clap::ArgAction;
+use ringd_config::assembly::RestoredRevision;
 use ringd_config::cluster::{InitialCluster, has_log};
 use ringd_config::{ConfigError, input, values};
 use ringd_engine::budget::offline_compression;
@@ -51,14 +53,19 @@ pub(crate) struct Arguments {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     skip_hash_check: bool,
-    /// Increase the revision by this amount, so that clients never see it decrease; requires --mark-compacted
-    #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = unsigned)]
-    bump_revision: u64,
+    /// Keep the backup's revision and history, like etcdutl. Otherwise the cluster continues above any revision that
+    /// a client can have seen, and compacts
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
+          default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
+    keep_revisions: bool,
+    /// Increase the revision by exactly this amount, like etcdutl; requires --mark-compacted
+    #[arg(long, value_name = "COUNT", value_parser = unsigned)]
+    bump_revision: Option<u64>,
     /// Mark the bumped revision as compacted, so that watch clients list again; requires --bump-revision
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     mark_compacted: bool,
-    /// Compress large values, like ringd's flag of this name; false for a ringd that reads only page format 1
+    /// Compress large values, like ringd's flag of this name; for page format 1, use false and --keep-revisions
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value = "true",
           default_missing_value = "true", value_parser = values::boolean, value_name = "BOOL")]
     value_compression: bool,
@@ -67,13 +74,8 @@ pub(crate) struct Arguments {
     initial_memory_map_size: Option<u64>,
 }
 
-pub(super) fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
-    if (arguments.bump_revision > 0) != arguments.mark_compacted {
-        let problem = "--mark-compacted required if --bump-revision > 0, and not allowed otherwise";
-        return Err(BadFlags(problem.to_string()).into());
-    }
-    let raise_revision = i64::try_from(arguments.bump_revision)
-        .map_err(|_| BadFlags(format!("--bump-revision must be at most {}", i64::MAX)))?;
+pub(super) fn run(program: Program, arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    let revision = revision(program, arguments)?;
     let (members, member_id) = cluster(arguments)?;
     // This comes first, so that a mistyped path or a killed pipe leaves no directories behind.
     let source = Source::of(&arguments.backup)?;
@@ -85,7 +87,7 @@ pub(super) fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dy
         wal_directory: target.wal.clone(),
         initial_members: members,
         member_id,
-        raise_revision,
+        revision,
         compression: offline_compression(arguments.value_compression)?,
     };
     let recovered = own_files.as_ref().and_then(Database::revision);
@@ -116,6 +118,22 @@ pub(super) fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dy
         );
     }
     Ok(())
+}
+
+fn revision(program: Program, arguments: &Arguments) -> Result<RestoredRevision, BadFlags> {
+    let bump = arguments.bump_revision.unwrap_or(0);
+    if (bump > 0) != arguments.mark_compacted {
+        let problem = "--mark-compacted required if --bump-revision > 0, and not allowed otherwise";
+        return Err(BadFlags(problem.to_string()));
+    }
+    if bump > 0 && arguments.keep_revisions {
+        return Err(BadFlags("--bump-revision contradicts --keep-revisions".to_string()));
+    }
+    if program == Program::Ringctl && arguments.bump_revision.is_none() && !arguments.keep_revisions {
+        return Ok(RestoredRevision::AboveSeen);
+    }
+    let bump = i64::try_from(bump).map_err(|_| BadFlags(format!("--bump-revision must be at most {}", i64::MAX)))?;
+    Ok(RestoredRevision::BumpedBy(bump))
 }
 
 /// Checks a backup's hash, or opens ringd's own files, in which each page and WAL record has a checksum.
@@ -162,7 +180,18 @@ fn report(backup: &Backup, data: &Path, restored: &EtcdDbImportSummary) {
             peer.peer_urls.join(",")
         );
     }
-    if restored.has_quotas && backup.initial_members.len() > 1 {
+    let is_raised = backup.revision == RestoredRevision::AboveSeen;
+    if is_raised {
+        stderr_line!(
+            "The cluster will continue at a higher revision, so that clients which watch list their keys again."
+        );
+    }
+    if is_raised && backup.initial_members.len() > 1 {
+        stderr_line!(
+            "Restore the other members in the same way. One that is restored by etcdutl, by an older ringctl or with \
+             other flags for the revision is refused with `cluster ID mismatch`."
+        );
+    } else if restored.has_quotas && backup.initial_members.len() > 1 {
         stderr_line!(
             "The backup has quotas by prefix: restore the other members with this release of ringctl too. One that is \
              restored by etcdutl or an older ringctl is refused with `cluster ID mismatch`."

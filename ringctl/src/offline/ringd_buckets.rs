@@ -106,7 +106,7 @@ impl RingdBuckets {
     /// The value that was put at `revision`.
     pub(super) fn value(&self, disk: &mut ReadOnlyDisk, revision: Revision) -> Result<Option<Vec<u8>>, BucketError> {
         if let Some(record) = self.later.as_ref().and_then(|later| later.window.get(revision)) {
-            return Ok(KeyValueView::decode(record.stored()).map(|record| record.value.to_vec()));
+            return Ok(Some(record.fields().value.to_vec()));
         }
         let Revision { main, sub } = revision;
         let mut pages = BlockingPageReader::new(&self.store, disk);
@@ -201,7 +201,9 @@ impl RingdBuckets {
         }
         if let Some(later) = self.later.as_ref().filter(|_| flow.is_continue()) {
             let mut records = later.window.scan(Revision::ZERO);
-            flow = records.try_for_each(|record| merge(record.revision, record.tombstone, record.stored()));
+            let mut encoded = Vec::new();
+            flow =
+                records.try_for_each(|record| merge(record.revision, record.tombstone, record.stored_in(&mut encoded)));
         }
         if let Some(marker) = marker.take_at_end().filter(|_| flow.is_continue()) {
             let _ = visit_one(marker, false, b"");

@@ -3,12 +3,16 @@
 //! Only renames are used, so it needs no space. The data goes beside its directory, which leaves that empty for
 //! etcdutl, or stays inside a mount point. The WAL goes first: no server starts on a page file without it.
 
-use super::directory::{DataDirFlags, LockMode, check_layout, lock};
+use super::directory::{DataDirFlags, LockMode, check_layout, lock, names_in};
 use super::output;
 use super::staging::{LOST_AND_FOUND, SET_ASIDE};
 use crate::output_file::{rename, unused_name};
+use ringd_base::io::file_system::FileSystem;
 use ringd_config::cluster::has_log;
 use ringd_engine::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
+use ringd_engine::log_core::boot::directory::snap_directory;
+use ringd_runtime::reactor::disk::OsFileSystem;
+use ringd_storage::wal::{IncompleteWalError, NewestSegmentFile};
 use std::error::Error;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -21,32 +25,30 @@ use std::time::Duration;
 pub(crate) struct Arguments {
     #[command(flatten)]
     directory: DataDirFlags,
+    /// Set the data aside although the member's WAL is lost
+    #[arg(long, conflicts_with = "wal_dir")]
+    without_wal: bool,
 }
 
-pub(super) fn run(Arguments { directory: flags }: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+pub(super) fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dyn Error>> {
+    let flags = &arguments.directory;
     let (data, member) = (&flags.data_dir, flags.data_dir.join("member"));
     if data.join("snap").is_dir() {
         return Err(format!("{}: pass the directory that contains member", data.display()).into());
     }
     check_layout(data)?;
-    // This is no error, because runbooks use the command after a volume was lost too.
-    if !data.exists() {
-        stderr_line!("Warning: {} does not exist; check --data-dir", data.display());
-    }
     let is_separate = |wal: &PathBuf| match (wal.canonicalize(), member.canonicalize()) {
         (Ok(wal), Ok(member)) => !wal.starts_with(member),
         _ => true,
     };
-    let wal = flags.wal_dir.clone().filter(|wal| wal.exists() && is_separate(wal));
+    let wal = flags.wal_dir.clone().filter(is_separate);
     // ringd locks its directories, and etcd its database.
     let locked = [Some(data.clone()), wal.clone(), Some(member.join("snap/db"))];
     let locked = locked.iter().flatten().filter(|path| path.exists());
     let _locks = locked
         .map(|path| lock(path, LockMode::Exclusive, timeout))
         .collect::<Result<Vec<_>, _>>()?;
-    if flags.wal_dir.is_none() && member.exists() && !has_log(&member.join("wal")) {
-        stderr_line!("Warning: member/wal has no WAL; if the member has a --wal-dir, repeat this with that flag");
-    }
+    let data_names = data_names(data, wal.as_deref()).map_err(|error| format!("{}: {error}", data.display()))?;
     let mut moves = Vec::new();
     if let Some(wal) = &wal {
         moves.push((
@@ -54,10 +56,10 @@ pub(super) fn run(Arguments { directory: flags }: &Arguments, timeout: Duration)
             wal_names(wal).map_err(|error| format!("{}: {error}", wal.display()))?,
         ));
     }
-    moves.push((
-        data,
-        data_names(data).map_err(|error| format!("{}: {error}", data.display()))?,
-    ));
+    if !arguments.without_wal {
+        check_wal(flags)?;
+    }
+    moves.push((data, data_names));
     for (directory, names) in moves {
         let shown = directory.display();
         let kept = set_aside(directory, &names).map_err(|error| format!("{shown}: {error}"))?;
@@ -69,13 +71,40 @@ pub(super) fn run(Arguments { directory: flags }: &Arguments, timeout: Duration)
     Ok(())
 }
 
-/// `member`, and then what an assembling member keeps beside it: earlier copies, and the markers of its steps.
-fn data_names(data: &Path) -> io::Result<Vec<OsString>> {
-    if !data.exists() {
-        return Ok(Vec::new());
+/// Fails if the member's WAL would stay behind, or another member's would go.
+fn check_wal(flags: &DataDirFlags) -> Result<(), String> {
+    let (snap, wal) = (snap_directory(&flags.data_dir), flags.wal());
+    if names_in(&snap).is_empty() {
+        return Ok(());
     }
-    let names = fs::read_dir(data)?.map(|entry| Ok(entry?.file_name()));
+    let tracker = || NewestSegmentFile::open(&mut OsFileSystem.disk(), &snap, &wal);
+    let problem = if !has_log(&wal) {
+        "has no WAL"
+    } else if flags.wal_dir.is_some() && matches!(tracker(), Err(IncompleteWalError::Foreign { .. })) {
+        "has the WAL of another member"
+    } else {
+        return Ok(());
+    };
+    Err(format!(
+        "{} {problem}, and nothing was changed; pass the member's --wal-dir, or --without-wal if its WAL is lost",
+        wal.display()
+    ))
+}
+
+/// The entries of a directory, except for those that an emptied one keeps.
+fn entries(directory: &Path) -> io::Result<Vec<OsString>> {
+    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name != LOST_AND_FOUND && !name.to_string_lossy().contains(SET_ASIDE));
+    Ok(names)
+}
+
+/// `member`, and then what an assembling member keeps beside it: earlier copies, and the markers of its steps.
+fn data_names(data: &Path, wal: Option<&Path>) -> io::Result<Vec<OsString>> {
+    let mut names = entries(data)?;
+    // `fixtures` holds the certificates of `--auto-tls`.
+    let is_foreign = |name: &&OsString| *name != "fixtures" && !wal.is_some_and(|wal| wal.starts_with(data.join(name)));
+    let foreign = names.iter().find(is_foreign).cloned();
     let starts = [
         "member.removed",
         "member.unstarted",
@@ -84,18 +113,25 @@ fn data_names(data: &Path) -> io::Result<Vec<OsString>> {
         RECOVERY_REQUESTED,
     ];
     names.retain(|name| name == "member" || starts.iter().any(|start| name.to_string_lossy().starts_with(start)));
+    if let Some(other) = foreign.filter(|_| names.is_empty()) {
+        return Err(io::Error::other(format!(
+            "not a data directory: it has {} but no member, and nothing was changed; pass the directory that \
+             contains member",
+            other.display()
+        )));
+    }
     names.sort();
     Ok(names)
 }
 
-/// The files of a WAL directory, newest segment first: startup notices a missing end. Another directory has none.
+/// The files of a WAL directory, newest segment first: startup notices a missing end.
 fn wal_names(wal: &Path) -> io::Result<Vec<OsString>> {
-    if !has_log(wal) {
-        return Ok(Vec::new());
+    let mut names = entries(wal)?;
+    if !has_log(wal) && !names.is_empty() {
+        return Err(io::Error::other(
+            "not a WAL directory, and nothing was changed; check --wal-dir, or use --without-wal if the WAL is lost",
+        ));
     }
-    let names = fs::read_dir(wal)?.map(|entry| Ok(entry?.file_name()));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
-    names.retain(|name| name != LOST_AND_FOUND && !name.to_string_lossy().contains(SET_ASIDE));
     names.sort_by(|one, other| other.cmp(one));
     Ok(names)
 }

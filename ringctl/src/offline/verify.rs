@@ -39,7 +39,10 @@ pub(super) fn run(arguments: &Arguments, timeout: Duration) -> Result<(), Box<dy
         return verify_etcd(&directory, database, timeout);
     }
     let (page_file, wal) = (directory.page_file.display(), directory.wal.display());
-    let (pages, log) = (pages(&directory), log::read(&directory.wal));
+    let (pages, log) = (
+        pages(&directory),
+        log::read_to_end(&directory.wal, &directory.page_file),
+    );
     if let Ok((text, _)) = &pages {
         output::print(&format!("{page_file}: {text}\n"))?;
     }

@@ -2,6 +2,7 @@
 
 use super::cli::GlobalFlags;
 use super::failure::{Failure, Result, exit};
+use super::http::Origin;
 use super::{go, readiness, terminal, tls_check};
 use ringd_client::{Client, ClientBuilder, Error};
 use ringd_runtime::reactor::lookup::{self, dns::Resolver};
@@ -21,11 +22,19 @@ const READINESS_DELAY: Duration = Duration::from_millis(500);
 /// Stands for `--dial-timeout=0`.
 const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
+/// `requires_tls` stays with a secret when that is used for other endpoints than those it was given for.
 #[derive(Clone)]
 pub(crate) enum Credentials {
     Anonymous,
-    Password { user: String, password: String },
-    Token(String),
+    Password {
+        user: String,
+        password: String,
+        requires_tls: bool,
+    },
+    Token {
+        token: String,
+        requires_tls: bool,
+    },
 }
 
 /// Everything needed to connect to members of one cluster.
@@ -52,6 +61,47 @@ impl Connector {
         }
     }
 
+    /// Keeps the credentials from all endpoints without TLS, if the flags or the endpoints ask for TLS.
+    pub(crate) fn bind_credentials_to_tls(&mut self) {
+        // An endpoint without a scheme uses TLS exactly if a flag asks for it.
+        let has_tls = self.uses_tls("") || self.endpoints.iter().all(|endpoint| self.uses_tls(endpoint));
+        if let Credentials::Password { requires_tls, .. } | Credentials::Token { requires_tls, .. } =
+            &mut self.credentials
+        {
+            *requires_tls |= has_tls && !self.globals.is_etcdctl;
+        }
+    }
+
+    pub(crate) fn uses_tls(&self, endpoint: &str) -> bool {
+        Origin::of(endpoint.trim(), self).uses_tls
+    }
+
+    /// Whether calls to an endpoint would carry credentials in plain text that are meant for TLS.
+    pub(crate) fn would_expose(&self, endpoint: &str) -> bool {
+        match self.credentials {
+            Credentials::Anonymous => false,
+            Credentials::Password { requires_tls, .. } | Credentials::Token { requires_tls, .. } => {
+                requires_tls && !self.uses_tls(endpoint)
+            }
+        }
+    }
+
+    /// Those of one member's client URLs that may get the credentials. If none may, all remain, to be refused by name.
+    pub(crate) fn usable_urls(&self, urls: &[String]) -> Vec<String> {
+        let safe = Vec::from_iter(urls.iter().filter(|url| !self.would_expose(url)).cloned());
+        if safe.is_empty() { urls.to_vec() } else { safe }
+    }
+
+    /// etcdctl does not log in with an empty password. ringctl does, so that such a password can be changed.
+    fn login(&self) -> &Credentials {
+        match &self.credentials {
+            Credentials::Password { password, .. } if password.is_empty() && self.globals.is_etcdctl => {
+                &Credentials::Anonymous
+            }
+            credentials => credentials,
+        }
+    }
+
     /// Creates a client, and logs in if there is a password. Otherwise the first call waits for the connection.
     pub(crate) async fn connect(&self) -> Result<Client> {
         self.warn_unless_ready();
@@ -62,10 +112,10 @@ impl Connector {
     pub(crate) async fn connect_quietly(&self) -> Result<Client> {
         let builder = self.builder()?;
         self.check_tls().await?;
-        let client = match &self.credentials {
+        let client = match self.login() {
             Credentials::Anonymous => builder.connect_lazy(),
-            Credentials::Token(token) => builder.token(token).connect_lazy(),
-            Credentials::Password { user, password } => {
+            Credentials::Token { token, .. } => builder.token(token).connect_lazy(),
+            Credentials::Password { user, password, .. } => {
                 let timeout = Some(self.globals.dial_timeout).filter(|timeout| !timeout.is_zero());
                 let builder = builder.dial_timeout(timeout.unwrap_or(UNLIMITED)).timeout(timeout);
                 builder.user(user, password).connect().await
@@ -123,15 +173,22 @@ impl Connector {
 
     /// Like [`Self::connect_lazily`], for a caller that checks TLS itself.
     pub(crate) fn lazy_client(&self) -> Result<Client> {
-        let builder = match &self.credentials {
+        let builder = match self.login() {
             Credentials::Anonymous => self.builder()?,
-            Credentials::Token(token) => self.builder()?.token(token),
-            Credentials::Password { user, password } => self.builder()?.user(user, password),
+            Credentials::Token { token, .. } => self.builder()?.token(token),
+            Credentials::Password { user, password, .. } => self.builder()?.user(user, password),
         };
         Ok(builder.connect_lazy()?)
     }
 
     fn builder(&self) -> Result<ClientBuilder> {
+        if let Some(endpoint) = self.endpoints.iter().find(|endpoint| self.would_expose(endpoint)) {
+            return Err(Failure::bad_arguments(format!(
+                "{} has no TLS, so it does not get a password or token that is meant for TLS; use https://, or pass \
+                 credentials for it without TLS flags and variables",
+                go::quote(endpoint)
+            )));
+        }
         let globals = &self.globals;
         let mut builder = Client::builder(self.endpoints.clone())
             .dial_timeout(CONNECT_TIMEOUT)
@@ -175,15 +232,21 @@ impl Credentials {
             return Ok(Credentials::Anonymous);
         }
         if password.is_empty() {
-            stderr_line!(
-                "Warning: the password of {} is empty; continuing without a login",
-                go::quote(user)
-            );
-            return Ok(Credentials::Anonymous);
+            stderr_line!("Warning: the password of {} is empty", go::quote(user));
         }
         crate::password::warn_of_blanks(&password, "the flag or variable for the login");
-        let user = user.to_string();
-        Ok(Credentials::Password { user, password })
+        Ok(Credentials::Password {
+            user: user.to_string(),
+            password,
+            requires_tls: false,
+        })
+    }
+
+    pub(crate) fn token(token: &str) -> Credentials {
+        Credentials::Token {
+            token: token.to_string(),
+            requires_tls: false,
+        }
     }
 }
 

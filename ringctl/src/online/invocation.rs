@@ -75,15 +75,16 @@ impl Invocation {
         let tls = TlsFlags::of(&globals)?;
         let credentials = match globals.auth_jwt_token.as_str() {
             "" => Credentials::from_flags(&globals.user, &globals.password, "Password: ")?,
-            token => Credentials::Token(token.to_string()),
+            token => Credentials::token(token),
         };
         let printer = self.printer()?;
-        let connector = Connector {
+        let mut connector = Connector {
             globals,
             endpoints,
             tls,
             credentials,
         };
+        connector.bind_credentials_to_tls();
         Ok((self.connector.get_or_init(|| connector).clone(), printer))
     }
 

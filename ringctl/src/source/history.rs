@@ -4,7 +4,7 @@
 //! all keys since that revision, while it holds the lock that every write needs. So on etcd, one key is followed
 //! backwards through the index, and a prefix is read from a snapshot. The watch remains only if that snapshot fails.
 
-use super::keyspace::{Keyspace, Lookup};
+use super::keyspace::{Keyspace, Lookup, current_member};
 use super::revisions::{find_deletion, readable};
 use super::spool::{self, Spool};
 use super::stored::file_failure;
@@ -14,7 +14,6 @@ use crate::online::roles::MemberRaftRoles;
 use crate::progress::{Activity, Progress};
 use crate::table::size;
 use crate::temporary;
-use futures_util::future::select_ok;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringd_backup::KeySelection;
 use ringd_backup::history::{self, HistoryEntry, HistorySummary, HistoryVisitor};
@@ -144,15 +143,7 @@ async fn of_key(client: &Client, key: &Bytes, last: i64, visit: HistoryVisitor<'
 
 /// Returns the snapshot, and the temporary file that has it. `probe` is a linearizable read.
 async fn save_snapshot(client: &Client, probe: &RangeRequest) -> Result<(DataFile, File)> {
-    // A snapshot is a local read, so it must come from a member that is known to be current.
-    let confirm = |endpoint: String| {
-        Box::pin(async move {
-            let member = client.with_endpoint(&endpoint)?;
-            member.call(probe.clone()).await?;
-            Ok::<_, Error>(member)
-        })
-    };
-    let (member, _) = select_ok(client.endpoints().into_iter().map(confirm)).await?;
+    let member = current_member(client, probe).await?;
     let mut chunks = member.maintenance().snapshot().await?;
     let mut next = chunks.next().await.transpose()?;
     let total = (next.as_ref()).map_or(0, |first| first.remaining_bytes.saturating_add(first.blob.len() as u64));

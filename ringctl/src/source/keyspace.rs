@@ -2,9 +2,10 @@
 
 use super::stored::{StoredKeys, file_failure};
 use crate::online::failure::{Failure, Result};
+use futures_util::future::select_ok;
 use ringd_backup::Timestamp;
 use ringd_client::proto::{KeyValue, LeaseTimeToLiveRequest, RangeRequest, RangeResponse};
-use ringd_client::{Bytes, Client, Code, Reason};
+use ringd_client::{Bytes, Client, Code, Error, Reason};
 
 pub(crate) enum Keyspace {
     Cluster {
@@ -40,8 +41,20 @@ pub(crate) struct LeaseTimes {
     pub remaining: Option<i64>,
 }
 
+/// A client of one member that has just served `probe`, a linearizable read. Its local calls give current results.
+pub(crate) async fn current_member(client: &Client, probe: &RangeRequest) -> Result<Client> {
+    let confirm = |endpoint: String| {
+        Box::pin(async move {
+            let member = client.with_endpoint(&endpoint)?;
+            member.call(probe.clone()).await?;
+            Ok::<_, Error>(member)
+        })
+    };
+    Ok(select_ok(client.endpoints().into_iter().map(confirm)).await?.0)
+}
+
 impl Keyspace {
-    /// The current keys of a cluster, which stay readable if it loses its quorum.
+    /// The keys that a member has now, which may be outdated.
     pub(crate) fn serializable(client: &Client) -> Keyspace {
         Keyspace::Cluster {
             client: client.clone(),
@@ -51,7 +64,7 @@ impl Keyspace {
     }
 
     /// The current keys of a cluster, as a quorum confirms them.
-    pub(super) fn latest(client: &Client) -> Keyspace {
+    pub(crate) fn latest(client: &Client) -> Keyspace {
         Keyspace::Cluster {
             client: client.clone(),
             revision: 0,

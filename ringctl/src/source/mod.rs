@@ -19,7 +19,7 @@ mod stored;
 mod stream;
 
 pub(crate) use backup::{IdentityFlags, RestorePointFlags, TargetFlags, print_warnings};
-pub(crate) use keyspace::{Keyspace, Lookup, Version};
+pub(crate) use keyspace::{Keyspace, Lookup, Version, current_member};
 pub(crate) use limits::PAGE_BYTES;
 pub(crate) use merge::{Merge, Merged, SortedKeys};
 pub(crate) use pattern::{Prefix, overlaps, prefix_to_delete};

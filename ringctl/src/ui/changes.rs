@@ -201,7 +201,7 @@ pub(super) async fn list(keyspace: &Keyspace, baseline: &Baseline<'_>, query: Qu
         Keyspace::Cluster { client, .. } => Some(Keyspace::Cluster {
             client: client.clone(),
             revision: baseline.revision,
-            serializable: true,
+            serializable: false,
         }),
         Keyspace::Stored(_) => None,
     };

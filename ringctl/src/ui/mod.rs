@@ -91,7 +91,7 @@ impl Ui {
                 .connect_lazily()?
                 .with_timeout(invocation.globals.command_timeout);
             let overview = Overview::of_cluster(connector, &self.examination, invocation.explicit_timeout)?;
-            return Ok((Keyspace::serializable(&client), overview));
+            return Ok((Keyspace::latest(&client), overview));
         };
         let name = match &source {
             Source::Backup(backup) => backup.target.url().to_string(),

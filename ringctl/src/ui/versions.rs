@@ -1,4 +1,6 @@
 //! The value and the history of one key. Revisions are strings, because they can exceed JavaScript's integers.
+//!
+//! Neither a key's name nor its value tells whether that is a secret. So no value or diff is sent without `reveal`.
 
 use super::limits::{DIFF_BYTES_MAX, HEX_BYTES_MAX, TEXT_BYTES_MAX, VERSIONS_MAX};
 use super::query::Query;
@@ -17,24 +19,6 @@ use std::time::Duration;
 
 /// How long a cluster's history is searched for the deletion of a key.
 const DELETION_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A value that is not an object of Kubernetes counts as a secret if its key has one of these words.
-const SECRET_WORDS: [&str; 5] = ["secret", "password", "passwd", "token", "credential"];
-/// The beginning of a Secret in protobuf, which tells its kind even if the rest does not decode.
-const SECRET_ENVELOPE: &[u8] = b"k8s\0\n\x0c\n\x02v1\x12\x06Secret";
-
-fn is_secret(pair: &KeyValue) -> bool {
-    let key = String::from_utf8_lossy(&pair.key).to_lowercase();
-    let has_private_key = |text: &str| text.contains("PRIVATE KEY-----");
-    has_private_key(&String::from_utf8_lossy(&pair.value))
-        || match StoredValue::decode(&pair.value).into_object() {
-            // The object may have been compressed.
-            Some(object) => {
-                object["kind"] == "Secret" || key.contains("/secrets/") || has_private_key(&object.to_string())
-            }
-            None => pair.value.starts_with(SECRET_ENVELOPE) || SECRET_WORDS.iter().any(|word| key.contains(word)),
-        }
-}
 
 fn describe(version: &Version) -> Value {
     let pair = &version.pair;
@@ -65,7 +49,7 @@ fn readable_revision(keyspace: &Keyspace, version: &Version, at: i64, outlived_c
     }
 }
 
-/// One part of a value's text. The text of a secret is sent only with `reveal`.
+/// A value's metadata, and with `reveal` one part of its text.
 pub(super) async fn value(keyspace: &Keyspace, command: &RevertCommand, query: Query<'_>) -> Result<Value> {
     let at = query.number("revision")?;
     let version = match keyspace.version_at(&query.key()?, at).await? {
@@ -85,9 +69,7 @@ pub(super) async fn value(keyspace: &Keyspace, command: &RevertCommand, query: Q
         let id = go::lease_id(pair.lease);
         response["lease"] = json!({"id": id, "granted": times.granted, "remaining": times.remaining});
     }
-    let is_secret = is_secret(pair);
-    response["is_secret"] = is_secret.into();
-    if !is_secret || query.has("reveal") {
+    if pair.value.is_empty() || query.has("reveal") {
         response["content"] = content(&pair.value, query)?;
     }
     Ok(response)
@@ -174,11 +156,10 @@ async fn first_version(keyspace: &Keyspace, key: &Bytes, at: i64) -> Result<Look
     }
 }
 
-/// Adds the diff of two versions, and if that folds `managedFields`, the whole one too. A secret needs `reveal`.
+/// Adds the diff of two versions, and if that folds `managedFields`, the whole one too.
 pub(super) fn add_diff(entry: &mut Value, pairs: [Option<&KeyValue>; 2], query: Query) {
-    let is_secret = pairs.into_iter().flatten().any(is_secret);
-    entry["is_secret"] = is_secret.into();
-    if is_secret && !query.has("reveal") {
+    if !query.has("reveal") {
+        entry["is_withheld"] = true.into();
         return;
     }
     let [old, new] = pairs.map(|pair| pair.map(|pair| &pair.value[..]));
@@ -234,21 +215,4 @@ pub(super) async fn history(keyspace: &Keyspace, command: &RevertCommand, query:
         Lookup::Absent => ("first", false),
     };
     Ok(json!({"versions": versions, "end": end, "next": has_next.then(|| at.to_string())}))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn private_key_is_a_secret_in_any_object() {
-        for (data, expected) in [("-----BEGIN PRIVATE KEY-----", true), ("text", false)] {
-            let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {"a": data}});
-            let pair = KeyValue {
-                value: object.to_string().into(),
-                ..KeyValue::default()
-            };
-            assert_eq!(is_secret(&pair), expected);
-        }
-    }
 }

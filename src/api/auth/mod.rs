@@ -1,6 +1,7 @@
-//! The cryptography behind authentication: JWTs and password hashes.
+//! The cryptography behind authentication: JWTs, password hashes and the proof of a joining member.
 //!
 //! `core::access::authn` identifies the user of a call with these, and `services::auth` implements the Auth service.
 
+pub(crate) mod join_proof;
 pub(crate) mod jwt;
 pub(crate) mod passwords;

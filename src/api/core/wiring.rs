@@ -100,6 +100,10 @@ impl ApiCore {
 
     /// Runs the timer of the watches if it is due.
     pub(crate) fn watch_tick(&mut self, now: Duration) {
+        let pinned = self.reads.index.pin();
+        let view = pinned.view();
+        let is_stale = self.authenticator.is_stale(view);
+        (self.watches).time_staleness(is_stale, view.freshness.fenced_prefix_count(), now);
         self.watches.tick(now);
     }
 

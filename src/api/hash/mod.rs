@@ -207,6 +207,7 @@ impl<'a> KvHistoryReader<'a> {
         }
         let first = view.pages.fields().revision + 1;
         let mut next = Revision::new(first, 0).max(Revision::new(from.main, from.sub));
+        let mut encoded = Vec::new();
         while proceed {
             let mut seen = 0;
             for record in view.window.scan(next).take(API_SLICE_ROWS) {
@@ -216,7 +217,7 @@ impl<'a> KvHistoryReader<'a> {
                     record.revision,
                     record.tombstone,
                     record.key(),
-                    KeyValueHashInput::Bytes(record.stored()),
+                    KeyValueHashInput::Bytes(record.stored_in(&mut encoded)),
                 );
                 if !proceed {
                     break;

@@ -4,6 +4,8 @@ use super::response::{Response, TEXT};
 use ringd_engine::log_core::mailbox::messages::Status;
 use ringd_engine::log_core::mailbox::profile::{Impairment, MemberRole};
 use ringd_proto::etcdserverpb::AlarmType;
+use ringd_state_machine::state::standby::StandbyError;
+use ringd_state_machine::state_table::MemberState;
 
 /// Why a health check has failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +28,8 @@ pub(super) enum CheckFailure {
     /// Apply makes no progress, as the log core describes.
     #[error("{0}")]
     ApplyStalled(String),
+    #[error("{0}")]
+    Stale(StandbyError),
     #[error("thread {0} is stuck")]
     StuckThread(String),
 }
@@ -40,6 +44,7 @@ const NOT_READY: &str = "the member has not published its name and client URLs o
 fn unreadiness(status: &Status) -> String {
     match status.impairment {
         Some(cause) => format!("this member is out of service: {}", cause.describe()),
+        None if status.is_outvoted => MemberState::Diverged.to_string(),
         None => NOT_READY.to_string(),
     }
 }
@@ -66,6 +71,9 @@ pub(super) enum HealthCheck {
     /// Another check that etcd lacks, which fails while a core is stuck. The other checks are then not run, since they
     /// might hang.
     ThreadProgress,
+    /// Another check that etcd lacks, which fails while another cluster takes the writes that this one lacks. A probe
+    /// can exclude it, so that the replicator and `promote` still reach the member.
+    CurrentData,
 }
 
 impl ProbeKind {
@@ -92,11 +100,11 @@ impl ProbeKind {
 
     /// All health checks of this probe: etcd's and ringd's own.
     pub(super) fn all_checks(self) -> impl Iterator<Item = HealthCheck> {
-        let own = (self == ProbeKind::Ready).then_some(HealthCheck::ApplyProgress);
+        let own = (self == ProbeKind::Ready).then_some([HealthCheck::ApplyProgress, HealthCheck::CurrentData]);
         self.checks()
             .iter()
             .copied()
-            .chain(own)
+            .chain(own.into_iter().flatten())
             .chain([HealthCheck::ThreadProgress])
     }
 
@@ -138,6 +146,7 @@ impl HealthCheck {
             HealthCheck::NonLearner => "non_learner",
             HealthCheck::ApplyProgress => "apply_progress",
             HealthCheck::ThreadProgress => "thread_progress",
+            HealthCheck::CurrentData => "current_data",
         }
     }
 
@@ -175,6 +184,9 @@ impl HealthCheck {
                 Err(CheckFailure::NotReady(unreadiness(status)))
             }
             HealthCheck::ApplyProgress => status.stall.clone().map(CheckFailure::ApplyStalled).map_or(Ok(()), Err),
+            HealthCheck::CurrentData if status.is_stale => {
+                Err(CheckFailure::Stale(StandbyError::of_read_in(status.role)))
+            }
             _ => Ok(()),
         }
     }
@@ -202,6 +214,9 @@ pub(super) fn problem(status: &Status, excluded: &[String], serializable: bool) 
         false if status.leader == 0 => Some("RAFT NO LEADER".to_string()),
         false if ignores_space && matches!(status.impairment, Some(Impairment::Space(_))) => None,
         false if !status.is_ready => Some(unreadiness(status)),
+        false if status.is_stale && !excluded.iter().any(|name| name == HealthCheck::CurrentData.name()) => {
+            Some(StandbyError::of_read_in(status.role).to_string())
+        }
         false if !ignores_space => status
             .shortage
             .as_ref()

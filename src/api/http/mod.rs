@@ -3,12 +3,14 @@
 //! Paths are matched as by Go's `ServeMux`: an unclean path is redirected to the clean one, and an unknown path gets a
 //! "404 page not found". Endpoints that need the member's status respond after the log core has replied.
 
+pub(crate) mod access;
 mod debug_restart;
 mod debug_vars;
 mod gateway;
 mod health;
 pub(super) mod metrics;
 pub(crate) mod response;
+mod startup_probe;
 
 use super::core::settings::MemberSettings;
 use super::core::{CoreEnv, CoreHandle, PeerLink, ReadPath, query, read_index};
@@ -23,7 +25,7 @@ use health::{CheckFailure, Failure, HealthCheck, ProbeKind};
 use response::{AllowedOrigin, ListenerRole, Response, TEXT, respond};
 use ringd_engine::log_core::mailbox::messages::{QuotaQuery, QuotaReport, Status as MemberStatus};
 use ringd_engine::log_core::mailbox::rpc;
-use ringd_rpc::grpc::{Status, quote};
+use ringd_rpc::grpc::Status;
 use ringd_rpc::http::http1;
 use ringd_runtime::net::{HttpExchangeId, Net};
 use ringd_runtime::reactor::activity::progress::Progress;
@@ -132,6 +134,8 @@ enum Route {
     Call(String),
     /// `/debug/restart`.
     RestartCheck,
+    /// `OPTIONS`, with any path.
+    Options,
     Response(Response),
 }
 
@@ -141,6 +145,8 @@ struct HttpRequestAwaitingStatus {
     allowed_origin: AllowedOrigin,
     endpoint: StatusEndpoint,
     role: ListenerRole,
+    /// Whether the request may be kubeadm's startup probe.
+    is_startup_probe: bool,
     /// Only for `/metrics`.
     quotas: QuotaReport,
     volumes: Vec<VolumeUsage>,
@@ -155,7 +161,7 @@ pub(super) fn streams_body(request: &http1::Request) -> bool {
 pub(crate) fn waiting_response(request: &http1::Request, reason: &str) -> (u16, String) {
     let response = match route(ListenerRole::Metrics, false, request) {
         Route::Endpoint(endpoint) => endpoint.while_waiting(reason),
-        Route::Call(_) | Route::RestartCheck | Route::Response(_) => Response::error(503, reason),
+        Route::Call(_) | Route::RestartCheck | Route::Options | Route::Response(_) => Response::error(503, reason),
     };
     (response.status, response.body)
 }
@@ -170,22 +176,17 @@ pub(super) fn handle(
     request: &http1::Request,
     body: &[u8],
 ) {
-    let listener = net.peer(exchange.connection).map_or(0, |peer| peer.listener);
-    let role = env
-        .settings
-        .http
-        .listener_roles
-        .get(listener)
-        .copied()
-        .unwrap_or_default();
-    if role == ListenerRole::Peer && try_handle_peer(env, reads, peers, net, exchange, request, body) {
-        return;
-    }
+    let client = net.peer(exchange.connection);
+    let (listener, address) = client.map_or((0, None), |client| (client.listener, client.address));
+    let roles = &env.settings.http.listener_roles;
+    let role = roles.get(listener).copied().unwrap_or_default();
     let is_tls = env.settings.http.listener_tls.get(listener) == Some(&true);
     let http_access = &env.settings.http.access;
-    let host = hostname(request.host());
-    if role == ListenerRole::Client && !is_tls && !http_access.is_host_allowed(host) {
-        return respond(net, exchange, &None, &misdirected(host));
+    if let Some(refusal) = access::refusal(http_access, role, is_tls, request) {
+        return respond(net, exchange, &None, &refusal);
+    }
+    if role == ListenerRole::Peer && try_handle_peer(env, reads, peers, net, exchange, request, body) {
+        return;
     }
     let allowed_origin = match role {
         ListenerRole::Client => http_access.allowed_origin(request.get("origin")),
@@ -193,6 +194,7 @@ pub(super) fn handle(
     };
     let endpoint = match route(role, env.settings.http.has_gateway, request) {
         Route::Response(response) => return respond(net, exchange, &allowed_origin, &response),
+        Route::Options => return respond(net, exchange, &allowed_origin, &Response::empty(check_status(env))),
         Route::Call(path) => return gateway::handle(env, net, (exchange, allowed_origin), request, &path, body),
         Route::RestartCheck => return debug_restart::handle(env, peers, net, exchange, allowed_origin),
         Route::Endpoint(endpoint) => endpoint,
@@ -217,6 +219,7 @@ pub(super) fn handle(
     let pending = HttpRequestAwaitingStatus {
         exchange,
         allowed_origin,
+        is_startup_probe: endpoint.is_linearizable() && startup_probe::is_kubeadms(role, address, request),
         endpoint,
         role,
         quotas: QuotaReport::default(),
@@ -226,6 +229,13 @@ pub(super) fn handle(
         Some(core) => serve::spawn(query_and_respond(core, pending)),
         None => pending.respond(env, reads, net, Err(&error::stopped()), None),
     }
+}
+
+/// The status of `/version` and `OPTIONS`, by which balancers check a member. etcd responds to neither while it is
+/// starting or down, so they fail whenever gRPC clients are kept away.
+fn check_status(env: &CoreEnv) -> u16 {
+    let is_serving = env.raft_status().states().allows(Operation::Connect);
+    if is_serving { 200 } else { 503 }
 }
 
 /// Handles a peer's request if its endpoint has a handler of its own. Returns whether it did.
@@ -249,34 +259,6 @@ fn try_handle_peer(
         }
     }
     true
-}
-
-/// Strips the port like Go's `net.SplitHostPort`. A host that has no port or is malformed is returned unchanged.
-fn hostname(host: &[u8]) -> &[u8] {
-    let Some(colon) = host.iter().rposition(|byte| *byte == b':') else {
-        return host;
-    };
-    let name = &host[..colon];
-    let is_plain = |name: &[u8]| !name.iter().any(|byte| b"[]".contains(byte));
-    match name.strip_prefix(b"[").and_then(|name| name.strip_suffix(b"]")) {
-        Some(address) if is_plain(address) => address,
-        None if is_plain(name) && !name.contains(&b':') => name,
-        _ => host,
-    }
-}
-
-/// The response to a host that is not in `--host-whitelist`, which protects against DNS rebinding.
-fn misdirected(host: &[u8]) -> Response {
-    let text = format!(
-        "\netcd received your request, but the Host header was unrecognized.\n\n\
-         To fix this, choose one of the following options:\n\
-         - Enable TLS, then any HTTPS request will be allowed.\n\
-         - Add the hostname you want to use to the whitelist in settings.\n  \
-         - e.g. etcd --host-whitelist {}\n\n\
-         This requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n",
-        quote(host)
-    );
-    Response::error(421, &text)
 }
 
 /// Queries the log core for the member's status, then responds to the HTTP request.
@@ -338,14 +320,17 @@ impl HttpRequestAwaitingStatus {
         read_index_error: Option<&Status>,
     ) {
         let cluster_id = env.identity().cluster_id;
-        let response = match (self.endpoint, status) {
+        let mut response = match (self.endpoint, status) {
             (StatusEndpoint::Metrics, status) => {
                 let body = metrics::render(&env.settings, reads, status.ok(), &self.quotas, &self.volumes);
                 // As in etcd, a scrape does not include itself in the count.
                 env.metrics.scrapes.add(1);
                 Response::new(200, METRICS, body)
             }
-            (StatusEndpoint::Version, Ok(status)) => version(&env.settings.member, status, self.role),
+            (StatusEndpoint::Version, Ok(status)) => Response {
+                status: check_status(env),
+                ..version(&env.settings.member, status, self.role)
+            },
             (StatusEndpoint::PeerVersion(query), Ok(status)) => query.respond(
                 version(&env.settings.member, status, self.role),
                 &status.membership.own,
@@ -377,6 +362,13 @@ impl HttpRequestAwaitingStatus {
                 check(env, kind, &checks, verbose, status, read_index_error)
             }
         };
+        if self.is_startup_probe {
+            let is_stale = status.is_ok_and(|status| status.is_stale);
+            startup_probe::excuse(
+                &mut response,
+                is_stale || env.raft_status().states().is_out_of_service(),
+            );
+        }
         respond(net, self.exchange, &self.allowed_origin, &response);
     }
 }
@@ -427,7 +419,7 @@ fn route(role: ListenerRole, has_gateway: bool, request: &http1::Request) -> Rou
         path = format!("{}{rest}", gateway::ROOT);
     }
     if role == ListenerRole::Client && request.method == "OPTIONS" {
-        return Route::Response(Response::empty(200));
+        return Route::Options;
     }
     let mut clean = clean_path(&path);
     if has_gateway && clean == gateway::ROOT.trim_end_matches('/') {

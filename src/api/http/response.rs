@@ -21,7 +21,7 @@ pub(crate) enum ListenerRole {
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::api) struct Response {
+pub(crate) struct Response {
     pub status: u16,
     pub fields: Vec<(&'static str, Cow<'static, str>)>,
     pub body: String,

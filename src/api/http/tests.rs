@@ -73,6 +73,7 @@ fn paths_are_routed_like_etcd() {
                 HealthCheck::SerializableRead,
                 HealthCheck::NonLearner,
                 HealthCheck::ApplyProgress,
+                HealthCheck::CurrentData,
                 HealthCheck::ThreadProgress
             ],
             true
@@ -111,8 +112,8 @@ fn unsupported_methods_are_rejected() {
         assert_eq!((response.status, &*response.body), (405, "Method Not Allowed\n"));
         assert!(response.fields.contains(&("Allow", "GET".into())));
     }
-    let response = response_to(ListenerRole::Client, "OPTIONS", "/whatever");
-    assert_eq!((response.status, &*response.body), (200, ""));
+    let options = request("OPTIONS", "/whatever");
+    assert_eq!(route(ListenerRole::Client, true, &options), Route::Options);
     assert_eq!(response_to(ListenerRole::Metrics, "OPTIONS", "/health").status, 405);
 }
 

@@ -61,6 +61,7 @@ pub(in crate::api) fn time_to_live(
     message: Bytes,
 ) -> Result<(), Status> {
     let LeaseTimeToLiveRequest { id, keys } = decode(message).map_err(|error| error::status(&error.into()))?;
+    parts.auth(caller).check_current(parts.reads.index.pin().view())?;
     let operation = if keys {
         LeaseOperation::TimeToLiveWithKeys
     } else {
@@ -136,6 +137,7 @@ pub(in crate::api) fn leases(
     message: Bytes,
 ) -> Result<(), Status> {
     let _: LeaseLeasesRequest = decode(message).map_err(|error| error::status(&error.into()))?;
+    parts.auth(caller).check_current(parts.reads.index.pin().view())?;
     parts.spawn_task(caller, TaskPriority::Foreground, None, |cx| async move {
         authorize_list(&cx).await?;
         let ids = cx.query(rpc::Leases {}).await?;

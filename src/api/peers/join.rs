@@ -1,6 +1,7 @@
 //! The peer endpoint of `--initial-cluster-state=auto`: this member's presence, and requests to join.
 
 use crate::api::assembly::{AssemblyStatus, JoinRequest, NEEDS_PASSWORD, PATH};
+use crate::api::auth::join_proof::RootHash;
 use crate::api::core::{CoreEnv, CoreHandle, query, read_index, run_password_job};
 use crate::api::http::response::{Response, respond};
 use crate::limits::assembly::JOIN_REQUEST_BYTES_MAX;
@@ -77,7 +78,7 @@ async fn handle(
     let mut applicant = None;
     if let Some(join) = join {
         if !(is_tls && assembly.verifies_peers) {
-            authorize_without_certificate(core, assembly, join.root_password).await?;
+            authorize_without_certificate(core, assembly, &join).await?;
         }
         applicant = Some(Box::new(join.applicant));
     }
@@ -93,7 +94,7 @@ async fn handle(
 async fn authorize_without_certificate(
     core: &CoreHandle,
     assembly: &AssemblyStatus,
-    password: Option<String>,
+    join: &JoinRequest,
 ) -> Result<(), Response> {
     // A new cluster enables authentication before it serves.
     if !core.settings(|settings| settings.member.raft_status.states().allows(Operation::Administer)) {
@@ -106,16 +107,26 @@ async fn authorize_without_certificate(
         None if assembly.verifies_clients => return Err(Response::error(403, NO_CERTIFICATE)),
         None => return Ok(()),
     };
-    let password = password.ok_or_else(|| Response::error(NEEDS_PASSWORD, NO_PASSWORD))?;
-    let hash = (permissions.user(ROOT).account()).and_then(|account| account.password.clone());
-    let passwords = core.authenticator(|authenticator| authenticator.passwords());
-    let lane = passwords.lane(hash.as_deref());
-    let verify = move || passwords.verify(&password, hash.as_deref());
-    let timeout = serve::sleep(core.settings(|settings| settings.requests.timeout));
-    if run_password_job(core, lane, timeout, verify)
-        .await
-        .map_err(unavailable)?
-    {
+    let stored = (permissions.user(ROOT).account()).and_then(|account| account.password.clone());
+    let Some(hash) = stored.as_deref().and_then(RootHash::parse) else {
+        return Err(Response::error(403, &format!("root has no password; {NO_PASSWORD}")));
+    };
+    let is_root = match (&join.root_password_proof, join.root_password.clone()) {
+        (Some(proof), _) => hash.accepts(proof, &join.applicant),
+        (None, Some(password)) => {
+            let passwords = core.authenticator(|authenticator| authenticator.passwords());
+            let lane = passwords.lane(stored.as_deref());
+            let verify = move || passwords.verify(&password, stored.as_deref());
+            let timeout = serve::sleep(core.settings(|settings| settings.requests.timeout));
+            let verified = run_password_job(core, lane, timeout, verify).await;
+            verified.map_err(unavailable)?
+        }
+        (None, None) => {
+            let challenge = serde_json::json!(hash.challenge());
+            return Err(Response::error(NEEDS_PASSWORD, &format!("{NO_PASSWORD}\n{challenge}")));
+        }
+    };
+    if is_root {
         return Ok(());
     }
     tracing::warn!("refused a request to join: it has a wrong root password");

@@ -6,7 +6,7 @@
 //! voter has connected. So a healthy cluster without membership flags does not poll.
 //!
 //! A member that takes large writes polls too, because it needs the others' free space. While any member does so, each
-//! measures its own free space with every poll.
+//! measures its own free space with every poll. Otherwise it measures only while it applies entries.
 //!
 //! The header is `X-Ringd-Profile`, with JSON, and `/version?ringd=announce` asks a peer to poll back. A manual
 //! promotion first requests the learner's profile, so that it is refused even for a new replica, or for a learner that
@@ -78,8 +78,14 @@ pub(crate) async fn monitor(core: CoreHandle) {
     if core.settings(|settings| settings.requests.max_bytes) > LARGE_WRITE_BYTES {
         free_space.measure(&core);
     }
+    let mut measured_at = 0;
     while !cx.is_stopping() {
         periodic.tick().await;
+        // Slow readers must give up their space before writes need it.
+        let applied_index = core.with_reads(|reads| reads.index.pin().view().applied_index);
+        if std::mem::replace(&mut measured_at, applied_index) != applied_index {
+            free_space.measure(&core);
+        }
         if !raft_status.take_profile_request() {
             continue;
         }

@@ -51,4 +51,8 @@ impl KeyIndexReader for MeasuringIndex<'_> {
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
         self.index.count(start, end, at_main)
     }
+
+    fn newest_value_length(&self, key: &[u8]) -> usize {
+        self.index.newest_value_length(key)
+    }
 }

@@ -408,6 +408,7 @@ mod tests {
             permissions: None,
             marker: None,
             role: Default::default(),
+            freshness: Default::default(),
             promoted_at: 0,
             revision: 2,
             compact_revision: -1,

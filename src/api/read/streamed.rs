@@ -2,7 +2,8 @@
 //!
 //! The records are measured first and then read under flow control, with the revision pinned against compaction. Only
 //! key-values that were read between two writes have to be held whole. A write that has taken effect must not be
-//! rejected for the size of its response, so `api::services::txn_cost` bounds them before the proposal.
+//! rejected for the size of its response, so `api::services::txn_response` bounds them before the
+//! proposal.
 
 use crate::api::core::{Context, TaskExit, WriteRequest};
 use crate::api::encode::{self, Identity, KVS, RESPONSE_PUT, RESPONSES, SUCCEEDED};

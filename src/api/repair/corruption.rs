@@ -3,6 +3,9 @@
 //! Two optional checks run periodically. One hashes the whole history; the other compares the hashes of compactions,
 //! which have the same revision on every member. The leader raises CORRUPT for a member that differs, or for member 0
 //! if no quorum agrees on a hash. The check at startup is in `initial_check`.
+//!
+//! The second check costs almost nothing, so among ringd members it always runs. Without its feature gate it raises no
+//! alarm, and only starts the comparison that takes an outvoted member out of service (safety rule 53).
 
 use crate::api::core::CoreHandle;
 use crate::api::peers::task_context::PeerTaskContext;
@@ -23,7 +26,9 @@ pub(crate) struct CorruptionChecks {
     /// The interval of the check that hashes the whole history.
     pub periodic: Option<Duration>,
     /// The interval of the check that compares compaction hashes.
-    pub compactions: Option<Duration>,
+    pub compactions: Duration,
+    /// Whether that check raises CORRUPT, as with `CompactHashCheck`.
+    pub raises_alarm: bool,
     /// `--scrub-interval`.
     pub scrub: Option<Duration>,
     /// Whether a member that fails the initial check may be repaired.
@@ -130,7 +135,15 @@ pub(super) async fn request_hash(
     urls: &[String],
     revision: i64,
 ) -> Result<PeerHash, PeerHashError> {
-    let body = format!(r#"{{"revision":{revision}}}"#);
+    send_hash_request(cx, urls, &format!(r#"{{"revision":{revision}}}"#)).await
+}
+
+/// Makes a member compare the hashes itself. If the request is lost, the next comparison repeats it.
+pub(super) async fn report_difference(cx: &PeerTaskContext, urls: &[String]) {
+    let _ = send_hash_request(cx, urls, hash_kv::DIFFERENCE_REPORT).await;
+}
+
+async fn send_hash_request(cx: &PeerTaskContext, urls: &[String], body: &str) -> Result<PeerHash, PeerHashError> {
     let mut last = PeerHashError::Unreachable(String::new());
     for url in urls {
         let request = PeerRequest {
@@ -193,6 +206,7 @@ async fn compare(cx: &PeerTaskContext) -> Result<(), ComparisonError> {
     if let Some((member, reason)) = find_mismatch(cx.member_id, &first, &second, newest, &peer_hash) {
         tracing::warn!("member-id" = format!("{member:x}"), "{reason}");
         cx.post(Request::RaiseCorrupt { member });
+        cx.post(Request::DataDiffers);
     }
     let count = peer_hash.len();
     tracing::info!("number-of-peers-checked" = count, "finished peer corruption check");
@@ -235,24 +249,28 @@ fn find_mismatch(
 }
 
 /// Runs the compaction hash check at each interval while this member is the leader.
-pub(crate) async fn monitor_compactions(core: CoreHandle, interval: Duration) {
+pub(crate) async fn monitor_compactions(core: CoreHandle, interval: Duration, raises_alarm: bool) {
     let cx = PeerTaskContext::new(&core);
     let mut checked = 0;
     while wait_interval(&cx, interval).await {
         if cx.is_leader() {
-            compare_compactions(&cx, &mut checked).await;
+            compare_compactions(&cx, &mut checked, raises_alarm).await;
         }
     }
 }
 
 /// Compares the members' hashes of the newest compaction after revision `checked` for which all have a hash.
-async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
-    tracing::info!("starting compact hash check");
+async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64, raises_alarm: bool) {
     let Some(status) = cx.status().await else { return };
     let unchecked: Vec<KvHash> = cx.core.with_reads(|reads| {
         let hashes = reads.pins.readers.compactions().hashes();
         hashes.take_while(|hash| hash.revision > *checked).collect()
     });
+    // Cluster features are on only among ringd members. An etcd that lacks a hash pauses its writes to compute it.
+    if !raises_alarm && (unchecked.is_empty() || status.features.is_empty() || status.members.len() == 1) {
+        return;
+    }
+    tracing::info!("starting compact hash check");
     let mut count = 0;
     for own in unchecked {
         count += 1;
@@ -275,7 +293,8 @@ async fn compare_compactions(cx: &PeerTaskContext, checked: &mut i64) {
                 let ids: Vec<String> = members.iter().map(|member| format!("{member:x}")).collect();
                 let ids = ids.join(" ");
                 tracing::error!(revision, hash, "peer-ids" = ids, "Detected compaction hash mismatch");
-                for member in members {
+                cx.post(Request::DataDiffers);
+                for member in members.into_iter().filter(|_| raises_alarm) {
                     cx.post(Request::RaiseCorrupt { member });
                 }
             }

@@ -7,6 +7,7 @@ use crate::api::http::response::{Response, respond};
 use crate::limits::transport::HASH_REQUEST_BYTES_MAX;
 use crate::peers::transport::identity::{CLUSTER_ID_MISMATCH, field};
 use ringd_engine::limits::PIN_AGE_MAX;
+use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_rpc::http::http1;
 use ringd_runtime::net::{HttpExchangeId, Net};
 use ringd_runtime::reactor::serve;
@@ -23,6 +24,8 @@ pub(in crate::api) const PATH: &str = "/members/hashkv";
 /// etcd's errors for revisions that cannot be hashed. Peers match these texts.
 pub(in crate::api) const COMPACTED: &str = "mvcc: required revision has been compacted";
 pub(in crate::api) const FUTURE: &str = "mvcc: required revision is a future revision";
+/// The request that tells a member that a quorum has other data. etcd sees only a request for a future revision.
+pub(super) const DIFFERENCE_REPORT: &str = r#"{"revision":9223372036854775807,"differs":true}"#;
 
 /// Why a hash could not be computed.
 pub(in crate::api) enum HashError {
@@ -144,7 +147,11 @@ pub(in crate::api) fn handle(
     let (Some(core), Some(slot)) = (env.handle(), slot) else {
         return reject(net, Response::error(503, "too many hash requests in flight"));
     };
+    let reports_difference = body == DIFFERENCE_REPORT.as_bytes();
     serve::spawn_background(async move {
+        if reports_difference {
+            core.post(Request::DataDiffers);
+        }
         let response = match hash_at(&core, revision).await {
             Ok((hash, revision)) => hash_response(cluster_id, hash, revision),
             Err(HashError::BadRevision(StateError::Compacted)) => Response::error(400, COMPACTED),

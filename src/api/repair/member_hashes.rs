@@ -1,6 +1,6 @@
 //! Collects comparable hashes from the members, by etcd's peer endpoint.
 
-use super::corruption::{PeerHashError, request_hash};
+use super::corruption::{PeerHashError, report_difference, request_hash};
 use super::hash_kv::hash_at;
 use crate::api::core::CoreHandle;
 use crate::api::peers::task_context::PeerTaskContext;
@@ -38,7 +38,10 @@ pub(crate) fn spawn(core: &CoreHandle, request: HashRequest, peers: Vec<SourceMe
         };
         collect(&cx, &members, &mut hashes).await;
         let took = started_at.elapsed();
+        let is_outvoted = |member: &&SourceMember| member.id != cx.member_id && hashes.outvote(member.id);
+        let outvoted = Vec::from_iter(members.iter().filter(is_outvoted));
         cx.post(Request::Hashes { hashes, took });
+        serve::join(outvoted.into_iter().map(|member| report_difference(&cx, &member.urls))).await;
     });
 }
 

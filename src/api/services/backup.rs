@@ -54,15 +54,31 @@ async fn wait_for_checkpoint(cx: &Context) -> Result<(), TaskExit> {
 
 /// A backup of a standby cluster's incomplete copy would restore as if it were whole.
 fn check_complete(cx: &Context) -> Result<(), Status> {
-    if !cx.view().role.allows(Operation::Backup) {
+    if !cx.view().role.allows(Operation::StaleBackup) {
         return Err(error::copying());
     }
     Ok(())
 }
 
+/// Fails unless the member has every acknowledged write, or the client allows stale data (safety rule 70).
+///
+/// A running member that has lost its leader serves what it has, because etcd's recovery from a lost quorum begins with
+/// that backup. A client that asks for a leader is refused instead.
+async fn check_current(cx: &Context) -> Result<(), Status> {
+    if cx.auth(|auth| auth.allows_stale()) {
+        return Ok(());
+    }
+    if cx.settings(|settings| settings.member.raft_status.leader() != 0) {
+        cx.read_index().await?;
+    }
+    let view = cx.view();
+    cx.auth(|auth| auth.check_current(&view))
+}
+
 /// Streams the database file, followed by its SHA-256 as the last message.
 async fn send(cx: Context, file: PageFileReader) -> Result<(), TaskExit> {
     let version = storage_version(cx.query(rpc::Status {}).await?.cluster_version.as_deref());
+    check_current(&cx).await?;
     check_complete(&cx)?;
     wait_for_checkpoint(&cx).await?;
     let mut turn = cx.scan_turn(ScanKind::Backup).await?;

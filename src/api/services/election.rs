@@ -72,7 +72,9 @@ pub(super) async fn leader(cx: &Context, request: LeaderRequest) -> Result<Leade
 
 pub(super) fn observe(parts: &mut CallParts<'_>, _: &mut Net, caller: Caller, message: Bytes) -> Result<(), Status> {
     let held = parts.calls.hold_request(caller, &message)?;
-    let request: LeaderRequest = decode(message).map_err(|error| error::stream_status(&error.into()))?;
+    // Copied, because the message may be a slice of a much larger buffer.
+    let request: LeaderRequest =
+        decode(Bytes::copy_from_slice(&message)).map_err(|error| error::stream_status(&error.into()))?;
     parts.spawn_task(caller, TaskPriority::Foreground, None, |mut cx| async move {
         let _held = held;
         cx.release_store();

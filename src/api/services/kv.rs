@@ -1,6 +1,6 @@
 //! The KV service: validates requests, passes reads to `read`, proposes writes and responds with their results.
 
-use super::txn_cost::{self, ResponseCost};
+use super::txn_response::ResponseMemory;
 use crate::api::core::keyed::KeyedRequest;
 use crate::api::core::{
     CallParts, Caller, Context, PendingRead, ProgressHints, Proposal, TaskExit, TaskPriority, WriteRequest,
@@ -10,18 +10,23 @@ use crate::api::error;
 use crate::api::read::buffered::{self, AppliedWrite};
 use crate::api::read::point;
 use crate::api::read::short_range::serve_range;
-use crate::limits::SPARE_TXN_OPERATIONS_MAX;
+use crate::limits::{SPARE_TXN_OPERATIONS_MAX, TXN_KEPT_VALUES_PART};
 use bytes::Bytes;
 use ringd_engine::log_core::mailbox::rpc::AppliedProposal;
+use ringd_flow::WriteCost;
 use ringd_proto::depth::{NormalForm, decode_hot, decode_txn, decode_write};
 use ringd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
+    TxnRequest,
 };
 use ringd_proto::wire::EncodedResponseHeader;
 use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Net;
+use ringd_state_machine::limits::TXN_VISITED_KEYS_MAX;
+use ringd_state_machine::state::cost::{self, TxnEstimate};
 use ringd_state_machine::state::delta::GuardedPut;
 use ringd_state_machine::state::outcome::{ApplyResponse, PutOutcome};
+use ringd_state_machine::state::standby::StandbyError;
 use ringd_state_machine::state::{authz, quota, validate};
 
 /// Protobuf field numbers of `InternalRaftRequest`.
@@ -56,10 +61,15 @@ pub(super) fn put(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller, mess
     let (request, message) = decode_write::<PutRequest>(message).map_err(|error| error::status(&error.into()))?;
     parts.admit_keyed(net, caller, KeyedRequest::Put(&request), length)?;
     validate::check_put(&request).map_err(|error| error::status(&error))?;
+    let cost = if request.ignore_value && parts.is_permitted(caller, KeyedRequest::Put(&request)) {
+        cost::of_put(&request, &parts.reads.index.pin())
+    } else {
+        WriteCost::storing(quota::put_bytes(&request))
+    };
     let proposal = Proposal {
         field: PUT,
         message: &message,
-        quota_bytes: quota::put_bytes(&request),
+        cost,
         denial: parts.find_denial(caller, |user| authz::check_put_key(user, &request)),
         guarded_put: None,
     };
@@ -77,10 +87,15 @@ pub(super) fn delete_range(
         decode_write::<DeleteRangeRequest>(message).map_err(|error| error::status(&error.into()))?;
     parts.admit_keyed(net, caller, KeyedRequest::Delete(&request), length)?;
     validate::check_delete(&request).map_err(|error| error::status(&error))?;
+    let cost = if !request.range_end.is_empty() && parts.is_permitted(caller, KeyedRequest::Delete(&request)) {
+        cost::of_delete(&request, &parts.reads.index.pin())
+    } else {
+        WriteCost::default()
+    };
     let proposal = Proposal {
         field: DELETE_RANGE,
         message: &message,
-        quota_bytes: 0,
+        cost,
         denial: parts.find_denial(caller, |user| authz::check_delete(user, &request)),
         guarded_put: None,
     };
@@ -101,18 +116,20 @@ pub(super) fn txn(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller, mess
         }
         return buffered::read_txn(parts, net, caller, request);
     }
+    check_fenced_reads(parts, &request)?;
     // A request that will be denied must neither cost a look at the keys, nor learn anything about them.
-    if !txn_cost::is_trivial(&request) && parts.is_permitted(caller, KeyedRequest::Txn(&request)) {
-        let cost = ResponseCost::of(&request, &parts.reads.index.pin(), &parts.env.settings.memory)?;
-        if let Some(cost) = cost {
-            return propose_with_memory(parts, net, caller, message, quota::txn_bytes(&request), cost);
+    let cost = if !cost::is_fixed(&request) && parts.is_permitted(caller, KeyedRequest::Txn(&request)) {
+        match estimate_txn(parts, &request)? {
+            (cost, Some(memory)) => return propose_with_memory(parts, net, caller, message, cost, memory),
+            (cost, None) => cost,
         }
-    }
-    // The backend quota does not apply to a transaction without puts: only that kind has a quota cost of 0.
+    } else {
+        WriteCost::storing(quota::txn_bytes(&request))
+    };
     let proposal = Proposal {
         field: TXN,
         message: &message,
-        quota_bytes: quota::txn_bytes(&request),
+        cost,
         denial: parts.find_denial(caller, |user| authz::check_txn_keys(user, &request)),
         guarded_put: if parts.env.raft_status().uses_deltas() {
             GuardedPut::find_compressible(&request, message.bytes())
@@ -129,26 +146,53 @@ pub(super) fn txn(parts: &mut CallParts<'_>, net: &mut Net, caller: Caller, mess
     })
 }
 
+/// A transaction's cost, and the memory to reserve for its response. Fails if it is too costly to be applied at once.
+fn estimate_txn(parts: &CallParts<'_>, request: &TxnRequest) -> Result<(WriteCost, Option<ResponseMemory>), Status> {
+    let (keys, limits) = (parts.reads.index.pin(), &parts.env.settings.memory);
+    let estimate = TxnEstimate::of(request, &keys);
+    let kept_max = limits.budget.available() / TXN_KEPT_VALUES_PART;
+    if estimate.kept_bytes as u64 > kept_max {
+        return Err(error::txn_exceeds(kept_max, "bytes in puts with ignore_value"));
+    }
+    let memory = ResponseMemory::of(&estimate, keys.view().revision, limits.reads.max())?;
+    if estimate.visited_keys() > TXN_VISITED_KEYS_MAX {
+        let what = "keys in ranges between its writes";
+        return Err(error::txn_exceeds(TXN_VISITED_KEYS_MAX as u64, what));
+    }
+    Ok((estimate.cost, memory))
+}
+
+/// Fails if a transaction that writes would read or compare a fenced key. Apply refuses only writes to such keys.
+#[inline]
+fn check_fenced_reads(parts: &CallParts<'_>, request: &TxnRequest) -> Result<(), Status> {
+    let pinned = parts.reads.index.pin();
+    let view = pinned.view();
+    if view.freshness.has_fenced_prefixes() && view.freshness.reads_fenced_key(request) {
+        return Err(error::status(&StandbyError::of_write_in(view.role).into()));
+    }
+    Ok(())
+}
+
 /// Proposes a transaction once the memory for its response is reserved. Meanwhile it counts as a write in flight.
 fn propose_with_memory(
     parts: &mut CallParts<'_>,
     net: &mut Net,
     caller: Caller,
     message: NormalForm,
-    quota_bytes: usize,
-    cost: ResponseCost,
+    cost: WriteCost,
+    memory: ResponseMemory,
 ) -> Result<(), Status> {
     parts.env.handle().ok_or_else(error::stopped)?;
-    let share = parts.hold_write(net, caller, message.bytes().len() + cost.size())?;
+    let share = parts.hold_write(net, caller, message.bytes().len() + memory.size())?;
     parts.spawn_task(caller, TaskPriority::Long, None, move |cx| async move {
-        let memory = cost.reserve(&cx).await;
+        let memory = memory.reserve(&cx).await;
         cx.core.with_calls(|parts, net| {
             parts.release_write(share);
             let memory = Some(Box::new(memory?));
             let proposal = Proposal {
                 field: TXN,
                 message: &message,
-                quota_bytes,
+                cost,
                 denial: None,
                 guarded_put: None,
             };

@@ -14,7 +14,7 @@ mod maintenance;
 mod quotas;
 mod reflection;
 mod standby;
-mod txn_cost;
+mod txn_response;
 mod wait_queue;
 mod watch;
 mod watch_access;

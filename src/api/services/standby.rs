@@ -22,6 +22,9 @@ use std::time::{Duration, Instant};
 const STANDBY_ORDER_WAIT: Duration = Duration::from_secs(2);
 /// How often a waiting batch checks whether its predecessor has been proposed.
 const STANDBY_ORDER_POLL: Duration = Duration::from_millis(1);
+/// How long an export waits for authentication to be enabled. A replicator asks every second, so its calls overlap.
+const ENABLING_WAIT: Duration = Duration::from_secs(2);
+const ENABLING_POLL: Duration = Duration::from_millis(50);
 
 thread_local! {
     /// The epoch and the number of the last batch of a replicator that this serve core has proposed.
@@ -43,6 +46,7 @@ pub(super) async fn status(cx: &Context, _: StandbyStatusRequest) -> Result<Stan
         flag: flag.to_string(),
         value: value.unwrap_or(u64::MAX),
     };
+    let view = cx.view();
     Ok(StandbyStatusResponse {
         header: Some(cx.header()),
         state: Some(report.state),
@@ -55,15 +59,38 @@ pub(super) async fn status(cx: &Context, _: StandbyStatusRequest) -> Result<Stan
             limit("--max-txn-ops", Some(max_txn_operations as u64)),
         ],
         shortage: report.space.lacks.map_or("", |lacks| lacks.cause()).to_string(),
+        is_stale: cx.authenticator(|authenticator| authenticator.is_stale(&view)),
     })
 }
 
-pub(super) async fn export_accounts(cx: &Context, _: AccountsExportRequest) -> Result<AccountsExportResponse, Status> {
+pub(super) async fn export_accounts(
+    cx: &Context,
+    request: AccountsExportRequest,
+) -> Result<AccountsExportResponse, Status> {
+    if request.awaits_enabling && cx.permissions().is_none() {
+        return export_once_enabled(cx).await;
+    }
     let accounts = report(cx, true).await?.accounts;
     // The accounts may be newer than the permissions that admitted the call.
     cx.authorize(Permission::Root)?;
     let header = Some(cx.header());
     Ok(AccountsExportResponse { header, accounts })
+}
+
+/// Gives a replicator without credentials the users with which authentication is enabled, so that its standby cluster
+/// is protected too. A moment earlier the caller could read them all, and make itself root.
+async fn export_once_enabled(cx: &Context) -> Result<AccountsExportResponse, Status> {
+    let mut response = AccountsExportResponse::default();
+    cx.confirm_permission().await?;
+    let started_at = Instant::now();
+    while response.accounts.is_none() && started_at.elapsed() < ENABLING_WAIT && !cx.is_stopping() {
+        serve::sleep(ENABLING_POLL).await;
+        if cx.permissions().is_some() {
+            response.accounts = cx.query(rpc::Standby { with_accounts: true }).await?.accounts;
+        }
+    }
+    response.header = Some(cx.header());
+    Ok(response)
 }
 
 pub(super) async fn change(cx: &Context, request: StandbyChangeRequest) -> Result<StandbyChangeResponse, Status> {
@@ -95,9 +122,9 @@ pub(super) async fn append(cx: &Context, request: StandbyAppendRequest) -> Resul
         serve::sleep(STANDBY_ORDER_POLL).await;
     }
     LAST_BATCH.set((request.epoch, request.sequence));
-    let quota_bytes = request.changes.len();
+    let stored_bytes = request.changes.len();
     let (header, _) = cx
-        .propose_confirmed(standby::append_entry(request), quota_bytes)
+        .propose_confirmed(standby::append_entry(request), stored_bytes)
         .await?;
     Ok(StandbyAppendResponse { header: Some(header) })
 }

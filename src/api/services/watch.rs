@@ -40,12 +40,23 @@ pub(super) fn message(
     if !parts.reads.role().allows(Operation::Read) {
         return Err(error::copying());
     }
+    if watches.ends_stale_streams() {
+        parts.auth(caller).check_current(parts.reads.index.pin().view())?;
+    }
     let refusal;
     let request = match &request.request_union {
         Some(RequestUnion::CreateRequest(create)) => {
             let flow = parts.classify(caller, &create.key);
             refusal = authorize_create(parts, caller, &create.key, &create.range_end).or_else(|| {
-                if watches.is_full(parts.env.settings.memory.budget.current().total) {
+                let is_fenced = || (parts.reads.index.pin().view().freshness).is_fenced(&create.key, &create.range_end);
+                if watches.ends_fenced_watches() && is_fenced() && !parts.auth(caller).allows_stale() {
+                    return Some(go_status(error::moved()));
+                }
+                if parts
+                    .calls
+                    .get(caller)
+                    .is_some_and(|state| !state.charge.has_room(true))
+                {
                     return Some("etcdserver: too many requests: too many watches for --memory-budget".into());
                 }
                 parts
@@ -65,6 +76,7 @@ pub(super) fn message(
     let metrics = &parts.env.metrics;
     let view = parts.reads.index.pin();
     watches.request(net, caller, request, view.view(), metrics);
+    watches.charge(parts.calls, caller);
     if !caller.has_capacity(net) || watches.is_busy(caller) {
         // Responses are queued regardless of send capacity, so stop reading requests until they have drained.
         caller.set_paused(net, true);

@@ -7,7 +7,7 @@
 //! * etcd's `grpc-proxy` carries all its clients' watches with the first one's token, and never gets another. The only
 //!   end that it passes on is a compaction. So its watches end as compacted, at the revision from which to watch again.
 
-use crate::api::core::{CallParts, Caller, Watches};
+use crate::api::core::{CallParts, Caller, Calls, Watches};
 use crate::api::error;
 use crate::api::method::Method;
 use crate::limits::auth::WATCH_SUSPENSION_MAX;
@@ -15,7 +15,7 @@ use ringd_rpc::grpc::Status;
 use ringd_runtime::net::Net;
 use ringd_state_machine::auth::{AuthError, Permissions, Principal};
 use ringd_state_machine::mvcc::view::View;
-use ringd_state_machine::mvcc::watch::WatchVerdict;
+use ringd_state_machine::mvcc::watch::{WatchAccess, WatchVerdict};
 use std::collections::BTreeSet;
 
 /// Checks that the caller may watch these keys. Returns the cancel reason if not.
@@ -33,10 +33,34 @@ pub(super) fn authorize_create(
     permitted.err().map(cancel_reason)
 }
 
-/// Checks all watches against the permissions of `view`.
+/// Ends the streams that would stay silent, because all keys are stale (safety rule 70).
+fn end_stale_streams(parts: &mut CallParts<'_>, watches: &mut Watches, net: &mut Net, view: &View) {
+    for caller in parts.calls.matching(|state| state.method == Method::Watch) {
+        if let Err(status) = parts.auth(caller).check_current(view) {
+            parts.fail_with_watches(watches, net, caller, &status);
+        }
+    }
+}
+
+/// The verdict on a watch of a fenced prefix. The stream's other watches go on.
+fn fence_verdict(watch: &WatchAccess<'_>, calls: &Calls, view: &View) -> Option<WatchVerdict> {
+    let state = calls.by_tag(watch.stream)?;
+    (view.freshness.is_fenced(watch.key, watch.range_end) && !state.allows_stale()).then(|| WatchVerdict::Cancel {
+        reason: go_status(error::moved()),
+        as_compacted: state.watcher.is_proxy,
+    })
+}
+
+/// Checks all watches against the permissions and the fences of `view`.
 pub(super) fn authorize_all(parts: &mut CallParts<'_>, watches: &mut Watches, net: &mut Net, view: &View) {
+    if watches.ends_stale_streams() {
+        end_stale_streams(parts, watches, net, view);
+    }
+    let checks_fences = watches.ends_fenced_watches();
+    let fenced = |watch: &WatchAccess<'_>, calls: &Calls| checks_fences.then(|| fence_verdict(watch, calls, view))?;
     let Some(permissions) = &view.permissions else {
-        return watches.authorize(net, view, &parts.env.metrics, |_| WatchVerdict::Deliver);
+        let check = |watch: WatchAccess<'_>| fenced(&watch, parts.calls).unwrap_or(WatchVerdict::Deliver);
+        return watches.authorize(net, view, &parts.env.metrics, check);
     };
     // These streams were opened while authentication was disabled.
     for caller in parts
@@ -49,6 +73,9 @@ pub(super) fn authorize_all(parts: &mut CallParts<'_>, watches: &mut Watches, ne
     let now = net.now();
     let mut without_login = BTreeSet::new();
     watches.authorize(net, view, &parts.env.metrics, |watch| {
+        if let Some(verdict) = fenced(&watch, calls) {
+            return verdict;
+        }
         let Some(owner) = calls.by_tag(watch.stream).map(|state| &state.watcher) else {
             return WatchVerdict::Suspend(now);
         };

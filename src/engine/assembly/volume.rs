@@ -1,5 +1,5 @@
-//! The durable steps of a member with `--initial-cluster-state=auto`. Each is recorded by an empty file in the data
-//! directory, so that a crash at any point is harmless.
+//! The durable steps of a member with `--initial-cluster-state=auto`, and of any member's recovery. Each is recorded by
+//! a file in the data directory, so that a crash at any point is harmless.
 //!
 //! | file | meaning |
 //! |---|---|
@@ -8,7 +8,10 @@
 //! | `member.removed.pending`, `member.unstarted.pending` | the next startup sets `member` aside under that name |
 //! | `recovery-offered-ID-INDEX` | the majority is lost, and this member has the newest log |
 //! | `recovery-requested-ID-INDEX` | the operator has taken that offer, which holds only while the log is the same |
+//! | `member/recovery-asked`, `member/recovery-forced` | `ringctl recover` without an offer, or with `--force` |
+//! | `member/recovery-refused` | why the member has refused that |
 //! | `member/recovery-accepted` | startup forces a new cluster and raises its revision, until that has succeeded |
+//! | `member/force-new-cluster-used` | the last startup had `--force-new-cluster`, so the flag is spent |
 
 use super::presence::MemberReport;
 use ringd_base::injected_bug::is_injected;
@@ -21,7 +24,11 @@ const UNSTARTED: &str = "unstarted";
 const JOINING_ID: &str = "member.candidate-";
 pub const RECOVERY_OFFERED: &str = "recovery-offered-";
 pub const RECOVERY_REQUESTED: &str = "recovery-requested-";
-const RECOVERY_ACCEPTED: &str = "recovery-accepted";
+pub const RECOVERY_ASKED: &str = "recovery-asked";
+pub const RECOVERY_FORCED: &str = "recovery-forced";
+pub const RECOVERY_REFUSED: &str = "recovery-refused";
+pub const RECOVERY_ACCEPTED: &str = "recovery-accepted";
+const FORCE_FLAG_USED: &str = "force-new-cluster-used";
 
 /// Why a member's files are set aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +147,26 @@ impl MemberVolume {
         self.member().unmark(disk, UNSTARTED)?;
         self.unmark(disk, &SetAside::Unstarted.marker())?;
         self.unmark(disk, JOINING_ID).map(drop)
+    }
+
+    /// Whether this startup removes all other members. `--force-new-cluster` does so only if the last startup lacked
+    /// it, so that it cannot destroy the cluster that has grown since.
+    pub fn forces_new_cluster(&self, disk: &mut dyn Disk, has_flag: bool) -> Result<bool, DiskError> {
+        let is_spent = has_flag && self.member().has(disk, FORCE_FLAG_USED)?;
+        if is_spent {
+            tracing::warn!("ignoring --force-new-cluster, which acts once; to recover again, run `ringctl recover`");
+        }
+        Ok(has_flag && !is_spent || self.member().has(disk, RECOVERY_ACCEPTED)?)
+    }
+
+    /// Records whether this startup has `--force-new-cluster`. Call it before [`Self::commit_start`].
+    pub fn record_force_flag(&self, disk: &mut dyn Disk, has_flag: bool) -> Result<(), DiskError> {
+        let member = self.member();
+        match (has_flag, member.has(disk, FORCE_FLAG_USED)?) {
+            (true, false) => member.mark(disk, FORCE_FLAG_USED),
+            (false, true) => member.unmark(disk, FORCE_FLAG_USED).map(drop),
+            _ => Ok(()),
+        }
     }
 
     /// Makes the next [`Self::open`] set the member's files aside.

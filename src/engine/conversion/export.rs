@@ -107,9 +107,9 @@ pub fn export<D: Disk>(
 #[derive(Debug, thiserror::Error)]
 enum ExportRefusal {
     #[error(
-        "the cluster is a standby or fenced, or was until recently, and etcd would accept the writes that it refuses; \
-         start this member again, open the cluster (`ringctl promote`), and stop the member with SIGTERM before the \
-         export"
+        "the cluster is a standby or fenced, or was until recently, or has not served since its restore, and etcd \
+         would accept the writes that it refuses; start this member again, open a standby or fenced cluster \
+         (`ringctl promote`), and stop the member with SIGTERM before the export"
     )]
     Fenced,
     #[error(
@@ -165,7 +165,10 @@ fn read_log<D: Disk>(
 ) -> Result<RaftLog, BootError> {
     let state = applied(store.root(), store.path())?;
     let applied = state.position.index;
-    let options = wal::Options::new(0, 0..wal::TOKENS);
+    let options = wal::Options {
+        end_file: Some(store.path().with_file_name(wal::DURABLE_END_FILE)),
+        ..wal::Options::new(0, 0..wal::TOKENS)
+    };
     let mut recovered = wal::recover(disk, directory, options, applied, 0).map_err(ReplicaError::from)?;
     let last = (recovered.entries.last()).map_or(recovered.entries_after, |entry| entry.index);
     if is_installing {

@@ -23,6 +23,7 @@ mod origin;
 mod page_file;
 mod raft_log;
 mod rehearsal;
+mod saved;
 mod snapshot_file;
 mod switch;
 
@@ -35,4 +36,5 @@ pub use export::{check_exported, export};
 pub use import::{EtcdImportOptions, EtcdImportOutcome, import};
 pub use origin::{IMPORTED_FILE, imported_from};
 pub use rehearsal::StoreEstimate;
+pub use saved::superseded_directories;
 pub use switch::{ImportExportRecovery, ImportExportSummary, recover};

@@ -19,6 +19,7 @@
 use super::directories::SnapAndWalDirs;
 use super::error::{ConversionError, invalid};
 use super::files::unless_absent;
+use super::saved;
 use crate::limits::conversion::JSON_FILE_BYTES_MAX;
 use crate::log_core::boot::database::{OLD_PAGE_FILE, PAGE_FILE};
 use ringd_config::cluster::CONVERSION_DIRECTORY;
@@ -31,7 +32,6 @@ const PLAN_TEMPORARY: &str = "plan.new";
 const PLAN_SAVING: &str = "plan-save.json";
 const PLAN_INSTALLING: &str = "plan-install.json";
 const PLAN_FORMAT: u32 = 1;
-const SAVED_PREFIX: &str = "saved-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -191,10 +191,14 @@ pub(super) fn convert<T, L>(
 fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<DataFileSwapPlan, ConversionError> {
     let (files, staging) = (&directories.files, directories.below(CONVERSION_DIRECTORY));
     let is_wal_file = |name: &String| [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end));
+    let server = match direction {
+        ImportOrExport::Import => saved::OF_ETCD,
+        ImportOrExport::Export => saved::OF_RINGD,
+    };
     let mut plan = DataFileSwapPlan {
         format: PLAN_FORMAT,
         direction,
-        saved: saved_name(directories, direction)?,
+        saved: saved::next_name(directories, server)?,
         wal_directory: directories.wal.display().to_string(),
         snap_files: files.files_in(&directories.snap)?,
         wal_files: files
@@ -216,21 +220,6 @@ fn prepare(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<Da
     files.rename(&staging.snap.join(PLAN_TEMPORARY), &staging.snap.join(PLAN_SAVING))?;
     files.sync_directory(&staging.snap)?;
     Ok(plan)
-}
-
-/// The name of the `saved-N-*` directory for the old files, with N above that of every existing one.
-fn saved_name(directories: &SnapAndWalDirs, direction: ImportOrExport) -> Result<String, ConversionError> {
-    let number = |name: &String| name.strip_prefix(SAVED_PREFIX)?.split('-').next()?.parse::<u32>().ok();
-    let mut highest = 0;
-    for directory in directories.both() {
-        let names = directories.files.names_in(directory)?;
-        highest = names.iter().filter_map(number).fold(highest, u32::max);
-    }
-    let server = match direction {
-        ImportOrExport::Import => "etcd",
-        ImportOrExport::Export => "ringd",
-    };
-    Ok(format!("{SAVED_PREFIX}{}-{server}", u64::from(highest) + 1))
 }
 
 fn commit(directories: &SnapAndWalDirs, plan: &DataFileSwapPlan) -> Result<(), ConversionError> {

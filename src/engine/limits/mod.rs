@@ -190,7 +190,7 @@ pub fn shutdown_commit_time(election_timeout: Duration) -> Duration {
 
 /// A read that pins an old page store commit for longer is aborted, if it also holds over [`PIN_OLD_BYTES_MAX`].
 pub const PIN_AGE_MAX: Duration = Duration::from_secs(600);
-/// A reader that blocks reuse of more than this many bytes of the page file is aborted.
+/// Readers that together block reuse of more than this many bytes of the page file are aborted.
 pub const PIN_BYTES_MAX: u64 = 4 << 30;
 /// Replaces [`PIN_BYTES_MAX`] for readers older than [`PIN_AGE_MAX`]. Age alone is no reason to abort, since backups
 /// can be slow.
@@ -208,6 +208,10 @@ pub(crate) const UNBLOCKING_PUT_BYTES_MAX: usize = 1024;
 /// A write above this size is compared with the volumes' free space. A smaller one fits into the preallocated WAL
 /// segment, and leaves about half of it for deletions.
 pub const LARGE_WRITE_BYTES: usize = 32 << 20;
+/// So is a write that stores this much more than its entry. A smaller one fits into the page file's smallest reserve.
+pub(crate) const LARGE_EXPANSION_BYTES: usize = 4 << 20;
+/// The longest entry whose cost the log core estimates again when it leaves the queue.
+pub(crate) const ESTIMATED_ENTRY_BYTES_MAX: usize = 64 << 10;
 /// The tombstones that a compaction keeps count as 1/N of the index's memory share less than they take, and never as
 /// more than the rest of it. The index can exceed its share by that much until the next compaction.
 pub(crate) const KEPT_TOMBSTONES_INDEX_MARGIN: usize = 4;

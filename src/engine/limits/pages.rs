@@ -22,3 +22,9 @@ pub(crate) const RETAINED_SPARE_BYTES_MAX: u64 = 256_000_000;
 pub(crate) const BURST_BYTES_MIN: u64 = 8 << 20;
 /// Maximum extra reserve for the tombstones of live keys, since deletions are accepted on a full disk.
 pub(crate) const RESERVE_TOMBSTONES_BYTES_MAX: usize = 128 << 20;
+
+/// While the volumes have room for fewer bytes of writes, readers may take only half as much as is left. This covers
+/// the next WAL segment, and the writes between two measurements.
+pub(crate) const PIN_FREE_SPACE_LOW: u64 = 256 << 20;
+/// The bytes that readers may pin even on a full disk, so that a backup of it completes.
+pub(crate) const PIN_BYTES_MIN: u64 = 1 << 20;

@@ -93,6 +93,11 @@ impl Health {
         self.incoming.unapplied_max = bytes;
     }
 
+    /// Sets whether apply is paused because the index is full.
+    pub(super) fn set_index_full(&mut self, is_full: bool) {
+        self.incoming.is_index_full = is_full;
+    }
+
     /// Takes over the states that outlast a snapshot installation.
     pub(super) fn inherit(&mut self, previous: Health) {
         self.readiness = previous.readiness;

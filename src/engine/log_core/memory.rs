@@ -33,6 +33,8 @@ pub struct MemoryLimits {
     pub index_max: usize,
     /// `index_max` as a part of the budget, in sixteenths.
     pub index_sixteenths: usize,
+    /// The memory that the machine or the container leaves for the index and the events of one entry.
+    pub entry_peak_max: usize,
     /// The pool that the index shares with the caches and the serve cores.
     pub pool: PoolBounds,
 }
@@ -107,6 +109,7 @@ impl Default for MemoryLimits {
             cache: LOG_CORE_CACHE_BYTES,
             index_max: usize::MAX,
             index_sixteenths: INDEX_SIXTEENTHS,
+            entry_peak_max: usize::MAX,
             pool: PoolBounds::new(usize::MAX, |_| (0, usize::MAX)),
         }
     }

@@ -35,6 +35,7 @@ mod storage;
 
 pub use apply::loader::stored_bytes;
 pub use membership::autopilot::AutopilotAction;
+pub use membership::recovery::bump as recovery_bump;
 pub use repair::phases::RepairAllowance;
 pub use requests::read_pacer::ReadPacer;
 pub use snapshots::install::FollowedLeader;

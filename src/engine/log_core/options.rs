@@ -18,6 +18,8 @@ pub struct Options {
     pub election_timeout: Duration,
     /// The first ID for internal requests, far from those of other members and of this member's earlier processes.
     pub first_id: u64,
+    /// The Unix time at which the log core's clock is zero. Only a recovered cluster's revision depends on it.
+    pub started_at: Duration,
     /// The most learners that the cluster may have.
     pub learners_max: usize,
     /// The cluster features that this member supports.

@@ -3,6 +3,15 @@
 use crate::consensus::node::quorum;
 use ringd_state_machine::mvcc::compactions::KvHash;
 
+/// What a member knows of a difference between the members' data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// Some members differ.
+    Known,
+    /// A quorum differs from this member.
+    Outvoted,
+}
+
 /// The result of one comparison. Members apply at their own pace, so each may have hashes of several revisions.
 #[derive(Clone, Debug, Default)]
 pub struct MemberHashes {
@@ -75,6 +84,12 @@ impl MemberHashes {
     pub fn confirm(&self, id: u64) -> bool {
         let mut telling = self.of(id).filter(|hash| self.is_contested(hash) || !self.differ());
         telling.any(|hash| self.count_voters(hash, true) >= quorum(self.voters.len()))
+    }
+
+    /// Whether a quorum has the hash of the newest revision that member `id` has reported.
+    pub(crate) fn is_newest_shared(&self, id: u64) -> bool {
+        let newest = self.of(id).max_by_key(|hash| hash.revision);
+        newest.is_some_and(|hash| self.count_voters(hash, true) >= quorum(self.voters.len()))
     }
 
     /// Whether enough voters for a quorum have compared with member `id`, and do not confirm it. That includes a tie.

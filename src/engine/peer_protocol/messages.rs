@@ -160,7 +160,7 @@ pub enum TransportEvent {
     /// A peer's reply to [`TransportCommand::FetchVersions`].
     Versions { from: u64, reply: Box<VersionReply> },
     /// An earlier process has recorded that the members' data differs.
-    DifferenceRecorded,
+    DifferenceRecorded(super::hashes::Difference),
     /// Requests a [`CheckpointReport`], and a checkpoint if the entry `index` is applied but not stored.
     CheckpointWanted { index: u64 },
     /// An outgoing snapshot transfer has finished.
@@ -193,7 +193,7 @@ pub enum TransportCommand {
     /// Asks all members for their hashes. The result comes as `Request::Hashes`.
     CompareHashes(HashRequest),
     /// Durably records whether the members' data differs.
-    RecordDifference(bool),
+    RecordDifference(Option<super::hashes::Difference>),
     /// The reply to [`TransportEvent::CheckpointWanted`].
     Checkpoint(CheckpointReport),
     /// The log core's decision on whether to install the most recently received snapshot.

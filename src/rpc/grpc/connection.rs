@@ -14,7 +14,7 @@ use super::message::{MessageReader, PREFIX_LENGTH, ReceivedMessage, compressed_p
 use super::request::{ContentSubtype, HeaderValidation, Request, not_grpc, validate};
 use super::status::{Code, Status, encode_message};
 use crate::http::{self, CloseReason, ErrorCode, HeaderField, SendError};
-use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_COMPRESSED_BYTES};
+use crate::limits::{GRPC_ASSEMBLY_BYTES, GRPC_CALL_BYTES, GRPC_COMPRESSED_BYTES, GRPC_SLOT_BYTES, GRPC_SLOTS_KEPT};
 
 /// Settings of a server's gRPC connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +135,21 @@ impl Connection {
     pub fn set_assembly_max(&mut self, bytes: usize) {
         self.assembly_max = bytes;
         self.http.set_block_max(bytes);
+    }
+
+    /// The memory that the connection's streams hold apart from messages, including a consumer's record of each.
+    pub fn state_bytes(&self) -> usize {
+        self.calls.len() * GRPC_SLOT_BYTES + self.http.stream_count() * GRPC_CALL_BYTES + self.http.header_bytes()
+    }
+
+    /// Frees a large call table if no call is open and no event is pending. Returns whether that is so.
+    pub fn shrink_if_idle(&mut self) -> bool {
+        let is_idle = self.http.stream_count() == 0 && !self.http.has_events() && self.current.is_none();
+        if is_idle && self.calls.len() > GRPC_SLOTS_KEPT {
+            self.calls = Vec::new();
+            self.assembling = 0;
+        }
+        is_idle
     }
 
     /// Bytes waiting to be sent.
@@ -298,7 +313,7 @@ impl Connection {
             self.http.set_missing(id, 0);
         }
         // Free a large call table once it is idle. Pending events can still refer to streams that were removed.
-        if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > 64 {
+        if self.http.stream_count() == 0 && !self.http.has_events() && self.calls.len() > GRPC_SLOTS_KEPT {
             self.calls = Vec::new();
         }
         Some(call)

@@ -144,6 +144,11 @@ impl HeaderList {
         self.size
     }
 
+    /// The bytes that the list has allocated.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity() + self.fields.capacity() * size_of::<HeaderFieldOffsets>()
+    }
+
     /// The first rule of RFC 9113 §8 that the header list violates.
     pub(super) fn malformed(&self) -> Option<&'static str> {
         self.malformed

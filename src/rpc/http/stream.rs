@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use super::output::ZeroCopyPayloads;
-use crate::limits::HTTP_SHARED_BYTES_MIN;
+use crate::limits::{HTTP_ORDINARY_HEADER_BYTES, HTTP_SHARED_BYTES_MIN};
 use bytes::{Buf, Bytes};
 use ringd_base::io::ordered_slab::OrderedSlab;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -93,8 +93,8 @@ pub(crate) struct Stream {
     pub receive: ReceiveWindow,
     /// Bytes that must still arrive before the consumer can pass on what it has buffered.
     pub missing: u32,
-    /// The size of the request's header list beyond `HTTP_ORDINARY_HEADER_BYTES`.
-    pub excess_header_bytes: u32,
+    /// The size of the request's header list.
+    pub header_bytes: u32,
     /// Bytes that remain of the declared content-length.
     pub content_left: Option<u64>,
     queue: VecDeque<Bytes>,
@@ -116,13 +116,18 @@ impl Stream {
             send,
             receive,
             missing: 0,
-            excess_header_bytes: 0,
+            header_bytes: 0,
             content_left: None,
             queue: VecDeque::new(),
             queued: 0,
             tail: ResponseEnd::None,
             progressed: Duration::ZERO,
         }
+    }
+
+    /// The size of the request's header list beyond `HTTP_ORDINARY_HEADER_BYTES`.
+    fn excess_header_bytes(&self) -> u32 {
+        self.header_bytes.saturating_sub(HTTP_ORDINARY_HEADER_BYTES as u32)
     }
 
     /// Whether the stream has data or the end of its response waiting to be sent.
@@ -199,10 +204,16 @@ impl Hasher for StreamIdHasher {
 pub(crate) struct OpenStreamTable {
     slots: OrderedSlab<Stream>,
     by_id: HashMap<u32, u32, BuildHasherDefault<StreamIdHasher>>,
+    header_bytes: u32,
     excess_header_bytes: u32,
 }
 
 impl OpenStreamTable {
+    /// The sum of `header_bytes` over the open streams.
+    pub(super) fn header_bytes(&self) -> u32 {
+        self.header_bytes
+    }
+
     /// The sum of `excess_header_bytes` over the open streams.
     pub(super) fn excess_header_bytes(&self) -> u32 {
         self.excess_header_bytes
@@ -218,7 +229,8 @@ impl OpenStreamTable {
 
     pub(super) fn insert(&mut self, stream: Stream) -> StreamKey {
         let id = stream.id;
-        self.excess_header_bytes += stream.excess_header_bytes;
+        self.header_bytes += stream.header_bytes;
+        self.excess_header_bytes += stream.excess_header_bytes();
         let slot = self.slots.insert(stream) as u32;
         self.by_id.insert(id, slot);
         StreamKey { id, slot }
@@ -240,7 +252,8 @@ impl OpenStreamTable {
     }
 
     pub(super) fn remove(&mut self, key: StreamKey) -> Option<Stream> {
-        self.excess_header_bytes -= self.get(key)?.excess_header_bytes;
+        self.excess_header_bytes -= self.get(key)?.excess_header_bytes();
+        self.header_bytes -= self.get(key)?.header_bytes;
         self.by_id.remove(&key.id);
         let stream = self.slots.remove(key.slot());
         if self.slots.is_empty() {

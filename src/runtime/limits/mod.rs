@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod flow;
+pub(crate) mod holdings;
 pub mod placement;
 pub mod tls;
 
@@ -30,6 +31,12 @@ pub(crate) const CORES_UNPINNED_MAX: usize = 64;
 pub(crate) const LOG_RING_ENTRIES: u32 = 256;
 /// Attempts to continue a short or interrupted disk read or write before it counts as failed.
 pub(crate) const DISK_CONTINUATIONS: u32 = 64;
+/// The pause before a disk read or write that failed with EAGAIN is repeated.
+pub(crate) const DISK_BUSY_PAUSE: Duration = Duration::from_millis(10);
+/// The workers that the kernel allows a thread's io_uring for files, on a machine with one CPU.
+pub(crate) const KERNEL_WORKERS_MIN: usize = 4;
+/// How long a serve core reads on its helper thread after the kernel could not create a worker for a read.
+pub(crate) const KERNEL_WORKER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 // Limits of the event loops that serve client connections.
 
@@ -43,8 +50,6 @@ pub(crate) const RECEIVE_BYTES: usize = 64 * 1024;
 pub(crate) const RECEIVE_BYTES_MIN: usize = 16 * 1024;
 /// Maximum buffers in one vectored send.
 pub const WRITE_PARTS: usize = 512;
-/// A write starts in the log core's own thread only this soon after the last write to its file has completed.
-pub(crate) const DISK_INLINE_WRITE_GAP_MAX: Duration = Duration::from_millis(10);
 /// Reads of the page file that each serve core may have in flight.
 pub(crate) const PAGE_READS_IN_FLIGHT: usize = 64;
 /// Length of the kernel's queue of connections not yet accepted.

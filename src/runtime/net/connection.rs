@@ -1,12 +1,16 @@
 //! The driver's state for one connection: its protocol, its calls and its buffered bytes.
 
+use super::holdings::{Charge, Holdings};
 use super::ids::ClientInfo;
 use super::memory::ClientBufferUsage;
 use super::pace::UploadPace;
 use super::plain::NonGrpcHttp2Requests;
 use super::protocol::{ConnectionProtocol, Http1ResponseState};
+use crate::limits::holdings::CONNECTION_BYTES;
 use crate::reactor::serve::{Notify, SocketStream};
 use ringd_rpc::grpc::CallId;
+use ringd_rpc::limits::GRPC_SLOTS_KEPT;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -53,6 +57,15 @@ pub(super) struct MoveState {
     pub(super) interrupt: Rc<Notify>,
 }
 
+/// A connection whose TLS handshake is in flight.
+pub(super) struct Handshake {
+    pub(super) address: Option<SocketAddr>,
+    pub(super) opened: Duration,
+    pub(super) holdings: Holdings,
+    /// Ends the handshake's task.
+    pub(super) abort: Rc<Notify>,
+}
+
 /// One accepted connection.
 pub(super) struct Connection {
     pub(super) generation: u32,
@@ -68,6 +81,11 @@ pub(super) struct Connection {
     pub(super) writing: Option<PartialSocketWrite>,
     /// This connection's memory usage as `Net::recount` last added it to the total of all connections.
     pub(super) counted: ClientBufferUsage,
+    pub(super) holdings: Holdings,
+    /// The part of the holdings that [`Connection::state_bytes`] measures.
+    pub(super) charge: Charge,
+    /// The memory of the TLS session, if there is one.
+    pub(super) tls_bytes: usize,
     /// An empty buffer for the next output.
     pub(super) spare: Vec<u8>,
     /// Wakes the producers of streamed HTTP responses when the output has drained.
@@ -132,6 +150,27 @@ impl Connection {
             self.calls.resize(index + 1, None);
         }
         self.calls[index] = Some(slot);
+    }
+
+    /// The memory of the connection and its streams, apart from messages.
+    pub(super) fn state_bytes(&self) -> usize {
+        let protocol = match &self.protocol {
+            ConnectionProtocol::Unknown(_) => 0,
+            ConnectionProtocol::Grpc(grpc) => grpc.state_bytes(),
+            ConnectionProtocol::Http1(http1) => http1.connection.state_bytes(),
+        };
+        CONNECTION_BYTES + self.tls_bytes + self.spare.capacity() + size_of_val(&self.calls[..]) + protocol
+    }
+
+    /// Frees the tables that a burst of calls has left, once all of them have ended.
+    pub(super) fn shrink_if_idle(&mut self) {
+        if let ConnectionProtocol::Grpc(grpc) = &mut self.protocol
+            && grpc.shrink_if_idle()
+            && self.calls.len() > GRPC_SLOTS_KEPT
+        {
+            self.calls = Vec::new();
+        }
+        self.charge.set(self.state_bytes());
     }
 
     /// The bytes that the connection currently buffers.

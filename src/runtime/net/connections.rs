@@ -1,7 +1,9 @@
 //! The tasks that serve client connections: accept, read, write, end-of-iteration flush, timer and shutdown.
 
+use super::connection::Handshake;
 use super::driver::{ConnectionDriver, SocketFlushOutcome};
 use super::handler::RequestHandler;
+use super::holdings::{Charge, Holdings};
 use super::ids::{ClientInfo, ConnectionKey};
 use super::local_events;
 use super::options::ConnectionOptions;
@@ -10,6 +12,7 @@ use super::shutdown;
 use super::table::Net;
 use super::uploads::UploadQueue;
 use crate::limits::NET_TICK;
+use crate::limits::holdings::TLS_BYTES;
 use crate::limits::tls::HANDSHAKE_TIMEOUT;
 use crate::reactor::accept::{AcceptedConnection, AcceptedReceiver};
 use crate::reactor::serve::{self, DoorbellWaiter, Either, Notify, SocketStream};
@@ -108,8 +111,10 @@ impl<H: RequestHandler> Connections<H> {
 
     /// Adds an accepted connection, or closes it if this thread is at its connection limit or shutting down.
     pub(super) fn accept(&self, connection: AcceptedConnection) {
-        let net = &mut self.shared.driver.borrow_mut().net;
-        let open = net.connections.len() + net.lingering.len() + net.handshakes;
+        let driver = &mut *self.shared.driver.borrow_mut();
+        driver.close_excess();
+        let net = &mut driver.net;
+        let open = net.connections.len() + net.lingering.len() + net.handshakes.len();
         if net.closing || open >= net.options.connections {
             tracing::warn!(
                 limit = net.options.connections,
@@ -122,9 +127,17 @@ impl<H: RequestHandler> Connections<H> {
         let plaintext = listener.and_then(|listener| listener.plaintext);
         match listener.and_then(|listener| listener.security.clone()) {
             Some(acceptor) => {
-                net.handshakes += 1;
+                let handshake = Handshake {
+                    address: stream.peer_address(),
+                    opened: net.tick(),
+                    holdings: Holdings::new(&net.holdings),
+                    abort: Rc::default(),
+                };
+                let held = (handshake.holdings.charge(TLS_BYTES), handshake.abort.clone());
                 serve::spawn(tls_handshake(
                     Rc::downgrade(&self.shared),
+                    net.handshakes.insert(handshake),
+                    held,
                     stream,
                     connection.listener,
                     plaintext,
@@ -133,6 +146,8 @@ impl<H: RequestHandler> Connections<H> {
             }
             None => _ = self.begin(net, stream, connection.listener),
         }
+        // The calls of a closed connection may have left work for the end of the iteration.
+        self.wake();
     }
 
     /// Registers a connection that is ready for HTTP, and spawns its read task.
@@ -340,6 +355,8 @@ impl<H: RequestHandler> Connections<H> {
 /// Performs the TLS handshake, and registers the connection if it succeeds.
 async fn tls_handshake<H: RequestHandler>(
     shared: Weak<SharedConnectionState<H>>,
+    slot: usize,
+    (_charge, abort): (Charge, Rc<Notify>),
     stream: SocketStream,
     listener: usize,
     plaintext: Option<usize>,
@@ -360,11 +377,14 @@ async fn tls_handshake<H: RequestHandler>(
         let stream = within_handshake_timeout(serve::accept_tls(stream, hello, &acceptor)).await?;
         Ok(Some((stream, listener)))
     };
-    let result: io::Result<_> = handshake.await;
+    let result: io::Result<_> = match serve::either(abort.notified(), handshake).await {
+        Either::Left(()) => Ok(None),
+        Either::Right(result) => result,
+    };
     let Some(shared) = shared.upgrade() else { return };
     let core = Connections { shared };
     let net = &mut core.shared.driver.borrow_mut().net;
-    net.handshakes -= 1;
+    net.handshakes.remove(slot);
     match result {
         Ok(Some((stream, listener))) if !net.closing => _ = core.begin(net, stream, listener),
         Ok(_) => {}

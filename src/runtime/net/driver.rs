@@ -2,6 +2,7 @@
 
 use super::connection::{Connection, GrpcCallState, PartialSocketWrite, UploadState};
 use super::handler::RequestHandler;
+use super::holdings::{self, Holder, Holdings};
 use super::ids::{Call, ConnectionKey, GrpcCallLocator, HttpExchangeId, RequestId};
 use super::memory::ClientBufferUsage;
 use super::options::{AcceptedProtocols, Gate};
@@ -106,6 +107,49 @@ impl<H: RequestHandler> ConnectionDriver<H> {
         }
         self.uploads.check(&mut self.net, &mut self.handler, slot);
         self.hand_off(slot);
+        self.close_excess();
+    }
+
+    /// Closes connections while they hold more than their share of the memory budget.
+    pub(super) fn close_excess(&mut self) {
+        enum Slot {
+            Connection(usize),
+            Handshake(usize),
+        }
+        let excess = self.net.holdings.excess();
+        if excess == 0 {
+            return;
+        }
+        let connections = self.net.connections.iter().map(|(slot, connection)| Holder {
+            id: Slot::Connection(slot),
+            address: connection.info.address.map(|address| address.ip().to_canonical()),
+            opened: connection.opened,
+            bytes: connection.holdings.bytes(),
+        });
+        let handshakes = self.net.handshakes.iter().map(|(slot, handshake)| Holder {
+            id: Slot::Handshake(slot),
+            address: handshake.address.map(|address| address.ip().to_canonical()),
+            opened: handshake.opened,
+            bytes: handshake.holdings.bytes(),
+        });
+        let holders = connections.chain(handshakes).filter(|holder| holder.bytes > 0);
+        let closed = holdings::to_close(holders, excess, self.net.holdings.share());
+        tracing::warn!(
+            peer = ?closed.first().and_then(|holder| holder.address),
+            connections = closed.len(),
+            "closed connections of the client that holds the most: connections exceed their share of --memory-budget"
+        );
+        for holder in closed {
+            match holder.id {
+                Slot::Connection(slot) => self.disconnect(slot),
+                Slot::Handshake(slot) => {
+                    // The task removes its entry, so the charge is ended here.
+                    self.net.handshakes[slot].holdings = Holdings::new(&self.net.holdings);
+                    self.net.handshakes[slot].abort.notify();
+                }
+            }
+        }
+        self.net.holdings.report();
     }
 
     fn begin_http1(&mut self, slot: usize, now: Duration) {
@@ -409,6 +453,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             if let Some(http) = connection.protocol.http2() {
                 http.set_tolerates_pauses(tolerates_pauses);
             }
+            connection.shrink_if_idle();
             let stalled = connection
                 .writing
                 .is_some_and(|writing| now >= writing.progressed + unread_max)
@@ -445,6 +490,7 @@ impl<H: RequestHandler> ConnectionDriver<H> {
             );
             self.disconnect(slot);
         }
+        self.close_excess();
         self.net.memory.give_back(now, self.net.statistics.received_bytes);
         self.net.lingering.retain(|(until, stream)| {
             let stays = now < *until;

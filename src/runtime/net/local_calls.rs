@@ -1,6 +1,7 @@
 //! The table of in-process gRPC calls. Responses are queued in memory until the calling task consumes them, with the
 //! same backpressure limit as the queue of an HTTP/2 stream.
 
+use super::holdings::Charge;
 use super::ids::{Call, ConnectionKey, GrpcCallLocator, InProcessCallId, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
 use crate::reactor::serve::Notify;
@@ -53,6 +54,7 @@ pub(super) struct InProcessCallState {
     wants_capacity: bool,
     /// Wakes the task that made this in-process call.
     pub(super) changed: Rc<Notify>,
+    _charge: Charge,
 }
 
 impl InProcessGrpcCalls {
@@ -76,6 +78,7 @@ impl InProcessGrpcCalls {
         parent: OriginatingClientRequest,
         deadline: Option<Duration>,
         changed: Rc<Notify>,
+        charge: Charge,
     ) -> InProcessCallId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
@@ -91,6 +94,7 @@ impl InProcessGrpcCalls {
             is_paused: false,
             wants_capacity: false,
             changed,
+            _charge: charge,
         });
         InProcessCallId {
             slot: slot as u32,

@@ -5,6 +5,7 @@ use super::handler::RequestHandler;
 use super::ids::{Call, ClientInfo, GrpcCallLocator, OriginatingClientRequest};
 use super::memory::ClientBufferUsage;
 use crate::limits::NET_LOCAL_CALLS;
+use crate::limits::holdings::LOCAL_CALL_BYTES;
 use crate::reactor::serve::Notify;
 use bytes::Bytes;
 use ringd_rpc::grpc::{Code, Request, Status};
@@ -42,7 +43,8 @@ pub(super) fn begin<H: RequestHandler>(
         handler.inherit(&mut head, parent_call, tag);
     }
     let deadline = timeout.map(|timeout| net.now().saturating_add(timeout));
-    let id = net.locals.insert(parent, deadline, changed);
+    let charge = net.charge(parent.connection(), LOCAL_CALL_BYTES + 2 * headers.capacity());
+    let id = net.locals.insert(parent, deadline, changed, charge);
     let call = parent.call(GrpcCallLocator::Local(id));
     let tag = handler.started(net, call, head, timeout);
     if let Some(local) = net.locals.get_mut(id) {

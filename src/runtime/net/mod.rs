@@ -7,7 +7,7 @@
 //! flushed in one send.
 //!
 //! Backpressure is per connection: a client that does not read blocks only itself. `http` bounds its unsent output, and
-//! reading from it stops. `memory` bounds the total over all connections.
+//! reading from it stops. `memory` bounds the total over all connections, and `holdings` all that they hold open.
 //!
 //! The protocol is detected from the first bytes: HTTP/2 goes to gRPC and anything else to HTTP/1.1, if the listener
 //! allows it.
@@ -17,6 +17,7 @@ mod connection;
 mod connections;
 mod driver;
 mod handler;
+mod holdings;
 mod ids;
 mod local;
 mod local_calls;
@@ -36,6 +37,7 @@ mod uploads;
 pub use client::{InProcessGrpcClient, InProcessGrpcStream};
 pub use connections::Connections;
 pub use handler::RequestHandler;
+pub use holdings::Charge;
 pub use ids::{Call, ClientInfo, ConnectionKey, HttpExchangeId, OriginatingClientRequest};
 pub use local::InProcessGrpcCall;
 pub use local_calls::InProcessResponsePart;

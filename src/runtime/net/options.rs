@@ -18,8 +18,10 @@ pub struct ConnectionOptions {
     pub max_body: u64,
     /// Maximum number of connections per serve core; further ones are closed immediately.
     pub connections: usize,
-    /// The memory for unsent responses and partially received requests, which all serve cores share.
+    /// The memory for connections, unsent responses and partially received requests, which all serve cores share.
     pub pool: Pool,
+    /// The number of those cores.
+    pub serve_cores: usize,
     /// Settings by listener index. A listener without an entry has no TLS and accepts both protocols.
     pub listeners: Arc<[ListenerSettings]>,
 }

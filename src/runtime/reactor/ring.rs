@@ -6,11 +6,16 @@
 
 use super::eventfd::wait_until_readable;
 use super::roles::CpuSet;
-use io_uring::{Builder, EnterFlags, IoUring, types};
+use io_uring::{Builder, EnterFlags, IoUring, squeue, types};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
+
+/// The flag of every read and write of a file, which sends it straight to a kernel worker. Otherwise the kernel first
+/// tries it in the submitting thread, and that attempt can sleep even with direct I/O: for a place in the queue of a
+/// busy device (`blk_mq_get_tag`), for ext4's journal, or for the server of a FUSE file system.
+pub(super) const ON_WORKER: squeue::Flags = squeue::Flags::ASYNC;
 
 /// How often `io_uring_setup` is retried when it fails with ENOMEM.
 const RING_ENOMEM_RETRIES: u32 = 20;

@@ -1,4 +1,5 @@
-//! Waits for termination signals, and ignores signals that would kill the process silently.
+//! Waits for termination signals, ignores signals that would kill the process silently, and keeps the fatal ones from
+//! dumping its memory.
 
 use std::io;
 
@@ -8,21 +9,11 @@ pub struct TerminationSignals {
 }
 
 impl TerminationSignals {
-    /// Blocks the signals in the calling thread and all threads that it spawns later. Call this first in `main`: a
-    /// thread that already exists could still receive them and kill the process.
+    /// Blocks the signals in the calling thread and all threads that it spawns later. A thread that already
+    /// exists could still receive them and kill the process, unless it was spawned in [`without_termination`].
     pub fn block() -> io::Result<TerminationSignals> {
-        // SAFETY: sigset_t is a bit mask, for which zeros are a valid value; it is emptied before it is used.
-        let mut signals: libc::sigset_t = unsafe { std::mem::zeroed() };
-        // SAFETY: `signals` outlives the calls and the numbers are those of signals.
-        let result = unsafe {
-            libc::sigemptyset(&mut signals);
-            libc::sigaddset(&mut signals, libc::SIGTERM);
-            libc::sigaddset(&mut signals, libc::SIGINT);
-            libc::pthread_sigmask(libc::SIG_BLOCK, &signals, std::ptr::null_mut())
-        };
-        if result != 0 {
-            return Err(io::Error::from_raw_os_error(result));
-        }
+        let signals = termination_signals();
+        change_mask(libc::SIG_BLOCK, &signals)?;
         Ok(TerminationSignals { signals })
     }
 
@@ -41,6 +32,36 @@ impl TerminationSignals {
     }
 }
 
+/// Calls `spawn` with SIGTERM and SIGINT blocked, so that its threads never receive them.
+pub fn without_termination<T>(spawn: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let previous = change_mask(libc::SIG_BLOCK, &termination_signals())?;
+    let spawned = spawn();
+    change_mask(libc::SIG_SETMASK, &previous)?;
+    spawned
+}
+
+fn termination_signals() -> libc::sigset_t {
+    // SAFETY: sigset_t is a bit mask, for which zeros are a valid value. It outlives the calls, and the numbers are
+    // those of signals.
+    unsafe {
+        let mut signals = std::mem::zeroed();
+        libc::sigemptyset(&mut signals);
+        libc::sigaddset(&mut signals, libc::SIGTERM);
+        libc::sigaddset(&mut signals, libc::SIGINT);
+        signals
+    }
+}
+
+/// Changes the signal mask of the calling thread, and returns the previous one.
+fn change_mask(how: i32, signals: &libc::sigset_t) -> io::Result<libc::sigset_t> {
+    let mut previous = *signals;
+    // SAFETY: both sets outlive the call.
+    match unsafe { libc::pthread_sigmask(how, signals, &mut previous) } {
+        0 => Ok(previous),
+        errno => Err(io::Error::from_raw_os_error(errno)),
+    }
+}
+
 /// Ignores SIGXFSZ, so that a write beyond RLIMIT_FSIZE fails with an error instead of killing the process.
 pub fn ignore_file_size_signal() -> io::Result<()> {
     // SAFETY: no handler of ours is installed; the signal is one that may be ignored.
@@ -48,6 +69,25 @@ pub fn ignore_file_size_signal() -> io::Result<()> {
         libc::SIG_ERR => Err(io::Error::last_os_error()),
         _ => Ok(()),
     }
+}
+
+/// Keeps SIGQUIT and crashes from writing the process's memory, and so keys, values and passwords, to a core file.
+///
+/// `PR_SET_DUMPABLE` would do that too, but would also hide the process's files in `/proc` from its own user's tools.
+pub fn disable_core_dumps() {
+    let mut limit = libc::rlimit {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: `limit` outlives the calls. Neither can fail, since lowering a soft limit needs no privilege.
+    unsafe {
+        libc::getrlimit(libc::RLIMIT_CORE, &mut limit);
+        limit.rlim_cur = 0;
+        libc::setrlimit(libc::RLIMIT_CORE, &limit);
+    }
+    // The kernel ignores the limit if it pipes cores to a handler, so that gets one without memory. Sandboxes and
+    // kernels without core dumps lack the file.
+    let _ = std::fs::write("/proc/self/coredump_filter", "0");
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use super::shared::Assembly;
 use crate::api::assembly::{JoinRequest, NEEDS_PASSWORD, PATH};
+use crate::api::auth::join_proof::Challenge;
 use crate::limits::MEMBER_LIST_TIMEOUT;
 use crate::limits::assembly::PRESENCE_BYTES_MAX;
 use crate::limits::client::JOIN_TIMEOUT;
@@ -33,6 +34,8 @@ pub(crate) enum JoinError {
     Send(#[from] SendError),
     #[error("it asks for root's password; add its cluster's members to --initial-cluster")]
     UnlistedLeader,
+    #[error("it asks for root's password itself, and not for a proof; move the leadership to an upgraded member")]
+    NoChallenge,
     #[error("it does not run with --initial-cluster-state=auto")]
     StaticLeader,
     /// The first line of the leader's response.
@@ -59,8 +62,8 @@ pub(super) fn round(assembly: &Assembly, own: &Presence) {
     });
 }
 
-/// Asks the leader to add this joining member. Root's password is sent only if the leader asks for it,
-/// and only if a member in `--initial-cluster` names that leader (`is_listed`).
+/// Asks the leader to add this joining member. A proof of root's password lets its receiver test guesses. So it is
+/// sent only if the leader asks for it, and a member in `--initial-cluster` names that leader (`is_listed`).
 pub(super) fn apply(
     assembly: &Assembly,
     leader_urls: &[String],
@@ -69,6 +72,7 @@ pub(super) fn apply(
 ) -> Result<(), JoinError> {
     let mut request = JoinRequest {
         applicant,
+        root_password_proof: None,
         root_password: None,
     };
     let mut response = send(assembly, 0, leader_urls, Some(&request))?;
@@ -76,7 +80,10 @@ pub(super) fn apply(
         if !is_listed {
             return Err(JoinError::UnlistedLeader);
         }
-        request.root_password = Some(password.0.clone());
+        let line = response.1.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
+        let challenge = serde_json::from_slice::<Challenge>(line).ok();
+        let proof = challenge.and_then(|challenge| challenge.prove(&password.0, &request.applicant));
+        request.root_password_proof = Some(proof.ok_or(JoinError::NoChallenge)?);
         response = send(assembly, 0, leader_urls, Some(&request))?;
     }
     match response {

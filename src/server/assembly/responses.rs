@@ -7,7 +7,7 @@
 use super::shared::{Assembly, STARTING};
 use crate::api::assembly::PATH;
 use crate::api::http::response::ListenerRole;
-use crate::api::http::waiting_response;
+use crate::api::http::{access, waiting_response};
 use crate::peers::startup::listener::{Responder, StartupPolicy};
 use crate::server::resources::{ListenerKind, listener_kinds};
 use ringd_engine::assembly::presence::Presence;
@@ -24,7 +24,7 @@ pub(super) fn policy(assembly: &Arc<Assembly>) -> StartupPolicy {
                 .uses_tls
                 .then(|| assembly.security.acceptor(&assembly.config.tls, kind)),
             allows_plaintext: kind.plaintext.is_some(),
-            respond: Box::new(move |request| response(&assembly, kind.offer, request)),
+            respond: Box::new(move |request| response(&assembly, kind, request)),
         })
     };
     StartupPolicy::Respond(
@@ -35,9 +35,14 @@ pub(super) fn policy(assembly: &Arc<Assembly>) -> StartupPolicy {
     )
 }
 
-fn response(assembly: &Assembly, role: ListenerRole, request: &Request) -> Option<(u16, String)> {
+fn response(assembly: &Assembly, kind: ListenerKind, request: &Request) -> Option<(u16, String)> {
+    let role = kind.offer;
     if request.method != "GET" {
         return None;
+    }
+    let is_tls = kind.uses_tls && kind.plaintext.is_none();
+    if let Some(refusal) = access::refusal(&assembly.config.api.http_access, role, is_tls, request) {
+        return Some((refusal.status, refusal.body));
     }
     let status = &assembly.status;
     if role == ListenerRole::Peer {

@@ -5,8 +5,10 @@
 //! Clients and peers only see a pause.
 
 mod checkpoints;
+mod old_copies;
 mod peers;
 mod serve_cores;
+mod wal_end;
 
 pub(crate) use peers::PeerPort;
 pub(crate) use serve_cores::ServeCoreMailboxes;
@@ -40,6 +42,7 @@ use serve_cores::{handle_requests, send_replies};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Time allowed at shutdown for the leadership transfer.
@@ -77,6 +80,8 @@ pub(crate) struct LogThread {
     pub shutdown: Arc<Shutdown>,
     /// Notified once, when the member becomes ready.
     pub ready: Option<mpsc::Sender<MainThreadEvent>>,
+    /// The thread that deletes what repairs have left.
+    pub tidying: Option<JoinHandle<()>>,
 }
 
 /// Shuts the log core down in two steps: transfer leadership while the transport still runs, then stop.
@@ -178,6 +183,9 @@ impl LogThread {
             let end = self.serve(&mut core, &mut reactor, &mut ports, began, &activity);
             // Starting from a snapshot takes as long as its size requires.
             activity.excuse();
+            if matches!(end, Err(FatalError::Installed | FatalError::Restart(_))) {
+                self.tidying.take().map(JoinHandle::join);
+            }
             match end {
                 Err(FatalError::Installed) => {}
                 Err(FatalError::Restart(restart)) => {
@@ -225,6 +233,11 @@ impl LogThread {
         self.boot.repair.allowance = self.repairs.allowance(repairs::unix_time(), began.elapsed());
         self.boot.options.memory = self.memory.current().log_core;
         let mut reactor = self.reactor()?;
+        if self.boot_cpus.cpus().len() == 1 {
+            // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice. The
+            // kernel's workers inherit the slice, so it is set before the first of them starts.
+            time_slice::set(time_slice::SHORTEST);
+        }
         let mut core = boot::start(reactor.disk(), self.boot.clone(), || began.elapsed())?;
         let snap = boot::directory::snap_directory(&self.boot.data_directory);
         link_old_name(&OsFileSystem, &snap);
@@ -235,10 +248,6 @@ impl LogThread {
         core.share_memory(self.memory.pool(), &budget);
         core.log_index_overflow();
         core.set_wal_buffer(huge_page::buffer());
-        if self.boot_cpus.cpus().len() == 1 {
-            // Otherwise the disk would be idle until the serve core on this CPU has used up its time slice.
-            time_slice::set(time_slice::SHORTEST);
-        }
         Ok((reactor, core, store))
     }
 
@@ -303,6 +312,8 @@ impl LogThread {
     ) -> Result<(), FatalError> {
         // Each log core gets a new checkpoint thread, so that no stale result arrives after a snapshot.
         let mut checkpoints = CheckpointThread::start(core, self.boot_cpus.clone(), self.doorbell.clone());
+        let mut wal_end = wal_end::WalEndRecorder::start(&self.boot, self.boot_cpus.clone());
+        let mut old_copies = old_copies::OldCopies::new(core, began.elapsed());
         let mut cpu = CpuShortageMeter::of_this_thread();
         let (mut completions, mut trimmer) = (Vec::new(), BurstTrimmer::default());
         let (mut stopping_since, mut postponed_tick) = (None, None);
@@ -333,6 +344,7 @@ impl LogThread {
                 busy = core.iterate(reactor.disk(), now)?;
                 checkpoints.submit(core);
             }
+            wal_end.record(core.wal_end());
             ports.peers.send(core, now);
             send_replies(core, &mut ports.cores);
             ports.peers.streams.take_waits(|wait| reactor.watch(wait));
@@ -340,8 +352,9 @@ impl LogThread {
             self.follow_budget(core, &mut available);
             if !has_been_ready && core.is_ready() {
                 has_been_ready = true;
-                self.on_ready(activity);
+                self.on_ready();
             }
+            old_copies.delete_if_due(core, &self.boot, &self.boot_cpus, now);
             if self.shutdown.advance(core, &mut stopping_since, now) {
                 return Ok(());
             }
@@ -370,11 +383,9 @@ impl LogThread {
         }
     }
 
-    fn on_ready(&mut self, activity: &ThreadActivity) {
+    fn on_ready(&mut self) {
         self.ready.take().map(|events| events.send(MainThreadEvent::Ready));
-        // Concluding a repair waits for the disk.
-        activity.excuse();
-        self.repairs.conclude(&self.boot.wal_directory);
+        self.tidying = self.repairs.conclude(&self.boot.wal_directory);
     }
 
     /// Resizes the log core's shares unless they were derived from the memory that is `available` now.

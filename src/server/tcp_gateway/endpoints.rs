@@ -7,19 +7,27 @@ use ringd_config::values::NetAddress;
 use ringd_runtime::blocking::Connection;
 use ringd_runtime::reactor::lookup::dns::{Resolver, SrvRecord};
 use ringd_runtime::tls::TlsContext;
+use std::fmt::Display;
 use std::io::{self, Write};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+/// The last fault of an endpoint, from the least to the most certain.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fault {
+    /// It accepted a connection, but left the client without a response, as a member does that cannot serve.
+    Silent,
+    Unreachable,
+}
 
 struct Endpoint {
     address: NetAddress,
     priority: u16,
     weight: u16,
-    failed_at: Option<Instant>,
+    fault: Option<Fault>,
 }
 
 pub(super) struct Endpoints {
     all: Vec<Endpoint>,
-    retry_delay: Duration,
     turn: usize,
 }
 
@@ -37,28 +45,30 @@ impl Endpoints {
                 address,
                 priority: 0,
                 weight: 0,
-                failed_at: None,
+                fault: None,
             }));
         }
-        Ok(Endpoints {
-            all,
-            retry_delay: config.retry_delay,
-            turn: 0,
-        })
+        Ok(Endpoints { all, turn: 0 })
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = &NetAddress> {
         self.all.iter().map(|endpoint| &endpoint.address)
     }
 
-    /// The next endpoint that a connection has not `tried`. Endpoints that failed recently come last, and a lower
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&NetAddress) -> bool) {
+        self.all.retain(|endpoint| keeps(&endpoint.address));
+    }
+
+    /// The endpoints that have a fault.
+    pub(super) fn inactive(&self) -> Vec<NetAddress> {
+        let inactive = self.all.iter().filter(|endpoint| endpoint.fault.is_some());
+        inactive.map(|endpoint| endpoint.address.clone()).collect()
+    }
+
+    /// The next endpoint that a connection has not `tried`. Endpoints that have a fault come last, and a lower
     /// priority number comes first. Endpoints of equal rank are drawn by weight, or take turns if they have no weight.
     pub(super) fn choose(&mut self, tried: &[NetAddress]) -> Option<NetAddress> {
-        let now = Instant::now();
-        let rank = |endpoint: &Endpoint| {
-            let is_avoided = endpoint.failed_at.is_some_and(|at| now - at < self.retry_delay);
-            (is_avoided, endpoint.priority)
-        };
+        let rank = |endpoint: &Endpoint| (endpoint.fault, endpoint.priority);
         let mut best: Vec<_> = self
             .all
             .iter()
@@ -78,15 +88,15 @@ impl Endpoints {
         Some(chosen.address.clone())
     }
 
-    /// Records the result of a dial, and logs a change.
-    pub(super) fn report(&mut self, address: &NetAddress, error: Option<&io::Error>) {
+    /// Records that an endpoint works, or its fault and the cause. Logs a change.
+    pub(super) fn report(&mut self, address: &NetAddress, result: Result<(), (Fault, &dyn Display)>) {
         for endpoint in self.all.iter_mut().filter(|endpoint| endpoint.address == *address) {
-            match (endpoint.failed_at, error) {
-                (None, Some(error)) => tracing::warn!(address = text(address), %error, "deactivated endpoint"),
-                (Some(_), None) => tracing::info!(address = text(address), "activated"),
+            match (endpoint.fault, result) {
+                (None, Err((_, error))) => tracing::warn!(address = text(address), %error, "deactivated endpoint"),
+                (Some(_), Ok(())) => tracing::info!(address = text(address), "activated"),
                 _ => {}
             }
-            endpoint.failed_at = error.map(|_| Instant::now());
+            endpoint.fault = result.err().map(|(fault, _)| fault);
         }
     }
 }
@@ -129,7 +139,7 @@ fn discover(config: &GatewayConfig, resolver: &Resolver) -> io::Result<Vec<Endpo
             address,
             priority,
             weight,
-            failed_at: None,
+            fault: None,
         });
     }
     if !config.is_discovery_insecure {

@@ -15,7 +15,7 @@ Usage: ringd gateway start [flags]      forward TCP connections to the members o
   --endpoints 127.0.0.1:2379
       client addresses or URLs of the members
   --retry-delay 1m
-      how long to avoid an endpoint that failed, as long as another works
+      how often to dial the endpoints that failed; they are avoided meanwhile, as long as another works
   --discovery-srv
       domain whose _etcd-client-ssl and _etcd-client SRV records replace --endpoints
   --discovery-srv-name
@@ -60,6 +60,8 @@ impl GatewayConfig {
     pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Option<GatewayConfig>, ConfigError> {
         let arguments: Result<Vec<String>, _> = arguments.map(OsString::into_string).collect();
         let arguments = arguments.map_err(|argument| ConfigError::new(format!("{argument:?} is not UTF-8")))?;
+        // A script that was saved with CRLF leaves a carriage return on its last argument.
+        let arguments = Vec::from_iter(arguments.iter().map(|each| each.trim_end_matches('\r').to_string()));
         let local = |port| NetAddress::Tcp {
             host: "127.0.0.1".to_string(),
             port,

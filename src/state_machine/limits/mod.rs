@@ -5,7 +5,7 @@ pub mod quotas;
 pub mod standby;
 mod watch;
 
-pub(crate) use watch::*;
+pub use watch::*;
 
 /// Key prefixes that a scan of storage usage tracks at once.
 pub const USAGE_PREFIXES_MAX: usize = 8192;
@@ -47,6 +47,8 @@ const _: () = assert!(LEASE_EXPIRIES_PER_SECOND < LEASE_REVOKE_RATE_PER_SECOND);
 pub const WINDOW_BLOCK_BYTES: usize = 1 << 20;
 /// Minimum number of record headers allocated for one block of the event window.
 pub(crate) const WINDOW_BLOCK_RECORDS_MIN: usize = 512;
+/// The event of a deletion can share a key of this length with the index. For a shorter key that saves little.
+pub const WINDOW_SHARED_KEY_BYTES_MIN: usize = 256;
 /// Initial estimate of the record size, which sizes the first block's header table in the in-memory event window.
 pub(crate) const WINDOW_RECORD_BYTES_MIN: usize = 64;
 

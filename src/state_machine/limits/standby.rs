@@ -15,6 +15,9 @@ pub(crate) const STANDBY_PARTS_MAX: usize = 1 << 16;
 pub const STANDBY_NUMBER_MAX: i64 = 1 << 62;
 /// The most records and leases that a full member reads, without yielding, to see whether changes shrink its store.
 pub(crate) const STANDBY_FORECAST_FIELDS_MAX: usize = 1 << 19;
+/// How long a standby cluster serves linearizable reads after the last batch that did not lag. A replicator sends one
+/// every second, so this outlasts an election in either cluster.
+pub(crate) const STANDBY_SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 
 const _: () = assert!(STANDBY_NUMBER_MAX < super::RESTORE_REVISION_MAX);
 const _: () = assert!(STANDBY_CHANGES_BYTES_MAX <= VALUE_MAX_BYTES);

@@ -32,6 +32,10 @@ pub(crate) const WATCH_OVERSIZED_EVENTS: usize = 32_768;
 pub(crate) const WATCH_OVERSIZED_EVENTS_PER_WATCH: usize = 128;
 /// Bytes of a watch's key and range end that do not count against the memory budget.
 pub(crate) const WATCH_KEY_BYTES_FREE: usize = 1024;
+/// The memory of a watch, apart from its key.
+pub const WATCH_BYTES: usize = 448;
+/// The memory of a watch stream, beside that of its call.
+pub const WATCH_STREAM_BYTES: usize = 1024;
 /// Records, events and messages that one round of watch event delivery processes for the synced watches, and again for
 /// the unsynced ones.
 pub(crate) const WATCH_ADVANCE_WORK: usize = 4096;

@@ -1,6 +1,7 @@
 //! Revisions, the lock-free index, the in-memory event window, watch cursors and compaction.
 
 pub mod compactions;
+pub mod freshness;
 #[allow(unsafe_code)]
 pub mod index;
 pub mod marker;

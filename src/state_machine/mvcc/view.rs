@@ -1,5 +1,6 @@
 //! The view: a consistent state of the store at one revision, published after every batch of applied raft entries.
 
+use super::freshness::Freshness;
 use super::revision::Revision;
 use super::window::EventWindowSnapshot;
 use crate::auth::Permissions;
@@ -18,6 +19,8 @@ pub struct View {
     pub marker: Option<Revision>,
     /// Whether the cluster is open, fenced or a standby cluster.
     pub role: ClusterRole,
+    /// Which keys may be stale, because another cluster takes their writes.
+    pub freshness: Freshness,
     /// The revision at which the cluster was promoted, if this member has applied that since it loaded its state; or 0.
     /// No watch continues across it, because its client may have seen writes that this cluster lacks.
     pub promoted_at: i64,

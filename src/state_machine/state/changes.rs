@@ -263,6 +263,7 @@ impl StateRestorer {
             compact_revision: compaction.compact_revision(),
             marker: self.marker,
             role: self.standby.role(),
+            freshness: self.standby.freshness().clone(),
             promoted_at: 0,
             applied_index,
             term: applied_term,

@@ -11,7 +11,7 @@ use crate::state::plan::{TxnStep, value_of};
 use crate::state::prefix_quotas::PlannedWrite;
 use crate::state::read::Records;
 use crate::state::standby::encoded::is_shrinking;
-use crate::state::{State, quota};
+use crate::state::{State, cost};
 use ringd_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
 
 struct RecentRecords(EventWindowSnapshot);
@@ -27,7 +27,7 @@ impl Records for RecentRecords {
 }
 
 impl State {
-    /// The quota cost of what `request` would store: 0 if it is refused, or takes a branch without puts. `None` if that
+    /// The bytes that `request` would store: 0 if it is refused, or takes a branch without puts. `None` if that
     /// depends on a value on the disk or on a range of keys, which only apply may wait for.
     pub fn forecast_bytes(&self, request: &InternalRaftRequest) -> Option<usize> {
         match self.forecast(request) {
@@ -72,7 +72,8 @@ impl State {
         } else {
             false
         };
-        Ok(Some(if is_stored { quota::entry_bytes(request) } else { 0 }))
+        let stored_bytes = || cost::of_entry(request, self.keys()).stored_bytes;
+        Ok(Some(if is_stored { stored_bytes() } else { 0 }))
     }
 
     fn forecast_txn(&self, txn: &TxnRequest) -> Result<Option<usize>, StateError> {
@@ -82,7 +83,7 @@ impl State {
         }
         let steps = self.planner(&records, &comparing, |planner| planner.plan(txn))?;
         let bytes = steps.iter().map(|step| match step {
-            TxnStep::Put { request, .. } => quota::put_bytes(request),
+            TxnStep::Put { request, .. } => cost::of_put(request, self.keys()).stored_bytes,
             _ => 0,
         });
         let is_stored = self.quotas.has_space_for(self.keys(), planned_writes(&steps));

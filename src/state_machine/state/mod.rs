@@ -44,6 +44,7 @@ mod checksum;
 mod compaction;
 pub mod compaction_hash;
 pub mod compare;
+pub mod cost;
 pub mod delta;
 pub mod entry;
 mod error;
@@ -92,6 +93,7 @@ use ringd_storage::pages::Root;
 use run::PartlyAppliedEntry;
 use standby::StandbyTracker;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The replicated state machine: all state that applying log entries changes.
 pub struct State {
@@ -211,6 +213,11 @@ impl State {
         &self.standby
     }
 
+    /// Records that a batch has shown this standby cluster to be close behind its source.
+    pub fn confirm_following(&mut self, now: Duration) {
+        self.standby.confirm_following(now);
+    }
+
     /// Whether the state depends on a feature.
     pub fn is_using(&self, feature: StoredFeature) -> bool {
         match feature {
@@ -270,6 +277,7 @@ impl State {
             compact_revision: self.compaction.compact_revision(),
             marker: self.marker,
             role: self.standby.role(),
+            freshness: self.standby.freshness().clone(),
             promoted_at: self.promoted_at,
             applied_index: self.applied_index,
             term,

@@ -179,7 +179,7 @@ pub(crate) fn reads_values(request: &TxnRequest) -> bool {
 }
 
 /// The operations of the branches that the transaction may take, as far as lookups of single keys in the index tell.
-pub fn possible_operations<'a, K: KeyIndexReader>(
+pub(super) fn possible_operations<'a, K: KeyIndexReader>(
     request: &'a TxnRequest,
     keys: &K,
     at_main: i64,
@@ -251,10 +251,10 @@ struct KeyValuesNeededByTxn<'a> {
     intervals: Vec<KeyInterval<'a>>,
 }
 
-type KeyInterval<'a> = (&'a [u8], RangeEnd<'a>);
+pub(super) type KeyInterval<'a> = (&'a [u8], RangeEnd<'a>);
 
 /// Merges intervals into disjoint ones that cover the same keys. An overlap would let a batch end where it began.
-fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
+pub(super) fn union(mut intervals: Vec<KeyInterval<'_>>) -> Vec<KeyInterval<'_>> {
     intervals.sort_unstable_by_key(|(start, _)| *start);
     let mut disjoint: Vec<KeyInterval<'_>> = Vec::new();
     for (start, end) in intervals {
@@ -293,7 +293,7 @@ fn collect_needed<'a>(
 }
 
 /// The revision whose value a put with `ignore_value` inherits.
-pub fn needed_by_put(request: &PutRequest, keys: &impl KeyIndexReader) -> Option<Revision> {
+pub(crate) fn needed_by_put(request: &PutRequest, keys: &impl KeyIndexReader) -> Option<Revision> {
     let meta = if request.ignore_value {
         keys.get(&request.key, NEWEST)
     } else {

@@ -3,8 +3,8 @@
 //! Each row has a cell for every state and role, so neither a state nor an operation compiles without its cells.
 //! `docs/internals/safety.md` shows the table, and `tests/manual_tables.rs` compares the two.
 //!
-//! `api::method` gives each RPC its row. A member that has found no leader within an election timeout uses
-//! `LeaderlessBackup` for `Backup`. For the offline commands, a page file that is named by itself stands for its last
+//! `api::method` gives each RPC its row. A backup whose client allows stale data is a `StaleBackup`, unless the member
+//! can still hope to catch up. For the offline commands, a page file that is named by itself stands for its last
 //! checkpoint in any state.
 
 mod roles;
@@ -114,6 +114,8 @@ table! {
     Status           [y w y w y y y y y w w y y y y y y y y y w y] [y y y y]
     /// Reads or watches keys.
     Read             [y w w w y w w w w w w y y y y y y y w y w w] [y N y y]
+    /// Reads keys linearizably, or keeps a watch open. A standby cluster must also be following (safety rule 70).
+    CurrentRead      [y w w w y w w w w w w y y y y y y y w y w w] [y N y N]
     /// Changes keys, leases, users or the compact revision.
     Write            [y w w w y w w w w w w y y y y y y y w y w w] [y N N N]
     /// Serves any other call: membership, alarms, logins, quotas and the like.
@@ -121,9 +123,9 @@ table! {
     /// Hashes the history for a client.
     Hash             [y w w w y w w w w w w y y y y y y y w y w y] [y y y y]
     /// Streams a backup.
-    Backup           [y w w w y w w w w w w y y y y y y y w y w y] [y N y y]
-    /// Streams a backup while it has no leader, for the recovery from a lost quorum.
-    LeaderlessBackup [y w y N y N N N N N N y y y y y y y N y N y] [y N y y]
+    Backup           [y w w w y w w w w w w y y y y y y y w y w y] [y N y N]
+    /// Streams a backup that may be stale, as for the recovery from a lost quorum.
+    StaleBackup      [y w y N y N N N N N N y y y y y y y N y N y] [y N y y]
     /// Accepts a stream that stays open until it is canceled.
     OpenStream       [y y y y y y y y y y y y y N N y y y y y y y] [y y y y]
 

@@ -10,7 +10,7 @@ pub enum ClusterRole {
     Copying,
     /// The standby cluster serves reads of what it has copied from its source.
     Standby,
-    /// The cluster serves reads of its state at the time when it was fenced.
+    /// The cluster serves serializable reads of its state at the time when it was fenced.
     Fenced,
 }
 

@@ -34,10 +34,7 @@ fn rule_52_member_without_its_log_neither_votes_nor_passes_its_data_on_as_comple
     use Operation::*;
     let states = MemberStates::from(MemberState::WithoutLog);
     let offline = [Export, Restore, Salvage, ReadData, Verify, ForceNewCluster];
-    for operation in [Vote, Lead, Status, Read, Backup, LeaderlessBackup]
-        .iter()
-        .chain(&offline)
-    {
+    for operation in [Vote, Lead, Status, Read, Backup, StaleBackup].iter().chain(&offline) {
         assert!(!states.allows(*operation), "{operation:?}");
     }
 }

@@ -92,6 +92,14 @@ impl PendingTreeChanges {
         }
     }
 
+    /// Whether any record is yet to be appended.
+    pub(super) fn has_new_records(&mut self) -> bool {
+        match self {
+            PendingTreeChanges::Records { records, .. } => records.peek().is_some(),
+            PendingTreeChanges::Tree { .. } => false,
+        }
+    }
+
     /// Whether any pending change has a key in `low..upper`.
     pub(super) fn any_in_range(&mut self, low: &[u8], upper: Option<&[u8]>) -> bool {
         match self {

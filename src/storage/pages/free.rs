@@ -455,6 +455,18 @@ impl FreeSpace {
         held.map(|freed| u64::from(freed.length)).sum()
     }
 
+    /// The freed pages that only the readers of the commits `live`, in ascending order, keep from being reused. `older`
+    /// is the commit number of the older meta page.
+    pub(super) fn pinned<'a>(&'a self, older: u64, live: &'a [u64]) -> impl Iterator<Item = Range<u32>> + 'a {
+        let batches = self.pending.iter().filter(move |batch| batch.generation <= older);
+        batches.flat_map(move |batch| {
+            let newest_reader = live[..live.partition_point(|root| *root < batch.generation)].last();
+            let runs = batch.runs.iter();
+            let runs = runs.filter(move |freed| newest_reader.is_some_and(|root| freed.written_in <= *root));
+            runs.map(|freed| freed.start..freed.start + freed.length)
+        })
+    }
+
     /// Encodes the free list of a commit that frees `freed`. The file's length is stored separately, in the meta page.
     pub(super) fn encode(&self, freed: &[FreedPageRange]) -> Vec<u8> {
         let mut free: Vec<(u32, u32)> = self.available.iter().collect();

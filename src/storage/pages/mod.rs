@@ -131,7 +131,7 @@ pub use store::check::IntegrityReport;
 pub use store::checkpoint::{CheckpointInput, CheckpointProgress, DurableCheckpoint};
 pub use store::defragment::DefragmentationProgress;
 pub use store::unpinned::UnpinnedCommit;
-pub use store::{Options, PageStore, PinnedCommit};
+pub use store::{Options, PageStore, PinnedCommit, PinnedSpace};
 pub use stream::{
     InvalidPageStream, PageStreamExporter, PageStreamPosition, PageStreamStep, PageStreamVerifier, StreamDefect,
     VerifiedPageStream,

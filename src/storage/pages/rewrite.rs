@@ -9,13 +9,15 @@ use super::changes::{PendingTreeChanges, TreeKeyChange};
 use super::defragmentation::DefragmentationWork;
 use super::free::FileSizeLimitReached;
 use super::migration::{FileFormatMigration, is_unencoded};
-use super::node::{LeafEntry, Node, OverflowLocation};
+use super::node::{CAPACITY, LeafEntry, Node, OverflowLocation};
 use super::output::CheckpointPageWriter;
 use super::page::{Corrupt, ExtentRef, NodeRef, PageAddress, TreeId, pages_for};
 use super::page_bytes::VerifiedPageBytes;
 use super::record::{KeyVersionToStore, ParsedKeyVersion, RecordId, parse};
 use super::root::TreeRef;
-use crate::limits::pages::{EXTENT_PACK_BYTES, PAGE_BYTES, SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART};
+use crate::limits::pages::{
+    EXTENT_PACK_BYTES, EXTENT_TARGET_BYTES, PAGE_BYTES, SCAN_CACHE_BYTES, SCAN_READ_AHEAD_CACHE_PART,
+};
 use ringd_base::io::crc::crc32c;
 
 /// Bytes of values that a checkpoint compresses itself in one unit of work: about 50 µs.
@@ -91,6 +93,14 @@ impl OverflowExtentPlan {
     /// Whether the extent can hold several values, and less than half of it is live.
     fn is_sparse(&self, tree: TreeId) -> bool {
         self.extent.may_be_shared(tree) && self.live_bytes * 2 < self.extent.pages as usize * PAGE_BYTES
+    }
+
+    /// Whether this is an extent at the end of `leaf` that the builder would not have closed if more values had come.
+    fn is_unfinished(&self, leaf: Node<'_>) -> bool {
+        let entries = (self.first..leaf.count()).map(|index| leaf.leaf_entry(index).bytes.len());
+        self.live_bytes < EXTENT_TARGET_BYTES
+            && self.live_bytes * 8 < self.extent.pages as usize * PAGE_BYTES * 7
+            && entries.sum::<usize>() < CAPACITY / 2
     }
 }
 
@@ -288,7 +298,17 @@ impl BTreeRewriter {
         } else {
             let node = Node::new(block.bytes());
             out.defragmentation.enter_leaf(self.tree, node, upper.as_deref());
-            let plans = self.plan(&block, out);
+            let mut plans = self.plan(&block, out);
+            // New values fill up the last extent. Otherwise each small checkpoint would leave a nearly empty page.
+            if upper.is_none()
+                && out.merges_extents
+                && self.changes.has_new_records()
+                && let Some(last) = plans.last_mut()
+                && last.action != OverflowExtentAction::Drop
+                && last.is_unfinished(node)
+            {
+                last.action = OverflowExtentAction::Repack;
+            }
             self.changes.set_last_stored(node.leaf_entry(node.count() - 1).key);
             self.state = TreeRewriteState::Leaf(LeafChangeMerger {
                 address,

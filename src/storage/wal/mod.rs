@@ -18,8 +18,8 @@
 //! * A failed write or sync is never retried, because it is then unknown what is durable. The writer refuses further
 //!   work, and the member stops. A lack of space for the next segment is not such a failure.
 //! * After a crash, recovery returns every acknowledged append, or fails with the file and the offset. Recovery makes
-//!   the records that it returns durable again (rule 1). Rule 2 has a gap: corruption goes unnoticed if it zeroes the
-//!   last batches, or makes the last batch look torn.
+//!   the records that it returns durable again (rule 1). Corruption that zeroes the last batches, or makes the last
+//!   batch look torn, is noticed as far as `durable_end` has recorded them.
 //! * etcd can read the WAL, so ringd adds no record kinds, and keeps its own records in the data of checksum records
 //!   (`frame`). A record that an older ringd would misread follows a version record that is already durable (rule 48).
 //!
@@ -47,6 +47,7 @@
 //! 2. It verifies the running checksum and replays the records. An entry with an old index truncates the log there.
 //! 3. It discards an invalid tail only if the tail lies in the last segment, no marker follows, and a torn write
 //!    explains the tail. A sector of zeros is such an explanation, and [`Options::pad_batches`] explains any defect.
+//!    It fails if the valid records end before the [`DurableEnd`].
 //! 4. It rewrites the last batch and zeroes the space after it, since a sync may have failed in an earlier process.
 //!
 //! This module knows neither raft's rules nor the page store, and of an entry's payload only whether it is a delta
@@ -63,7 +64,8 @@
 //! * Disk space: `capacity` sizes a segment, `preallocate` prepares the next one, and `housekeeping` frees old ones. On
 //!   a full disk, `writer::full_disk` decides when `recycle` empties the only segment in place (rule 44).
 //! * Facts outside the segments: `tracker` records the newest segment, so that a lost end is noticed, and `term_file`
-//!   the term (rule 40). Both are empty files whose name is their content (`name_file`).
+//!   the term (rule 40). Both are empty files whose name is their content (`name_file`). `durable_end` records the
+//!   end within that segment.
 //! * Startup: `recovery` replays, and `recovery::replace` replaces a corrupt WAL. The scan in `segment` reports whether
 //!   a tail looks torn, and `recovery::repair` decides whether to discard the tail.
 //! * Other readers: `readback` for lagging followers, `scrub` for the scrubber (rule 42), `offline` and `raw` for
@@ -80,6 +82,7 @@
 
 mod capacity;
 mod defect;
+mod durable_end;
 mod error;
 mod frame;
 mod housekeeping;
@@ -101,6 +104,7 @@ mod tracker;
 mod writer;
 
 pub use capacity::CapacityBounds;
+pub use durable_end::{DURABLE_END_FILE, DurableEnd};
 pub use error::Error;
 pub use readback::AsyncWalEntryReader;
 pub use record::{ConfState, Entry, HardState, Metadata, Snapshot};
@@ -115,6 +119,7 @@ pub use writer::{AppendDurabilityTicket, DurableSegments, PersistedBatch, Retire
 
 use crate::limits::{WAL_BATCH_BYTES_MAX, WAL_SEGMENT_BYTES};
 use std::ops::Range;
+use std::path::PathBuf;
 
 /// Options of the WAL writer. All of them may change between startups.
 #[derive(Clone, Debug)]
@@ -140,6 +145,8 @@ pub struct Options {
     pub entry_bytes_max: usize,
     /// The memory that a batch may take while syncs are slow. The writer keeps it within its own bounds.
     pub slow_batch_bytes: usize,
+    /// The file with the [`DurableEnd`], which recovery must reach.
+    pub end_file: Option<PathBuf>,
     /// The request IDs (tokens) reserved for the writer's disk operations; at least [`TOKENS`] of them.
     pub tokens: Range<u64>,
 }
@@ -160,6 +167,7 @@ impl Options {
             reuses_preallocated: false,
             entry_bytes_max: WAL_BATCH_BYTES_MAX,
             slow_batch_bytes: 0,
+            end_file: None,
             tokens,
         }
     }

@@ -1,10 +1,10 @@
-//! Clusters that were restored with `--bump-revision`, whose marker record etcd hashes for ever after.
+//! The revision of a restored cluster, and the marker record of a bump, which etcd hashes for ever after.
 
 use ringd::bbolt::{self, FileSizingPass, ValueOrBucket, Writer};
 use ringd::proto::etcdserverpb as pb;
 use std::fs;
 use std::path::Path;
-use support::bump::{BUMP, restore, save};
+use support::bump::{BUMP, restore, restore_with_only, save};
 use support::cluster::{Cluster, STEADY};
 use support::conversion::export;
 use support::server::{Program, Server};
@@ -31,11 +31,15 @@ fn backup() -> NamedTempFile {
     file
 }
 
+fn member_list(cluster: &Cluster) -> String {
+    let url = |member: &Server| format!("{}={}", member.name(), member.peer_url());
+    cluster.members.iter().map(url).collect::<Vec<_>>().join(",")
+}
+
 fn restored(programs: &[Program], file: &Path, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::unstarted(programs, &CHECKS);
     cluster.configure_initial_cluster();
-    let url = |member: &Server| format!("{}={}", member.name(), member.peer_url());
-    let all = cluster.members.iter().map(url).collect::<Vec<_>>().join(",");
+    let all = member_list(&cluster);
     for member in &cluster.members {
         restore(member, file, Some(&all), flags);
     }
@@ -162,4 +166,87 @@ fn members_without_a_marker_stay_without_one() {
     assert_eq!(cluster.members[0].hash(0).2, 1_000_000_004);
     join(&mut cluster, RINGD, "three", 0);
     serve_load(&mut cluster, 2);
+}
+
+/// Writes, and asserts that the cluster has continued above `seen` and compacted it. Returns the new revision.
+fn assert_continues_above(member: &Server, seen: i64) -> i64 {
+    let request = pb::RangeRequest {
+        revision: seen,
+        ..etcd::get("a")
+    };
+    let old = block_on(async {
+        member
+            .channel()
+            .await
+            .call::<pb::RangeResponse>(etcd::RANGE, &request)
+            .await
+    });
+    assert!(
+        old.as_ref().is_err_and(|status| status.message.contains("compacted")),
+        "{old:?}"
+    );
+    let revision = member.put("a", "after the restore");
+    assert!(seen < revision && revision < 1 << 53, "{revision}");
+    revision
+}
+
+#[test]
+fn each_default_restore_continues_above_the_last_one_on_all_members() {
+    let file = backup();
+    let mut seen = 4;
+    for _ in 0..2 {
+        let mut cluster = Cluster::unstarted(&[RINGD; 3], &CHECKS);
+        cluster.configure_initial_cluster();
+        let all = member_list(&cluster);
+        // The last member is restored only after the others have served.
+        for members in [0..2, 2..3] {
+            for member in &mut cluster.members[members.clone()] {
+                restore_with_only(member, file.path(), Some(&all), &[]);
+                member.spawn().expect("a member starts");
+            }
+            let member = &mut cluster.members[members.start];
+            member.wait_until_healthy().expect("the member serves");
+            if members.start == 0 {
+                seen = assert_continues_above(member, seen);
+            }
+        }
+        serve_load(&mut cluster, 2);
+        seen = cluster.members[0].put("a", "the last write");
+    }
+}
+
+#[test]
+fn each_start_from_the_initial_snapshot_continues_above_the_last_one() {
+    let file = backup();
+    let snapshot = format!("--initial-snapshot={}", file.path().display());
+    let start = |flag: &str| {
+        let mut cluster = Cluster::unstarted(&[RINGD; 3], &[STEADY]);
+        cluster.configure_initial_cluster();
+        for member in &mut cluster.members {
+            member.set_overrides(&["--initial-cluster-state=auto", &snapshot, flag].map(String::from));
+        }
+        cluster.spawn_all();
+        cluster.wait();
+        cluster
+    };
+    let seen = assert_continues_above(&start(STEADY).members[1], 4);
+    assert_continues_above(&start(STEADY).members[2], seen);
+    assert_eq!(start("--keep-revisions").members[0].put("a", "kept"), 5);
+}
+
+#[test]
+fn member_that_kept_its_revisions_cannot_join_those_that_raise_them() {
+    let file = backup();
+    let mut cluster = Cluster::unstarted(&[RINGD, RINGD, ETCD], &CHECKS);
+    cluster.configure_initial_cluster();
+    let all = member_list(&cluster);
+    for member in &mut cluster.members {
+        restore_with_only(member, file.path(), Some(&all), &[]);
+        member.spawn().expect("a member starts");
+    }
+    cluster.members[0].wait_until_healthy().expect("a quorum serves");
+    assert_continues_above(&cluster.members[0], 4);
+    wait::until("etcd is refused", || {
+        cluster.members[2].log().contains("cluster ID mismatch")
+    });
 }

@@ -9,6 +9,7 @@ use prost::Message;
 use ringd::api::method::{Method, Permission};
 use ringd::proto::etcdserverpb as pb;
 
+use crate::backup::harness::{output, ringctl};
 use support::cluster::LOOSE;
 use support::{
     block_on,
@@ -74,7 +75,7 @@ pub async fn served(member: &Server, token: Option<&str>, voter: u64, timeout: &
     let Ok(channel) = Channel::connect(&member.address()).await else {
         return Vec::new();
     };
-    let mut metadata = vec![("grpc-timeout", timeout)];
+    let mut metadata = vec![("grpc-timeout", timeout), ("ringd-allow-stale", "true")];
     metadata.extend(token.map(|token| ("token", token)));
     let methods = Method::ALL.iter().copied();
     let calls = methods
@@ -347,4 +348,49 @@ fn etcdctl_watch_continues_after_all_members_restart() {
     let _ = watch.kill();
     watch.wait().expect("etcdctl exits");
     assert_eq!([before.as_deref(), after.as_deref()], [Some("before"), Some("after")]);
+}
+
+#[test]
+fn rule_70_member_without_a_quorum_gives_a_snapshot_only_if_stale_data_is_allowed() {
+    let mut cluster = Cluster::of_three(Program::Ringd);
+    block_on(cluster.transfer_leadership(0));
+    cluster.members[2].stop();
+    cluster.members[0].put("missed", "");
+    cluster.members[1].kill();
+    wait::until("the leader has stepped down", || {
+        cluster.members[0].metrics().contains("etcd_server_has_leader 0")
+    });
+    let scratch = tempfile::tempdir().expect("a directory");
+    let file = scratch.path().join("saved.db").display().to_string();
+    let assert_needs_the_flag = |cluster: &Cluster, member: usize| {
+        let address = cluster.members[member].address();
+        let save = |flag| {
+            output(&mut ringctl(&[
+                "snapshot",
+                "save",
+                &file,
+                flag,
+                "--endpoints",
+                &address,
+            ]))
+        };
+        let refused = save("--command-timeout=3s");
+        assert!(
+            refused.code != Some(0) && !std::path::Path::new(&file).exists(),
+            "{refused:?}"
+        );
+        let saved = save("--allow-stale");
+        assert_eq!(saved.code, Some(0), "{saved:?}");
+        std::fs::remove_file(&file).expect("the snapshot");
+    };
+    // etcd's recovery from a lost quorum begins like this.
+    assert_eq!(cluster.etcdctl(&[0], &["snapshot", "save", &file]).code, Some(0));
+    std::fs::remove_file(&file).expect("the snapshot");
+    assert_needs_the_flag(&cluster, 0);
+    cluster.members[0].kill();
+    cluster.members[2].spawn().expect("it starts");
+    wait::until("it is live", || {
+        cluster.members[2].http_body("/livez").is_ok_and(|body| body == "ok\n")
+    });
+    assert_needs_the_flag(&cluster, 2);
 }

@@ -192,7 +192,7 @@ fn check_snapshot_ahead_of_the_database(program: Program) {
     cluster.members.iter_mut().for_each(Server::kill);
     let survivor = &mut cluster.members[1];
     switch_to_ringd(survivor);
-    survivor.set_overrides(&["--force-new-cluster".to_string()]);
+    survivor.set_overrides(&["--force-new-cluster", "--keep-revisions"].map(String::from));
     survivor.restart();
     expect_same(&block_on(etcd::all_at(survivor, &[5, 200, 0])), &wanted);
 }

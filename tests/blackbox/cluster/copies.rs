@@ -62,7 +62,7 @@ fn size(cluster: &Cluster, member: usize) -> i64 {
 fn restore(server: &mut Server, file: &Path) {
     std::fs::remove_dir_all(server.data_directory()).expect("the old directory is removed");
     let (name, url) = (server.name(), server.peer_url());
-    let mut command = ringctl(server, &["snapshot", "restore", "--name", name]);
+    let mut command = ringctl(server, &["snapshot", "restore", "--keep-revisions", "--name", name]);
     command.arg(file).arg(format!("--initial-cluster={name}={url}"));
     command.arg(format!("--initial-advertise-peer-urls={url}"));
     ProcessOutput::of(command).expect(0, &["restored"]);

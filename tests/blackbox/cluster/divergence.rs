@@ -1,4 +1,5 @@
-//! One member has another value for a key, with valid checksums. All go on and warn, and no other gets that value.
+//! One member has another value for a key, with valid checksums. All warn, no other gets that value, and the odd
+//! member goes out of service once a quorum has contradicted it.
 
 use bytes::Bytes;
 use prost::Message;
@@ -85,16 +86,65 @@ fn await_warning(cluster: &Cluster, members: &[usize], value: u64) {
     });
 }
 
-/// Expects that all members have `updated`, and that each has kept its own history.
+/// Expects that the odd member turns unready, serves no value, and has not replaced its data.
 #[track_caller]
-fn expect_contained(cluster: &Cluster, updated: &[u8]) {
-    expect_value(cluster, &[0, 1, ODD], 0, updated);
+fn expect_out_of_service(cluster: &Cluster) {
+    let odd = &cluster.members[ODD];
+    wait::until("the odd member is unready", || {
+        let readiness = odd.http_body("/readyz").unwrap_or_default();
+        readiness.contains("differs from that of a quorum") || readiness.contains("no leader")
+    });
+    wait::until("the odd member is out of service", || {
+        odd.metrics().contains(r#"ringd_member_state{state="V"} 1"#)
+    });
+    let read = odd.try_call::<pb::RangeResponse>(etcd::RANGE, &etcd::get_serializable(KEY));
+    assert!(read.is_err(), "the odd member serves");
+    assert_eq!(metric(odd, "ringd_repairs_total"), Some(0));
+}
+
+/// Expects that clients and `ringctl status` learn why the odd member is out of service.
+fn expect_cause_is_named(cluster: &Cluster) {
+    const CAUSE: &str = "differs from that of a quorum";
+    let expect = |member: usize, line: &str, texts: &[&str]| {
+        wait::until(line, || {
+            let mut command = std::process::Command::new(ringctl_path());
+            command.args([
+                "--command-timeout=2s",
+                "--endpoints",
+                &cluster.members[member].address(),
+            ]);
+            command.args(line.split(' '));
+            let output = ProcessOutput::of(command).output;
+            let words = Vec::from_iter(output.split_whitespace()).join(" ");
+            texts
+                .iter()
+                .all(|text| words.contains(text))
+                .then_some(())
+                .ok_or(output)
+        });
+    };
+    expect(ODD, "put refused value", &[CAUSE]);
+    expect(0, "status", &["follower diverged", CAUSE]);
+}
+
+/// Expects that all members have `updated`, and that each has kept its own history. If the update has revealed the
+/// difference, the odd member serves only after a compaction has removed that.
+#[track_caller]
+fn expect_contained(cluster: &Cluster, updated: &[u8], is_revealed: bool) {
+    expect_value(cluster, &[0, 1], 0, updated);
     expect_value(cluster, &[0, 1], BASE, &values().1);
-    expect_value(cluster, &[ODD], BASE, &values().0);
+    if is_revealed {
+        expect_out_of_service(cluster);
+        compact(cluster, cluster.members[0].put("later", ""));
+    } else {
+        expect_value(cluster, &[ODD], BASE, &values().0);
+    }
+    expect_value(cluster, &[ODD], 0, updated);
 }
 
 fn compact(cluster: &Cluster, revision: i64) {
-    cluster.members[ODD].call::<()>(etcd::COMPACT, &etcd::compaction(revision, true));
+    let member = cluster.members.iter().find(|member| member.is_started());
+    (member.expect("a running member")).call::<()>(etcd::COMPACT, &etcd::compaction(revision, true));
 }
 
 /// Makes the leader release the entries so far.
@@ -111,7 +161,7 @@ fn rule_53_update_through_any_member_stops_nobody() {
     for (leader, through) in [(0, ODD), (ODD, ODD), (0, 1), (ODD, 1)] {
         let cluster = diverged_and_running(&[]);
         block_on(cluster.transfer_leadership(leader));
-        expect_contained(&cluster, &update_through(&cluster, through, KEY).0);
+        expect_contained(&cluster, &update_through(&cluster, through, KEY).0, through != ODD);
     }
 }
 
@@ -129,7 +179,9 @@ fn rule_53_warning_survives_restarts_until_all_members_agree() {
     doctor.args(["doctor", "--endpoints", &cluster.members[0].address()]);
     let report = ProcessOutput::of(doctor).output;
     assert!(report.contains("two: ringd_data_differs is 1"), "{report}");
-    cluster.members[ODD].restart();
+    cluster.members[ODD].spawn().expect("it starts");
+    expect_out_of_service(&cluster);
+    expect_cause_is_named(&cluster);
     compact(&cluster, revision);
     await_warning(&cluster, &[0, 1, ODD], 0);
     wait::until("the warning is removed", || !marker.exists());
@@ -154,8 +206,32 @@ fn rule_53_member_that_misses_an_update_and_a_compaction_keeps_the_right_data() 
     expect_value(&cluster, &[0, 1], 0, &right);
     let (updated, _) = update_through(&cluster, 0, KEY);
     await_warning(&cluster, &[0, 1, ODD], 1);
-    expect_value(&cluster, &[0, 1, ODD], 0, &updated);
+    expect_value(&cluster, &[0, 1], 0, &updated);
     expect_value(&cluster, &[0, 1], revision, &right);
+    expect_out_of_service(&cluster);
+}
+
+#[test]
+fn rule_53_member_that_its_leader_finds_outvoted_serves_nothing_also_after_a_restart() {
+    let mut cluster = diverged_and_running(&SHORT_LOG);
+    block_on(cluster.transfer_leadership(0));
+    cluster.members[1].stop();
+    outrun_the_log(&cluster);
+    cluster.members[0].call::<()>(etcd::DEFRAGMENT, &pb::DefragmentRequest {});
+    // The leader compares the hashes before it sends a snapshot.
+    cluster.members[1].restart();
+    await_warning(&cluster, &[0], 1);
+    expect_out_of_service(&cluster);
+    let marker = cluster.members[ODD].data_directory().join("member/snap/data-differs");
+    wait::until("the verdict is stored", || {
+        marker.metadata().is_ok_and(|file| file.len() > 0)
+    });
+    // Two members that differ are a tie, which does not end the verdict. The odd member's vote keeps the quorum.
+    cluster.members[1].kill();
+    cluster.members[ODD].kill();
+    cluster.members[ODD].spawn().expect("it starts");
+    expect_value(&cluster, &[0], 0, &values().1);
+    expect_out_of_service(&cluster);
 }
 
 /// A member that needs no peer's value cannot miss it when the proposer is lost, however soon that happens.
@@ -297,8 +373,7 @@ fn rule_53_members_restart_on_an_entry_that_only_a_stopped_peer_can_expand() {
     (0..ODD).for_each(|member| cluster.members[member].spawn().expect("it starts"));
     await_warning(&cluster, &[0, 1], 1);
     cluster.members[ODD].spawn().expect("it starts");
-    cluster.wait();
-    expect_contained(&cluster, &updated);
+    expect_contained(&cluster, &updated, true);
 }
 
 #[test]
@@ -311,4 +386,19 @@ fn initial_check_repairs_a_member_that_a_quorum_disagrees_with() {
     assert!(first_read.kvs[0].value == values().1);
     block_on(expect_repaired(&mut cluster, ODD, 1));
     expect_value(&cluster, &[0, 1, ODD], BASE, &values().1);
+}
+
+#[test]
+fn rule_53_compaction_reveals_the_odd_member_with_or_without_an_alarm() {
+    for raises_alarm in [false, true] {
+        let gate = format!("--feature-gates=CompactHashCheck={raises_alarm}");
+        let cluster = diverged_and_running(&["--compact-hash-check-time=1s", &gate]);
+        compact(&cluster, cluster.members[0].put("later", ""));
+        expect_out_of_service(&cluster);
+        expect_value(&cluster, &[0, 1], 0, &values().1);
+        wait::until("only the feature gate stops writes", || {
+            let write = cluster.members[0].try_call::<()>(etcd::PUT, &etcd::put("after", ""));
+            write.is_err() == raises_alarm
+        });
+    }
 }

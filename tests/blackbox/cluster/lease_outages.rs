@@ -5,6 +5,7 @@ use ringd::proto::etcdserverpb::{self as pb, request_op::Request};
 use std::time::{Duration, Instant};
 use support::cluster::Cluster;
 use support::grpc::Channel;
+use support::pass_through::PassThroughFuseMount;
 use support::server::{Program, Server};
 use support::{block_on, etcd, wait};
 
@@ -83,5 +84,37 @@ fn rule_20_lease_outlives_a_frozen_sole_voter_and_expires_afterwards() {
         server.signal("CONT");
         renew(&channel).await;
         wait::until_async("the lease expires", async || channel.leases().await.leases.is_empty()).await;
+    });
+}
+
+/// An etcd follower responds to no heartbeat during a sync, so the leader hears a quorum only between short outages.
+#[test]
+fn rule_20_abandoned_lease_expires_beside_etcd_followers_with_slow_syncs() {
+    let Some(files) = PassThroughFuseMount::mount() else {
+        return;
+    };
+    let mut cluster = Cluster::unstarted(&[Program::Ringd], &[]);
+    for follower in 0..2 {
+        // etcd maps its database into memory, which this file system does not allow.
+        let wal = format!("--wal-dir={}/{follower}", files.path().display());
+        cluster.members.push(Server::prepare(Program::Reference, &[&wal]));
+    }
+    cluster.configure_initial_cluster();
+    cluster.bootstrap();
+    block_on(async {
+        cluster.transfer_leadership(0).await;
+        let channel = cluster.members[0].channel().await;
+        files.delay_syncs(Duration::from_millis(700));
+        channel.grant_lease(LEASE, TTL_S).await;
+        let write = async |_| loop {
+            // A write may time out.
+            let _ = channel.try_put("key", "").await;
+        };
+        let has_expired = async || channel.leases().await.leases.is_empty();
+        tokio::select! {
+            _ = join_all((0..4).map(write)) => {}
+            () = wait::within_async(Duration::from_secs(14), "the lease expires", has_expired) => {}
+        }
+        files.delay_syncs(Duration::ZERO);
     });
 }

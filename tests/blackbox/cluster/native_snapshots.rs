@@ -16,6 +16,7 @@ use support::corruption::flip_bit_at;
 use support::etcd::{COMPACT, DELETE_RANGE, PUT, RANGE, delete, get, put};
 use support::exited::ProcessOutput;
 use support::http::peer_request;
+use support::mount::MountedFileSystem;
 use support::pass_through::PassThroughFuseMount;
 use support::proxy::PeerTrafficProxies;
 use support::server::{Program, Server};
@@ -431,4 +432,54 @@ fn scrubber_continues_on_the_page_file_of_a_snapshot() {
         flip_bit_at(&page_file, offsets.next().expect("it never ends"));
         cluster.sum_series(2, "ringd_scrub_findings_total") > 0
     });
+}
+
+#[test]
+fn rule_8_stalled_receiver_raises_no_alarm_and_catches_up_afterwards() {
+    let flags = [&FLAGS[..], &["--quota-backend-bytes=67108864"]].concat();
+    rewrite_beside_stalled_receiver(Cluster::unstarted(&[Program::Ringd; 3], &flags));
+}
+
+#[test]
+fn rule_8_stalled_receiver_fills_no_volume_and_catches_up_afterwards() {
+    let mounts = [(); 3].map(|()| MountedFileSystem::tmpfs(150 << 20));
+    let Some(mounts) = mounts.into_iter().collect::<Option<Vec<_>>>() else {
+        return;
+    };
+    let flags = [&FLAGS[..], &["--memory-budget=128MiB"]].concat();
+    let prepare = |mount: &MountedFileSystem| Server::prepare_in(&mount.path(), Program::Ringd, &flags);
+    let members = mounts.iter().map(prepare).collect();
+    rewrite_beside_stalled_receiver(Cluster { members });
+}
+
+/// Replaces 38 MB twice while the last member is stopped in the middle of its snapshot.
+fn rewrite_beside_stalled_receiver(mut cluster: Cluster) {
+    const KEYS: usize = 190;
+    let proxies = PeerTrafficProxies::start_cluster(&mut cluster);
+    block_on(cluster.transfer_leadership(0));
+    cluster.members[2].kill();
+    let values = incompressible(0, KEYS * VALUE_BYTES);
+    let rewrite = |leader: &Server| {
+        leader.with_channel(async |channel| {
+            for (key, value) in values.chunks(VALUE_BYTES).enumerate() {
+                let revision = channel.put(key.to_string(), value).await;
+                if key % 10 == 9 {
+                    channel.compact(revision, true).await;
+                }
+            }
+        });
+    };
+    rewrite(&cluster.members[0]);
+    proxies.delay(LATENCY);
+    respawn(&mut cluster, &proxies);
+    await_bytes(&cluster, 1 << 20);
+    cluster.members[2].signal("STOP");
+    proxies.delay(Duration::ZERO);
+    assert_eq!(cluster.sum_series(0, "ringd_snapshot_pinned_checkpoints"), 1);
+    rewrite(&cluster.members[0]);
+    rewrite(&cluster.members[0]);
+    let log = cluster.members[0].log();
+    assert!(!log.contains("NOSPACE") && !log.contains("is full"));
+    cluster.members[2].signal("CONT");
+    await_catch_up(&mut cluster, &proxies);
 }

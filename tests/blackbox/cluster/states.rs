@@ -65,7 +65,7 @@ fn assert_calls_without_a_quorum(member: &mut Server, states: MemberStates) {
         member.http_body("/livez").is_ok_and(|body| body == "ok\n")
     });
     let allows = |method: &Method| match method.operation() {
-        Operation::Backup => states.allows(Operation::LeaderlessBackup),
+        Operation::Backup => states.allows(Operation::StaleBackup),
         operation => states.allows(operation),
     };
     let methods = Method::ALL.iter().copied();
@@ -77,7 +77,9 @@ fn assert_calls_without_a_quorum(member: &mut Server, states: MemberStates) {
 
 fn backup_error(member: &Server) -> (i32, String) {
     member.with_channel(async |channel| {
-        let reply = channel.unary(etcd::SNAPSHOT, Default::default(), &[]).await;
+        let reply = channel
+            .unary(etcd::SNAPSHOT, Default::default(), &[("ringd-allow-stale", "true")])
+            .await;
         (reply.status.code, reply.status.message)
     })
 }

@@ -68,7 +68,8 @@ fn members_with_certificates_replace_each_other() {
 fn members_move_from_http_to_https_one_by_one() {
     let authority = CertificateAuthority::new("peers");
     let files = TlsFiles::of(&authority, &authority.certify("member"));
-    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &as_args(&files.for_peers()));
+    // The CA alone makes certificates mandatory, and unlike --peer-client-cert-auth needs no https URL.
+    let mut cluster = Cluster::unstarted(&[Program::subject(); 3], &as_args(&files.for_peers()[..3]));
     set_peer_urls(&mut cluster, &[("http://127.0.0.1:PORT", "http://127.0.0.1:PORT"); 3]);
     cluster.spawn_all();
     cluster.wait();

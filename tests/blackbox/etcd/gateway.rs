@@ -29,8 +29,10 @@ struct ComparedServers {
 
 impl ComparedServers {
     fn start(arguments: &[&str]) -> Self {
+        // That is etcd's default, which a later flag replaces.
+        let flags = [&["--cors=*"], arguments].concat();
         Self {
-            subject: Server::start(Program::subject(), arguments),
+            subject: Server::start(Program::subject(), &flags),
             reference: Server::reference(arguments),
         }
     }
@@ -311,7 +313,22 @@ fn large_responses_match_etcd() {
 fn cors_and_host_whitelist_match_etcd() {
     let pair = ComparedServers::start(&["--cors=http://a:1,https://b:2", "--host-whitelist=x,::1,127.0.0.1"]);
     let mut allowed = Vec::new();
-    for origin in ["http://a:1", "https://b:2", "http://a", "http://a:12", "*", "null", ""] {
+    for origin in ["http://a", "http://a:12", "*", "null", ""] {
+        for line in ["OPTIONS /version", "GET /version", "POST /v3/kv/range"] {
+            let request = format!("{line} HTTP/1.1\r\nHost: x\r\nOrigin: {origin}\r\nConnection: close\r\n\r\n");
+            let [ours, theirs] =
+                [&pair.subject, &pair.reference].map(|server| send_raw(&server.address(), "GET", request.as_bytes()));
+            // etcd serves the request, and only keeps the page from reading the response.
+            assert!(
+                ours.status == 403 || Program::subject() == Program::Reference,
+                "{line} from {origin}"
+            );
+            for response in [ours, theirs] {
+                assert_eq!(response.field("access-control-allow-origin"), None);
+            }
+        }
+    }
+    for origin in ["http://a:1", "https://b:2"] {
         let field = format!("Origin: {origin}\r\n");
         for method in ["OPTIONS", "GET"] {
             let response = pair.send(method, "/version", &field, "");

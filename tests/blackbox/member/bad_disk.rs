@@ -182,6 +182,10 @@ fn unreadable_page_fails_only_its_request() {
     block_on(async {
         let flag = format!("--wal-dir={}", log.path().join("wal").display());
         let (mut server, channel) = start_with_keys_on_disk(&mount.path(), &[&flag]).await;
+        // A later write would lengthen the device again, and the lost pages would read as zeros.
+        let is_pending = |metrics: String| metrics.contains("etcd_disk_backend_commit_duration_seconds_count 0");
+        let is_stored = async || !is_pending(server.http_body("/metrics").expect("the metrics"));
+        wait::until_async("the entries of the startup are checkpointed", is_stored).await;
         mount.truncate_device(1 << 20);
         for _ in 0..2 {
             let status = get(&channel, "77").await.expect_err("the device is truncated");
@@ -267,7 +271,8 @@ fn failed_wal_write_is_fatal_and_logs_the_file() {
         });
         assert_eq!(server.wait_for_exit().code(), Some(1), "{writer}");
         let log = server.log();
-        let line = log.lines().find(|line| line.contains("(os error 27)"));
+        // A checkpoint may meet the limit first, which is not fatal.
+        let line = (log.lines()).find(|line| line.contains("(os error 27)") && line.contains("\"fatal\""));
         let line = line.unwrap_or_else(|| panic!("{writer}: the errno is not logged: {log}"));
         let wal = server.data_directory().join("member/wal");
         let names = |file: std::fs::DirEntry| line.contains(&file.path().display().to_string());

@@ -109,7 +109,7 @@ impl MultiListenerServer {
             .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
             .arg(format!("--listen-client-http-urls=http://127.0.0.1:{http}"))
             .arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"))
-            .arg("--listen-peer-urls=http://127.0.0.1:0")
+            .args(["--listen-peer-urls=http://127.0.0.1:0", "--cors=*"])
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -373,7 +373,7 @@ mod compared {
 
     #[test]
     fn endpoints_respond_as_etcd_does() {
-        let [ours, theirs] = [Program::Ringd, Program::Reference].map(|program| Server::start(program, &[]));
+        let [ours, theirs] = [Program::Ringd, Program::Reference].map(|program| Server::start(program, &["--cors=*"]));
         let targets = [
             "/version",
             "/health",

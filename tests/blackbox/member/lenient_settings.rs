@@ -51,7 +51,7 @@ fn merge_keys_give_the_same_name_as_in_etcd_and_top_level_tls_keys_warn() {
         let data = server.data_directory();
         let file = data.with_file_name("config.yaml");
         let text = format!(
-            "a: &a {{name: a}}\nb: &b {{name: b}}\n{lines}\nclient-cert-auth: true\ndata-dir: {}\n\
+            "a: &a {{name: a}}\nb: &b {{name: b}}\n{lines}\ncert-file: unused\ndata-dir: {}\n\
              listen-client-urls: http://{}\nlisten-peer-urls: http://{}\n",
             data.display(),
             server.address(),
@@ -66,7 +66,7 @@ fn merge_keys_give_the_same_name_as_in_etcd_and_top_level_tls_keys_warn() {
             listed.expect("the members")
         });
         assert_eq!(members.members[0].name, name);
-        assert!(server.log().contains("client-cert-auth: etcd ignores this key"));
+        assert!(server.log().contains("cert-file: etcd ignores this key"));
     }
 }
 

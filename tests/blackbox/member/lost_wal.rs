@@ -1,12 +1,16 @@
 //! A member whose WAL, or the end of it, is missing refuses to start, and explains how to recover.
 
 use crate::data_directory::contents;
+use crate::ringctl::{command, text};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use support::conversion::ringctl;
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
+use support::{etcd, wait};
 
-/// With this memory budget no checkpoint is due within a few puts, nor right after them.
+/// With this memory budget the size of a few puts makes no checkpoint due.
 const BUDGET: &str = "--memory-budget=2GiB";
 
 fn segments(server: &Server) -> Vec<PathBuf> {
@@ -48,6 +52,126 @@ fn last_segment_deleted_or_truncated_after_kill_is_refused() {
     fs::rename(&moved, &last).expect("the segment is back");
     server.restart();
     assert_eq!(server.put("key", "v"), revision + 1);
+}
+
+/// A sole member that was killed after 20 puts, of which its page file has none.
+struct KilledMember {
+    server: Server,
+    /// The start of the segment, which has all records.
+    records: Vec<u8>,
+    /// The record of the WAL's end before the last put. It is empty if the program keeps none.
+    earlier_end: Vec<u8>,
+}
+
+impl KilledMember {
+    fn new() -> KilledMember {
+        let mut server = Server::start(Program::Ringd, &[BUDGET]);
+        assert!(server.stop().success());
+        let page_file = fs::read(server.page_file()).expect("the page file");
+        server.restart();
+        let end_file = server.page_file().with_file_name("wal-end");
+        let read_end = || fs::read(&end_file).unwrap_or_default();
+        let mut earlier_end = Vec::new();
+        for number in 0..20 {
+            earlier_end = read_end();
+            server.put(&format!("key/{number:02}"), [b'v'; 1500]);
+            // A program without the record must fail the tests' own assertions, and so may run into this limit.
+            let _ = wait::try_within(std::time::Duration::from_secs(1), || read_end() != earlier_end);
+        }
+        server.kill();
+        fs::write(server.page_file(), page_file).expect("the checkpoints are undone");
+        let mut records = vec![0; 64 << 10];
+        let segment = fs::File::open(&segments(&server)[0]).expect("the segment");
+        segment.read_exact_at(&mut records, 0).expect("the records");
+        KilledMember {
+            server,
+            records,
+            earlier_end,
+        }
+    }
+
+    fn offset_of(&self, number: usize) -> usize {
+        let key = format!("key/{number:02}");
+        let found = self
+            .records
+            .windows(key.len())
+            .position(|bytes| bytes == key.as_bytes());
+        found.expect("the key")
+    }
+
+    /// Restores the segment, with zeros from `offset` on.
+    fn zero_from(&self, offset: usize) {
+        let mut bytes = self.records.clone();
+        bytes[offset..].fill(0);
+        let segment = fs::File::options().write(true).open(&segments(&self.server)[0]);
+        segment.expect("the segment").write_all_at(&bytes, 0).expect("a write");
+    }
+
+    fn count_after_restart(&mut self) -> i64 {
+        self.server.restart();
+        (self.server).with_channel(async |channel| channel.range(&etcd::count_prefix("key/")).await.count)
+    }
+}
+
+#[test]
+fn zeroed_end_is_refused_by_startup_and_by_the_offline_commands() {
+    let mut member = KilledMember::new();
+    let data = member.server.data_directory();
+    let [snapshot, backup] = ["converted.db", "salvaged.db"].map(|name| data.with_file_name(name));
+    let value_end = member.offset_of(9) + 1500;
+    let offsets = [
+        member.offset_of(10) + 100,
+        member.offset_of(10).next_multiple_of(4096),
+        member.offset_of(0),
+        member.offset_of(19).next_multiple_of(512),
+    ];
+    // One of the frames after a value ends a batch, and zeros from there on leave no invalid record.
+    let frame_ends = (value_end.next_multiple_of(8)..member.offset_of(10)).step_by(8);
+    for offset in offsets.into_iter().chain(frame_ends) {
+        member.zero_from(offset);
+        ProcessOutput::of(ringctl(&member.server, &["verify"])).expect(1, &["is corrupt"]);
+        let exited = ProcessOutput::of(member.server.command(Program::Ringd));
+        exited.expect(1, &["is corrupt", "ringctl salvage"]);
+        let salvaged = ProcessOutput::of(command(&["salvage", text(&data), text(&backup)]));
+        assert!(salvaged.output.contains("entries may be lost"), "{}", salvaged.output);
+        fs::remove_file(&backup).expect("a backup");
+    }
+    member.zero_from(offsets[0]);
+    let missing = ["the end of the WAL is missing"];
+    ProcessOutput::of(ringctl(&member.server, &["export", "--etcd-version=3.7"])).expect(1, &missing);
+    let page_file = member.server.page_file();
+    ProcessOutput::of(command(&["snapshot", "convert", text(&page_file), text(&snapshot)])).expect(1, &missing);
+    member.zero_from(member.records.len());
+    assert_eq!(member.count_after_restart(), 20);
+}
+
+#[test]
+fn truncated_segment_is_refused_even_after_its_length_is_restored() {
+    let member = KilledMember::new();
+    let segment = fs::File::options().write(true).open(&segments(&member.server)[0]);
+    let segment = segment.expect("the segment");
+    for length in [member.offset_of(10) as u64, 64_000_000] {
+        segment.set_len(length).expect("a new length");
+        ProcessOutput::of(ringctl(&member.server, &["verify"])).expect(1, &["is corrupt"]);
+        let exited = ProcessOutput::of(member.server.command(Program::Ringd));
+        exited.expect(1, &["is corrupt", "ringctl salvage"]);
+    }
+}
+
+/// A power failure in the last batch leaves the record of an earlier one, or an invalid record.
+#[test]
+fn torn_write_is_discarded_without_help() {
+    for is_record_valid in [true, false] {
+        let mut member = KilledMember::new();
+        member.zero_from(member.offset_of(19).next_multiple_of(512));
+        member
+            .earlier_end
+            .iter_mut()
+            .for_each(|byte| *byte *= u8::from(is_record_valid));
+        let end_file = member.server.page_file().with_file_name("wal-end");
+        fs::write(end_file, &member.earlier_end).expect("the earlier record");
+        assert_eq!(member.count_after_restart(), 19);
+    }
 }
 
 #[test]

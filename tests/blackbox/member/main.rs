@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod bad_disk;
+mod blocked_log;
 mod check_config;
 mod compression;
 mod connections;
@@ -15,6 +16,7 @@ mod diagnostics;
 mod disk_use;
 mod full_disk;
 mod grpc_health;
+mod holdings;
 mod hostile;
 mod http_endpoints;
 mod io_drivers;
@@ -38,7 +40,9 @@ mod metrics;
 mod moving_connections;
 mod old_versions;
 mod overload;
+mod pinned_space;
 mod program;
+mod protection;
 mod quota;
 mod quota_fit;
 mod reused_connections;
@@ -61,6 +65,8 @@ mod start_failures;
 mod stored_formats;
 mod stored_reads;
 mod synced_writes;
+mod system_calls;
+mod systemd_watchdog;
 mod thread_limit;
 mod tls_files;
 mod tls_handshakes;

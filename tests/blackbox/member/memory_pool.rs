@@ -247,7 +247,69 @@ fn range_delete_of_a_full_index_fits_the_container() {
 }
 
 #[test]
-fn range_delete_of_long_keys_copies_them_only_into_its_events() {
+fn deletion_of_most_long_keys_fits_a_halved_container_and_so_does_its_replay() {
+    for lease in [0, LEASE] {
+        let Some(cgroup) = MemoryCgroup::create(384 * MIB) else {
+            return;
+        };
+        let mut server = start(Some(&cgroup), &[]);
+        server.with_channel(async |channel| channel.grant_lease(LEASE, 9000).await);
+        let puts = (0..25_000).map(|number| etcd::leased_put(scattered_key(number, 4000), "", lease));
+        assert_eq!(put_all(&server, puts), 25_000);
+        await_values_in_pages(&server);
+        let before = limits(&server);
+        wait::until("the limit can be halved", || server.usage().resident_bytes < 190 * MIB);
+        cgroup.resize(192 * MIB);
+        wait::until("the budget shrinks", || limits(&server) != before);
+        match lease {
+            0 => server.call::<()>(etcd::DELETE_RANGE, &etcd::delete_prefix("k/")),
+            id => server.call::<()>(etcd::LEASE_REVOKE, &pb::LeaseRevokeRequest { id }),
+        }
+        server.kill();
+        let mut command = server.command(Program::Ringd);
+        cgroup.confine(&mut command);
+        server.spawn_command(command).expect("a process");
+        server.wait_until_healthy().expect("a healthy member");
+        let left: pb::RangeResponse = server.call(etcd::RANGE, &etcd::count_prefix("k/"));
+        assert_eq!(left.count, 0);
+        server.with_channel(async |channel| channel.compact(left.header.expect("a header").revision, true).await);
+    }
+}
+
+#[test]
+fn deleted_long_keys_reach_watchers_and_hashes_alike_from_memory_and_from_pages() {
+    const KEYS: usize = 600;
+    let mut server = start(None, &[]);
+    server.with_channel(async |channel| channel.grant_lease(LEASE, 9000).await);
+    let leased = || long_keys(0..KEYS).map(|put| pb::PutRequest { lease: LEASE, ..put });
+    assert_eq!(put_all(&server, leased()), KEYS);
+    let deleted: pb::DeleteRangeResponse = server.call(etcd::DELETE_RANGE, &etcd::delete_prefix("k/"));
+    let revision = deleted.header.expect("a header").revision;
+    let observe = |server: &Server| {
+        server.with_channel(async |channel| {
+            let hash = etcd::hash_at(&channel, revision).await.expect("a hash").hash;
+            let request = pb::WatchCreateRequest {
+                start_revision: revision,
+                prev_kv: true,
+                ..etcd::watch_range("k/", "k/01")
+            };
+            let mut watch = channel.watch(request).await;
+            assert!(watch.watch_response().await.created);
+            let mut events = watch.watch_response().await.events;
+            events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision == revision));
+            (hash, events)
+        })
+    };
+    let recent = observe(&server);
+    assert!(recent.1.len() > KEYS / 20 && recent.1.iter().all(|event| event.prev_kv.is_some()));
+    // The index, an event and the lease now own each key.
+    assert_eq!(put_all(&server, leased()), KEYS);
+    server.restart_cleanly();
+    assert!(observe(&server) == recent);
+}
+
+#[test]
+fn range_delete_of_long_keys_does_not_copy_them() {
     const KEYS: usize = 1000;
     const KEY_BYTES: usize = 65_000;
     let server = start(None, &["--memory-budget=128MiB"]);
@@ -259,7 +321,7 @@ fn range_delete_of_long_keys_copies_them_only_into_its_events() {
     let response: pb::DeleteRangeResponse = server.call(etcd::DELETE_RANGE, &etcd::delete_prefix("k/"));
     assert_eq!(response.deleted, KEYS as i64);
     let grown = server.usage().peak_resident_bytes.saturating_sub(before);
-    assert!(grown < (KEYS * KEY_BYTES / 3 * 4) as u64, "grew by {} MiB", grown / MIB);
+    assert!(grown < (KEYS * KEY_BYTES / 3) as u64, "grew by {} MiB", grown / MIB);
 }
 
 /// 0.3.0 held these keys in 61 % of the index's share.

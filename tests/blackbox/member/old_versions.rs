@@ -84,6 +84,10 @@ fn old_versions_leave_the_page_cache_and_are_still_read() {
         etcd::hash_at(&channel, 0).await.expect("a hash").hash
     });
     server.restart_cleanly();
+    // That checkpoint may move pages, which would then be read again.
+    wait::until("the first checkpoint", || {
+        !(server.metrics()).contains("etcd_disk_backend_commit_duration_seconds_count 0\n")
+    });
     server.with_channel(async |channel| {
         read_live(&channel).await;
         let live = (KEYS * value(0).len()) as f64;

@@ -48,8 +48,14 @@ fn every_flag_of_etcd_is_known_with_its_default() {
     for (name, default) in &etcds {
         let flag = FLAGS.iter().find(|flag| flag.name == name);
         let flag = flag.unwrap_or_else(|| panic!("--{name} is not known"));
-        // Go prints no default that is empty or zero.
-        if !default.is_empty() && !DERIVED.contains(&flag.name) {
+        if name == "cors" {
+            assert_eq!(
+                (flag.default, default.as_str()),
+                ("", "*"),
+                "only etcd admits all web pages"
+            );
+        } else if !default.is_empty() && !DERIVED.contains(&flag.name) {
+            // Go prints no default that is empty or zero.
             assert_eq!(as_go_prints(flag.default), default, "--{name}");
         }
     }

@@ -52,6 +52,8 @@ fn idle_member_rewrites_its_active_segment_and_meta_pages_and_survives_a_kill() 
         let revision = block_on(async {
             put(&server, 1, 10_000).await;
             let revision = put(&server, 2, 10_000).await;
+            // Otherwise the checkpoint of these puts could replace the meta page before the scrubber reads it.
+            server.channel().await.defragment().await;
             let segments = fs::read_dir(member.join("wal")).expect("a directory");
             let segments = segments.map(|entry| entry.expect("an entry").path());
             let path = match file {

@@ -149,12 +149,8 @@ fn data_directory_that_misses_a_member_by_a_level_is_reported() {
         }
         server.set_program(Program::Ringd);
         server.set_overrides(&[format!("--data-dir={}", data.parent().unwrap().display())]);
-        server.restart();
-        assert!(
-            server.log().contains(&format!("did you mean {remedy}?")),
-            "{}",
-            server.log()
-        );
+        ProcessOutput::of(server.command(Program::Ringd)).expect(2, &[&format!("did you mean {remedy}?")]);
+        assert!(!data.with_file_name("member").exists());
     }
 }
 

@@ -110,14 +110,17 @@ fn puts_succeed(parent: &Path, after_each: impl Fn(&str)) {
         let added = channel.call::<pb::AuthUserAddResponse>(etcd::USER_ADD, &user).await;
         added.expect("a user");
     });
-    let log = fs::read_to_string(log).expect("the log");
     // A worker remains if the kernel keeps the last one, or if a checkpoint created one just before the limit was set.
-    let noticed = log.matches("the kernel cancelled a disk operation").count();
-    assert!(noticed == 1 || !workers(limited.0.id()).is_empty(), "{log}");
+    wait::until("the log reports the cancellation once", || {
+        let log = fs::read_to_string(&log).expect("the log");
+        let noticed = log.matches("the kernel cancelled a disk operation").count();
+        (noticed == 1 || !workers(limited.0.id()).is_empty())
+            .then_some(())
+            .ok_or(log)
+    });
 }
 
-/// With direct I/O a WAL write that closely follows another needs no io_uring worker thread, so it succeeds at the
-/// thread limit. The kernel cancels only the sync that is linked to it.
+/// The kernel cancels both a direct WAL write and the sync that is linked to it.
 #[test]
 fn cancelled_linked_sync_is_noticed() {
     puts_succeed(&std::env::temp_dir(), |_| {});

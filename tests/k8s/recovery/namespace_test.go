@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"ringd.test/k8s/internal/ringctl"
@@ -135,6 +136,41 @@ func TestControlPlaneGetsDeletedNamespaceBackFromBackup(t *testing.T) {
 	// The controllers manage the restored objects.
 	p.kubectl("", "scale", "deployment/web", "--namespace=shop", "--replicas=4")
 	p.waitUntil("there is one more Pod", func() bool { return len(p.objects("shop")) == applicationObjects+1 })
+}
+
+// The apiserver disconnects a watcher that falls behind, which then resumes after the last revision that it saw. If Pods
+// shared that revision, the ReplicaSet's controller would never see the rest, and would replace them.
+func TestControlPlaneSeesEveryRestoredPodOfLargeDeployment(t *testing.T) {
+	const replicas = 40
+	p := startWithApplications(t)
+	p.kubectl("", "create", "namespace", "shop")
+	p.kubectl("", "create", "deployment", "web", "--namespace=shop", "--image=web", fmt.Sprint("--replicas=", replicas))
+	awaitReplicas := func(count int) {
+		p.waitUntil("the controllers count every Pod", func() bool {
+			counted := p.kubectl("", "get", "deployment/web", "--namespace=shop", "--output=jsonpath={.status.replicas}")
+			return counted == fmt.Sprint(count)
+		})
+	}
+	awaitReplicas(replicas)
+	shop := p.objects("shop")
+	p.kubectl("", "delete", "namespace", "shop")
+
+	t.Log(ringctl.Output(t, p.endpoint, "revert", "--namespace", "shop", "--yes"))
+	revisions := map[string]bool{}
+	for name, item := range p.objects("shop") {
+		if _, isRestored := shop[name]; isRestored && item.Kind == "Pod" {
+			revisions[item.Metadata.ResourceVersion] = true
+		}
+	}
+	assert.Equal(t, replicas, len(revisions), "distinct revisions of the restored Pods")
+
+	// Scaling makes the controller act on its cache. One more Pod appears only if that has all the restored ones.
+	p.kubectl("", "scale", "deployment/web", "--namespace=shop", fmt.Sprint("--replicas=", replicas+1))
+	awaitReplicas(replicas + 1)
+	time.Sleep(observation / 4)
+	now := p.objects("shop")
+	require.Equal(t, len(shop)+1, len(now), "objects in the namespace")
+	require.Subset(t, identities(now), identities(shop))
 }
 
 // No ringd takes part: etcd is the store, and etcdctl saves the snapshot.

@@ -177,14 +177,18 @@ fn members_join_and_leave_despite_a_disk_error_and_a_clock_jump() {
 
 #[test]
 fn rule_69_refusal_for_one_members_full_disk_is_detected() {
+    // The first puts exceed what the member has preallocated.
     assert_detected(Server(ImposesOwnLimit), "makes no progress", &[ShortLogs], &[
-        FillDisk(1), ExpectPuts(1, 15_000, 200), ExpectPuts(2, 15_000, 200),
+        FillDisk(1), ExpectPuts(1, 500_000, 200), ExpectPuts(2, 15_000, 200),
     ]);
 }
 
 #[test]
 fn quorum_with_full_disks_rejects_writes() {
-    assert_passes(&[ShortLogs, Deltas], &[FillDisk(1), FillDisk(2), Load(1), Until(|stats| stats.refused > 0)]);
+    // The load first has to use up what the members have preallocated.
+    assert_passes(&[ShortLogs, Deltas], &[
+        FillDisk(1), FillDisk(2), Load(1), Run(60_000), Until(|stats| stats.refused > 0),
+    ]);
 }
 
 #[test]
@@ -288,7 +292,9 @@ fn backup_from_a_member_without_its_log_is_detected() {
 #[test]
 fn vote_with_a_lost_log_is_detected() {
     assert_detected(Server(VotesWithLostLog), "a different one", &[Corruption], &[
-        Cut(1, 3), Write(1, 50),
+        // The writes that member 3 misses follow a checkpoint closely, so that only the WAL of member 2 has them.
+        Write(1, 50), StopLoad, Quiesce, Checkpoint(2),
+        Cut(1, 3), Write(1, 5),
         Crash(1), Crash(2), CorruptWal(2), Start(2), Run(8_000),
     ]);
 }

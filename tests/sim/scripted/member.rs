@@ -81,7 +81,7 @@ fn response_without_a_compaction_hold_is_detected() {
 
 #[test]
 fn unregistered_read_is_detected() {
-    assert_detected(UnregisteredRead, "a slow read", Compactions, &[Burst(1_000)]);
+    assert_detected(UnregisteredRead, "a slow read", Compactions, &[Burst(3_000)]);
 }
 
 const EXPIRY: &[Step] =

@@ -82,6 +82,7 @@ pub fn draw(random: &mut SeededRng, value_bytes_max: u64) -> BootOptions {
             tick: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             first_id: MEMBER_ID << 48,
+            started_at: Duration::ZERO,
             learners_max: 1,
             membership: Default::default(),
             strict_reconfiguration: true,

@@ -69,7 +69,7 @@ impl<'a> KeyVersionReader<'a> {
         let in_window = view
             .window
             .get(revision)
-            .map(|record| Bytes::copy_from_slice(record.stored()));
+            .map(|record| Bytes::copy_from_slice(record.stored_in(&mut Vec::new())));
         if revision.main > view.pages.fields().revision {
             return in_window.ok_or_else(|| format!("{revision:?} is neither in the window nor in the page store"));
         }
@@ -108,7 +108,7 @@ impl<'a> KeyVersionReader<'a> {
         }
         let later = view.window.scan(Revision::new(after.max(held) + 1, 0));
         found.extend(later.map(|record| {
-            let stored = Bytes::copy_from_slice(record.stored());
+            let stored = Bytes::copy_from_slice(record.stored_in(&mut Vec::new()));
             (record.revision, record.tombstone, stored)
         }));
         Ok(found)

@@ -22,7 +22,7 @@ use ringd_engine::log_core::boot;
 use ringd_engine::log_core::core::LogCore;
 use ringd_engine::log_core::mailbox::messages::{Reply, Request};
 use ringd_flow::limits::CALL_COST_BYTES;
-use ringd_flow::{BacklogShare, Backpressure, Flow, WatchPressure, WriteBacklog, WriteLimits};
+use ringd_flow::{BacklogShare, Backpressure, Flow, WatchPressure, WriteBacklog, WriteCost, WriteLimits};
 use ringd_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -331,7 +331,7 @@ impl OverloadRun {
                 id: token,
                 payload: payload.into(),
                 delta: None,
-                quota_bytes: bytes,
+                cost: WriteCost::storing(bytes),
                 deadline,
                 flow: Some(flow),
                 based_on: None,

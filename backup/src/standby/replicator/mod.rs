@@ -181,8 +181,7 @@ impl<'a, C: Connection> Replicator<'a, C> {
                 // The standby would keep users that the source no longer has, unnoticed.
                 Interruption::Failed(error) if denials == SOURCE_DENIALS_MAX => {
                     return Error::Refused(format!(
-                        "the source refuses the credentials ({error}); replication needs a user with the root role, \
-                         and until it resumes the standby keeps its present users"
+                        "the source refuses the credentials ({error}); replication needs a user with the root role"
                     ));
                 }
                 Interruption::Failed(error) if failures.is_due() => {

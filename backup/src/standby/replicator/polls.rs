@@ -33,7 +33,7 @@ impl<C: Connection> Replicator<'_, C> {
             let status = member.status(compact_revision).await?;
             compact_revision = status.compact_revision;
             self.outbox.note_compaction(compact_revision);
-            self.outbox.note_moment(started, status.revision);
+            self.outbox.note_moment(started, status.revision)?;
             sleep_until(started + STANDBY_POLL_INTERVAL).await;
         }
     }
@@ -110,7 +110,7 @@ impl<C: Connection> Replicator<'_, C> {
 
     /// Queues the member's users and roles. etcd returns the password hashes only in a snapshot.
     async fn copy_accounts(&self, member: &dyn Member, client: &C, auth: BackedUpAuthStatus) -> Result<()> {
-        let accounts = match client.call(AccountsExportRequest {}).await {
+        let accounts = match client.call(AccountsExportRequest::default()).await {
             Err(error) if error.code() == Code::Unimplemented && !auth.has_had_users() => Some(Default::default()),
             Err(error) if error.code() == Code::Unimplemented => {
                 Some(SnapshotMetadata::read(&member.snapshot().await?.await?).await?.accounts)

@@ -11,10 +11,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Lets the process take over another cluster's backup that is no longer written. It is a variable, because a chart's
-/// image may be too old for a flag.
-const ADOPT_VARIABLE: &str = "RINGCTL_ADOPT_ABANDONED_BACKUP";
-
 #[derive(clap::Args)]
 pub(crate) struct BackupRunArgs {
     /// How long each point in time stays restorable; 0 keeps everything
@@ -26,6 +22,9 @@ pub(crate) struct BackupRunArgs {
     /// ID of an earlier cluster at this URL, whose backup may be taken over and expire; can be repeated
     #[arg(long)]
     replaces_cluster: Vec<String>,
+    /// Take over another cluster's backup, if its newest timeline has this ID in `backup list`
+    #[arg(long)]
+    replaces_timeline: Option<String>,
     /// Time between full backups
     #[arg(long, default_value = "24h")]
     full_interval: String,
@@ -56,7 +55,7 @@ impl BackupRunArgs {
             retention: retention("retention", &self.retention)?,
             timeline_retention: retention("timeline-retention", &self.timeline_retention)?,
             replaced_clusters: cluster_ids(&self.replaces_cluster)?,
-            adopts_abandoned: adopts_abandoned()?,
+            replaced_timeline: self.replaces_timeline.clone(),
             recipients: Recipients::load(&self.recipient, &self.recipients_file)?,
             spool_directory: self.spool_dir.clone().unwrap_or_else(crate::temporary::directory),
             metrics_address: self.listen_metrics,
@@ -70,14 +69,6 @@ impl BackupRunArgs {
         let mut signals = StopSignals::install()?;
         Ok(ringd_backup::run::run(client, target, options, signals.received()).await?)
     }
-}
-
-fn adopts_abandoned() -> Result<bool> {
-    let Some(value) = std::env::var_os(ADOPT_VARIABLE).filter(|value| !value.is_empty()) else {
-        return Ok(false);
-    };
-    ringd_config::values::boolean(&value.to_string_lossy())
-        .map_err(|cause| Failure::bad_arguments(format!("invalid {ADOPT_VARIABLE}: {cause}")))
 }
 
 fn cluster_ids(lists: &[String]) -> Result<Vec<u64>> {

@@ -3,7 +3,7 @@
 use crate::online::connect::{Connector, Credentials};
 use crate::online::failure::{Failure, Result};
 
-/// A flag that is `None` leaves the global one in force.
+/// For the cluster at `--endpoints`, a flag that is `None` leaves the global one in force.
 #[derive(Default)]
 pub(crate) struct SideFlags {
     /// What the names of the flags begin with.
@@ -89,6 +89,11 @@ impl SideFlags {
         Err(Failure::bad_arguments(problem))
     }
 
+    /// Whether the source has a login or a client certificate of its own.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.user.is_some() || self.token.is_some() || self.cert.is_some()
+    }
+
     /// Replaces what the global flags have set.
     pub(super) fn apply(&self, connector: &mut Connector) -> Result {
         if let Some(cacert) = &self.cacert {
@@ -105,8 +110,9 @@ impl SideFlags {
             connector.credentials = Credentials::from_flags(user, password, &prompt)?;
         }
         if let Some(token) = &self.token {
-            connector.credentials = Credentials::Token(token.clone());
+            connector.credentials = Credentials::token(token);
         }
+        connector.bind_credentials_to_tls();
         Ok(())
     }
 }

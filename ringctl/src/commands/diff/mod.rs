@@ -1,8 +1,10 @@
 //! `diff`: the keys on which two sources differ.
 //!
-//! `operand` and `flags` describe a source, and `side` opens it at a fixed revision. The two are then merged in key
-//! order, and `report` prints each difference as it is found. Nothing here writes to a source.
+//! `operand` and `flags` describe a source, `access` chooses its credentials, and `side` opens it at a fixed revision.
+//! The two are then merged in key order, and `report` prints each difference as it is found. Nothing here writes to a
+//! source.
 
+mod access;
 mod flags;
 mod operand;
 mod report;
@@ -98,7 +100,7 @@ impl Diff {
         drop(progress);
         report.end();
         terminal::write(&report.text)?;
-        self.summarize(&a, &b, &report.counts);
+        self.summarize(&a, &b, &report.counts)?;
         Ok(report.counts)
     }
 
@@ -135,7 +137,7 @@ impl Diff {
         Ok(parts.into_iter().collect())
     }
 
-    fn summarize(&self, a: &OpenSide, b: &OpenSide, counts: &Counts) {
+    fn summarize(&self, a: &OpenSide, b: &OpenSide, counts: &Counts) -> Result {
         stderr_line!(
             "From {} at revision {} to {} at revision {}: {} added, {} removed, {} changed, {} equal",
             a.name,
@@ -149,8 +151,10 @@ impl Diff {
         );
         let is_narrowed = !self.prefix.is_empty() || !self.namespace.is_empty();
         if is_narrowed && counts.differences() + counts.equal == 0 {
-            stderr_line!("Warning: neither source has a selected key; check --prefix, --namespace and --etcd-prefix");
+            let message = "neither source has a selected key; check --prefix, --namespace and --etcd-prefix";
+            return Err(Failure::error(message));
         }
+        Ok(())
     }
 }
 

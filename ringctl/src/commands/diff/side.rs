@@ -1,9 +1,9 @@
 //! Opens `diff`'s two sources, and fixes their revisions.
 
+use super::access::connector_for;
 use super::flags::SideFlags;
 use super::operand::{Operand, Place};
 use crate::offline::data_file::is_data_file;
-use crate::online::connect::Connector;
 use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::source::limits::RESPONSE_BYTES_MAX;
@@ -115,9 +115,8 @@ impl Opener<'_> {
         let [a, b] = sides;
         let stored = |side: &Side| self.open_stored(side).map_err(|failure| side.blame(failure));
         let (stored_a, stored_b) = (stored(a)?, stored(b)?);
-        let mut connector = None;
-        let source_a = self.or_connect(a, stored_a, &mut connector).await?;
-        let source_b = self.or_connect(b, stored_b, &mut connector).await?;
+        let source_a = self.or_connect(a, stored_a).await?;
+        let source_b = self.or_connect(b, stored_b).await?;
         let mut open = [self.index(a, source_a).await?, self.index(b, source_b).await?];
         let header_a = self.fix_revision(a, &mut open[0]).await?;
         let header_b = self.fix_revision(b, &mut open[1]).await?;
@@ -127,7 +126,8 @@ impl Opener<'_> {
             && sides.iter().all(is_latest)
         {
             if sides.iter().all(Side::is_member) && first.member_id == second.member_id {
-                stderr_line!("Warning: A and B both answer as member {:x}", first.member_id);
+                let id = first.member_id;
+                return Err(Failure::error(format!("A and B both answer as member {id:x}")));
             }
             let behind = usize::from(second.revision < first.revision);
             let caught_up = self.catch_up(&sides[behind], &mut open[behind], first.revision.max(second.revision));
@@ -154,20 +154,11 @@ impl Opener<'_> {
         })))
     }
 
-    /// `global` keeps the connector of the global flags, so that their password is asked for once.
-    async fn or_connect(&self, side: &Side, stored: Option<Source>, global: &mut Option<Connector>) -> Result<Source> {
+    async fn or_connect(&self, side: &Side, stored: Option<Source>) -> Result<Source> {
         if let Some(source) = stored {
             return Ok(source);
         }
-        let mut connector = match global {
-            Some(connector) => connector.clone(),
-            None => global.insert(self.invocation.connector()?.0).clone(),
-        };
-        match &side.operand.place {
-            Place::Cluster(endpoints) => connector.endpoints = endpoints.clone(),
-            Place::Member(endpoint) => connector = connector.to(endpoint),
-            Place::DefaultCluster | Place::Stored(_) => {}
-        }
+        let (mut connector, is_withheld) = connector_for(&side.operand.place, &self.invocation.connector()?.0).await;
         if connector.globals.max_recv_bytes <= 0 {
             connector.globals.max_recv_bytes = RESPONSE_BYTES_MAX.max(connector.globals.max_request_bytes);
         }
@@ -178,7 +169,16 @@ impl Opener<'_> {
             self.probe(side, &client).await?;
             Ok::<_, Failure>(Source::Cluster(client))
         };
-        connect.await.map_err(|failure| side.blame(failure))
+        connect.await.map_err(|mut failure| {
+            if is_withheld && !side.flags.has_credentials() {
+                failure.message += &format!(
+                    "; the global credentials are only for the cluster at --endpoints, so add this source there, or \
+                     pass --{0}-user or --{0}-cert",
+                    side.flags.letter
+                );
+            }
+            side.blame(failure)
+        })
     }
 
     /// Checks the revision with the cheapest read that the permission for the selection allows.

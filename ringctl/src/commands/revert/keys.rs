@@ -13,6 +13,7 @@ use ringd_backup::KeySelection;
 use ringd_backup::revert::{CurrentKeys, KeyChange, LeasePolicy, Listing, RevertOutcome, RevertPlan, RevertWriter};
 use ringd_config::input::prefix_list;
 use std::ffi::OsString;
+use std::num::NonZeroU32;
 use std::os::unix::ffi::OsStrExt;
 
 /// With `checked`, objects that the apiserver of that registry may be unable to decode are left out.
@@ -21,6 +22,7 @@ pub(super) async fn run(
     (prefixes, keys): (&[OsString], &[OsString]),
     leases: LeasePolicy,
     checked: Option<Registry>,
+    rate: NonZeroU32,
     reporter: Reporter,
 ) -> Result {
     let parts = || {
@@ -69,6 +71,7 @@ pub(super) async fn run(
         changes: plan.changes.iter().collect(),
         skipped: &plan.skipped,
         notes,
+        doubts_origin: past.doubts_origin.get(),
         omitted: doubts
             .keys()
             .map(|key| (key, Omission::Undecodable.describe()))
@@ -77,7 +80,7 @@ pub(super) async fn run(
     let mut problems = Vec::new();
     if reporter.propose(&shown).await? {
         let revisions = (revision, current.revision);
-        problems = write(past, &selection, &plan.into_writes(&current), revisions).await?;
+        problems = write(past, &selection, &plan.into_writes(&current), revisions, rate).await?;
     }
     if !doubts.is_empty() && !reporter.is_dry_run {
         problems.push(format!("objects that were not restored: {}", doubts.len()));
@@ -137,10 +140,11 @@ async fn write(
     selection: &KeySelection,
     changes: &[KeyChange],
     (revision, planned_at): (i64, i64),
+    rate: NonZeroU32,
 ) -> Result<Vec<String>> {
     let mut outcome = RevertOutcome::default();
     let written = async {
-        let mut writer = RevertWriter::open(&past.client, selection, planned_at).await?;
+        let mut writer = RevertWriter::open(&past.client, selection, planned_at, rate).await?;
         let progress = Activity::fraction("writing");
         writer
             .write(changes, &mut outcome, &|done, total| progress.report(done, total))

@@ -24,13 +24,15 @@ use report::Reporter;
 use ringd_backup::restore::RestorePoint;
 use ringd_backup::revert::LeasePolicy;
 use ringd_client::Client;
+use std::cell::Cell;
 use std::ffi::OsString;
+use std::num::NonZeroU32;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 #[derive(clap::Args)]
 pub(crate) struct Revert {
-    /// Revert the keys with this prefix, in which * matches within one level; '' is all keys; can be repeated
+    /// Revert the keys with this prefix, in which * matches within one level; '*' is all keys; can be repeated
     #[arg(long)]
     prefix: Vec<OsString>,
     /// Revert exactly this key; can be repeated. --key is the same, except for the private key file of --cert
@@ -45,6 +47,9 @@ pub(crate) struct Revert {
     /// Time that Kubernetes' controllers get to see each stage of --namespace
     #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
     stage_pause: Duration,
+    /// Maximum number of keys written per second, so that watchers can follow
+    #[arg(long, default_value = "200")]
+    rate: NonZeroU32,
     #[command(flatten)]
     source: SourceFlags,
     /// Also revert keys that have or had a lease, such as locks
@@ -56,7 +61,7 @@ pub(crate) struct Revert {
     /// Also write Kubernetes objects whose encryption key or version the apiserver may no longer have
     #[arg(long)]
     allow_undecodable: bool,
-    /// Do not ask if the file of --from may be of another cluster
+    /// Do not ask if the file or backup of --from may be of another cluster
     #[arg(long)]
     allow_other_cluster: bool,
     /// List all changes, and make none; with -w yaml, print the values too
@@ -86,13 +91,14 @@ impl Revert {
             is_dry_run: self.dry_run,
             is_yaml: self.dry_run && printer.format == Format::Yaml,
             is_confirmed: self.yes,
-            doubts_origin: self.warn_of_origin(&client, &source).await? && !self.allow_other_cluster,
+            allows_other_cluster: self.allow_other_cluster,
         };
         let leases = LeasePolicy {
             includes_leased: self.include_leased,
             detaches_expired: self.detach_expired,
         };
         let past = Past {
+            doubts_origin: Cell::new(self.warn_of_origin(&client, &source).await?),
             client,
             source,
             point,
@@ -100,7 +106,8 @@ impl Revert {
         };
         let Some(namespace) = namespace else {
             let checked = (!self.allow_undecodable).then(|| Registry::new(&self.etcd_prefix));
-            return keys::run(&past, (&self.prefix, &self.exact_key), leases, checked, reporter).await;
+            let selected = (&self.prefix[..], &self.exact_key[..]);
+            return keys::run(&past, selected, leases, checked, self.rate, reporter).await;
         };
         let revert = NamespaceRevert {
             namespace,
@@ -108,6 +115,7 @@ impl Revert {
             leases,
             allows_undecodable: self.allow_undecodable,
             stage_pause: self.stage_pause,
+            rate: self.rate,
             reporter,
         };
         revert.run().await
@@ -129,6 +137,10 @@ impl Revert {
         let problem = match &self.namespace {
             None if !has_keys => "--prefix, --key or --namespace is required".to_string(),
             None if self.exact_key.iter().any(|key| key.is_empty()) => "--key is empty".to_string(),
+            // A script's variable may be unset, and nobody reads its plan.
+            None if self.yes && self.prefix.iter().any(|prefix| prefix.is_empty()) => {
+                "--prefix is empty; to revert all keys without a confirmation, pass --prefix '*'".to_string()
+            }
             None => return Ok(None),
             Some(_) if has_keys => "--namespace cannot be combined with --prefix or --key".to_string(),
             // A negative duration is parsed as zero.

@@ -21,6 +21,7 @@ use ringd_client::proto::compare::CompareResult;
 use ringd_client::proto::{Compare, DeleteRangeRequest, RangeRequest, TxnRequest};
 use ringd_proto::keys::printable;
 use std::collections::HashSet;
+use std::num::NonZeroU32;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -35,6 +36,7 @@ pub(crate) struct NamespaceRevert {
     pub leases: LeasePolicy,
     pub allows_undecodable: bool,
     pub stage_pause: Duration,
+    pub rate: NonZeroU32,
     pub reporter: Reporter,
 }
 
@@ -253,6 +255,7 @@ impl NamespaceRevert {
             omitted: omitted.map(|(key, omission)| (key, omission.describe())).collect(),
             skipped: &plan.skipped,
             notes,
+            doubts_origin: self.past.doubts_origin.get(),
         };
         self.reporter.propose(&shown).await
     }
@@ -326,7 +329,7 @@ impl NamespaceRevert {
     /// Returns the keys of the objects that were written, but are gone one pause after the last stage.
     async fn write_stages(&self, stages: Vec<Stage>, planned_at: i64, progress: &mut Progress) -> Result<Vec<Bytes>> {
         let (client, keys, count) = (&self.past.client, self.namespace.keys(), stages.len());
-        let mut writer = RevertWriter::open(client, &keys, planned_at).await?;
+        let mut writer = RevertWriter::open(client, &keys, planned_at, self.rate).await?;
         for (number, stage) in (1..).zip(stages) {
             let size: usize = stage.iter().map(Vec::len).sum();
             terminal::write_line(format!("Stage {number} of {count}, keys: {size}"))?;

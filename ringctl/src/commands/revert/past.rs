@@ -7,6 +7,7 @@ use ringd_backup::KeySelection;
 use ringd_backup::restore::{RestoreOutcome, RestorePoint};
 use ringd_backup::revert::{CurrentKeys, Listing};
 use ringd_client::Client;
+use std::cell::Cell;
 
 /// A moment in a source, and the cluster that is to go back to it.
 pub(crate) struct Past {
@@ -15,6 +16,8 @@ pub(crate) struct Past {
     pub point: RestorePoint,
     /// For the hints that name another revert from this source.
     pub command: RevertCommand,
+    /// Whether the source may be of another cluster. For a backup that is known once a moment has been read.
+    pub doubts_origin: Cell<bool>,
 }
 
 impl Past {
@@ -35,13 +38,13 @@ impl Past {
         self.source.read_keys(keys, self.point).await
     }
 
-    /// Warns if the backup is of another cluster. That is intended after a restore, and otherwise a wrong URL or
-    /// endpoint.
+    /// A backup of another cluster is intended after a restore, and otherwise means a wrong URL or endpoint.
     fn check_cluster(&self, restored: &RestoreOutcome) {
         if let Some((stored, id)) = restored.cluster_id.zip(self.command.target.id())
             && stored != id
         {
             stderr_line!("Warning: the backup is of cluster {stored:x}, but the endpoints belong to cluster {id:x}");
+            self.doubts_origin.set(true);
         }
     }
 }

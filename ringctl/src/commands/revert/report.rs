@@ -16,8 +16,8 @@ pub(crate) struct Reporter {
     pub is_yaml: bool,
     /// Whether `--yes` has answered the question.
     pub is_confirmed: bool,
-    /// Whether the source may be of another cluster. `--yes` does not answer that, because scripts always pass it.
-    pub doubts_origin: bool,
+    /// Whether the source may be used despite doubts. `--yes` does not say so, because scripts always pass it.
+    pub allows_other_cluster: bool,
 }
 
 pub(crate) struct PlanReport<'a> {
@@ -32,6 +32,8 @@ pub(crate) struct PlanReport<'a> {
     pub skipped: &'a [(Bytes, SkipReason)],
     /// Lines that are always shown.
     pub notes: Vec<String>,
+    /// Whether the source may be of another cluster.
+    pub doubts_origin: bool,
 }
 
 impl Reporter {
@@ -48,11 +50,11 @@ impl Reporter {
         if self.is_dry_run || plan.changes.is_empty() {
             return Ok(false);
         }
-        if self.doubts_origin {
-            let question = "The file may be of another cluster. Apply these changes anyway?";
+        if plan.doubts_origin && !self.allows_other_cluster {
+            let question = "The source may be of another cluster. Apply these changes anyway?";
             if self.is_confirmed || self.cluster.confirm(question).await.is_err() {
                 return Err(Failure::error(
-                    "nothing was changed, because the file may be of another cluster; if it is the right one, pass \
+                    "nothing was changed, because the source may be of another cluster; if it is the right one, pass \
                      --allow-other-cluster",
                 ));
             }

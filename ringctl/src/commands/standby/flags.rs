@@ -13,9 +13,6 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// The default of `--bump-revision`: two days of 5 000 writes a second.
-const BUMP_DEFAULT: i64 = 1_000_000_000;
-
 #[derive(clap::Args)]
 pub(crate) struct DestinationFlags {
     /// Endpoints of the destination cluster, separated by commas; --endpoints names the source
@@ -74,8 +71,8 @@ impl DestinationFlags {
 
     fn clusters_of(&self, source: Client, destination: Client) -> Clusters {
         Clusters {
-            source,
-            destination,
+            source: source.with_allow_stale(true),
+            destination: destination.with_allow_stale(true),
             spool_directory: self.spool_dir.clone().unwrap_or_else(crate::temporary::directory),
         }
     }
@@ -130,16 +127,15 @@ pub(super) fn describe(prefixes: &[Bytes]) -> String {
     }
 }
 
-/// The value of `--bump-revision`, or its default.
-pub(super) fn bump(value: Option<i64>) -> Result<i64> {
-    match value {
-        None => Ok(BUMP_DEFAULT),
-        Some(bump) if (1..=STANDBY_NUMBER_MAX / 2).contains(&bump) => Ok(bump),
-        Some(bump) => Err(Failure::bad_arguments(format!(
-            "invalid --bump-revision {bump}: it must be from 1 to {}",
-            STANDBY_NUMBER_MAX / 2
-        ))),
+/// Validates the value of `--bump-revision`.
+pub(super) fn check_bump(bump: i64) -> Result<i64> {
+    if (1..=STANDBY_NUMBER_MAX / 2).contains(&bump) {
+        return Ok(bump);
     }
+    Err(Failure::bad_arguments(format!(
+        "invalid --bump-revision {bump}: it must be from 1 to {}",
+        STANDBY_NUMBER_MAX / 2
+    )))
 }
 
 pub(super) fn check_no_operands(invocation: &Invocation, command: &str) -> Result {

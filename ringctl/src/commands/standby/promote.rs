@@ -8,14 +8,22 @@ use crate::online::terminal;
 use ringd_backup::standby::{self, RoleStatus};
 use ringd_client::proto::AlarmMember;
 use ringd_client::{Bytes, Client};
+use ringd_engine::log_core::recovery_bump;
 use std::ffi::OsString;
+use std::time::{Duration, Instant, SystemTime};
+
+/// A replicator that reaches its source sends a batch every second, so this silence shows that it does not.
+const REPLICATOR_SILENCE: Duration = Duration::from_millis(2500);
+/// Within this time a replicator notices even a source that has vanished without closing its connections.
+const SOURCE_LOSS_WAIT: Duration = Duration::from_secs(10);
+const REPLICATOR_POLL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
 pub(crate) struct Promote {
     /// On a source: remove the fence of these prefixes. On a standby: fail unless they are the replicated ones
     #[arg(long)]
     prefix: Vec<OsString>,
-    /// Add this to the revision; it must exceed the writes that the other cluster may have taken (default 1000000000)
+    /// Add this to the revision, instead of raising that above any that a client can have seen
     #[arg(long)]
     bump_revision: Option<i64>,
     /// Do not ask for confirmation
@@ -26,7 +34,8 @@ pub(crate) struct Promote {
 impl Promote {
     pub(crate) async fn run(&self, invocation: &Invocation) -> Result {
         flags::check_no_operands(invocation, "promote")?;
-        let (prefixes, bump) = (flags::prefixes(&self.prefix)?, flags::bump(self.bump_revision)?);
+        let prefixes = flags::prefixes(&self.prefix)?;
+        let bump = self.bump_revision.map(flags::check_bump).transpose()?;
         let (client, _) = invocation.connect().await?;
         let status = RoleStatus::read(&client).await?;
         let target = invocation.target(&client).await?;
@@ -54,8 +63,12 @@ impl Promote {
             );
             target.confirm(&question).await?;
         }
+        check_source_is_gone(&client, &status).await?;
         // They are only for a warning.
         let alarms = client.maintenance().alarms().await.unwrap_or_default().alarms;
+        // The other cluster may have been restored meanwhile, so no fixed amount is enough.
+        let unix_time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let bump = bump.unwrap_or_else(|| recovery_bump(status.revision, unix_time));
         let last = standby::promote(&client, status.state.epoch, bump).await?;
         terminal::write_line(format!(
             "The cluster is open. Its last revision was {last}; it continues at {}, where it is compacted",
@@ -84,6 +97,29 @@ impl Promote {
         standby::unfence(client, status.state.epoch, fence.destination_id).await?;
         terminal::write_line(format!("The cluster accepts writes to {keys} again"))
     }
+}
+
+/// Fails if a replicator still reaches the source, which would then take writes beside the promoted cluster.
+async fn check_source_is_gone(client: &Client, first: &RoleStatus) -> Result {
+    let sequence = |status: &RoleStatus| status.state.source.as_ref().map(|source| source.sequence);
+    let started_at = Instant::now();
+    let mut heard_at = started_at;
+    let mut status = first.clone();
+    while !status.is_stale && sequence(&status).is_some() && heard_at.elapsed() < REPLICATOR_SILENCE {
+        if heard_at > started_at + SOURCE_LOSS_WAIT {
+            return Err(Failure::error(
+                "the source is running, and would take writes beside this cluster; run `ringctl switchover`, or stop \
+                 the replicator if you want two separate clusters",
+            ));
+        }
+        tokio::time::sleep(REPLICATOR_POLL).await;
+        let next = RoleStatus::read(client).await?;
+        if sequence(&next) != sequence(&status) {
+            heard_at = Instant::now();
+        }
+        status = next;
+    }
+    Ok(())
 }
 
 /// Prints which writes a promoted cluster still refuses.

@@ -43,7 +43,10 @@ impl Replicate {
         log::enable(tracing::Level::INFO);
         let mut signals = StopSignals::install()?;
         let replicate = async {
-            check_source(&clusters.source).await?;
+            if let Err(failure) = check_source(&clusters.source).await {
+                standby::protect(&clusters, None, false).await;
+                return Err(failure);
+            }
             Ok(standby::replicate(&clusters, &prefixes, self.listen_metrics).await?)
         };
         tokio::select! {
@@ -67,6 +70,9 @@ fn print_status(status: &RoleStatus, alarm_fences: &[u64]) -> Result {
         None => "open".to_string(),
     };
     terminal::write_line(format!("Cluster {id:x} is {role}, at revision {revision}"))?;
+    if status.is_stale && status.state.source.as_ref().is_some_and(|source| !source.is_copying) {
+        terminal::write_line("It is not following its source, and refuses linearizable reads")?;
+    }
     for id in alarm_fences {
         terminal::write_line(format!(
             "Fenced for cluster {id:x} by an alarm, which `alarm disarm` removes"

@@ -14,6 +14,9 @@ const ALARM_NOTE: &str = "The source is etcd or an older ringd, so a CORRUPT ala
     the members' health checks, and `alarm disarm` removes it: stop the source for good afterwards, and do not \
     change its users meanwhile. Before the fence, an etcd member also pauses its writes while it hashes its store.";
 
+/// The default of `--bump-revision`: two days of 5 000 writes a second.
+const BUMP_DEFAULT: i64 = 1_000_000_000;
+
 #[derive(clap::Args)]
 pub(crate) struct SwitchoverArgs {
     #[command(flatten)]
@@ -48,7 +51,7 @@ impl SwitchoverArgs {
     pub(crate) async fn run(&self, invocation: &Invocation) -> Result {
         flags::check_no_operands(invocation, "switchover")?;
         let (prefixes, limit) = (flags::prefixes(&self.prefix)?, self.limit()?);
-        let bump = flags::bump(self.bump_revision)?;
+        let bump = flags::check_bump(self.bump_revision.unwrap_or(BUMP_DEFAULT))?;
         let clusters = self.destination.clusters(invocation).await?;
         log::enable(tracing::Level::WARN);
         let switchover = Switchover::inspect(&clusters).await?;

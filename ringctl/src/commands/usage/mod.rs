@@ -8,7 +8,7 @@ use crate::online::failure::{Failure, Result};
 use crate::online::invocation::Invocation;
 use crate::online::terminal;
 use crate::progress::Activity;
-use crate::source::{Detail, Keyspace, Prefix, Scan, Source, SourceFlags, USAGE};
+use crate::source::{Detail, Keyspace, Prefix, Scan, Source, SourceFlags, USAGE, current_member};
 use crate::table::size;
 use ringd_base::limits::PREFIX_DEPTH_MAX;
 use ringd_client::proto::{RangeRequest, StatusRequest, StatusResponse};
@@ -72,7 +72,13 @@ impl PrefixUsageArgs {
         let point = self.source.point.parse()?;
         let source = self.open(invocation).await?;
         let keyspace = match source.keyspace(point, &RangeRequest::prefix(""), Detail::Sizes).await? {
-            Keyspace::Cluster { client, .. } => Keyspace::serializable(&client),
+            Keyspace::Cluster { client, .. } => {
+                let probe = RangeRequest {
+                    count_only: true,
+                    ..RangeRequest::key(Prefix::covering(&prefix).key)
+                };
+                Keyspace::latest(&current_member(&client, &probe).await?)
+            }
             stored => stored,
         };
         let (report, quotas) = self.measure(invocation, &keyspace, request).await?;
@@ -205,7 +211,7 @@ async fn scan(
     request: &UsageRequest,
     pattern: Option<&PrefixPattern>,
 ) -> Result<UsageTree> {
-    let keyspace = Keyspace::serializable(client);
+    let keyspace = Keyspace::latest(client);
     let mut tally = totals(request)?;
     let progress = Activity::keys("reading");
     let mut measure = async |prefix: Bytes| -> Result {

@@ -319,6 +319,8 @@ impl Dashboard {
         let situation = Situation::of(&cluster_probe);
         let exam = Examination::run(&self.access, &cluster_probe, plan).await;
         let mut report = checks::run(&exam, self.skipped.clone(), false);
+        // The user has not asked to leave out the hashes.
+        report.is_partial = true;
         report.add_commands(&cluster_probe, globals);
         let time = page::time();
         let note = format!("<p class='empty'>As of {time}. Only the command <code>doctor</code> compares hashes.</p>");

@@ -15,18 +15,45 @@ use super::overview::Overview;
 use super::report::Report;
 use crate::online::failure::{Failure, Result, exit};
 use crate::online::load::{LoadReport, SortOrder};
+use crate::{output_file, temporary};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf, absolute};
 
 const FOLDER: &str = "ringd-bundle";
 
 pub(crate) struct Bundle<'a> {
     path: &'a Path,
-    file: File,
+    destination: Destination,
+}
+
+enum Destination {
+    /// A pipe or a device, such as the standard output.
+    Stream(File),
+    /// The path of a regular file, which is created anew.
+    File(PathBuf),
+}
+
+impl Destination {
+    fn of(path: &Path) -> io::Result<Destination> {
+        let path = match path.metadata() {
+            Ok(found) if !found.is_file() => return File::options().write(true).open(path).map(Destination::Stream),
+            // A link is followed, because it may be /dev/stdout.
+            Ok(_) => path.canonicalize()?,
+            Err(_) => absolute(path)?,
+        };
+        temporary::file_in(&path.with_file_name(""))?;
+        Ok(Destination::File(path))
+    }
+
+    fn open(&self) -> io::Result<File> {
+        match self {
+            Destination::Stream(stream) => stream.try_clone(),
+            Destination::File(path) => output_file::create_private(path),
+        }
+    }
 }
 
 fn failure(path: &Path, error: io::Error) -> Failure {
@@ -43,23 +70,15 @@ fn is_bundle(start: &[u8]) -> bool {
 }
 
 impl<'a> Bundle<'a> {
-    /// Opens the file, so that a wrong path fails before the examination. An earlier bundle stays until
-    /// there is a new one.
+    /// Checks the path, so that a wrong one fails before the examination. An earlier bundle stays until there is a new
+    /// one.
     pub(super) fn create(path: &'a Path) -> Result<Bundle<'a>> {
-        if crate::output_file::existing(path).is_some_and(|(start, _)| !is_bundle(&start)) {
+        if output_file::existing(path).is_some_and(|(start, _)| !is_bundle(&start)) {
             let cause = "it exists and is not a bundle; name another file";
             return Err(failure(path, io::Error::other(cause)));
         }
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path);
-        Ok(Bundle {
-            path,
-            file: file.map_err(|error| failure(path, error))?,
-        })
+        let destination = Destination::of(path).map_err(|error| failure(path, error))?;
+        Ok(Bundle { path, destination })
     }
 
     pub(super) fn write(&self, exam: &Examination, report: &Report, space: &Space) -> Result {
@@ -73,10 +92,7 @@ impl<'a> Bundle<'a> {
     }
 
     fn archive(&self, exam: &Examination, report: &Report, space: &Space) -> io::Result<()> {
-        if self.file.metadata()?.is_file() {
-            self.file.set_len(0)?;
-        }
-        let mut archive = tar::Builder::new(GzEncoder::new(&self.file, Compression::default()));
+        let mut archive = tar::Builder::new(GzEncoder::new(self.destination.open()?, Compression::default()));
         let mut add = |name: &str, content: &str| {
             let mut header = tar::Header::new_gnu();
             header.set_size(content.len() as u64);

@@ -86,6 +86,9 @@ impl Space {
 
 async fn measure(cluster_probe: &ClusterProbe, timeout: Duration) -> (Vec<PrefixUsage>, String) {
     match totals(cluster_probe, Instant::now() + timeout).await {
+        Ok((usage, note)) if measured_member(cluster_probe).is_some_and(|probe| probe.confirmation.is_err()) => {
+            (usage.prefixes, format!("Possibly outdated, without a quorum. {note}"))
+        }
         Ok((usage, note)) => (usage.prefixes, note),
         Err(cause) => (Vec::new(), format!("Not measured: {cause}")),
     }

@@ -108,7 +108,6 @@ const LARGE_HISTORY: Condition = Condition {
 };
 
 const REPAIRS: &str = "ringd_repairs_total";
-const SPARED: &str = "etcd stops its writes while it hashes its store; pass --scan-etcd at a quiet time";
 
 pub(super) fn hashes(exam: &Examination, outcome: &mut Outcome) {
     let hashes = &exam.hashes;
@@ -117,9 +116,13 @@ pub(super) fn hashes(exam: &Examination, outcome: &mut Outcome) {
             return Ok(None);
         }
         let id = seen.probe()?.id;
+        if let Some((own, highest)) = hashes.incomplete.get(&id) {
+            return Ok(Some(format!(
+                "ID {id:x} has applied the whole log, but is at revision {own}, and another member at {highest}"
+            )));
+        }
         let hash = match hashes.by_member.get(&id) {
             Some(hash) => hash.clone()?,
-            None if !hashes.spared.is_empty() => return Ok(None),
             None => return Err(Unknown::new("no other voter gives a hash to compare with")),
         };
         let known = || hashes.by_member.values().flatten();
@@ -133,9 +136,6 @@ pub(super) fn hashes(exam: &Examination, outcome: &mut Outcome) {
         Ok((equal < known().count())
             .then(|| format!("ID {id:x}, hash {hash} at revision {revision}, {side} a majority")))
     });
-    if !hashes.spared.is_empty() && exam.cluster_probe.voters().count() > 1 {
-        outcome.skip_part(format!("The hashes of etcd members were not compared: {SPARED}."));
-    }
     for member in &exam.cluster_probe.members {
         if (member.probe.as_ref()).is_ok_and(|probe| probe.metric("ringd_data_differs") == Some(1.0)) {
             outcome.add(DIFFERENCE_FOUND, format!("{}: ringd_data_differs is 1", member.name()));

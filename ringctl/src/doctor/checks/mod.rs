@@ -75,6 +75,7 @@ pub(super) fn run(exam: &Examination, skipped: Vec<&'static str>, is_strict: boo
             report.hidden.push(check);
         } else if outcome.is_partial {
             report.skipped.push(check);
+            report.is_partial = true;
         } else if outcome.found.is_empty() && outcome.gaps.is_empty() && !outcome.has_no_subject {
             report.passed.push(check);
         }

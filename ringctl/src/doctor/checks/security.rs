@@ -23,6 +23,12 @@ const OPEN_TO_CLIENTS: Condition = Condition {
            --trusted-ca-file. If a firewall protects it, pass --skip=client-port.",
     runbook: "docs/runbooks/open-port.md",
 };
+const OPEN_ROOT: Condition = Condition {
+    severity: Severity::Critical,
+    summary: "Root's password is empty: any client can log in as root",
+    cure: "Run `ringctl user passwd root` as the user root, whose present password is an empty line.",
+    runbook: "docs/runbooks/open-port.md",
+};
 const OPEN_TO_PEERS: Condition = Condition {
     severity: Severity::Warning,
     summary: "The peer port is open: whoever reaches it can act as a member",
@@ -79,6 +85,11 @@ pub(super) fn certificates(exam: &Examination, outcome: &mut Outcome) {
 
 pub(super) fn client_port(exam: &Examination, outcome: &mut Outcome) {
     if matches!(exam.has_authentication, Ok(true)) {
+        match &exam.is_root_open {
+            Ok(true) => outcome.add(OPEN_ROOT, "root has logged in with an empty password".to_string()),
+            Ok(false) => {}
+            Err(cause) => outcome.add_gap(cause),
+        }
         return outcome.require_quorum(exam);
     }
     outcome.each(exam, OPEN_TO_CLIENTS, |seen| {

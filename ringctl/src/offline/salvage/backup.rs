@@ -147,8 +147,10 @@ impl<'f> Backup<'f> {
             Ok(())
         })?;
         let window = state.window().view();
+        let mut encoded = Vec::new();
         for record in (window.scan(Revision::ZERO)).filter(|record| is_kept(record.key(), record.revision)) {
-            let fields = KeyValueView::decode(record.stored()).ok_or("apply has written an invalid record")?;
+            let fields =
+                KeyValueView::decode(record.stored_in(&mut encoded)).ok_or("apply has written an invalid record")?;
             add(record.revision, record.tombstone, fields)?;
         }
         marker

@@ -11,7 +11,9 @@ use ringd_state_machine::state::delta::DeltaDecoder;
 use ringd_state_machine::state::entry::decode_entry;
 use ringd_storage::limits::WAL_SEGMENT_READ_BYTES_MAX;
 use ringd_storage::pages::{Root, StateMachineMetadata};
-use ringd_storage::wal::{CORRUPT_SUFFIX, Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName};
+use ringd_storage::wal::{
+    CORRUPT_SUFFIX, DURABLE_END_FILE, DurableEnd, Entry, IncompleteWalError, Metadata, NewestSegmentFile, SegmentName,
+};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
@@ -98,7 +100,11 @@ impl Log {
         if last.is_truncated() {
             log.lost_end = Some("the last WAL segment is truncated".to_string());
         }
-        match NewestSegmentFile::open(&mut ReadOnlyDisk::open()?, snap, directory) {
+        let mut disk = ReadOnlyDisk::open()?;
+        if let Some(recorded) = DurableEnd::read(&mut disk, &snap.join(DURABLE_END_FILE)) {
+            log.check_end(&recorded, &last);
+        }
+        match NewestSegmentFile::open(&mut disk, snap, directory) {
             Err(error @ IncompleteWalError::Foreign { .. }) if last.is_key_confirmed => return Err(error.into()),
             Err(error @ IncompleteWalError::SegmentMissing { .. }) => log.lost_end = Some(error.to_string()),
             Err(error @ IncompleteWalError::HeadCorrupt { .. }) if last.end == 0 => {
@@ -107,6 +113,15 @@ impl Log {
             _ => {}
         }
         Ok(log)
+    }
+
+    /// Notes the entries that are missing before the `recorded` end. Lost votes do not concern a backup.
+    fn check_end(&mut self, recorded: &DurableEnd, last: &Segment) {
+        let last_index = self.known_last.max(self.last_entry());
+        if (last.end_with(recorded.state, last_index)).is_some_and(|found| recorded.is_lost_in(&found)) {
+            (self.lost_end)
+                .get_or_insert_with(|| format!("the WAL ends before entry {}, which was durable", recorded.last_index));
+        }
     }
 
     fn add_segment(&mut self, name: SegmentName, segment: &mut Segment) {

@@ -8,7 +8,7 @@ use ringd_storage::wal::raw::{
     BatchMarkerSecret, ChecksumRecordKind, FRAME_HEADER, FrameReadResult, RawRecord, RecordKind, claimed_length,
     find_mark, is_mark, read_frame,
 };
-use ringd_storage::wal::{Entry, HardState, Metadata, Snapshot};
+use ringd_storage::wal::{DurableEnd, Entry, HardState, Metadata, Snapshot};
 
 /// The bytes at the start of a frame that can precede its data: the lengths, the kind and the checksum.
 const FRAME_PREFIX_BYTES: usize = 24;
@@ -62,6 +62,17 @@ impl Segment {
     /// Whether the file ends where records may have followed. Only etcd truncates its segments.
     pub(super) fn is_truncated(&self) -> bool {
         self.end + FRAME_HEADER > self.bytes.len() && (self.key.is_some() || self.end < ALIGNMENT)
+    }
+
+    /// The end of a WAL whose last segment this is. `None` if the segment has no key.
+    pub(super) fn end_with(&self, state: HardState, last_index: u64) -> Option<DurableEnd> {
+        Some(DurableEnd {
+            key: self.key?,
+            sequence: self.sequence,
+            offset: self.end as u64,
+            state,
+            last_index,
+        })
     }
 
     pub(super) fn read(&mut self, mut visit: impl FnMut(usize, Item)) {

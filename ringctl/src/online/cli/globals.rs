@@ -75,6 +75,9 @@ pub(crate) struct GlobalFlags {
     /// Whether the command is one that etcdctl lacks.
     #[arg(skip)]
     pub is_own_command: bool,
+    /// Whether the program runs under the name `etcdctl`, where it keeps etcdctl's pitfalls.
+    #[arg(skip)]
+    pub is_etcdctl: bool,
 }
 
 impl GlobalFlags {

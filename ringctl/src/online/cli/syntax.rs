@@ -38,7 +38,7 @@ pub(crate) struct ScannedArgs<'a> {
     pub operands: PositionalArgs,
     pub wants_help: bool,
     /// Whether values may have spellings that Go refuses, which they may not under the name `etcdctl`.
-    is_lenient: bool,
+    pub(super) is_lenient: bool,
 }
 
 /// The type of a flag's value.
@@ -188,7 +188,12 @@ impl<'a> CommandPath<'a> {
             ..ScannedArgs::default()
         };
         let mut arguments = arguments.into_iter();
-        while let Some(argument) = arguments.next() {
+        while let Some(mut argument) = arguments.next() {
+            // A flag without a value can be the last word on a line of a script.
+            let is_bare_flag = argument.as_bytes().starts_with(b"-") && !argument.as_bytes().contains(&b'=');
+            if scanned.is_lenient && is_bare_flag && scanned.operands.separator.is_none() {
+                argument = without_carriage_return(&argument).into();
+            }
             match argument.as_bytes() {
                 _ if scanned.operands.separator.is_some() => scanned.operands.values.push(argument.into_vec().into()),
                 b"--" => scanned.operands.separator = Some(scanned.operands.values.len()),
@@ -272,6 +277,9 @@ impl<'a> CommandPath<'a> {
 impl<'a> ScannedArgs<'a> {
     /// Sets a flag. The last value wins, except that lists accumulate.
     pub(crate) fn set(&mut self, flag: &'a Arg, value: &OsStr) -> Result<(), String> {
+        // `--exact-key` is how a printed command names a key, whatever bytes that has.
+        let is_text = self.is_lenient && flag.get_long() != Some("exact-key");
+        let value = if is_text { without_carriage_return(value) } else { value };
         let flag_type = FlagType::of(flag);
         let normalized = flag_type.normalize(value).or_else(|cause| {
             let respelled = flag_type.respell(flag, value).filter(|_| self.is_lenient);
@@ -323,6 +331,11 @@ impl<'a> ScannedArgs<'a> {
     }
 }
 
+/// A shell leaves a carriage return at the end of each line that it reads from a file with CRLF.
+pub(crate) fn without_carriage_return(word: &OsStr) -> &OsStr {
+    OsStr::from_bytes(word.as_bytes().strip_suffix(b"\r").unwrap_or(word.as_bytes()))
+}
+
 fn invalid_value(flag: &str, value: &OsStr, cause: &str) -> String {
     format!(
         "invalid argument {} for \"{flag}\" flag: {cause}",
@@ -331,6 +344,13 @@ fn invalid_value(flag: &str, value: &OsStr, cause: &str) -> String {
 }
 
 impl PositionalArgs {
+    /// Applies [`without_carriage_return`] to each operand.
+    pub(crate) fn drop_carriage_returns(&mut self) {
+        for value in &mut self.values {
+            value.truncate(without_carriage_return(OsStr::from_bytes(value)).len());
+        }
+    }
+
     /// The operands as text, for commands that take no keys.
     pub(crate) fn texts(&self) -> Result<Vec<String>> {
         self.values.iter().map(|value| PositionalArgs::text(value)).collect()

@@ -3,7 +3,7 @@
 //! Normally all do. A line with `--expect-cluster` was printed for one cluster, and may be pasted into a shell that is
 //! set up for another. So its flags win, and it takes neither the addresses nor the credentials of that other cluster.
 
-use super::syntax::ScannedArgs;
+use super::syntax::{ScannedArgs, without_carriage_return};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
@@ -30,7 +30,15 @@ pub(super) fn variable_name(flag: &str) -> String {
 
 impl Variables {
     pub(crate) fn for_line(scanned: &ScannedArgs) -> Variables {
-        let all = std::env::vars_os().map(|(name, value)| (name.display().to_string(), value));
+        let all = std::env::vars_os().map(|(name, value)| {
+            let name = name.display().to_string();
+            if !scanned.is_lenient {
+                return (name, value);
+            }
+            // An environment file can also begin with a byte order mark.
+            let name = name.trim_start_matches('\u{feff}').to_string();
+            (name, without_carriage_return(&value).into())
+        });
         let mut variables = Variables(all.filter(|(name, _)| name.starts_with(PREFIX)).collect());
         if scanned.has("expect-cluster") {
             variables.yield_to(|flag| scanned.has(flag).then(|| scanned.values(flag).join(",")));

@@ -81,7 +81,7 @@ loading(main, new AbortController().signal, async () => {
   source = await api('source', {});
   fill(find('#source'),
     h('span', { title: source.name }, source.name),
-    h(source.is_live ? 'span.chip.live' : 'span.chip', {}, source.is_live ? 'live' : `revision ${source.revision}`));
+    h('span.chip', {}, source.is_live ? 'cluster' : `revision ${source.revision}`));
   addEventListener('hashchange', route);
   route();
 });

@@ -55,7 +55,6 @@ export async function request(name, parameters, signal) {
   const response = await fetch(withQuery(`api/${name}`, parameters), { signal }).catch(() => {
     throw { error: 'stopped' };
   });
-  document.body.classList.toggle('offline', response.status === 503);
   if (response.ok) return response;
   throw await response.json().catch(() => ({ error: 'stopped' }));
 }

@@ -21,7 +21,7 @@ function lines({ diff: text, is_cut: isCut }) {
 /** Shows nothing for a version that has no predecessor. */
 export function diff(change, reveal) {
   if (!('diff' in change)) {
-    return change.is_secret
+    return change.is_withheld
       && h('p.remark', {}, 'The changes may show a secret. ', h('button', { onclick: reveal }, 'Show them'));
   }
   const body = h('div');

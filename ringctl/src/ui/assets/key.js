@@ -74,7 +74,7 @@ function missing(key, revision, cause) {
     ' has the versions that are left.'));
 }
 
-/** The key whose secret was asked for. It is in no address, so that no link or reload reveals one. */
+/** The key whose value was asked for. It is in no address, so that no link or reload reveals one. */
 let revealed;
 addEventListener('hashchange', () => {
   if (new URLSearchParams(location.hash.split('?')[1]).get('key') !== revealed) revealed = undefined;
@@ -107,7 +107,7 @@ export function value(root, { key, revision, format }, signal) {
       tab([FORMATS[name], address('value', { key, revision, format: name }), name === shown]));
     const toolbar = h('div.toolbar', {},
       h('nav.choices', { 'aria-label': 'Formats' }, choices),
-      version.is_secret && h('button', { onclick: setRevealed() }, 'Hide'),
+      h('button', { onclick: setRevealed() }, 'Hide'),
       copyButton(() => text, version.content.next ? 'Copy what is shown' : 'Copy'));
     return version.size ? [toolbar, code, footer] : notice('The value is empty');
   };

@@ -2,6 +2,7 @@
 //! calls with `hasleader: true` in their metadata while there is no leader. The checks run in the order of etcd's
 //! `v3rpc/interceptor.go`. Also applies the table of states to calls (safety rules 30 and 52).
 
+use crate::api::core::call::table::CallState;
 use crate::api::error;
 use crate::api::method::Method;
 use crate::limits::LEADERLESS_ELECTIONS;
@@ -70,6 +71,12 @@ impl CallAdmission {
         self.states.is_out_of_service()
     }
 
+    /// The status that tells a client why this member does not serve it.
+    pub(crate) fn unavailability(&self) -> Status {
+        let refusal = self.states.check(Operation::Connect);
+        refusal.map_or_else(error::out_of_service, |()| error::not_ready())
+    }
+
     /// Whether the member's states have changed since [`Self::update_states`].
     #[inline]
     pub(crate) fn is_outdated(&self) -> bool {
@@ -96,16 +103,18 @@ impl CallAdmission {
 
     /// Whether the table of states allows, delays or refuses a call. `now` is the time since this serve core started.
     #[inline]
-    pub(crate) fn permit(&self, method: Method, now: Duration) -> Permit {
-        self.states.permit(self.operation(method, now))
+    pub(crate) fn permit(&self, call: &CallState, now: Duration) -> Permit {
+        self.states.permit(self.operation(call, now))
     }
 
     #[inline]
-    fn operation(&self, method: Method, now: Duration) -> Operation {
-        match method.operation() {
+    fn operation(&self, call: &CallState, now: Duration) -> Operation {
+        match call.method.operation() {
             // A member with a quorum would have found its leader by now.
-            Operation::Backup if self.raft_status.leader() == 0 && now >= self.election_timeout => {
-                Operation::LeaderlessBackup
+            Operation::Backup
+                if call.allows_stale && self.raft_status.leader() == 0 && now >= self.election_timeout =>
+            {
+                Operation::StaleBackup
             }
             operation => operation,
         }
@@ -113,10 +122,10 @@ impl CallAdmission {
 
     /// Fails if a state refuses the call. Clients do not retry after this status, which names the state.
     #[inline]
-    pub(crate) fn check_states(&self, method: Method, now: Duration) -> Result<Permit, Status> {
-        let permit = self.permit(method, now);
+    pub(crate) fn check_states(&self, call: &CallState, now: Duration) -> Result<Permit, Status> {
+        let permit = self.permit(call, now);
         if permit == Permit::Refused {
-            let refusal = self.states.check(self.operation(method, now));
+            let refusal = self.states.check(self.operation(call, now));
             refusal.map_err(|state| Status::new(Code::FailedPrecondition, format!("etcdserver: {state}")))?;
         }
         Ok(permit)

@@ -19,9 +19,10 @@ use ringd_runtime::reactor::serve;
 use ringd_state_machine::auth::{AuthError, Permissions, Principal};
 use ringd_state_machine::mvcc::index::SharedKeyIndex;
 use ringd_state_machine::mvcc::view::View;
-use ringd_state_machine::state::authz;
 use ringd_state_machine::state::range::ReadableRevisions;
-use ringd_state_machine::state_table::Operation;
+use ringd_state_machine::state::standby::StandbyError;
+use ringd_state_machine::state::{authz, validate};
+use ringd_state_machine::state_table::{ClusterRole, Operation};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -109,6 +110,11 @@ impl Authenticator {
 
     pub(in crate::api::core) fn set_time(&mut self, now: Duration) {
         self.now_s = now.as_secs();
+    }
+
+    /// Whether all keys of `view` may be stale. Like tokens, that goes by the log core's clock.
+    pub(crate) fn is_stale(&self, view: &View) -> bool {
+        view.freshness.is_stale(view.role, || self.log_core_epoch.elapsed())
     }
 
     /// The credentials for a new call.
@@ -218,7 +224,39 @@ impl<'a> CallAuth<'a> {
         if !view.role.allows(Operation::Read) {
             return Err(error::copying());
         }
+        if view.role != ClusterRole::Open || view.freshness.has_fenced_prefixes() {
+            self.check_read_is_current(view, target)?;
+        }
         Ok(all_readable(view))
+    }
+
+    /// Fails if a linearizable read may miss writes that another cluster has taken (safety rule 70).
+    #[cold]
+    fn check_read_is_current(self, view: &View, target: KeyReadingRequest<'_>) -> Result<(), Status> {
+        let freshness = &view.freshness;
+        let (is_serializable, is_fenced) = match target {
+            KeyReadingRequest::Range(range) => (range.serializable, freshness.is_fenced(&range.key, &range.range_end)),
+            KeyReadingRequest::Txn(txn) => (validate::is_serializable(txn), freshness.reads_fenced_key(txn)),
+        };
+        if is_serializable {
+            return Ok(());
+        }
+        if is_fenced && !self.allows_stale() {
+            return Err(error::moved());
+        }
+        self.check_current(view)
+    }
+
+    /// Fails if all keys may be stale, unless the client allows that.
+    pub(crate) fn check_current(self, view: &View) -> Result<(), Status> {
+        if self.authenticator.is_stale(view) && !self.allows_stale() {
+            return Err(error::status(&StandbyError::of_read_in(view.role).into()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn allows_stale(self) -> bool {
+        self.calls.get(self.caller).is_some_and(|state| state.allows_stale)
     }
 
     /// Checks a method's permission. Access to keys is checked later, where they are read or written.

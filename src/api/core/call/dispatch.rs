@@ -11,6 +11,7 @@ use crate::api::core::observers::observe::RefusedCall;
 use crate::api::core::observers::request_prefix::has_keys;
 use crate::api::core::observers::spans::SpanContext;
 use crate::api::error;
+use crate::api::http::access;
 use crate::api::http::response::ListenerRole;
 use crate::api::method::Method;
 use crate::limits::REPLACED_STORE_GRACE;
@@ -45,8 +46,9 @@ pub(crate) struct AcceptedCallHeaders {
     /// message arrives.
     has_version: bool,
     is_go_client: bool,
-    is_ringd_client: bool,
+    redials: bool,
     wants_leader: bool,
+    allows_stale: bool,
     address: Option<SocketAddr>,
     span_context: Option<Box<SpanContext>>,
     credentials: Rc<Credentials>,
@@ -54,11 +56,13 @@ pub(crate) struct AcceptedCallHeaders {
     is_proxy: bool,
 }
 
-/// The gRPC metadata keys that etcd reads. Only the first value of each key is used.
+/// The gRPC metadata keys that the server reads. Only the first value of each key is used.
 #[derive(Default)]
 struct CallMetadata<'a> {
     version: Option<&'a [u8]>,
     leader: Option<&'a [u8]>,
+    stale: Option<&'a [u8]>,
+    redials: Option<&'a [u8]>,
     token: Option<&'a [u8]>,
     /// The metadata value that marks a call from a grpc-gateway. Such a call's TLS certificate identifies the gateway,
     /// not the gateway's client.
@@ -72,6 +76,8 @@ impl<'a> CallMetadata<'a> {
             let first = match name {
                 b"client-api-version" => &mut found.version,
                 b"hasleader" => &mut found.leader,
+                b"ringd-allow-stale" => &mut found.stale,
+                b"ringd-redials" => &mut found.redials,
                 b"token" => &mut found.token,
                 b"grpcgateway-accept" => &mut found.gateway,
                 b"authorization" => &mut authorization,
@@ -102,6 +108,8 @@ impl RequestHandler for ApiCore {
         let CallMetadata {
             version,
             leader,
+            stale,
+            redials,
             token,
             gateway,
         } = CallMetadata::parse(&request.metadata());
@@ -138,8 +146,9 @@ impl RequestHandler for ApiCore {
             method,
             has_version,
             is_go_client: version.is_some(),
-            is_ringd_client: !self.admission.is_ready() && is_from(b"ringd-client/", &request.metadata()),
+            redials: redials == Some(b"true"),
             wants_leader,
+            allows_stale: stale == Some(b"true"),
             address: peer.address,
             span_context: tracer.and_then(|tracer| tracer.admit(&request.metadata())),
             credentials,
@@ -152,6 +161,7 @@ impl RequestHandler for ApiCore {
         let parent = Caller { call, tag };
         if let (ParsedHeaders::Known(head), Some(state)) = (head, self.calls.get(parent)) {
             (head.credentials, head.parent) = (state.credentials.clone(), Some(parent));
+            head.allows_stale = state.allows_stale;
         }
     }
 
@@ -159,15 +169,16 @@ impl RequestHandler for ApiCore {
         let (status, refused) = match head {
             ParsedHeaders::Known(AcceptedCallHeaders {
                 method, credentials, ..
-            }) if method.is_endless() && !net.admits_endless(call) => {
+            }) if !net.admits(call, method.is_endless()) => {
                 (error::too_many_calls(), Some(RefusedCall { method, credentials }))
             }
             ParsedHeaders::Known(AcceptedCallHeaders {
                 method,
                 has_version,
                 is_go_client,
-                is_ringd_client,
+                redials,
                 wants_leader,
+                allows_stale,
                 address,
                 mut span_context,
                 credentials,
@@ -183,8 +194,9 @@ impl RequestHandler for ApiCore {
                     deadline,
                     has_version,
                     is_go_client,
-                    is_ringd_client,
+                    redials,
                     wants_leader,
+                    allows_stale,
                     address,
                     certificate: net.peer(call.connection).and_then(|peer| peer.common_name.clone()),
                     span_context,
@@ -193,6 +205,7 @@ impl RequestHandler for ApiCore {
                         is_proxy,
                         ..Default::default()
                     },
+                    charge: net.charge(call.connection, 0),
                     ..CallState::new(call, method, now, credentials)
                 });
                 self.env.metrics.count_started(method);
@@ -201,6 +214,7 @@ impl RequestHandler for ApiCore {
                 }
                 if method == Method::Watch {
                     self.watches.open(caller, now, &self.env.metrics);
+                    self.watches.charge(&mut self.calls, caller);
                 }
                 return caller.tag;
             }
@@ -229,7 +243,7 @@ impl RequestHandler for ApiCore {
         };
         let (method, has_version) = (state.method, state.has_version);
         // etcd's Go client never gets "no leader" from a starting etcd, and ends a watch whose login fails that way.
-        let is_delayed = || self.admission.permit(method, now) == Permit::Delayed;
+        let is_delayed = || self.admission.permit(state, now) == Permit::Delayed;
         let wants_leader = state.wants_leader && !(state.is_go_client && is_delayed());
         (state.times.received, state.request_length) = (now, message.len());
         let is_first = state.request.receive();
@@ -338,25 +352,16 @@ impl RequestHandler for ApiCore {
     }
 
     fn takes_over(&self, listener: usize, request: &http1::Request) -> bool {
-        let role = self
-            .env
-            .settings
-            .http
-            .listener_roles
-            .get(listener)
-            .copied()
-            .unwrap_or_default();
-        if let Some(assembly) = self
-            .env
-            .settings
-            .peers
-            .assembly
-            .as_ref()
-            .filter(|_| role == ListenerRole::Peer)
-        {
+        let http = &self.env.settings.http;
+        let role = http.listener_roles.get(listener).copied().unwrap_or_default();
+        let is_tls = http.listener_tls.get(listener) == Some(&true);
+        if role != ListenerRole::Peer || access::refusal(&http.access, role, is_tls, request).is_some() {
+            return false;
+        }
+        if let Some(assembly) = &self.env.settings.peers.assembly {
             assembly.note_call(request);
         }
-        role == ListenerRole::Peer && self.peers.transport_serves(request)
+        self.peers.transport_serves(request)
     }
 
     fn streams_body(&self, request: &http1::Request) -> bool {
@@ -466,7 +471,10 @@ impl ApiCore {
     /// Authorizes a request message and passes it to its handler.
     fn dispatch(&mut self, net: &mut Net, caller: Caller, method: Method, message: Bytes) {
         self.follow_store();
-        let permit = match self.admission.check_states(method, net.now()) {
+        let Some(state) = self.calls.get(caller) else {
+            return;
+        };
+        let permit = match self.admission.check_states(state, net.now()) {
             Ok(permit) => permit,
             Err(status) => return self.fail(net, caller, &status),
         };
@@ -501,7 +509,10 @@ impl ApiCore {
     #[cold]
     fn delay(&mut self, net: &mut Net, caller: Caller, method: Method, message: &[u8]) {
         let now = net.now();
-        if net.is_draining(caller.call) {
+        if self.admission.is_out_of_service() && self.calls.get(caller).is_some_and(|state| state.redials) {
+            // Such a client needs no GOAWAY and paces its own retries, and it can show its user the status.
+            self.fail(net, caller, &self.admission.unavailability());
+        } else if net.is_draining(caller.call) {
             self.send_away(net, caller, method);
         } else if !self.delayed.push(Awaited::Readiness, now, caller, method, message) {
             self.fail(net, caller, &error::not_ready());
@@ -514,7 +525,7 @@ impl ApiCore {
         if !method.streams_requests() && net.is_draining(caller.call) {
             net.refuse(caller.call);
         }
-        self.fail(net, caller, &error::not_ready());
+        self.fail(net, caller, &self.admission.unavailability());
     }
 
     /// Resumes a call that waits for its token's login once a ReadIndex round shows that none is outstanding.
@@ -551,7 +562,7 @@ impl ApiCore {
         let (now, timeout) = (net.now(), self.env.settings.requests.timeout);
         let applied_index = self.reads.index.pin().view().applied_index;
         let can_serve = |admission: &CallAdmission, state: &CallState, request: &DelayedRequest| match request.awaited {
-            Awaited::Readiness => admission.permit(request.method, now) != Permit::Delayed,
+            Awaited::Readiness => admission.permit(state, now) != Permit::Delayed,
             Awaited::Login(index) => index < applied_index || state.credentials.are_logins_applied.get(),
         };
         let due = self.delayed.take_if(|request| {
@@ -570,10 +581,7 @@ impl ApiCore {
             };
             match request.awaited {
                 _ if can_serve(&self.admission, state, &request) => self.resume(net, request),
-                // `ringd-client` repeats the call after the status too, and can show the operator its text.
-                Awaited::Readiness if self.admission.is_out_of_service() && !state.is_ringd_client => {
-                    self.send_away(net, caller, request.method);
-                }
+                Awaited::Readiness if self.admission.is_out_of_service() => self.send_away(net, caller, request.method),
                 Awaited::Readiness => self.fail(net, caller, &error::not_ready()),
                 Awaited::Login(_) => self.fail(net, caller, &error::timed_out()),
             }
@@ -629,7 +637,7 @@ impl ApiCore {
                 error::no_leader(),
             )
         } else {
-            (|state| state.method.is_endless(), error::not_ready())
+            (|state| state.method.is_endless(), self.admission.unavailability())
         };
         for caller in self.calls.matching(ends) {
             self.fail(net, caller, &status);

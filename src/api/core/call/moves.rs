@@ -34,6 +34,7 @@ pub(crate) struct MovedCall {
     has_version: bool,
     is_go_client: bool,
     wants_leader: bool,
+    allows_stale: bool,
     span_context: Option<Box<SpanContext>>,
     watcher: WatchOwner,
     token: Option<Box<[u8]>>,
@@ -98,6 +99,7 @@ impl CallMover for ApiCore {
             has_version: state.has_version,
             is_go_client: state.is_go_client,
             wants_leader: state.wants_leader,
+            allows_stale: state.allows_stale,
             span_context: state.span_context.take(),
             watcher: std::mem::take(&mut state.watcher),
             token: state.credentials.token.clone(),
@@ -138,8 +140,9 @@ impl CallMover for ApiCore {
             writable: None,
             has_version: moved.has_version,
             is_go_client: moved.is_go_client,
-            is_ringd_client: false,
+            redials: false,
             wants_leader: moved.wants_leader,
+            allows_stale: moved.allows_stale,
             span_context: moved.span_context,
             credentials: Rc::new(Credentials {
                 are_logins_applied: false.into(),
@@ -149,6 +152,7 @@ impl CallMover for ApiCore {
                 pinned: moved.pinned,
             }),
             watcher: moved.watcher,
+            charge: net.charge(call.connection, 0),
         });
         if let Some(watches) = moved.watches {
             if watches.stream.expects_waits() {
@@ -156,6 +160,7 @@ impl CallMover for ApiCore {
             }
             let pinned = self.reads.index.pin();
             self.watches.adopt(caller, watches, pinned.view(), &self.env.metrics);
+            self.watches.charge(&mut self.calls, caller);
         }
         if matches!(moved.method, Method::Watch | Method::LeaseKeepAlive) {
             // The stream may have been paused, to be resumed by the other core once that had memory.

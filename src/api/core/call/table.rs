@@ -9,14 +9,13 @@ use crate::api::core::observers::spans::{SpanContext, Tracer};
 use crate::api::error;
 use crate::api::leases::requests::{LeaseRequest, LeaseRequests, RenewalResult};
 use crate::api::method::{Method, Permission};
-use crate::limits::API_HELD_BYTES;
 use bytes::Bytes;
 use ringd_base::io::ordered_slab::OrderedSlab;
 use ringd_engine::log_core::mailbox::messages::RequestDropReason;
 use ringd_flow::{Flow, Wait, WaitReason};
 use ringd_rpc::grpc::{Code, Status};
 use ringd_runtime::limits::flow::WAIT_MIN;
-use ringd_runtime::net::Call;
+use ringd_runtime::net::{Call, Charge};
 use ringd_runtime::reactor::serve::{self, Notify};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -86,14 +85,18 @@ pub(in crate::api) struct CallState {
     pub(in crate::api::core) has_version: bool,
     /// Whether the call has that metadata, which etcd's Go client sends.
     pub(in crate::api::core) is_go_client: bool,
-    /// Whether the call comes from `ringd-client`. It is set only while the member is not ready.
-    pub(in crate::api::core) is_ringd_client: bool,
+    /// Whether the call has `ringd-redials: true` in its metadata: its client looks for another member by itself.
+    pub(in crate::api::core) redials: bool,
     /// Whether the call has `hasleader: true` in its metadata.
     pub(in crate::api::core) wants_leader: bool,
+    /// Whether the call has `ringd-allow-stale: true` in its metadata.
+    pub(in crate::api::core) allows_stale: bool,
     /// The trace context, if the call is traced.
     pub(in crate::api::core) span_context: Option<Box<SpanContext>>,
     pub(in crate::api::core) credentials: Rc<Credentials>,
     pub watcher: WatchOwner,
+    /// The charge to the call's connection for its watches, or for the message in [`RequestState::Held`].
+    pub charge: Charge,
 }
 
 /// The recipient of a watch stream's events.
@@ -136,12 +139,26 @@ impl CallState {
             writable: None,
             has_version: true,
             is_go_client: false,
-            is_ringd_client: false,
+            redials: false,
             wants_leader: false,
+            allows_stale: false,
             span_context: None,
             credentials,
             watcher: WatchOwner::default(),
+            charge: Charge::default(),
         }
+    }
+
+    /// Charges the connection for a task of `bytes`, and for its request if the client can keep the task waiting.
+    pub(in crate::api::core) fn charge_task(&self, bytes: usize) -> Charge {
+        use Method::{Campaign, Lock, Observe, Range, RangeStream};
+        let may_wait = matches!(self.method, Range | RangeStream | Lock | Campaign | Observe);
+        self.charge
+            .another(bytes + if may_wait { self.request_length } else { 0 })
+    }
+
+    pub(in crate::api) fn allows_stale(&self) -> bool {
+        self.allows_stale
     }
 
     /// The caller's name for logs and load reports: its user if that has been verified, or else its certificate's name.
@@ -164,8 +181,6 @@ pub(in crate::api::core) fn address_text(address: Option<SocketAddr>) -> String 
 /// The open calls of a serve core, with the metrics, slow log and tracing of their completion.
 pub(in crate::api) struct Calls {
     states: OrderedSlab<CallState>,
-    /// Total size of the messages in [`RequestState::Held`].
-    held_bytes: usize,
     task_requests: TaskRequests,
     /// The sum of all calls' [`LeaseRequests::count`].
     lease_requests: usize,
@@ -180,7 +195,6 @@ impl Calls {
     pub(in crate::api::core) fn new(slow_log: SlowLog, metrics: LocalMetrics) -> Calls {
         Calls {
             states: OrderedSlab::default(),
-            held_bytes: 0,
             task_requests: TaskRequests::default(),
             lease_requests: 0,
             completed: Vec::new(),
@@ -242,24 +256,25 @@ impl Calls {
         }
     }
 
-    /// Buffers a call's message until its client half-closes. Fails if too many bytes are buffered.
+    /// Buffers a call's message until its client half-closes. Fails if its connection holds too much.
     pub(in crate::api::core) fn hold(&mut self, caller: Caller, message: &[u8]) -> Result<(), Status> {
-        if self.held_bytes + message.len() > API_HELD_BYTES {
-            let text = "grpc: too many bytes buffered for calls whose clients have not closed their send direction";
-            return Err(Status::new(Code::ResourceExhausted, text));
+        let Some(state) = self.get_mut(caller) else {
+            return Ok(());
+        };
+        if !state.charge.has_room(true) {
+            return Err(error::too_many_calls());
         }
-        self.held_bytes += message.len();
-        if let Some(state) = self.get_mut(caller) {
-            // Copied, because the message may be a slice of a much larger buffer.
-            state.request = RequestState::Held(Bytes::copy_from_slice(message));
-        }
+        state.charge.set(message.len());
+        // Copied, because the message may be a slice of a much larger buffer.
+        state.request = RequestState::Held(Bytes::copy_from_slice(message));
         Ok(())
     }
 
     /// Takes the request message that `hold` buffered until the client half-closed.
     pub(in crate::api::core) fn release(&mut self, caller: Caller) -> Option<Bytes> {
-        let message = self.get_mut(caller)?.request.take_held()?;
-        self.held_bytes -= message.len();
+        let state = self.get_mut(caller)?;
+        let message = state.request.take_held()?;
+        state.charge.set(0);
         Some(message)
     }
 
@@ -312,9 +327,8 @@ impl Calls {
         let (method, writable, times) = (state.method, state.writable.take(), state.times);
         let (progress, response_length) = (state.progress, state.response_length);
         let has_request = !matches!(state.request, RequestState::Awaiting);
-        let (held, span_context) = (state.request.take_held(), state.span_context.take());
+        let span_context = state.span_context.take();
         self.lease_requests -= state.leases.count();
-        self.held_bytes -= held.map_or(0, |message| message.len());
         let tag = caller.tag as usize;
         if self.slow_log.is_slow(&times, now) {
             if !has_request {

@@ -14,7 +14,7 @@ use ringd_base::varint::{put_varint, varint_length};
 use ringd_engine::limits::PROGRESS_HINTS_PER_MESSAGE;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_flow::limits::API_WAITING_BYTES;
-use ringd_flow::{BacklogShare, WatchPressure, WriteBacklog};
+use ringd_flow::{BacklogShare, WatchPressure, WriteBacklog, WriteCost};
 use ringd_proto::depth::NormalForm;
 use ringd_proto::etcdserverpb::{RequestHeader, TxnRequest};
 use ringd_rpc::grpc::Status;
@@ -44,8 +44,7 @@ pub(in crate::api) struct Proposal<'a> {
     /// The request's protobuf field number in `InternalRaftRequest`.
     pub field: u32,
     pub message: &'a NormalForm,
-    /// The cost against the backend quota; 0 if the quota does not apply.
-    pub quota_bytes: usize,
+    pub cost: WriteCost,
     /// The position in `message` of a put to make a delta entry for.
     pub guarded_put: Option<GuardedPut>,
     pub denial: Option<Denial>,

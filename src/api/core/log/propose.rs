@@ -117,7 +117,7 @@ impl CallParts<'_> {
             id,
             payload: entry,
             delta: None,
-            quota_bytes: proposal.quota_bytes,
+            cost: proposal.cost,
             deadline: None,
             flow: None,
             based_on: None,
@@ -154,7 +154,11 @@ impl CallParts<'_> {
         mut request: Propose,
         payload: WriteRequest,
     ) -> Result<(), Status> {
-        let ticket = self.admit(net, caller, self.calls.flow_of(caller), request.payload.len())?;
+        let (mut flow, bytes) = (self.calls.flow_of(caller), request.payload.len());
+        if request.cost.is_costly(bytes) {
+            flow = flow.of_costly_writes();
+        }
+        let ticket = self.admit(net, caller, flow, bytes)?;
         (request.flow, request.deadline) = (ticket.flow(), Some(ticket.deadline));
         self.submit(net, &ticket, Waiter::Write { caller, payload }, request);
         Ok(())

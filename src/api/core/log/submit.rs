@@ -102,6 +102,7 @@ impl CallParts<'_> {
                 reason,
                 RequestDropReason::TooManyRequests
                     | RequestDropReason::NoSpace
+                    | RequestDropReason::DeletesTooMuch
                     | RequestDropReason::Stopping
                     | RequestDropReason::Unconfirmed
             )

@@ -2,4 +2,5 @@
 
 pub(super) mod progress_hints;
 pub(super) mod sink;
+mod staleness;
 pub(super) mod watches;

@@ -1,12 +1,13 @@
 //! The watches of one serve core: its watch hub, and their gRPC streams.
 
 use super::sink::GrpcWatchSink;
+use super::staleness::StaleWatchTimer;
 use crate::api::core::ApiSettings;
 use crate::api::core::call::caller::Caller;
+use crate::api::core::call::table::Calls;
 use crate::api::core::reads::pins::ReadPins;
 use crate::api::read::records::PageReader;
 use crate::limits::auth::WATCH_SUSPENSION_MAX;
-use crate::limits::services::BUDGET_BYTES_PER_WATCH;
 use ringd_base::memory::{Account, Class};
 use ringd_base::metrics::CoreMetrics;
 use ringd_engine::limits::GRPC_OVERHEAD_BYTES;
@@ -59,6 +60,10 @@ pub(in crate::api) struct Watches {
     /// Whether the log core has yet to respond with `Published` to a subscription to new views. No other
     /// subscription is sent meanwhile, so that they cannot pile up in that thread's mailbox while it is stalled.
     is_subscribing: bool,
+    stale_cluster: StaleWatchTimer,
+    stale_prefixes: StaleWatchTimer,
+    /// The number of fenced prefixes that `stale_prefixes` times.
+    fenced_prefixes: usize,
 }
 
 /// A stream's watches between two serve cores.
@@ -145,6 +150,9 @@ impl Watches {
             reported_pressure: WatchPressure::None,
             is_subscribed_to_all: None,
             is_subscribing: false,
+            stale_cluster: StaleWatchTimer::default(),
+            stale_prefixes: StaleWatchTimer::default(),
+            fenced_prefixes: 0,
         }
     }
 
@@ -246,9 +254,11 @@ impl Watches {
         self.hub.is_busy(caller.tag)
     }
 
-    /// Whether this serve core has all the watches that a memory budget of `budget` bytes allows.
-    pub(crate) fn is_full(&self, budget: u64) -> bool {
-        self.hub.held_watches() as u64 >= budget / BUDGET_BYTES_PER_WATCH
+    /// Charges a stream's connection for the stream and its watches.
+    pub(in crate::api) fn charge(&self, calls: &mut Calls, caller: Caller) {
+        if let Some(state) = calls.get_mut(caller) {
+            state.charge.set(self.hub.stream_bytes(caller.tag));
+        }
     }
 
     /// The gRPC call of an open watch stream.
@@ -327,6 +337,24 @@ impl Watches {
         self.is_due |= self.authorize_at <= now;
         // Reported lag must end even if no write follows.
         self.is_due |= self.pressure != WatchPressure::None || self.hub.next_tick().is_some_and(|tick| tick <= now);
+    }
+
+    /// Has the watches authorized again once the whole cluster, or some of its prefixes, have been stale for too long.
+    pub(crate) fn time_staleness(&mut self, is_stale: bool, fenced_prefixes: usize, now: Duration) {
+        let is_same = std::mem::replace(&mut self.fenced_prefixes, fenced_prefixes) == fenced_prefixes;
+        if self.stale_cluster.poll(is_stale, now) | self.stale_prefixes.poll(is_same && fenced_prefixes > 0, now) {
+            self.authorize_at = Duration::ZERO;
+        }
+    }
+
+    /// Whether the grace period has ended for all watches.
+    pub(crate) fn ends_stale_streams(&self) -> bool {
+        self.stale_cluster.has_expired()
+    }
+
+    /// Whether the grace period has ended for the watches of fenced prefixes.
+    pub(crate) fn ends_fenced_watches(&self) -> bool {
+        self.stale_prefixes.has_expired()
     }
 
     /// Called when the task that loads pages for unsynced watches has finished; `corrupt_pages` failed to load.

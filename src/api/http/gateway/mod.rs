@@ -28,6 +28,8 @@ pub(super) const ROOT: &str = "/v3/";
 pub(super) const OLD_ROOT: &str = "/v3beta/";
 
 const JSON: &str = "application/json";
+/// The memory of the task that converts a call's messages, apart from those.
+const TASK_BYTES: usize = 2 << 10;
 
 /// Handles a request; `path` is the part after [`ROOT`].
 pub(super) fn handle(
@@ -44,8 +46,12 @@ pub(super) fn handle(
     let parsed = parse(&env.settings.requests, request, path, body);
     let readable = net.body_readable(exchange);
     let core = env.handle().ok_or_else(error::stopped);
+    // A stream's messages wait for as long as its client does not read the responses.
+    let waiting_bytes = if streams_requests(path) { body.len() } else { 0 };
+    let charge = net.charge(exchange.connection, TASK_BYTES + waiting_bytes);
     match parsed.and_then(|parsed| Ok((parsed, core?))) {
         Ok((parsed, core)) => serve::spawn(async move {
+            let _charge = charge;
             let client = core.in_process_client(OriginatingClientRequest::Exchange(exchange), parsed.metadata);
             let mut responder =
                 HttpResponseWriter::new(core, exchange, allowed_origin, parsed.method.streams_responses());

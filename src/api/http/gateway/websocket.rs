@@ -68,10 +68,6 @@ pub(super) fn handle(
             &response.with("Sec-WebSocket-Version", "13"),
         );
     }
-    // A web page of another origin could otherwise use the browser's credentials for ringd, and read the responses.
-    if request.get("origin").is_some() && allowed_origin.is_none() {
-        return reject(net, 403, "origin is not allowed by --cors");
-    }
     let Some(core) = env.handle() else {
         return reject(net, 503, &error::stopped().message);
     };

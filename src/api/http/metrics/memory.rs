@@ -8,12 +8,9 @@ use ringd_base::metrics::{CoreMetrics, MetricsText, ProcessStats};
 use ringd_base::tally;
 use ringd_engine::log_core::memory::MemoryUse;
 use ringd_runtime::reactor::allocator;
+use ringd_state_machine::limits::{WATCH_BYTES, WATCH_STREAM_BYTES};
 use ringd_storage::pages::CacheUsage;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The memory of a watch with a short key, and of a watch stream.
-const WATCH_BYTES: u64 = 400;
-const WATCH_STREAM_BYTES: u64 = 1024;
 
 /// The value of the metric label `core` for memory of no particular thread.
 const PROCESS: &str = "process";
@@ -50,10 +47,14 @@ pub(super) fn put(
         settings.budget.pool().used(Class::WatchKeys) as u64,
     ));
     for (name, core) in cores {
-        let watches = core.watches.get() * WATCH_BYTES + core.watch_streams.get() * WATCH_STREAM_BYTES;
+        let watches = core.watches.get() * WATCH_BYTES as u64 + core.watch_streams.get() * WATCH_STREAM_BYTES as u64;
         others.extend([
             (*name, "watches", watches),
-            (*name, "connections", core.connection_bytes.get()),
+            (
+                *name,
+                "connections",
+                core.connection_bytes.get().saturating_sub(watches),
+            ),
         ]);
     }
     put_memory(text, &shares, &others);

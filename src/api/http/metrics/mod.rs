@@ -17,6 +17,8 @@ mod ringd;
 mod scrub;
 mod watches;
 
+pub(crate) use process::DROPPED_LOG_LINES;
+
 use super::health::{self, ProbeKind};
 use crate::api::core::settings::MemberSettings;
 use crate::api::core::{ApiSettings, ReadPath};

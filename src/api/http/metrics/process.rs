@@ -3,6 +3,10 @@
 use super::put_numbers;
 use ringd_base::metrics::MetricType::{Counter, Gauge};
 use ringd_base::metrics::{MetricsText, ProcessStats, Registry};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The log lines that an output did not take. The logger starts before there is a registry.
+pub(crate) static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// All series about the process and about scrapes.
 pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
@@ -72,7 +76,14 @@ pub(super) fn put(text: &mut MetricsText, registry: &Registry) {
             ),
         ],
     );
+    put_dropped_log_lines(text);
     put_scrapes(text, registry);
+}
+
+fn put_dropped_log_lines(text: &mut MetricsText) {
+    let help = "Log lines that were dropped because their output was too slow or failed.";
+    let dropped = DROPPED_LOG_LINES.load(Ordering::Relaxed) as f64;
+    put_numbers(text, &[("ringd_log_lines_dropped_total", Counter, help, dropped)]);
 }
 
 fn put_scrapes(text: &mut MetricsText, registry: &Registry) {

@@ -13,9 +13,10 @@ use crate::log_core::mailbox::replies::Waiter;
 use prost::Message;
 use raft::eraftpb::EntryType;
 use ringd_base::io::disk::Disk;
-use ringd_proto::etcdserverpb::InternalRaftRequest;
+use ringd_proto::etcdserverpb::{Compare, InternalRaftRequest, RequestOp, TxnRequest, request_op::Request};
 use ringd_proto::ringdpb::StandbyChangeRequest;
 use ringd_state_machine::limits::APPLY_SLICE_RECORDS;
+use ringd_state_machine::state::compare::needs_values;
 use ringd_state_machine::state::outcome::Outcome;
 use ringd_state_machine::state::prefetch::likely_key;
 use ringd_state_machine::state::{self, ApplyProgress, State, legacy, quota};
@@ -149,6 +150,7 @@ impl EntryApplier {
     ) -> Result<Option<(DecodedEntry, Outcome)>, FatalError> {
         let current = self.current.as_mut().expect("an entry is being applied");
         let written = state.window().appended_bytes();
+        let put = state.window().put_bytes();
         let progress = match current.stage {
             EntryApplyStage::Loading => {
                 if loader.step(disk)? != KeyValueFetchProgress::Done {
@@ -161,13 +163,16 @@ impl EntryApplier {
                     wants_response: current.entry.waiter.is_some(),
                     now,
                 };
-                state.apply(&entry, loader.found(), APPLY_SLICE_RECORDS)
+                let progress = state.apply(&entry, loader.found(), APPLY_SLICE_RECORDS);
+                loader.release_if_large();
+                progress
             }
             EntryApplyStage::Begun => state.resume(APPLY_SLICE_RECORDS),
         };
         // An entry can be longer than the MVCC records that it writes, or far shorter, as with `ignore_value` puts.
         let appended = state.window().appended_bytes() - written;
         checkpoints.count_growth(appended);
+        checkpoints.count_puts(state.window().put_bytes() - put);
         current.record_bytes += appended;
         // A checkpoint holds far more for a changed lease than the few bytes of its entry.
         let request = &current.entry.request;
@@ -195,21 +200,41 @@ impl EntryApplier {
         }
     }
 
-    /// Whether more entries can be applied without waiting.
-    pub(crate) fn has_more(
-        &mut self,
-        replica: &mut Replica,
-        checkpoints: &CheckpointScheduler,
-        loader: &ApplyPageLoader,
-    ) -> bool {
+    /// Whether more entries can be applied without waiting for the disk.
+    pub(crate) fn has_more(&mut self, replica: &mut Replica, loader: &ApplyPageLoader) -> bool {
         match &self.current {
             Some(current) => matches!(current.stage, EntryApplyStage::Begun) || !loader.is_reading(),
             None => {
                 let has_next = replica.node().has_committed() && self.may_begin_next(replica);
-                has_next && !checkpoints.is_saturated() && !loader.is_reading()
+                has_next && !loader.is_reading()
             }
         }
     }
+}
+
+/// Whether `request` may need several slices, or stored records. None of Kubernetes' writes to objects does.
+pub(crate) fn may_take_long(request: &InternalRaftRequest, state: &State) -> bool {
+    let is_long_revoke = |id| state.lessor().key_count(id) >= APPLY_SLICE_RECORDS;
+    request.put.as_ref().is_some_and(|put| put.ignore_value)
+        || (request.delete_range.as_ref()).is_some_and(|delete| !delete.range_end.is_empty())
+        || request.txn.as_ref().is_some_and(txn_may_take_long)
+        || request.lease_revoke.is_some_and(|revoke| is_long_revoke(revoke.id))
+        || request.standby.is_some()
+        || request.prefix_quota.is_some()
+}
+
+fn txn_may_take_long(txn: &TxnRequest) -> bool {
+    let is_long = |branch: &[RequestOp]| {
+        branch.iter().any(|operation| match &operation.request {
+            Some(Request::RequestPut(put)) => put.ignore_value,
+            Some(Request::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+            Some(Request::RequestRange(range)) => !range.range_end.is_empty() && branch.len() > 1,
+            Some(Request::RequestTxn(_)) => true,
+            None => false,
+        })
+    };
+    let reads_much = |compare: &Compare| !compare.range_end.is_empty() || needs_values(compare);
+    txn.compare.iter().any(reads_much) || is_long(&txn.success) || is_long(&txn.failure)
 }
 
 /// Logs a change that has been applied to `state`.

@@ -33,6 +33,10 @@ pub(crate) struct ApplyPageLoader {
     wanted: Vec<Revision>,
     placeholders: PlaceholderKeyValues,
     found: HashMap<Revision, Bytes>,
+    /// The bytes of the real values in `found`.
+    kept_bytes: u64,
+    /// The bytes of all values that fetches have read since startup.
+    fetched_bytes: u64,
     /// The pages being read, by I/O request ID.
     in_flight: HashMap<u64, PageAddress>,
     /// Whether a requested MVCC record was found since the last batch of page reads.
@@ -67,6 +71,8 @@ impl ApplyPageLoader {
             wanted: Vec::new(),
             placeholders: PlaceholderKeyValues::default(),
             found: HashMap::new(),
+            kept_bytes: 0,
+            fetched_bytes: 0,
             in_flight: HashMap::new(),
             made_progress: true,
             failed: None,
@@ -82,6 +88,27 @@ impl ApplyPageLoader {
         (self.root, self.wanted, self.placeholders) = (Some(root), wanted, placeholders);
         (self.failed, self.made_progress, self.reads_bases) = (None, true, false);
         self.found.clear();
+        self.kept_bytes = 0;
+    }
+
+    /// Frees the results of the last fetch, which must have ended.
+    pub(crate) fn release(&mut self) {
+        self.found = HashMap::new();
+        self.wanted = Vec::new();
+        self.placeholders = PlaceholderKeyValues::default();
+        self.kept_bytes = 0;
+    }
+
+    /// Like [`Self::release`], if the values are large. Each is then freed as soon as apply has copied it.
+    pub(super) fn release_if_large(&mut self) {
+        if self.kept_bytes > APPLY_SLICE_BYTES {
+            self.release();
+        }
+    }
+
+    /// The bytes of all values that fetches have read since startup.
+    pub(crate) fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes
     }
 
     /// Statistics of the loader's page cache.
@@ -123,21 +150,22 @@ impl ApplyPageLoader {
             return Err(error);
         }
         let root = self.root.clone().expect("a fetch has a root");
-        let mut kept_bytes = 0;
+        let fetched_before = self.fetched_bytes;
         for _ in 0..APPLY_SLICE_RECORDS {
             let Some(revision) = self.wanted.last().copied() else {
                 self.root = None;
                 return Ok(KeyValueFetchProgress::Done);
             };
-            if kept_bytes > APPLY_SLICE_BYTES {
+            if self.fetched_bytes - fetched_before > APPLY_SLICE_BYTES {
                 break;
             }
             match root.record(&mut self.cache, id_of(revision)) {
                 Ok(Some(record)) => {
                     let record = record.view();
+                    self.fetched_bytes += record.value.len() as u64;
                     let placeholder = self.placeholders.of(revision, record.value);
                     let kept = placeholder.unwrap_or_else(|| {
-                        kept_bytes += record.value.len() as u64;
+                        self.kept_bytes += record.value.len() as u64;
                         stored_bytes(&record)
                     });
                     self.found.insert(revision, kept);

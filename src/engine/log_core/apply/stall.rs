@@ -1,5 +1,6 @@
 //! Detects that writes wait while apply makes no progress, which impairs the member and in the end fails `/readyz`.
 
+use super::pause::ApplyPause;
 use crate::consensus::replica::Replica;
 use crate::log_core::checkpoint::CheckpointScheduler;
 use ringd_state_machine::state::State;
@@ -44,6 +45,7 @@ impl ApplyStallDetector {
     pub(crate) fn sample(
         &mut self,
         is_applying: bool,
+        pause: Option<ApplyPause>,
         state: &State,
         replica: &Replica,
         checkpoints: &CheckpointScheduler,
@@ -62,7 +64,7 @@ impl ApplyStallDetector {
         let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
         self.fails_requests = waited >= self.request_timeout;
         if waited >= APPLY_STALL && self.cause.is_none() {
-            let cause = describe(is_applying, replica, checkpoints);
+            let cause = describe(pause.filter(|_| is_applying), replica, checkpoints);
             tracing::error!(
                 applied_index = progress.0,
                 ?waited,
@@ -74,13 +76,10 @@ impl ApplyStallDetector {
     }
 }
 
-fn describe(is_applying: bool, replica: &Replica, checkpoints: &CheckpointScheduler) -> String {
+fn describe(pause: Option<ApplyPause>, replica: &Replica, checkpoints: &CheckpointScheduler) -> String {
     let (wal, pages) = (replica.wal_ref(), checkpoints.store().path().display());
-    if is_applying && checkpoints.is_saturated() {
-        match checkpoints.last_failure() {
-            Some(failure) => format!("writes wait for a checkpoint, and the last attempt failed: {failure}"),
-            None => format!("writes wait for a checkpoint of {pages} that does not complete"),
-        }
+    if let Some(pause) = pause {
+        pause.describe(checkpoints)
     } else if wal.is_idle() {
         format!("writes wait for a read of {pages} that does not complete")
     } else if wal.no_space() && !wal.is_writing() {

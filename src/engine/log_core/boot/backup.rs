@@ -1,9 +1,9 @@
 //! Restores a backup into the data directory of an initial member of a new cluster.
 //!
 //! The result looks like the directory of a member that has applied the bootstrap membership changes. All initial
-//! members restore the same backup and so hold the same state, including etcd members restored with etcdutl unless the
-//! backup has quotas. No file records its own path, so the caller can build the directory under a temporary name and
-//! rename it when complete.
+//! members restore the same backup and so hold the same state. That includes etcd members restored with etcdutl, unless
+//! the state has quotas or the recovery fence (`membership::recovery`). No file records its own path, so the caller can
+//! build the directory under a temporary name and rename it when complete.
 
 use super::BootOptions;
 use super::directory::PAGE_FILE;
@@ -12,7 +12,7 @@ use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::{AppliedState, Identity, ReplicaError};
 use raft::eraftpb::ConfState;
 use ringd_base::io::disk::{Disk, DiskError, Operation};
-use ringd_config::assembly::InitialSnapshot;
+use ringd_config::assembly::{InitialSnapshot, RestoredRevision};
 use ringd_state_machine::state::SKIP_SECRETS;
 use ringd_state_machine::state::backend::{
     EtcdDbImportError, EtcdDbImportProgress, EtcdDbImportSummary, EtcdDbImporter, PageFileBuilder,
@@ -23,6 +23,9 @@ use ringd_storage::limits::pages::OPERATIONS;
 use ringd_storage::pages::{CompressionOptions, Options};
 use ringd_storage::wal;
 use std::path::PathBuf;
+
+/// The bits that the recovery fence inverts in the ID of a cluster with several members.
+const RECOVERY_ID_MASK: u64 = 0x5555_5555_5555_5555;
 
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
@@ -37,8 +40,8 @@ pub struct Backup {
     pub initial_members: Vec<Member>,
     /// The ID of this member, one of `initial_members`.
     pub member_id: u64,
-    /// How much to add to the revision; all earlier revisions then count as compacted. 0 leaves it unchanged.
-    pub raise_revision: i64,
+    /// The revision at which the new cluster continues.
+    pub revision: RestoredRevision,
     /// How to compress large values. Without compression the page file has format 1, which every release can open.
     pub compression: CompressionOptions,
 }
@@ -92,7 +95,7 @@ pub fn bootstrap<D: Disk>(
         wal_directory: boot.wal_directory.clone(),
         initial_members: voters,
         member_id,
-        raise_revision: snapshot.map_or(0, |snapshot| snapshot.bump_revision),
+        revision: snapshot.map_or(RestoredRevision::BumpedBy(0), |snapshot| snapshot.revision),
         compression: boot.pages.compression,
     };
     let imported = if snapshot.is_some() {
@@ -120,7 +123,7 @@ fn import_file<D: Disk>(
 ) -> Result<EtcdDbImportSummary, BackupError> {
     let pages = make_directories(disk, backup)?;
     let mut import = EtcdDbImporter::new(disk, &backup.database, &pages, backup.page_options())?;
-    import.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
+    import.bootstrap_cluster(&backup.initial_members, backup.revision)?;
     if let Some(hash) = root_password_hash {
         tracing::warn!("root gets the password in --initial-root-password-file, whichever it has in the snapshot");
         import.replace_root_password(hash);
@@ -145,7 +148,7 @@ impl<'a, D: Disk> BackupRestorer<'a, D> {
     pub fn begin(disk: &'a mut D, backup: &'a Backup) -> Result<Self, BackupError> {
         let pages = make_directories(disk, backup)?;
         let mut builder = PageFileBuilder::new(disk, &backup.database, &pages, backup.page_options())?;
-        builder.bootstrap_cluster(&backup.initial_members, backup.raise_revision)?;
+        builder.bootstrap_cluster(&backup.initial_members, backup.revision)?;
         Ok(BackupRestorer { disk, backup, builder })
     }
 
@@ -202,9 +205,12 @@ fn create_wal<D: Disk>(
 ) -> Result<Identity, ReplicaError> {
     let fields = &imported.fields;
     let voters: Vec<u64> = backup.initial_members.iter().map(|member| member.id).collect();
-    // Other tools drop the quotas, so their members would accept writes that this one refuses. Another cluster ID keeps
-    // the two kinds apart (safety rule 36).
-    let id = cluster_id(&voters);
+    // Other tools drop the quotas and store no recovery fence, so their members would apply the same entries
+    // differently. Another cluster ID keeps the kinds apart (safety rule 36).
+    let mut id = cluster_id(&voters);
+    if backup.revision == RestoredRevision::AboveSeen && voters.len() > 1 {
+        id ^= RECOVERY_ID_MASK;
+    }
     let identity = Identity {
         cluster_id: if imported.has_quotas { !id } else { id },
         member_id: backup.member_id,

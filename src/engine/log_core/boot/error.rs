@@ -73,7 +73,7 @@ pub enum BootError {
     #[error("--force-new-cluster: {0}")]
     ForcedDuringRepair(MemberState),
     /// A recovery would reuse revisions.
-    #[error("failed to raise the revision for `ringctl recover`; check the free disk space, and start again")]
+    #[error("failed to raise the recovered revision; check the free disk space, or start with --keep-revisions")]
     NotBumped,
     /// A file is corrupt, and the member has had too many repairs.
     #[error("{0}; {advice}", advice = DISK_FAILING)]

@@ -4,9 +4,9 @@
 //! rule 1). A WAL without ringd's page file, or etcd's own data, is refused and left untouched.
 //!
 //! [`start`] has the steps in order. `database`, `pairing` and `directory` check and open the files, `restore` rebuilds
-//! the state, and `recovery` finishes `ringctl recover`. `backup` creates a member's directory and `defragment` shrinks
-//! its page file, both while no log core runs. `snapshots::startup` completes an interrupted installation, and
-//! `repair::startup` prepares another attempt after a corrupt file.
+//! the state. `backup` creates a member's directory and `defragment` shrinks its page file, both while no log core
+//! runs. `snapshots::startup` completes an interrupted installation, and `repair::startup` prepares another attempt
+//! after a corrupt file.
 
 pub mod backup;
 pub mod database;
@@ -16,7 +16,6 @@ mod error;
 mod options;
 pub mod pairing;
 mod position;
-mod recovery;
 mod restore;
 
 use super::apply::loader::ApplyPageLoader;
@@ -24,6 +23,7 @@ use super::checkpoint::tombstone_bytes;
 use super::core::LogCore;
 use super::fatal::{FatalError, PageFileLoadError};
 use super::membership::attributes::MemberAttributes;
+use super::membership::recovery;
 use super::repair::lost_term;
 use super::snapshots;
 use super::space;
@@ -32,10 +32,11 @@ use crate::consensus::replica::{InitialMember, Replica};
 use directory::{open_empty_pages, open_pages, open_tracker, snap_directory};
 use restore::restore;
 use ringd_base::io::disk::Disk;
+use ringd_state_machine::limits::standby::STANDBY_NUMBER_MAX;
 use ringd_state_machine::state::lease::LessorConfig;
 use ringd_state_machine::state::members::Member;
 use ringd_state_machine::state::{State, version};
-use ringd_state_machine::state_table::Operation;
+use ringd_state_machine::state_table::{ClusterRole, Operation};
 use ringd_storage::pages::PageStore;
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,8 @@ pub use error::BootError;
 pub use options::BootOptions;
 pub use position::applied;
 
+/// The work, in units of about a microsecond, after which a member with peers ends its startup in mid-replay.
+const REPLAY_WORK_MAX: usize = 1 << 20;
 /// After this many idle iterations the startup loop is only waiting for a retry timer, and begins to sleep.
 const BOOT_IDLE_ITERATIONS: u32 = 16;
 /// How long the idle startup loop sleeps between iterations.
@@ -69,6 +72,7 @@ impl<F: Fn() -> Duration> StartupClock for F {
 
 /// Starts the log core. On return a sole voter is the leader, has applied an entry of its own term and has published
 /// its attributes. Any other member has applied what it knows to be committed, and does the rest while serving.
+/// `replay` and `run_until` have the exceptions.
 pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock) -> Result<LogCore, BootError> {
     directory::refuse_etcd_data(disk, &boot)?;
     let tracker = open_tracker(disk, &boot.data_directory, &boot.wal_directory)?;
@@ -114,7 +118,7 @@ pub fn start<D: Disk>(disk: &mut D, boot: BootOptions, clock: impl StartupClock)
     let (began, restored) = (Instant::now(), core.state().applied_index());
     match lost_state {
         Some(lost) => (core.repair()).begin_without_state(lost.cause, lost.position.index, lost.voters),
-        None => run_until(&mut core, disk, &clock, |core| core.is_up_to_date())?,
+        None => replay(&mut core, disk, &boot, &clock)?,
     }
     if let Some(index) = core.awaited_entry().filter(|_| boot.replica.force_new_cluster) {
         return Err(FatalError::from(PageFileLoadError::OtherBase { index }).into());
@@ -145,7 +149,6 @@ fn attributes(boot: &BootOptions) -> MemberAttributes {
         client_urls: boot.member.client_urls.clone(),
         cluster_version: boot.cluster_version.clone(),
         root_password_hash: boot.root_password_hash.clone(),
-        enforces_root_password: boot.enforces_root_password,
     }
 }
 
@@ -168,7 +171,7 @@ fn start_replica<D: Disk>(disk: &mut D, boot: &BootOptions, applied: &AppliedSta
     if let Some(repair) = repair {
         tracing::warn!(
             file = %repair.path.display(), offset = repair.offset, bytes = repair.bytes, reason = repair.reason,
-            "repaired the WAL: truncated a torn write that was never acknowledged"
+            "repaired the WAL: truncated a torn write after the last batch that is known to be durable"
         );
     }
     if let Some(term) = lost_term::among(&names) {
@@ -213,37 +216,65 @@ fn become_sole_leader<D: Disk>(
     core.node()
         .campaign()
         .map_err(|error| BootError::Replica(error.into()))?;
-    run_until(core, disk, clock, |core| core.is_leader())?;
+    run_until(core, disk, boot, clock, |core| core.is_leader())?;
     let term = core.node().term();
-    run_until(core, disk, clock, |core| core.state().applied_term() == term)?;
-    run_until(core, disk, clock, |core| {
+    run_until(core, disk, boot, clock, |core| core.state().applied_term() == term)?;
+    run_until(core, disk, boot, clock, |core| {
         let is_applied = core.state().applied_index() == core.last_index();
         // The election commits the whole log, which may add a voter. The rest then needs the peer transport.
         !core.node().is_sole_voter() || is_applied && core.is_published() && core.is_ready() && core.is_drained()
     })?;
-    let recovers = boot.replica.force_new_cluster && boot.repair.bumps_revision;
-    for step in recovery::STEPS.into_iter().filter(|_| recovers) {
-        let Some(entry) = recovery::entry(step, core.state()) else {
-            break;
-        };
-        let epoch = core.state().standby().state().epoch;
-        core.propose_internal(entry, clock.now());
-        run_until(core, disk, clock, |core| {
-            core.is_drained() && core.state().applied_index() == core.last_index()
-        })?;
-        if core.state().standby().state().epoch == epoch {
-            return Err(BootError::NotBumped);
-        }
+    // A fenced or standby cluster has issued no revision that this member could lack.
+    let is_open = core.state().standby().role() == ClusterRole::Open;
+    if boot.replica.force_new_cluster && boot.repair.bumps_revision && is_open {
+        raise_revision(core, disk, boot, clock)?;
     }
     // No client request exists yet, so the replies have no recipient.
     core.take_replies();
     Ok(())
 }
 
-/// Runs the log core until `done` returns true, or until apply needs a peer's value.
+/// Sets the recovery fence, and waits for the promotion that the log core then proposes.
+fn raise_revision<D: Disk>(
+    core: &mut LogCore,
+    disk: &mut D,
+    boot: &BootOptions,
+    clock: &impl StartupClock,
+) -> Result<(), BootError> {
+    let revision = core.state().readable().revision;
+    if revision > STANDBY_NUMBER_MAX / 2 {
+        return Err(BootError::NotBumped);
+    }
+    core.propose_internal(recovery::fence(core.state()), clock.now());
+    run_until(core, disk, boot, clock, |core| {
+        core.is_drained() && core.state().applied_index() == core.last_index() && core.is_published()
+    })?;
+    if core.state().readable().revision == revision {
+        return Err(BootError::NotBumped);
+    }
+    Ok(())
+}
+
+/// Applies the committed entries of the WAL. A member with peers leaves costly ones for later, since those may need its
+/// vote, and it serves no client before it has caught up anyway (safety rule 30).
+fn replay<D: Disk>(
+    core: &mut LogCore,
+    disk: &mut D,
+    boot: &BootOptions,
+    clock: &impl StartupClock,
+) -> Result<(), BootError> {
+    run_until(core, disk, boot, clock, |core| {
+        let may_defer = !boot.replica.force_new_cluster && !core.node().is_sole_voter();
+        core.is_up_to_date() || may_defer && core.state().spent_work() > REPLAY_WORK_MAX && core.is_apply_idle()
+    })
+}
+
+/// Runs the log core until `done` returns true, or until apply needs a peer's value, memory or disk space. The member
+/// then starts unready, and reports why. Only `--force-new-cluster` cannot be completed later.
 fn run_until<D: Disk>(
     core: &mut LogCore,
     disk: &mut D,
+    boot: &BootOptions,
     clock: &impl StartupClock,
     done: impl Fn(&mut LogCore) -> bool,
 ) -> Result<(), BootError> {
@@ -251,7 +282,8 @@ fn run_until<D: Disk>(
     let mut idle_iterations = 0;
     loop {
         let busy = core.startup_iteration(disk, clock.now())?;
-        if done(core) || core.awaited_entry().is_some() {
+        let is_paused = core.lacks_memory_to_apply() && !boot.replica.force_new_cluster;
+        if done(core) || core.awaited_entry().is_some() || is_paused {
             return Ok(());
         }
         if busy {

@@ -19,7 +19,7 @@ pub(super) struct Bounds {
     pub window_bytes: usize,
     /// The backend quota; `u64::MAX` if there is none.
     pub quota_bytes: u64,
-    /// A read that keeps more than this many bytes of the page file from being reused is aborted.
+    /// Reads that keep more than this many bytes of the page file from being reused are aborted.
     pub pin_bytes_max: u64,
 }
 

@@ -209,7 +209,11 @@ pub(super) fn new_records(
         KeyVersionToStore {
             id: record_id(record.revision),
             tombstone: record.tombstone,
-            key: block.slice_ref(fields.key),
+            key: if record.is_encoded() {
+                block.slice_ref(fields.key)
+            } else {
+                Bytes::copy_from_slice(fields.key)
+            },
             create_revision: fields.create_revision,
             version: fields.version,
             lease: fields.lease,

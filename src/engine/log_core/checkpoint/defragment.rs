@@ -1,11 +1,15 @@
-//! Runs a defragmentation for the requests that wait for one. Checkpoints first delete the records that are compacted;
-//! then the page store's steps take turns with them.
+//! Runs a defragmentation for the requests that wait for one, or when `erasure` finds one due. Checkpoints first delete
+//! the records that are compacted; then the page store's steps take turns with them.
 
 use super::cut::PendingCompactionDeletes;
+use super::erasure::ErasureSchedule;
 use super::phase::{MetaWrite, Phase};
-use super::{CheckpointEvent, CheckpointScheduler, StorageSpaceShortage};
+use super::schedule::voter_rank;
+use super::{CheckpointEvent, CheckpointFacts, CheckpointScheduler, StorageSpaceShortage};
+use crate::consensus::node::Node;
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
 use crate::log_core::mailbox::replies::Waiter;
+use ringd_state_machine::state::State;
 use ringd_storage::pages::{CheckpointAbortReason, DefragmentationError, DefragmentationProgress};
 use std::time::Duration;
 
@@ -33,6 +37,9 @@ pub(super) struct Defragmentations {
     began_at: Option<Duration>,
     /// The checkpoints of changes that have aborted in a row while requests waited.
     aborts: u32,
+    /// The compact revision at which the running defragmentation began.
+    compact_revision: i64,
+    erasure: ErasureSchedule,
 }
 
 impl Defragmentations {
@@ -52,6 +59,7 @@ impl Defragmentations {
     pub(super) fn cut(&mut self, compact_revision: i64) {
         if self.stage == Stage::Idle && !self.next.is_empty() {
             self.running.append(&mut self.next);
+            self.compact_revision = compact_revision;
             self.stage = Stage::Deleting { compact_revision };
         }
     }
@@ -76,6 +84,27 @@ impl CheckpointScheduler {
     /// Requests a defragmentation; `waiter` gets a reply when one that began after this call has ended.
     pub(crate) fn request_defragmentation(&mut self, waiter: Waiter) {
         self.defragmentations.next.push(waiter);
+    }
+
+    /// Begins a defragmentation without a request, if dictionaries may hold samples of compacted values and the budget
+    /// allows it. It waits until the compacted records are deleted, so that their deletion keeps its pace.
+    pub(super) fn erase_if_due(&mut self, node: &Node, state: &State, facts: CheckpointFacts, now: Duration) {
+        let compact_revision = self.store.root().fields().compact_revision;
+        self.defragmentations.erasure.start(compact_revision, now);
+        let is_possible = self.store.dictionary_usage().bytes > 0
+            && matches!(self.phase, Phase::Idle)
+            && !self.is_defragmenting()
+            && self.defragmentations.next.is_empty()
+            && facts.pressure == StorageSpaceShortage::None
+            && !facts.is_replaying
+            && !self.has_removed(state)
+            && state.compaction_target().is_none();
+        let erasure = &mut self.defragmentations.erasure;
+        if is_possible && erasure.begin_if_due(compact_revision, self.store.size_in_use(), voter_rank(node), now) {
+            self.defragmentations.compact_revision = compact_revision;
+            self.defragmentations.stage = Stage::Stepping;
+            self.recent_commits.release();
+        }
     }
 
     /// Whether a defragmentation is running.
@@ -133,6 +162,8 @@ impl CheckpointScheduler {
                     ),
                     Err(error) => tracing::warn!(%error, "failed to defragment"),
                 }
+                let compact_revision = self.defragmentations.compact_revision;
+                (self.defragmentations.erasure).finished(compact_revision, result.is_ok(), now);
                 self.defragmentations.stage = Stage::Idle;
                 self.defragmentations.began_at = None;
                 CheckpointEvent::Defragmented(std::mem::take(&mut self.defragmentations.running), result)

@@ -17,8 +17,9 @@
 //! * The event window drops only records that the newest durable checkpoint has (rule 12).
 //! * An aborted checkpoint loses nothing: its changes and its waiting requests join the next cut.
 //! * The changes that await a checkpoint are bounded. Writes are throttled first, and then apply pauses. Apply passes
-//!   the bound only while checkpoints fail, at startup or for lack of space (rule 19).
-//! * A read that keeps too much of the page file from being reused is aborted (rule 8).
+//!   the bound only while checkpoints fail, at startup or for lack of space, and then `log_core::apply::pause`
+//!   bounds them (rule 19).
+//! * A read that keeps pages from being reused is aborted before a write needs their space (rule 8).
 //!
 //! # Phases
 //!
@@ -49,12 +50,14 @@
 //!
 //! * `phase` defines the phases, and `interface` the facts and the events that the scheduler exchanges with its owner.
 //! * `schedule` decides when a checkpoint is due, and `spread` paces those that delete a compaction's records.
+//! * `idle` runs the empty checkpoints that finish freeing space after the last write.
 //! * `run` takes a checkpoint from its cut to its commit, `retry` handles an abort, and `release` follows a commit.
 //! * `cut` decides which records are written and deleted. `conf_state` encodes the membership for the meta page.
 //! * `compression` prepares the values, and `jobs` is the work for the checkpoint thread.
-//! * `retention` decides which entries stay for lagging followers.
+//! * `retention` decides which entries stay for lagging followers, and `copies` which pages for a copy of the file.
+//! * `readers` decides how much space slow readers may take.
 //! * `backpressure` bounds the changes in memory, `bounds` has the limits, and `usage` the sizes on disk.
-//! * `defragment` serves the requests for a defragmentation.
+//! * `defragment` serves the requests for a defragmentation, and `erasure` decides when one runs unasked.
 //!
 //! Other layers have the rest. `pages::store::checkpoint` builds and writes the pages, since it owns the file's format.
 //! `state::changes` collects the changes during apply. `server::log_thread::checkpoints` runs the jobs, since this
@@ -72,11 +75,15 @@ mod backpressure;
 mod bounds;
 mod compression;
 pub(crate) mod conf_state;
+mod copies;
 pub(crate) mod cut;
 mod defragment;
+mod erasure;
+mod idle;
 mod interface;
 mod jobs;
 mod phase;
+mod readers;
 mod release;
 mod retention;
 mod retry;
@@ -97,9 +104,12 @@ use crate::log_core::space::shrink::BackgroundShrink;
 use backpressure::Backlog;
 use bounds::Bounds;
 use compression::CheckpointCompression;
+use copies::RecentCommits;
 use cut::PendingCompactionDeletes;
 use defragment::Defragmentations;
+use idle::IdleWork;
 use phase::Phase;
+use readers::ReaderSpace;
 use retention::LogRetention;
 use retry::Failures;
 use ringd_base::io::disk::DiskCompletion;
@@ -123,8 +133,11 @@ pub(crate) struct CheckpointScheduler {
     compression: CheckpointCompression,
     defragmentations: Defragmentations,
     retention: LogRetention,
+    recent_commits: RecentCommits,
+    readers: ReaderSpace,
     headroom: Headroom,
     background_shrink: BackgroundShrink,
+    idle: IdleWork,
 }
 
 impl CheckpointScheduler {
@@ -143,7 +156,10 @@ impl CheckpointScheduler {
             compression: CheckpointCompression::default(),
             defragmentations: Defragmentations::default(),
             retention: LogRetention::new(options.catchup_entries, options.memory.catchup_max(), options.disk),
+            recent_commits: RecentCommits::default(),
+            readers: ReaderSpace::default(),
             background_shrink: BackgroundShrink::default(),
+            idle: IdleWork::default(),
         }
     }
 

@@ -60,6 +60,8 @@ pub(super) struct ChangesSize {
     pub bytes: u64,
     /// The bytes that the changes will add to the page file.
     pub growth: u64,
+    /// The bytes of the records that puts have written.
+    pub put_bytes: u64,
 }
 
 impl ChangesSize {
@@ -67,6 +69,7 @@ impl ChangesSize {
         ChangesSize {
             bytes: self.bytes + other.bytes,
             growth: self.growth + other.growth,
+            put_bytes: self.put_bytes + other.put_bytes,
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Frees what a durable checkpoint has made unnecessary: events in memory, entries of the raft log, and old pages.
+//! Frees what a durable checkpoint has made unnecessary: events in memory, and entries of the raft log.
 
 use super::interface::{CommittedCheckpoint, StorageSpaceShortage};
 use super::{CheckpointScheduler, conf_state};
 use crate::consensus::node::Node;
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::consensus::replica::Replica;
-use crate::limits::{PIN_AGE_MAX, PIN_OLD_BYTES_MAX, WINDOW_BYTES_MIN};
+use crate::limits::WINDOW_BYTES_MIN;
 use crate::log_core::fatal::FatalError;
 use crate::log_core::storage::views::ViewPublisher;
 use ringd_state_machine::state::State;
@@ -48,11 +48,14 @@ impl CheckpointScheduler {
         self.demand.is_wanted &= state.applied_index() > position.index;
         let stored_bytes = self.store.size_in_use();
         let is_full = pressure == StorageSpaceShortage::Disk;
+        let spare_bytes = (!is_full).then(|| self.spare_disk_bytes());
         let mut retained = self
             .retention
-            .retained_after(position.index, stored_bytes, is_full, replica, now);
+            .retained_after(position.index, stored_bytes, spare_bytes, replica, now);
         // A follower is expected to lag no further than a watcher. Older entries are read back from the WAL.
         retained.bytes_max = retained.bytes_max.min(self.bounds.window_bytes.max(WINDOW_BYTES_MIN));
+        self.idle.checked_at = now;
+        self.idle.retained_after = Some(retained.on_disk_after);
         replica.checkpointed(position, conf_state, retained);
         // Recovery may have to fall back to the older of the two meta pages (safety rule 6).
         let needed_after = self.store.log_needed_after();
@@ -91,20 +94,5 @@ impl CheckpointScheduler {
     pub(crate) fn release_spare_wal(&self, replica: &mut Replica) {
         replica.wal().release_to(self.store.log_needed_after(), u64::MAX);
         replica.wal().free_space();
-    }
-
-    /// Expires reads that have pinned an old checkpoint for too long, or pin too much of the page file (safety rule 8).
-    pub(super) fn expire_pins(&mut self, now: Duration) {
-        for pin in self.store.pins(now.as_millis() as u64) {
-            let is_old = pin.age_ms > PIN_AGE_MAX.as_millis() as u64 && pin.held_bytes > PIN_OLD_BYTES_MAX;
-            if is_old || pin.held_bytes > self.bounds.pin_bytes_max {
-                tracing::warn!(
-                    age_ms = pin.age_ms,
-                    held_bytes = pin.held_bytes,
-                    "aborting slow reads that keep space in the page file from being reused"
-                );
-                self.store.expire(pin.generation);
-            }
-        }
     }
 }

@@ -10,9 +10,9 @@
 //! * Older WAL segments stay available to followers too, as long as they are smaller than a snapshot (`cheaper_bytes`).
 //!   `DiskLimits::spare_max` caps those segments, or `--max-wals` if that flag is given.
 //! * While a snapshot is in flight, and for a while after it arrived, the leader retains the entries after the
-//!   snapshot, up to `SNAPSHOT_CATCHUP_BYTES_MAX`. Otherwise a member that is slow to receive the snapshot would need
-//!   the next one, forever. (etcd retains its log during the transfer plus 30 seconds.) The entries stay for as long as
-//!   that member makes progress.
+//!   snapshot, up to `SNAPSHOT_CATCHUP_BYTES_MAX` and the disk space that is spare (`readers`). Otherwise a member that
+//!   is slow to receive the snapshot would need the next one, forever. (etcd retains its log during the transfer plus
+//!   30 seconds.) The entries stay for as long as that member makes progress.
 //!
 //! On a full disk nothing is retained. `release_spare_wal` also purges the retained segments when a checkpoint runs out
 //! of space, and when this member begins to receive a snapshot. After startup a leader offers only the entries that it
@@ -84,23 +84,23 @@ impl LogRetention {
         });
     }
 
-    /// The entries to retain after a checkpoint at `index` whose size is `stored_bytes`: none on a full disk, and none
-    /// in memory in a single-member cluster.
+    /// The entries to retain after a checkpoint at `index` whose size is `stored_bytes`: none on a full disk, which
+    /// has no `spare_bytes`, and none in memory in a single-member cluster.
     pub(super) fn retained_after(
         &mut self,
         index: u64,
         stored_bytes: u64,
-        is_full: bool,
+        spare_bytes: Option<u64>,
         replica: &Replica,
         now: Duration,
     ) -> RetainedEntries {
         self.track_snapshots(replica.node_ref(), now);
-        if is_full {
+        let Some(spare_bytes) = spare_bytes else {
             return RetainedEntries::NOTHING;
-        }
+        };
         let wal = replica.wal_ref();
         let slowest = self.catching_up.values().map(|member| member.index).min();
-        let followed = slowest.map(|index| index.max(wal.last_before(SNAPSHOT_CATCHUP_BYTES_MAX)));
+        let followed = slowest.map(|index| index.max(wal.last_before(spare_bytes.min(SNAPSHOT_CATCHUP_BYTES_MAX))));
         let cheaper = wal.last_before(self.cheaper_bytes(stored_bytes, replica));
         let catchup = self.catchup_after(index, stored_bytes, replica);
         let on_disk_after = catchup.min(cheaper).min(followed.unwrap_or(u64::MAX)).max(self.dropped);

@@ -11,6 +11,7 @@
 use super::CheckpointScheduler;
 use super::interface::CheckpointEvent;
 use super::phase::{Cut, MetaWrite, Phase};
+use crate::limits::pages::PIN_BYTES_MIN;
 use ringd_state_machine::state::CheckpointChanges;
 use ringd_storage::pages::{CheckpointAbortReason, CheckpointInput, DurableCheckpoint};
 use std::time::Duration;
@@ -61,9 +62,15 @@ impl CheckpointScheduler {
         if matches!(reason, Corrupt(_) | Read(_)) {
             self.compression.skip_migrating();
         }
+        let is_out_of_space = matches!(reason, DiskFull(_) | Limit { .. });
+        if is_out_of_space && self.end_readers(PIN_BYTES_MIN, now) > cut.size.growth && !self.is_failing() {
+            // The readers' pages can hold the cut, so it is repeated at once, and no write is refused.
+            self.demand.is_wanted = true;
+            self.phase = Phase::Aborted(cut.changes);
+            return CheckpointEvent::Busy;
+        }
         let earlier = self.failures.as_ref().map_or(0, |failures| failures.count);
         self.schedule.retry_at = now + (CHECKPOINT_RETRY * (1 << earlier.min(CHECKPOINT_RETRY_DOUBLINGS)));
-        let is_out_of_space = matches!(reason, DiskFull(_) | Limit { .. });
         self.failures = Some(Failures {
             count: earlier + 1,
             description: self.describe(&reason),
@@ -76,8 +83,6 @@ impl CheckpointScheduler {
         } else {
             Phase::Aborted(cut.changes)
         };
-        // The checkpoint may lack space because long reads keep old pages from being reused.
-        self.expire_pins(now);
         match reason {
             DiskFull(_) => {
                 let path = self.store.path().display();

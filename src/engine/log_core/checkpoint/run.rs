@@ -30,12 +30,22 @@ impl CheckpointScheduler {
     ) {
         self.demand.is_wanted |= replica.node_ref().take_snapshot_wanted();
         self.demand.pressure = facts.pressure;
+        self.note_compaction(state);
+        self.resume_if_idle(replica, state, facts, now);
+        self.erase_if_due(replica.node_ref(), state, facts, now);
         if facts.is_apply_idle && self.is_due(now, state, facts) {
+            if self.is_routine(now, state, facts) {
+                self.recent_commits
+                    .hold(self.store.root(), self.store.size_in_use(), now);
+            } else {
+                self.recent_commits.release();
+            }
             self.stagger(replica.node_ref(), now);
             self.demand.was_awaited = std::mem::take(&mut self.demand.is_wanted) || self.headroom_needs_checkpoint();
             self.cut(replica, state);
             replica.pump(disk, now);
         }
+        self.plan_wakeup(state, now);
     }
 
     /// Captures the changes for a checkpoint that the caller waits for, so that it is written without pauses.
@@ -158,6 +168,7 @@ impl CheckpointScheduler {
             began_at: now,
             meta_write: MetaWrite::default(),
         };
+        self.end_readers(self.spare_disk_bytes(), now);
         self.headroom
             .begin_checkpoint(&mut self.store, preparation.tombstone_bytes);
         if let Err(error) = self.store.begin(input) {
@@ -221,7 +232,7 @@ impl CheckpointScheduler {
         self.deletions.committed(&commit.remaining_deletes);
         self.defragmentations.committed(&self.deletions);
         self.failures = None;
-        self.expire_pins(now);
+        self.end_readers(self.spare_disk_bytes(), now);
         let left = self.deletions.queued();
         let progress = DeletionProgress {
             compact_revision,

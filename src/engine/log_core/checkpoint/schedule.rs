@@ -12,6 +12,7 @@ use crate::consensus::node::Node;
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
 use crate::log_core::mailbox::replies::Waiter;
 use ringd_flow::BackgroundBudget;
+use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state::State;
 use ringd_storage::limits::pages::RELOCATE_FREE_PERCENT;
 use std::time::Duration;
@@ -20,9 +21,15 @@ use std::time::Duration;
 const CHECKPOINT_EARLY_STORE_PART: u64 = 4;
 /// An early checkpoint waits this many times as long as the last commit took, which bounds the cost of its syncs.
 const CHECKPOINT_EARLY_PAUSE_FACTOR: u32 = 32;
-/// The interval between checkpoints while there are changes, and so the lag of a copy of the page file. On a slow disk
-/// [`CHECKPOINT_EARLY_PAUSE_FACTOR`] stretches it.
-pub(crate) const CHECKPOINT_EARLY_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between checkpoints under light load. With the time that two checkpoints take, it keeps a copy of the
+/// page file less than a second behind.
+pub(crate) const CHECKPOINT_LIGHT_INTERVAL: Duration = Duration::from_millis(700);
+/// The load counts as light while the changes that await a checkpoint are smaller than this.
+const CHECKPOINT_LIGHT_BYTES: u64 = 4 << 20;
+/// Like [`CHECKPOINT_EARLY_PAUSE_FACTOR`], under light load.
+const CHECKPOINT_LIGHT_PAUSE_FACTOR: u32 = 8;
+/// The interval between checkpoints under heavier load. On a slow disk [`CHECKPOINT_EARLY_PAUSE_FACTOR`] stretches it.
+const CHECKPOINT_EARLY_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum interval between checkpoints while there are changes.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// While the disk is full, a checkpoint is due at most this long after the last commit of changes, even if there is
@@ -34,6 +41,8 @@ const CHECKPOINT_QUOTA_PAUSE: Duration = Duration::from_millis(100);
 /// Percentage of the page file that must be garbage for a checkpoint to be run to reclaim space: slightly above what
 /// the page store tolerates.
 const CHECKPOINT_GARBAGE_PERCENT: u64 = RELOCATE_FREE_PERCENT as u64 + 5;
+/// The same share while NOSPACE is raised.
+const ALARM_GARBAGE_PERCENT: u64 = 5;
 
 /// What the rest of the log core asks of checkpoints.
 #[derive(Default)]
@@ -56,10 +65,14 @@ pub(super) struct Schedule {
     interval_percent: u32,
     /// Until when no checkpoint begins only to delete, migrate or move pages.
     paced_until: Duration,
-    /// Until when neither `early_bytes` nor [`CHECKPOINT_EARLY_INTERVAL`] makes a checkpoint due. Requests still do.
-    early_at: Duration,
+    /// How long the last checkpoint's meta page took. A slow disk delays checkpoints, except the requested ones.
+    commit_time: Duration,
+    /// Whether the last checkpoint began under light load.
+    was_light: bool,
     /// Until when no checkpoint is due, because one has aborted.
     pub retry_at: Duration,
+    /// When the interval ends, if changes wait for that. A raft tick can be too late.
+    wake_at: Option<Duration>,
     pub deletion_spread: DeletionSpread,
     /// The sum of page file size, bytes in use and queued deletions when the last checkpoint began; it falls if that
     /// checkpoint freed space.
@@ -75,6 +88,16 @@ impl Schedule {
             ..Schedule::default()
         }
     }
+
+    /// Expects the next checkpoints to free space, although the last ones did not.
+    pub(super) fn forget_fruitless(&mut self) {
+        self.fruitless = 0;
+    }
+}
+
+/// This member's place among the voters, from 1. A learner shares that of the voter before it, or has 0.
+pub(super) fn voter_rank(node: &Node) -> u32 {
+    node.conf_state().voters.iter().filter(|id| **id <= node.id()).count() as u32
 }
 
 impl CheckpointScheduler {
@@ -103,7 +126,7 @@ impl CheckpointScheduler {
             _ if self.store.is_release_deferred() && now >= last_at + CHECKPOINT_INTERVAL => return true,
             _ if self.migrates(facts) && now >= paced_until => return true,
             // Readers need time to release the pages that the last checkpoint has moved.
-            StorageSpaceShortage::None
+            StorageSpaceShortage::None | StorageSpaceShortage::Quota
                 if self.background_shrink.is_active() && now >= paced_until.max(last_at + CHECKPOINT_QUOTA_PAUSE) =>
             {
                 return true;
@@ -112,7 +135,8 @@ impl CheckpointScheduler {
                 return true;
             }
             StorageSpaceShortage::Quota
-                if now >= last_at + self.quota_pause() && self.has_garbage(state, self.backlog.dirty.growth) =>
+                if now >= last_at + self.quota_pause()
+                    && (self.has_garbage(state, self.backlog.dirty.growth) || self.may_end_alarm(state)) =>
             {
                 return true;
             }
@@ -122,7 +146,7 @@ impl CheckpointScheduler {
             && (self.demand.is_wanted
                 || self.has_due_bytes(now)
                 || self.are_deletions_due(now)
-                || !facts.is_replaying && self.is_early_interval_over(now)
+                || !facts.is_replaying && now >= self.interval_ends_at()
                 || now >= last_at + CHECKPOINT_INTERVAL)
     }
 
@@ -138,7 +162,7 @@ impl CheckpointScheduler {
     }
 
     fn has_due_bytes(&self, now: Duration) -> bool {
-        let usual = if now >= self.schedule.early_at {
+        let usual = if now >= self.schedule.last_at + CHECKPOINT_EARLY_PAUSE_FACTOR * self.schedule.commit_time {
             self.early_bytes()
         } else {
             self.bounds.checkpoint_at
@@ -146,23 +170,64 @@ impl CheckpointScheduler {
         self.backlog.dirty.bytes * 100 >= usual.saturating_mul(self.schedule.interval_percent.into())
     }
 
-    fn is_early_interval_over(&self, now: Duration) -> bool {
-        now >= (self.schedule.early_at)
-            .max(self.schedule.last_at + CHECKPOINT_EARLY_INTERVAL * self.schedule.interval_percent / 100)
+    fn is_load_light(&self) -> bool {
+        self.backlog.dirty.bytes < CHECKPOINT_LIGHT_BYTES
+    }
+
+    /// The usual interval at the current load, and how many times as long as the last commit a pause lasts at least.
+    fn interval(&self) -> (Duration, u32) {
+        if self.is_load_light() {
+            (CHECKPOINT_LIGHT_INTERVAL, CHECKPOINT_LIGHT_PAUSE_FACTOR)
+        } else {
+            (CHECKPOINT_EARLY_INTERVAL, CHECKPOINT_EARLY_PAUSE_FACTOR)
+        }
+    }
+
+    /// When the time alone makes a checkpoint of the current changes due.
+    fn interval_ends_at(&self) -> Duration {
+        let (interval, pause_factor) = self.interval();
+        let pause = pause_factor * self.schedule.commit_time;
+        self.schedule.last_at + pause.max(interval * self.schedule.interval_percent / 100)
+    }
+
+    /// Whether the checkpoint that is due only stores the changes of a light load, and is not expected to free space.
+    pub(super) fn is_routine(&self, now: Duration, state: &State, facts: CheckpointFacts) -> bool {
+        self.is_load_light()
+            && now >= self.interval_ends_at()
+            && !self.covers(state)
+            && facts.pressure == StorageSpaceShortage::None
+            && !self.has_removed(state)
+            && !self.is_failing()
+            && !self.migrates(facts)
+            && !self.background_shrink.is_active()
+            && !self.is_defragmenting()
+            && !self.defragmentations.needs_checkpoint()
+    }
+
+    /// Plans the wakeup for the changes that no checkpoint has yet.
+    pub(super) fn plan_wakeup(&mut self, state: &State, now: Duration) {
+        let ends_at = self.interval_ends_at();
+        self.schedule.wake_at = (ends_at > now && !self.covers(state)).then_some(ends_at);
+    }
+
+    /// The time at which a checkpoint becomes due even if nothing else happens.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        self.schedule.wake_at
     }
 
     /// Sets the interval after the checkpoint that begins now. A compaction, or the first write after a pause, makes
-    /// one due on all members at once.
+    /// one due on all members at once. When the load changes, their offsets no longer fit the interval.
     pub(super) fn stagger(&mut self, node: &Node, now: Duration) {
-        let is_after_pause =
-            self.schedule.last_at.is_zero() || now >= self.schedule.last_at + 2 * CHECKPOINT_EARLY_INTERVAL;
-        let is_on_schedule = (self.has_due_bytes(now) || self.is_early_interval_over(now)) && !is_after_pause;
-        let voters = &node.conf_state().voters;
-        let rank = voters.iter().filter(|id| **id <= node.id()).count();
+        let ends_at = self.interval_ends_at();
+        let is_after_pause = self.schedule.last_at.is_zero() || now >= ends_at + self.interval().0;
+        let is_light = self.is_load_light();
+        let has_same_load = std::mem::replace(&mut self.schedule.was_light, is_light) == is_light;
+        let is_on_schedule = (self.has_due_bytes(now) || now >= ends_at) && has_same_load && !is_after_pause;
+        let rank = voter_rank(node);
         self.schedule.interval_percent = if is_on_schedule || rank == 0 {
             100
         } else {
-            (100 * rank / voters.len()) as u32
+            100 * rank / node.conf_state().voters.len() as u32
         };
     }
 
@@ -184,7 +249,7 @@ impl CheckpointScheduler {
         now: Duration,
     ) {
         self.schedule.last_at = now;
-        self.schedule.early_at = now + CHECKPOINT_EARLY_PAUSE_FACTOR * commit_time;
+        self.schedule.commit_time = commit_time;
         if cut_bytes < self.bounds.checkpoint_at.min(self.bounds.memory.early_checkpoint_at) {
             self.schedule.paced_until = now + background.charge(took);
         }
@@ -224,6 +289,22 @@ impl CheckpointScheduler {
         let (size, in_use) = (self.store.size(), self.store.size_in_use());
         let garbage = size.saturating_sub(in_use) + dirty_bytes;
         self.has_removed(state) || garbage * 100 > (size + dirty_bytes) * CHECKPOINT_GARBAGE_PERCENT
+    }
+
+    /// Whether less garbage than that is worth a checkpoint, because it may be all that keeps NOSPACE raised.
+    fn may_end_alarm(&self, state: &State) -> bool {
+        let size = self.store.size();
+        let garbage = size.saturating_sub(self.store.size_in_use());
+        state.alarms().is_raised(AlarmType::Nospace)
+            && self.schedule.fruitless < CHECKPOINT_NO_PROGRESS_MAX
+            && garbage * 100 > size * ALARM_GARBAGE_PERCENT
+    }
+
+    /// Forgets the checkpoints that freed nothing, once a compaction has given the next ones something to free.
+    pub(super) fn note_compaction(&mut self, state: &State) {
+        if state.has_removed() {
+            self.schedule.forget_fruitless();
+        }
     }
 
     /// Records whether the previous checkpoint freed space: whether the page file, its used part or the queued

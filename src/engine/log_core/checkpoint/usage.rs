@@ -17,18 +17,30 @@ impl CheckpointScheduler {
         self.store.size() + self.unstored().growth
     }
 
-    /// The size that counts against the quota. It omits padding, of which etcd's smaller pages have less.
+    /// The size that counts against the quota. It omits padding, of which etcd's smaller pages have less, and what
+    /// slow readers have added.
     pub(crate) fn charged_size(&self) -> u64 {
         /// Up to this size, a page file consists mostly of nearly empty pages, and etcd's are half as large.
         const SPARSE_BYTES_MAX: u64 = 128 << 10;
         let stored = self.store.size();
         let empty = if stored <= SPARSE_BYTES_MAX { stored / 2 } else { 0 };
-        self.size().saturating_sub(self.store.padding_bytes.max(empty))
+        self.size()
+            .saturating_sub(self.store.padding_bytes.max(empty) + self.added_by_readers())
     }
 
     /// Counts bytes that apply has added to the state.
     pub(crate) fn count_growth(&mut self, bytes: u64) {
         self.backlog.dirty.growth += bytes;
+    }
+
+    /// Counts bytes of records that puts have written.
+    pub(crate) fn count_puts(&mut self, bytes: u64) {
+        self.backlog.dirty.put_bytes += bytes;
+    }
+
+    /// The bytes of those records that no durable checkpoint has.
+    pub(crate) fn unstored_put_bytes(&self) -> u64 {
+        self.unstored().put_bytes
     }
 
     /// Preallocates disk space for the uncheckpointed changes and `proposed_bytes` more.

@@ -1,9 +1,13 @@
 //! Applies committed entries in batches. Each batch publishes a view of the store before its replies are sent.
+//!
+//! Views, checkpoints and compactions need the state between two entries. So a batch that continues an entry ends with
+//! that entry, however many more are committed.
 
 use super::{FatalError, LogCore};
 use crate::consensus::position::EntryIndexAndTerm;
 use crate::limits::{APPLY_BATCH_ENTRIES, APPLY_BATCH_WORK, APPLY_SLICE_BYTES};
 use crate::log_core::apply::entry::DecodedEntry;
+use crate::log_core::apply::pause::ApplyPause;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::mailbox::messages::RequestDropReason;
 use crate::log_core::mailbox::replies::Waiter;
@@ -29,13 +33,20 @@ impl LogCore {
         let written = self.cx.state.window().appended_bytes();
         let saved = self.cx.counters.delta_saved_bytes;
         let spent = self.cx.state.spent_work();
+        let fetched = self.storage.fetched_bytes();
+        let entries_max = if self.storage.is_apply_idle() {
+            APPLY_BATCH_ENTRIES
+        } else {
+            1
+        };
         let mut decoded = 0;
-        for number in 0..APPLY_BATCH_ENTRIES {
+        for number in 0..entries_max {
             if self.storage.is_up_to_date(&self.cx) || self.cx.state.spent_work() - spent > APPLY_BATCH_WORK {
                 break;
             }
-            // Decoding or expanding an entry is work even if it writes nothing.
-            let expanded = (self.cx.counters.delta_saved_bytes - saved).max(decoded);
+            // Decoding or expanding an entry, and reading its values, is work even if it writes nothing.
+            let read = self.storage.fetched_bytes() - fetched;
+            let expanded = (self.cx.counters.delta_saved_bytes - saved).max(decoded).max(read);
             if expanded.max(self.cx.state.window().appended_bytes() - written) > APPLY_SLICE_BYTES {
                 break;
             }
@@ -62,7 +73,10 @@ impl LogCore {
             changed = true;
             self.entry_applied(entry, outcome, now);
         }
-        Ok(self.storage.finish_batch(&mut self.cx, changed, now))
+        let has_more = self.storage.finish_batch(&mut self.cx, changed, now);
+        self.health
+            .set_index_full(self.storage.pause() == Some(ApplyPause::Index));
+        Ok(has_more)
     }
 
     /// Handles an entry that can't be applied. That is fatal unless a repair replaces a damaged page.
@@ -103,6 +117,7 @@ impl LogCore {
                     Some(decoded) => decoded,
                     None => (self.storage.decode(&entry)?, entry.data.len()),
                 };
+                self.storage.publish_before(&mut self.cx, &request, now);
                 self.begin_request(DecodedEntry {
                     position,
                     request,
@@ -134,6 +149,15 @@ impl LogCore {
     }
 
     fn entry_applied(&mut self, entry: DecodedEntry, outcome: Outcome, now: Duration) {
+        let append = entry
+            .request
+            .standby
+            .as_ref()
+            .and_then(|standby| standby.append.as_ref());
+        // A member that is replaying its WAL or catching up applies old batches, which prove nothing about the present.
+        if append.is_some_and(|append| !append.is_lagging) && outcome.result.is_ok() && self.is_ready() {
+            self.cx.state.confirm_following(now);
+        }
         let cx = &mut self.cx;
         cx.counters.applied(&entry.request, &outcome);
         if self.storage.is_filled_by(cx, &entry, &outcome, now) {

@@ -1,6 +1,7 @@
 //! The methods by which startup, the log thread and the simulation reach a part of one of the groups.
 
 use super::LogCore;
+use crate::log_core::apply::pause::ApplyPause;
 use crate::log_core::mailbox::raft_status::SharedRaftStatus;
 use crate::log_core::membership::attributes::MemberAttributes;
 use crate::log_core::membership::autopilot::Autopilot;
@@ -8,6 +9,7 @@ use crate::log_core::repair::self_repair::SelfRepair;
 use ringd_flow::BackgroundBudget;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use ringd_state_machine::state::features::ClusterFeature;
+use ringd_storage::wal::DurableEnd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,11 @@ impl LogCore {
     /// iteration, unless the clock is simulated and skips idle time.
     pub fn detect_pause(&mut self, now: Duration) {
         self.requests.detect_pause(self.cx.ticker.next(), now);
+    }
+
+    /// How far the WAL is durable, for the file that recovery compares it with.
+    pub fn wal_end(&self) -> Option<DurableEnd> {
+        self.cx.replica.wal_ref().durable_end()
     }
 
     /// The current spacing of raft rounds.
@@ -108,6 +115,18 @@ impl LogCore {
     /// Whether this member's page file is corrupt, and is to be replaced by a peer's.
     pub fn is_repairing(&self) -> bool {
         self.health.repair().self_repair().is_running()
+    }
+
+    /// Whether no entry is partly applied.
+    pub(in crate::log_core) fn is_apply_idle(&self) -> bool {
+        self.storage.is_apply_idle()
+    }
+
+    /// Whether apply waits for something that startup cannot bring about: memory or disk space.
+    pub(in crate::log_core) fn lacks_memory_to_apply(&self) -> bool {
+        self.storage
+            .pause()
+            .is_some_and(|pause| pause != ApplyPause::Checkpoint)
     }
 
     /// The entry for which apply waits for a peer's value, if any.

@@ -8,6 +8,7 @@ use crate::log_core::replication::progress_hints::HintEndpoint;
 use crate::log_core::requests::proposals::ClientProposal;
 use crate::log_core::requests::read_index::ReadWaiter;
 use crate::log_core::space;
+use crate::peer_protocol::hashes::Difference;
 use crate::peer_protocol::messages::{TransportCommand, TransportEvent};
 use ringd_proto::etcdserverpb::AlarmType;
 use ringd_state_machine::state_table::{MemberState, Operation};
@@ -63,7 +64,7 @@ impl LogCore {
             Request::Damaged { damage, description } => {
                 self.health.repair_mut().on_damage(cx, damage, &description, now)
             }
-            Request::DataDiffers => self.health.repair_mut().set_differs(cx, true),
+            Request::DataDiffers => self.health.repair_mut().report_difference(cx, Difference::Known),
             Request::Hashes { hashes, took } => self.health.repair_mut().on_hashes(cx, hashes, took, now),
             Request::ScrubTargets { token } => self.reply_with_scrub_targets(core, token),
             Request::Assembly { token, applicant } => {
@@ -87,7 +88,7 @@ impl LogCore {
             id,
             payload,
             delta,
-            quota_bytes,
+            cost,
             deadline,
             flow,
             based_on,
@@ -104,7 +105,7 @@ impl LogCore {
                     .deltas_mut()
                     .has_shared_base(delta, self.cx.replica.node_ref())
             }),
-            quota_bytes,
+            cost,
             since: now,
             based_on,
             deadline,
@@ -250,7 +251,7 @@ impl LogCore {
                 let deltas = self.storage.deltas_mut();
                 self.health.repair_mut().on_versions(cx, deltas, from, &reply, now);
             }
-            TransportEvent::DifferenceRecorded => self.health.repair_mut().set_differs(cx, true),
+            TransportEvent::DifferenceRecorded(found) => self.health.repair_mut().report_difference(cx, found),
             TransportEvent::CheckpointWanted { index } => self.storage.report_checkpoint(cx, &self.health, index),
         }
     }

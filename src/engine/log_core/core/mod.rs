@@ -172,6 +172,8 @@ impl LogCore {
                 .update_impairment(cx, &mut self.health, &mut self.storage, now);
             self.membership
                 .transfer_if_unfit(cx, &self.health, &mut self.storage, now);
+            self.membership
+                .resume_paused(cx, &mut self.storage, &mut self.requests, now);
             if self.health.poll_repair(cx, self.requests.pending(), now) {
                 // Nothing is applied until the repair ends, so these clients are better off at another member.
                 self.requests.fail_writes_and_reads(cx, RequestDropReason::TimedOut);
@@ -266,6 +268,7 @@ impl LogCore {
             lease,
             self.cx.replica.wal_deadline(),
             compaction.filter(|_| states.allows(Operation::Compact)),
+            (self.storage.checkpoints().deadline()).filter(|_| states.allows(Operation::Checkpoint)),
             self.requests.reads().deadline(),
             self.requests.writes().deadline(),
             self.requests.next_round(&self.cx),

@@ -2,7 +2,8 @@
 //!
 //! An *outage* lasts while a core is late, the log core does not run, no quorum is heard, or renewals wait and none is
 //! answered. No lease expires meanwhile, and afterwards each gets the time back. Once a running leader has held
-//! expiries for [`LEASE_HOLD_MAX`], leases expire again and get no time back.
+//! expiries for [`LEASE_HOLD_MAX`], leases expire again and get no time back. The lessor bounds the sum of what a lease
+//! gets back between two renewals, or a series of short outages would keep an abandoned lease for good.
 //!
 //! Outages below half an election timeout are ignored, unless a core is late. Such a delay is ordinary latency, and a
 //! client that renews after a third of the shortest TTL has twice as much to spare.
@@ -78,6 +79,7 @@ impl ExpiryHold {
         }
         let is_stalled = !std::mem::take(&mut self.has_answered) && obstacles.are_renewals_waiting;
         let is_outage = lessor.is_primary() && (obstacles.has_late_core || !hears_quorum || is_stalled);
+        let mut lost = Duration::ZERO;
         if is_outage {
             let length = now.saturating_sub(*self.since.get_or_insert(now.saturating_sub(self.tick)));
             self.is_exhausted = length > LEASE_HOLD_MAX;
@@ -86,8 +88,8 @@ impl ExpiryHold {
             let length = now.saturating_sub(since);
             let was_exhausted = std::mem::take(&mut self.is_exhausted);
             let counts = std::mem::take(&mut self.is_active) || length >= self.outage_min;
-            if counts && !was_exhausted && lessor.is_primary() {
-                lessor.postpone_expiries(length, now);
+            if counts && !was_exhausted {
+                lost = length;
             }
         }
         debug_assert!(
@@ -99,8 +101,9 @@ impl ExpiryHold {
         );
         // The clients of a stuck core must reconnect, so they get as much time as under a new leader.
         self.was_stuck |= obstacles.has_stuck_core && self.is_active;
-        if !self.is_active && std::mem::take(&mut self.was_stuck) && lessor.is_primary() {
-            lessor.restart_ttls(now);
+        let is_ttl_restarted = !self.is_active && std::mem::take(&mut self.was_stuck);
+        if (is_ttl_restarted || !lost.is_zero()) && lessor.is_primary() {
+            lessor.postpone_expiries(lost, is_ttl_restarted, now);
         }
     }
 }

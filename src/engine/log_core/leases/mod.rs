@@ -16,6 +16,7 @@
 //! * A renewal succeeds only after a quorum has confirmed the leader, and overtakes no committed entry that could
 //!   change its outcome. No renewal succeeds once this leader has proposed the lease's revocation.
 //! * Time in which the leader cannot renew does not count against a lease, for up to a minute (safety rules 20 and 67).
+//!   A lease that has got half of its TTL back gets no more until it is renewed.
 //! * A lease with a key that a fence or a standby cluster protects is neither renewed nor expired here (safety rule
 //!   49).
 //!

@@ -13,7 +13,7 @@ use crate::log_core::memory::MemoryUse;
 use crate::peer_protocol::hashes::MemberHashes;
 use bytes::Bytes;
 use ringd_base::io::corruption::Damage;
-use ringd_flow::{Flow, Wait, WatchPressure};
+use ringd_flow::{Flow, Wait, WatchPressure, WriteCost};
 use ringd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use ringd_proto::ringdpb::{AccountSet, QuotaStatus, StandbyState};
 use ringd_state_machine::auth::AuthError;
@@ -45,8 +45,8 @@ pub enum Request {
         payload: Bytes,
         /// The same request as a delta entry, which is proposed in place of `payload` while the cluster uses deltas.
         delta: Option<Bytes>,
-        /// The bytes charged against the quota; 0 for requests that the quota never blocks.
-        quota_bytes: usize,
+        /// The estimate that flow control, the quota and the disk use.
+        cost: WriteCost,
         /// The client's deadline on the log core's clock, after which the request is not proposed, or not again.
         deadline: Option<Duration>,
         /// The flow in whose queue the write waits; `None` for an urgent write, which bypasses flow control.
@@ -406,6 +406,8 @@ pub enum RequestDropReason {
     TooManyRequests,
     /// The quota is exhausted or the disk is full.
     NoSpace,
+    /// The write deletes more keys than the member's memory can hold events for.
+    DeletesTooMuch,
     /// The member is stopping.
     Stopping,
     /// The view that a conditional proposal was based on may not have been current; it will not be applied.
@@ -487,6 +489,8 @@ pub struct Status {
     pub features: FeatureSet,
     /// Whether the cluster is open, fenced or a standby cluster.
     pub role: ClusterRole,
+    /// Whether all keys may be stale, because another cluster takes their writes.
+    pub is_stale: bool,
     /// The cluster's version once it is set.
     pub cluster_version: Option<String>,
     /// The current or most recent downgrade.
@@ -515,6 +519,8 @@ pub struct Status {
     pub repairs: u64,
     /// Whether this member has found that the members' data differs, and not yet that all agree again.
     pub data_differs: bool,
+    /// Whether a quorum has other data than this member.
+    pub is_outvoted: bool,
     /// Whether a write was refused for the quota while NOSPACE is not raised: not yet, or not any more.
     pub is_over_quota: bool,
     /// Whether this member has published its name and client URLs, and caught up since startup.

@@ -58,6 +58,9 @@ impl Impairment {
 pub struct SpaceReport {
     /// What the member has run out of.
     pub lacks: Option<SpaceShortage>,
+    /// Whether the member has stopped applying entries because its index is full.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
     /// The last entry whose data `lacks` accounts for.
     pub applied_index: u64,
     /// The member's quota.

@@ -8,7 +8,7 @@ use super::messages::{
 };
 use crate::assembly::presence::{Applicant, MemberReport};
 use bytes::Bytes;
-use ringd_flow::{Flow, Wait};
+use ringd_flow::{Flow, Wait, WriteCost};
 use ringd_state_machine::auth::AuthError;
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::removed::RemovedRecords;
@@ -95,7 +95,7 @@ pub struct AppliedProposal {
 rpcs! {
     /// Proposes a request and waits until it is applied.
     Propose {
-        id: u64, payload: Bytes, delta: Option<Bytes>, quota_bytes: usize, deadline: Option<Duration>,
+        id: u64, payload: Bytes, delta: Option<Bytes>, cost: WriteCost, deadline: Option<Duration>,
         flow: Option<Flow>, based_on: Option<NonZeroU64>
     } -> AppliedProposal {
         Applied { outcome, view, hold, apply_time, wait } => AppliedProposal { outcome, view, hold, apply_time, wait }

@@ -22,16 +22,14 @@ pub(crate) struct MemberAttributes {
     pub client_urls: Vec<String>,
     /// The version to set in a single-member cluster that has none.
     pub cluster_version: String,
-    /// The password with which to enable authentication first, if the cluster is new.
+    /// The password with which to enable authentication first, if it is disabled.
     pub root_password_hash: Option<String>,
-    /// Whether to do so in an older cluster too.
-    pub enforces_root_password: bool,
 }
 
 impl MemberAttributes {
     fn due_root_password(&self, state: &State) -> Option<&str> {
         let hash = self.root_password_hash.as_deref();
-        hash.filter(|_| initial_root::is_due(state, self.enforces_root_password))
+        hash.filter(|_| initial_root::is_due(state))
     }
 
     fn are_applied(&self, members: &Members, member_id: u64) -> bool {
@@ -93,12 +91,12 @@ impl AttributePublisher {
             return;
         }
         let members = state.members();
-        if self.is_published(state)
-            && let Some(published) = self.pending.take()
-            && published.root_password_hash.is_some()
-            && state.accounts().permissions().is_none()
-        {
-            tracing::warn!("authentication is disabled: --initial-root-password-file applies only to a new cluster");
+        // An open standby or fenced cluster takes the password once it accepts writes, so it must stay pending.
+        let is_open = state.accounts().permissions().is_none();
+        if self.is_published(state) {
+            self.pending
+                .take_if(|pending| pending.root_password_hash.is_none() || !is_open);
+            return;
         }
         // A new leader first applies the entries that earlier leaders committed.
         if node.is_leader() && !is_established_leader {

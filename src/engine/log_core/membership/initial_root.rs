@@ -1,6 +1,5 @@
-//! `--initial-root-password-file`: enables authentication before a new cluster serves (safety rule 66).
+//! `--initial-root-password-file`: enables authentication before the member serves (safety rule 66).
 //!
-//! A member serves no client until it has published its client URLs, so a cluster is new while no member has any.
 //! Every member may propose the entries: repeating them is harmless, and apply refuses them once one set is complete.
 //! They carry no user, so they can do only what any client of an open cluster can.
 
@@ -13,12 +12,12 @@ use ringd_state_machine::auth::ROOT;
 use ringd_state_machine::state::State;
 use ringd_state_machine::state_table::Operation;
 
-/// Whether the cluster lacks authentication, and is new or has the password enforced.
-pub(super) fn is_due(state: &State, is_enforced: bool) -> bool {
+/// Whether the cluster lacks authentication, and can enable it.
+pub(super) fn is_due(state: &State) -> bool {
     let is_new = state.members().iter().all(|member| member.client_urls.is_empty());
     // A fenced or standby cluster refuses changes of users, so the member would never serve.
-    let is_wanted = is_new || is_enforced && state.standby().role().allows(Operation::Write);
-    is_wanted && state.accounts().permissions().is_none() && !is_injected!(ServesBeforeRootPassword)
+    let is_possible = is_new || state.standby().role().allows(Operation::Write);
+    is_possible && state.accounts().permissions().is_none() && !is_injected!(ServesBeforeRootPassword)
 }
 
 /// The entries that create root and enable authentication. An existing root is replaced, because one that was added

@@ -65,11 +65,13 @@
 //! * `autopilot` has the observations, and the rules in `autopilot::plan`. `assembly` passes it the requests to join.
 //! * `features` switches the cluster features, and `features::exclusion` keeps the members without one out.
 //! * `impairment` decides whether this member serves. Its wiring also moves the leadership off an unfit member.
+//!   `impairment::paused` sends a snapshot to a member whose index was too full to follow the log.
 //! * `attributes` publishes this member's name and client URLs, after `initial_root` has enabled authentication.
+//! * `recovery` raises the revision of a restored or recovered cluster, before the attributes are published.
 //! * `removal` decides when a removed member exits.
 //!
-//! `requests` owns the parts in `changes` and `attributes`, because they propose entries, and `health` owns the part in
-//! `removal`. The member list and the set of features are replicated, and so belong to the state machine
+//! `requests` owns the parts in `changes`, `attributes` and `recovery`, because they propose entries, and `health` owns
+//! the part in `removal`. The member list and the set of features are replicated, and so belong to the state machine
 //! (`state::members`, `state::features`). Profiles travel over HTTP, so a serve core polls them
 //! (`api::peers::profiles`). A joining member has no log core yet, so its side is in the engine's `assembly`.
 //!
@@ -88,6 +90,7 @@ pub(crate) mod conf_change;
 pub(crate) mod features;
 mod impairment;
 mod initial_root;
+pub(crate) mod recovery;
 pub(crate) mod removal;
 
 use crate::consensus::node::quorum;
@@ -102,6 +105,7 @@ use crate::log_core::membership::changes::count_promotion;
 use crate::log_core::membership::features::FeatureSupport;
 use crate::log_core::membership::features::exclusion::{FeatureExclusion, SupportFacts};
 use crate::log_core::membership::impairment::ImpairmentTracker;
+use crate::log_core::membership::impairment::paused::PausedMembers;
 use crate::log_core::options::Options;
 use crate::log_core::replication::connectivity::ConnectedPeers;
 use crate::log_core::replication::leader_loss::LeaderLossDetector;
@@ -124,6 +128,7 @@ pub(super) struct Membership {
     feature_exclusion: FeatureExclusion,
     autopilot: Autopilot,
     impairment: ImpairmentTracker,
+    paused: PausedMembers,
     hints: ProgressHintRelay,
 }
 
@@ -137,6 +142,7 @@ impl Membership {
             feature_exclusion: FeatureExclusion::default(),
             autopilot: Autopilot::new(options, member_id),
             impairment: ImpairmentTracker::default(),
+            paused: PausedMembers::default(),
             hints: ProgressHintRelay::default(),
         }
     }
@@ -243,6 +249,7 @@ impl Membership {
         let checkpoints = storage.checkpoints();
         let stored = (checkpoints.store().root(), checkpoints.removed_records());
         cx.outgoing.send(node, stored, &cx.state, &mut cx.counters, now);
+        self.withhold_from_paused(cx);
     }
 
     pub(super) fn on_message(&mut self, message: &Message, now: Duration) {

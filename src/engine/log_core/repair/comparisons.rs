@@ -8,7 +8,7 @@ use crate::log_core::context::LogContext;
 use crate::log_core::fatal::PageFileLoadError;
 use crate::log_core::repair::divergence::Divergence;
 use crate::log_core::replication::connectivity::ConnectedPeers;
-use crate::peer_protocol::hashes::MemberHashes;
+use crate::peer_protocol::hashes::{Difference, MemberHashes};
 use crate::peer_protocol::messages::{HashRequest, TransportCommand, VersionQuery, VersionReply};
 use ringd_base::io::corruption::Damage;
 use std::time::Duration;
@@ -18,23 +18,37 @@ impl Repairer {
         &self.divergence
     }
 
-    /// Raises or clears the warning that the members' data differs.
-    pub(crate) fn set_differs(&mut self, cx: &mut LogContext, differs: bool) {
-        if std::mem::replace(&mut self.divergence.is_raised, differs) == differs {
+    /// Raises the warning that the members' data differs.
+    pub(crate) fn report_difference(&mut self, cx: &mut LogContext, difference: Difference) {
+        self.divergence.is_raised = true;
+        self.divergence.is_outvoted |= difference == Difference::Outvoted;
+        self.record_difference(cx);
+    }
+
+    fn record_difference(&mut self, cx: &mut LogContext) {
+        let difference = self.divergence.difference();
+        if std::mem::replace(&mut self.divergence.recorded, difference) == difference {
             return;
-        } else if differs {
-            tracing::error!("the members' data differs; serving on, see docs/runbooks/corrupt-member.md");
-        } else {
-            tracing::warn!("all members have the same data again");
         }
-        cx.outgoing.push(TransportCommand::RecordDifference(differs));
+        match difference {
+            Some(Difference::Known) => {
+                tracing::error!("the members' data differs; serving on, see docs/runbooks/corrupt-member.md");
+            }
+            Some(Difference::Outvoted) => tracing::error!(
+                "this member's data differs from that of a quorum; going out of service, see \
+                 docs/runbooks/corrupt-member.md"
+            ),
+            None => tracing::warn!("all members have the same data again"),
+        }
+        cx.outgoing.push(TransportCommand::RecordDifference(difference));
     }
 
     fn compare_hashes(&mut self, cx: &mut LogContext, now: Duration) {
         if self.divergence.begin(cx.state.readable().revision, now) {
             cx.outgoing.push(TransportCommand::CompareHashes(HashRequest {
                 voters: self.self_repair.known_voters(cx.replica.node_ref()).to_vec(),
-                includes_own: !self.is_corrupt(cx),
+                // The CORRUPT alarm also names a member for its hash, and only that hash can show it to be outvoted.
+                includes_own: !self.is_corrupt(cx) || self.divergence.is_raised,
             }));
         }
     }
@@ -42,8 +56,9 @@ impl Repairer {
     /// Records the result of a comparison, whose hashing `took` this long.
     pub(crate) fn on_hashes(&mut self, cx: &mut LogContext, hashes: MemberHashes, took: Duration, now: Duration) {
         if let Some(differs) = self.divergence.finish(hashes, took, &cx.peer_ids(), now) {
-            self.set_differs(cx, differs || self.disputed.is_some());
+            self.divergence.is_raised = differs || self.disputed.is_some() || self.divergence.is_outvoted;
         }
+        self.record_difference(cx);
     }
 
     /// Holds back this leader's snapshots until the hashes allow them, or the quorum needs them. Raft tries again after
@@ -93,7 +108,7 @@ impl Repairer {
             revision = query.base_revision,
             "a key-value differs from that of the member that proposed a delta entry against it; asking the peers"
         );
-        self.set_differs(cx, true);
+        self.report_difference(cx, Difference::Known);
         cx.outgoing.push(TransportCommand::FetchVersions(query.clone()));
         self.disputed = Some((index, query));
     }

@@ -1,10 +1,11 @@
 //! The warning that the members' data differs, and the check of a snapshot's source by hash (safety rule 53).
 //!
 //! A difference alone replaces no store. A snapshot that had to be taken without a quorum may have given the wrong data
-//! a majority, and the odd member would then have the last right copy.
+//! a majority, and the odd member would then have the last right copy. So an outvoted member keeps its data, and is out
+//! of service until a quorum has its hash.
 
 use crate::consensus::node::quorum;
-use crate::peer_protocol::hashes::MemberHashes;
+use crate::peer_protocol::hashes::{Difference, MemberHashes};
 use ringd_base::injected_bug::is_injected;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +29,9 @@ pub(crate) struct Divergence {
     /// Whether a source was chosen while a voter was silent. The hashes are compared again when that voter is back.
     pub owes_comparison: bool,
     /// Whether a quorum has shared a hash that differs from this member's.
-    is_outvoted: bool,
+    pub(super) is_outvoted: bool,
+    /// What the transport's file says.
+    pub(super) recorded: Option<Difference>,
     /// The last comparison.
     hashes: MemberHashes,
     /// Until when that comparison is used instead of a new one.
@@ -57,6 +60,12 @@ impl Divergence {
 
     pub(crate) fn is_outvoted(&self) -> bool {
         self.is_outvoted
+    }
+
+    /// What must outlast a restart.
+    pub(super) fn difference(&self) -> Option<Difference> {
+        let outvoted = self.is_outvoted.then_some(Difference::Outvoted);
+        outvoted.or(self.is_raised.then_some(Difference::Known))
     }
 
     pub(super) fn is_current(&self, now: Duration) -> bool {
@@ -109,8 +118,10 @@ impl Divergence {
             .voters
             .iter()
             .all(|id| hashes.of(*id).any(|hash| hash.revision >= revision));
-        // If a voter of the opposing quorum falls silent, the comparison ends in a tie. This member stays outvoted.
-        self.is_outvoted = hashes.outvote(self.member_id) || self.is_outvoted && hashes.contradict(self.member_id);
+        // The silence of the opposing voters does not make this member's data right, nor does a lagging voter's hash.
+        let is_confirmed =
+            hashes.confirm(self.member_id) && (hashes.differ() || hashes.is_newest_shared(self.member_id));
+        self.is_outvoted = hashes.outvote(self.member_id) || self.is_outvoted && !is_confirmed;
         self.current_until = now + self.patience.max(HASH_PAUSE_FACTOR * took);
         self.hashes = hashes;
         differ

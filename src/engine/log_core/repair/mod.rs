@@ -153,9 +153,11 @@ impl Repairer {
         }
     }
 
-    /// Takes over the knowledge that members differ, which a snapshot installation does not refute.
+    /// Takes over the knowledge that members differ, which a snapshot installation does not refute. The verdict on this
+    /// member concerned the data that the snapshot has replaced.
     pub(super) fn inherit(&mut self, previous: Repairer) {
         self.divergence.is_raised |= previous.divergence.is_raised;
+        self.divergence.recorded = previous.divergence.recorded;
         self.divergence.owes_comparison = previous.divergence.owes_comparison;
     }
 
@@ -166,6 +168,7 @@ impl Repairer {
             .with_if(MemberState::Corrupt, self.corruption.is_corrupt(cx.state.alarms()))
             .with_if(MemberState::WithoutLog, cx.replica.node_ref().lost_term().is_some())
             .with_if(MemberState::Halted, is_halted)
+            .with_if(MemberState::Diverged, self.divergence.is_outvoted())
     }
 
     /// Whether this member's page file is known to be corrupt.

@@ -12,7 +12,7 @@ pub struct RepairOptions {
     pub lost_state: Option<LostState>,
     /// Whether the snapshot to install replaces a corrupt page file, which is then set aside.
     pub replaces_corrupt: bool,
-    /// Whether a forced start also raises and compacts the revision, for `ringctl recover`.
+    /// Whether a forced start also raises and compacts the revision, as it does without `--keep-revisions`.
     pub bumps_revision: bool,
 }
 

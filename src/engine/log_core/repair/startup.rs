@@ -103,6 +103,10 @@ fn corrupt_file<D: Disk>(
 
 /// Chooses how to start after `error`; `None` if the member cannot be repaired. `disk` must have nothing in flight.
 pub fn plan<D: Disk>(disk: &mut D, boot: &BootOptions, error: &BootError) -> Result<Option<RepairPlan>, BootError> {
+    // A member that is about to remove its peers cannot count on their data.
+    if boot.replica.force_new_cluster {
+        return Ok(None);
+    }
     let snap = snap_directory(&boot.data_directory);
     let Ok(names) = disk.list(&snap) else { return Ok(None) };
     let is_mounted = has_files_of_ringd(&names) || names.iter().any(|name| name == PAGE_FILE);

@@ -29,6 +29,9 @@ pub(crate) struct RaftMessageValidator {
     log_loss: LogLossDetector,
     pub bound: BoundProposalFilter,
     pub unapplied_max: usize,
+    /// Whether apply is paused because the index is full. The member then takes no entries, since a snapshot can
+    /// replace only those that it lacks.
+    pub is_index_full: bool,
 }
 
 /// The raft state that messages are validated against.
@@ -115,13 +118,15 @@ impl RaftMessageValidator {
             log_loss: LogLossDetector::new(tick),
             bound: BoundProposalFilter::default(),
             unapplied_max,
+            is_index_full: false,
         }
     }
 
     /// Steps raft with the message if it is valid.
     pub(crate) fn step(&mut self, message: Message, node: &mut Node, members: &Members, now: Duration) {
         // Uncommitted entries alone must not block appends: a new leader commits them only with a later entry.
-        let is_behind = node.unapplied_bytes() > self.unapplied_max && node.is_apply_behind() && !node.is_leader();
+        let is_full = self.is_index_full || node.unapplied_bytes() > self.unapplied_max;
+        let is_behind = is_full && node.is_apply_behind() && !node.is_leader();
         if is_behind && !message.entries.is_empty() {
             // Drop the append. The leader gets no response and resends, as after a lost message.
             return;

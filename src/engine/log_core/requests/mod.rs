@@ -107,6 +107,7 @@ use crate::log_core::mailbox::replies::{Replies, Waiter};
 use crate::log_core::membership::attributes::{AttributePublisher, MemberAttributes};
 use crate::log_core::membership::changes::MemberChanges;
 use crate::log_core::membership::features::FeatureSupport;
+use crate::log_core::membership::recovery::RecoveryPromoter;
 use crate::log_core::options::Options;
 use crate::log_core::requests::conditions::{ConditionChecker, is_administrative, is_refusal};
 use crate::log_core::requests::contact::LeaderContact;
@@ -133,6 +134,7 @@ pub(super) struct Requests {
     changes: MemberChanges,
     leases: Leases,
     attribute_publisher: AttributePublisher,
+    recovery_promoter: RecoveryPromoter,
 }
 
 impl Requests {
@@ -148,6 +150,7 @@ impl Requests {
             changes: MemberChanges::new(options),
             leases: Leases::new(options),
             attribute_publisher: AttributePublisher::new(options, member_id),
+            recovery_promoter: RecoveryPromoter::new(options),
         }
     }
 
@@ -203,9 +206,9 @@ impl Requests {
         self.proposals.count() + self.writes.queued().0
     }
 
-    /// Whether the entry that publishes this member's name and client URLs is applied.
+    /// Whether the entry that publishes this member's name and client URLs is applied, and no recovery is unfinished.
     pub(super) fn is_published(&self, cx: &LogContext) -> bool {
-        self.attribute_publisher.is_published(&cx.state)
+        self.attribute_publisher.is_published(&cx.state) && !cx.state.standby().has_recovery_fence()
     }
 
     /// Fails the requests that have timed out; `reason` is the one that writes get. Also fails the unbound proposals
@@ -246,8 +249,12 @@ impl Requests {
         if let Some(alarm) = health.repair_mut().poll_alarm(cx, now) {
             proposals.add_internal(alarm, now);
         }
-        self.attribute_publisher
-            .poll(&cx.state, node, is_established, proposals, now);
+        if !cx.state.standby().has_recovery_fence() {
+            self.attribute_publisher
+                .poll(&cx.state, node, is_established, proposals, now);
+        } else if node.leader() != 0 && cx.state.applied_term() == node.term() {
+            self.recovery_promoter.poll(&cx.state, proposals, now);
+        }
     }
 
     /// Proposes an internal request, which has no waiter. A follower forwards it to the leader.

@@ -15,6 +15,7 @@ use crate::log_core::options::Options;
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{Entry, EntryType};
+use ringd_flow::WriteCost;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
 use ringd_proto::etcdserverpb::InternalRaftRequest;
 use std::num::NonZeroU64;
@@ -29,8 +30,7 @@ pub(crate) struct ClientProposal {
     pub payload: Bytes,
     /// The same request as a delta entry, if the serve core has made one.
     pub delta: Option<Bytes>,
-    /// Its cost against the backend quota; 0 if the quota does not apply.
-    pub quota_bytes: usize,
+    pub cost: WriteCost,
     /// When the log core received the request.
     pub since: Duration,
     /// The client's own deadline.

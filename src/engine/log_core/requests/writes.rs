@@ -1,6 +1,8 @@
 //! Passes clients' writes through flow control, and refuses the proposals that the member has no space for.
 
 use super::Requests;
+use crate::limits::ESTIMATED_ENTRY_BYTES_MAX;
+use crate::log_core::apply::pause;
 use crate::log_core::context::LogContext;
 use crate::log_core::health::Health;
 use crate::log_core::mailbox::messages::{Reply, RequestDropReason};
@@ -13,8 +15,10 @@ use crate::log_core::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
 use ringd_base::injected_bug::is_injected;
 use ringd_flow::limits::PROPOSALS_PENDING_MAX;
-use ringd_flow::{Flow, PendingWrite, Signals, Verdict, WatchPressure, WriteScheduler};
-use ringd_proto::etcdserverpb::AlarmType;
+use ringd_flow::{Flow, PendingWrite, Signals, Verdict, WatchPressure, WriteCost, WriteScheduler};
+use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use ringd_state_machine::state::entry::decode_entry;
+use ringd_state_machine::state::{State, cost};
 use ringd_state_machine::state_table::Operation;
 use std::time::Duration;
 
@@ -43,9 +47,13 @@ impl Requests {
             None => return self.propose(cx, storage, proposal, now),
             Some(flow) => flow,
         };
+        if space::is_expanded(proposal.payload.len(), proposal.cost) {
+            storage.expect_large_writes();
+        }
         let write = PendingWrite {
             id: (proposal.waiter.core, proposal.waiter.token),
             bytes: proposal.payload.len(),
+            cost: proposal.cost,
             since: now,
             deadline: self.proposals.client_deadline(&proposal),
             write: proposal,
@@ -116,12 +124,18 @@ impl Requests {
             && self.proposals.count() < PROPOSALS_PENDING_MAX / 4 * 3
             && !self.awaits_headroom(cx, health, storage)
             && !storage.space().awaits_peers()
+            && !storage.may_be_filled_by(cx, self.writes.in_flight_stored_bytes())
+    }
+
+    /// The disk space that the pending proposals need.
+    fn pending_bytes(&self) -> usize {
+        self.proposals.bytes().max(self.writes.in_flight_stored_bytes())
     }
 
     /// Whether writes must wait until more of the page file is preallocated. A member that bypasses its stalled disk
     /// cannot preallocate, so its writes do not wait.
     fn awaits_headroom(&self, cx: &LogContext, health: &Health, storage: &Storage) -> bool {
-        storage.checkpoints().lacks_headroom(self.proposals.bytes())
+        storage.checkpoints().lacks_headroom(self.pending_bytes())
             && health.may(cx, Operation::Checkpoint)
             && !cx.replica.node_ref().is_disk_stalled()
     }
@@ -139,12 +153,19 @@ impl Requests {
 
     /// Proposes a client's request at once, unless the member has no space for it.
     fn propose(&mut self, cx: &mut LogContext, storage: &mut Storage, proposal: ClientProposal, now: Duration) {
+        if pause::exceeds_memory(&proposal.payload, proposal.cost, &cx.state, storage.checkpoints()) {
+            return cx.replies.fail(proposal.waiter, RequestDropReason::DeletesTooMuch);
+        }
         let is_backlog_full = storage.checkpoints().is_out_of_space()
             && cx.replica.node_ref().entry_bytes() > storage.checkpoints().memory().full_disk_admission_max();
-        if !storage.volumes_can_hold(cx, proposal.payload.len(), self.proposals.bytes())
-            || proposal.quota_bytes > 0 && !self.has_space(cx, storage, &proposal, now)
-            || is_backlog_full && !space::is_remedy(&proposal.payload)
-        {
+        // Flow control already counts a write that it has admitted.
+        let others = (self.writes.in_flight_stored_bytes()).saturating_sub(proposal.cost.stored_bytes);
+        let pending_bytes = self.proposals.bytes().max(others);
+        let verdict = storage.admit_write(cx, &proposal, pending_bytes, now);
+        if verdict == WriteSpaceVerdict::Exhausted {
+            self.raise_nospace(cx, now);
+        }
+        if verdict != WriteSpaceVerdict::Accepted || is_backlog_full && !space::is_remedy(&proposal.payload) {
             return cx.replies.fail(proposal.waiter, RequestDropReason::NoSpace);
         }
         self.proposals.add(proposal);
@@ -162,21 +183,13 @@ impl Requests {
         if message.get_msg_type() != MessageType::MsgPropose || !cx.replica.node_ref().is_leader() {
             return;
         }
-        let mut pending_bytes = self.proposals.bytes();
+        let mut pending_bytes = self.pending_bytes();
         for entry in &mut message.entries {
             if !storage.volumes_can_hold(cx, entry.data.len(), pending_bytes) {
                 conditions::refuse_for_space(entry, takes_refusal(message.from));
             }
             pending_bytes += entry.data.len();
         }
-    }
-
-    fn has_space(&mut self, cx: &LogContext, storage: &mut Storage, write: &ClientProposal, now: Duration) -> bool {
-        let verdict = storage.admit_write(cx, write, self.proposals.bytes(), now);
-        if verdict == WriteSpaceVerdict::Exhausted {
-            self.raise_nospace(cx, now);
-        }
-        verdict == WriteSpaceVerdict::Accepted
     }
 
     pub(crate) fn raise_nospace(&mut self, cx: &LogContext, now: Duration) {
@@ -204,18 +217,21 @@ impl Requests {
             watches: self.watch_pressures.iter().copied().max().unwrap_or_default(),
             applied: (cx.state.applied_index(), cx.state.window().appended_bytes()),
             round_spacing: (!cx.replica.node_ref().is_only_member()).then_some(self.pacer.spacing),
+            is_applying: !storage.is_up_to_date(cx),
         };
         if !cx.is_replaying {
             self.writes.update(signals, now);
             if health.may(cx, Operation::Checkpoint) {
-                storage.update_headroom(self.proposals.bytes(), now);
+                storage.update_headroom(self.pending_bytes(), now);
             }
         }
         self.complete_writes(cx);
         while self.has_proposal_capacity(cx, health, storage)
-            && let Some(verdict) = self.writes.poll()
+            && let Some(verdict) = self.writes.poll(|write| estimate_again(write, &cx.state))
         {
             self.follow(cx, storage, verdict, now);
+            // A write that has no space must not hold the window until the next loop iteration.
+            self.complete_writes(cx);
         }
     }
 
@@ -231,4 +247,13 @@ impl Requests {
             }
         }
     }
+}
+
+/// Updates the cost of a write that has waited, unless its entry would take too long to decode.
+fn estimate_again(write: &mut ClientProposal, state: &State) -> WriteCost {
+    let mut request = InternalRaftRequest::default();
+    if write.payload.len() <= ESTIMATED_ENTRY_BYTES_MAX && decode_entry(&write.payload, &mut request).is_ok() {
+        write.cost = cost::of_entry(&request, state.keys());
+    }
+    write.cost
 }

@@ -7,6 +7,7 @@ use crate::limits::{STANDBY_INDEX_ALARM_PERCENT, STANDBY_INDEX_REFUSAL_PERCENT, 
 use crate::log_core::checkpoint::CheckpointScheduler;
 use crate::log_core::mailbox::profile::SpaceShortage;
 use bytes::Bytes;
+use ringd_flow::WriteCost;
 use ringd_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use ringd_proto::interval::RangeEnd;
 use ringd_state_machine::mvcc::index::NEWEST;
@@ -41,25 +42,31 @@ pub(super) struct AppliedWrite {
 }
 
 impl StorageSpaceTracker {
-    /// Checks that disk, quota and memory budget have space for the entry `payload`, which costs at most `quota_bytes`
-    /// and follows `pending_bytes` of other proposals. Nothing is reserved, so the proposal may end in any way.
+    /// Checks that disk, quota and memory budget have space for the entry `payload`, which follows `pending_bytes` of
+    /// other proposals. Nothing is reserved, so the proposal may end in any way.
     pub(crate) fn admit_write(
         &mut self,
         payload: &Bytes,
-        quota_bytes: usize,
+        cost: WriteCost,
         pending_bytes: usize,
         facts: SpaceFacts<'_>,
         now: Duration,
     ) -> WriteSpaceVerdict {
+        if !self.volumes_can_hold(payload.len(), cost, pending_bytes, facts) {
+            return WriteSpaceVerdict::Refused;
+        }
+        if cost.stored_bytes == 0 {
+            return WriteSpaceVerdict::Accepted;
+        }
         let SpaceFacts {
             replica,
             state,
             checkpoints,
         } = facts;
-        let bytes = pending_bytes + quota_bytes.max(payload.len());
+        let bytes = pending_bytes + cost.stored_bytes.max(payload.len());
         self.check_wal(bytes as u64, replica.wal_ref(), checkpoints, now);
         if facts.may_raise_nospace() {
-            self.admit_at_voter(payload, quota_bytes, replica.wal_ref(), state, checkpoints, now)
+            self.admit_at_voter(payload, cost, replica.wal_ref(), state, checkpoints, now)
         } else if self
             .report(replica.identity().member_id, state, checkpoints)
             .lacks
@@ -76,7 +83,7 @@ impl StorageSpaceTracker {
     fn admit_at_voter(
         &mut self,
         payload: &Bytes,
-        quota_bytes: usize,
+        cost: WriteCost,
         wal: &wal::Writer,
         state: &State,
         checkpoints: &CheckpointScheduler,
@@ -85,14 +92,17 @@ impl StorageSpaceTracker {
         if state.standby().has_source() {
             return self.admit_in_standby(payload, wal, state);
         }
-        if self.is_quorum_full(wal) && !unblocks_compaction(quota_bytes, state) {
+        if self.is_quorum_full(wal) && !unblocks_compaction(cost.stored_bytes, state) {
             return WriteSpaceVerdict::Refused;
         }
-        let is_index_full = self.is_index_full(state) && !unblocks_compaction(quota_bytes, state);
+        let is_index_full = self.is_index_full(state) && !unblocks_compaction(cost.stored_bytes, state);
         let lack = |bytes| self.lack(bytes, is_index_full, state, checkpoints);
-        let lacks = lack(quota_bytes);
+        let lacks = lack(cost.stored_bytes);
         if lacks.is_some() && !state.alarms().is_raised(AlarmType::Nospace) {
+            // A write that copies stored values may exceed the quota many times over, so it is taken to succeed.
+            let copies_values = WriteCost::storing(cost.stored_bytes).is_costly(payload.len());
             match forecast_bytes(payload, state) {
+                None if copies_values => {}
                 // If the forecast is unknown or wrong, the next check finds the member full.
                 bytes if lack(bytes.unwrap_or(0)).is_none() => return WriteSpaceVerdict::Accepted,
                 Some(0) => return WriteSpaceVerdict::Refused,
@@ -100,6 +110,12 @@ impl StorageSpaceTracker {
             }
         }
         self.conclude(lacks, state, checkpoints, now)
+    }
+
+    /// Whether the writes in flight, which store up to `bytes`, may reach the quota. The next write then waits for
+    /// their outcome: if they store nothing, it must raise no alarm (safety rule 55).
+    pub(crate) fn may_be_filled_by(&self, bytes: usize, facts: SpaceFacts<'_>) -> bool {
+        bytes > 0 && self.lack(bytes, false, facts.state, facts.checkpoints).is_some()
     }
 
     /// A full standby cluster accepts only the batches that free space.

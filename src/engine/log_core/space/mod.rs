@@ -36,8 +36,9 @@
 //!
 //! [`StorageSpaceTracker`] takes facts and returns verdicts and requests. `log_core::storage` calls it at four points:
 //!
-//! 1. **Before a proposal**, `admit_write` returns a [`WriteSpaceVerdict`]. It reserves nothing, so writes in flight
-//!    can exceed a limit.
+//! 1. **Before a proposal**, `admit_write` compares the bytes that the write will store (`state::cost`) with every
+//!    limit, and returns a [`WriteSpaceVerdict`]. Writes wait while those in flight may reach the quota. A member does
+//!    not see what the others have in flight, so together they can exceed a limit.
 //! 2. **After an entry is applied**, `is_filled_by` checks the limits again, because the proposer may have larger ones.
 //! 3. **Before each step of a checkpoint**, `update` notices that a disk is full or has space again, and `pressure`
 //!    tells the scheduler to run checkpoints that free space.
@@ -47,8 +48,8 @@
 //! store: `headroom` preallocates ahead of the writes, and `shrink` shortens the file after a migration.
 //!
 //! The quota is compared with `CheckpointScheduler::charged_size`: the page file up to its last used page, plus the
-//! changes that await a checkpoint, minus padding. `pressure` and `disarm` start from `CheckpointScheduler::size`,
-//! which includes the padding.
+//! changes that await a checkpoint, minus padding and what slow readers have added. `pressure` and `disarm` start from
+//! `CheckpointScheduler::size`, which includes both.
 //!
 //! The *reserve* and the *headroom* are preallocated blocks of the page file, so both are on the data volume. The WAL
 //! has no such reserve, and preallocates only its next segment, whose size `wal::capacity` chooses within
@@ -87,6 +88,7 @@ pub(crate) mod shrink;
 
 pub(crate) use admission::{SpaceFacts, is_remedy};
 pub(crate) use index::{charged_index_bytes, index_bytes};
+pub(crate) use large_writes::is_expanded;
 pub(crate) use nospace::{WriteSpaceVerdict, alarm, log_stored_alarms};
 pub(crate) use report::{expected_lack, is_index_nearly_full, sizes};
 pub(crate) use scope::{LimitScope, LimitScopes};
@@ -166,12 +168,6 @@ impl StorageSpaceTracker {
         } else {
             StorageSpaceShortage::None
         }
-    }
-
-    /// Acts as if `--max-request-bytes` were raised.
-    #[cfg(test)]
-    pub(super) fn take_large_writes(&mut self) {
-        self.free.takes_large_writes = true;
     }
 
     /// Changes the quota.

@@ -12,6 +12,7 @@ impl StorageSpaceTracker {
     pub(crate) fn report(&self, member_id: u64, state: &State, checkpoints: &CheckpointScheduler) -> SpaceReport {
         let mut report = SpaceReport {
             lacks: None,
+            is_paused: false,
             applied_index: state.applied_index(),
             quota_bytes: self.quota_bytes,
             index_bytes_max: Some(self.memory.index_max as u64),

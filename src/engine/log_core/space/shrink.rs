@@ -1,4 +1,5 @@
-//! Shrinks the page file after its values have been compressed, without waiting for writes to cause checkpoints.
+//! Shrinks the page file without waiting for writes to cause checkpoints: after its values have been compressed, and
+//! once the member is idle.
 
 use crate::limits::CHECKPOINT_NO_PROGRESS_MAX;
 use ringd_storage::limits::pages::RELOCATE_FREE_PERCENT;

@@ -2,7 +2,8 @@
 
 use super::Storage;
 use crate::log_core::apply::deltas::NextEntry;
-use crate::log_core::apply::entry::{DecodedEntry, log_standby_change, prefetch_committed_keys};
+use crate::log_core::apply::entry::{DecodedEntry, log_standby_change, may_take_long, prefetch_committed_keys};
+use crate::log_core::apply::pause::ApplyPause;
 use crate::log_core::apply::stall::ApplyStallDetector;
 use crate::log_core::context::LogContext;
 use crate::log_core::fatal::FatalError;
@@ -46,8 +47,19 @@ impl Storage {
 
     pub(crate) fn sample_stall(&mut self, cx: &LogContext, health: &Health, now: Duration) {
         let is_applying = !self.is_up_to_date(cx) && health.expects_apply(cx);
+        let pause = self.gate.pause();
         self.stall
-            .sample(is_applying, &cx.state, &cx.replica, &self.checkpoints, now);
+            .sample(is_applying, pause, &cx.state, &cx.replica, &self.checkpoints, now);
+    }
+
+    /// The reason for which the next entry waits, if it waits for memory.
+    pub(crate) fn pause(&self) -> Option<ApplyPause> {
+        self.gate.pause()
+    }
+
+    /// The bytes of stored values that apply has read since startup.
+    pub(crate) fn fetched_bytes(&self) -> u64 {
+        self.loader.fetched_bytes()
     }
 
     pub(crate) fn begin_batch(&mut self, cx: &mut LogContext, now: Duration) {
@@ -76,11 +88,12 @@ impl Storage {
         now: Duration,
     ) -> Result<Option<CommittedEntry>, FatalError> {
         assert!(self.applier.is_idle(), "the previous entry is partly applied");
-        if self.checkpoints.is_saturated() && cx.replica.node_ref().has_committed() {
+        let pause = self.gate.check(cx.replica.node_ref(), &cx.state, &self.checkpoints);
+        if pause == Some(ApplyPause::Checkpoint) {
             self.checkpoints.mark_apply_blocked(now);
         }
         // A compaction may be using the only reader of stored records, which the next entry may need.
-        let waits = self.checkpoints.is_saturated() || self.loader.is_reading();
+        let waits = pause.is_some() || self.loader.is_reading();
         if waits || !self.applier.may_begin_next(&mut cx.replica) {
             return Ok(None);
         }
@@ -129,6 +142,14 @@ impl Storage {
         })?;
         self.applier.warn_of_v2_write(entry.index, &entry.data);
         Ok(request)
+    }
+
+    /// Publishes the entries before `request` if that may take long, because no view can be published meanwhile.
+    pub(crate) fn publish_before(&mut self, cx: &mut LogContext, request: &InternalRaftRequest, now: Duration) {
+        if cx.views.index() < cx.state.applied_index() && may_take_long(request, &cx.state) {
+            self.publish_and_reply(cx, now);
+            self.outcomes.begin(now);
+        }
     }
 
     /// Starts applying a request. `is_own_alarm` is whether it is an alarm that this member proposed by itself.
@@ -198,12 +219,21 @@ impl Storage {
     /// Publishes a view, and then replies. Returns true if more can be applied without waiting.
     pub(crate) fn finish_batch(&mut self, cx: &mut LogContext, changed: bool, now: Duration) -> bool {
         // If the batch ends within an entry, publishing and replies wait until that entry is done.
-        if (changed || self.outcomes.has_outcomes()) && self.applier.is_idle() {
-            cx.replica.node().applied(cx.state.applied_index());
-            self.checkpoints.trim_window(&mut cx.state);
-            self.publish(cx);
-            self.outcomes.send_all(&cx.state, &mut cx.replies, now);
+        if self.applier.is_idle() {
+            if changed || self.outcomes.has_outcomes() {
+                self.publish_and_reply(cx, now);
+            }
+            if (self.gate.check(cx.replica.node_ref(), &cx.state, &self.checkpoints)).is_some() {
+                return false;
+            }
         }
-        self.applier.has_more(&mut cx.replica, &self.checkpoints, &self.loader)
+        self.applier.has_more(&mut cx.replica, &self.loader)
+    }
+
+    fn publish_and_reply(&mut self, cx: &mut LogContext, now: Duration) {
+        cx.replica.node().applied(cx.state.applied_index());
+        self.checkpoints.trim_window(&mut cx.state);
+        self.publish(cx);
+        self.outcomes.send_all(&cx.state, &mut cx.replies, now);
     }
 }

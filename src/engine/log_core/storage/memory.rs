@@ -31,8 +31,9 @@ impl Storage {
         };
         let sizes = self.caches.plan(facts, now);
         self.checkpoints.resize(sizes, facts.index_bytes - overrun as usize);
-        // Without writes nothing else trims the window, and the published view keeps its blocks.
+        // Without writes nothing else frees fetched values or trims the window, whose blocks the published view keeps.
         if self.applier.is_idle() && cx.views.index() == cx.state.applied_index() {
+            self.loader.release();
             let before = cx.state.window().bytes();
             self.checkpoints.trim_window(&mut cx.state);
             if cx.state.window().bytes() < before {

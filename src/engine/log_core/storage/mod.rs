@@ -27,6 +27,7 @@ use crate::log_core::apply::deltas::DeltaExpansion;
 use crate::log_core::apply::entry::EntryApplier;
 use crate::log_core::apply::loader::ApplyPageLoader;
 use crate::log_core::apply::outcomes::ApplyBatchOutcomes;
+use crate::log_core::apply::pause::ApplyGate;
 use crate::log_core::apply::stall::ApplyStallDetector;
 use crate::log_core::checkpoint::{CheckpointEvent, CheckpointFacts, CheckpointScheduler};
 use crate::log_core::context::LogContext;
@@ -56,6 +57,7 @@ pub(crate) use apply::CommittedEntry;
 pub(crate) struct Storage {
     loader: ApplyPageLoader,
     applier: EntryApplier,
+    gate: ApplyGate,
     deltas: DeltaExpansion,
     checkpoints: CheckpointScheduler,
     caches: CachePlanner,
@@ -82,6 +84,7 @@ impl Storage {
         Storage {
             loader,
             applier: EntryApplier::default(),
+            gate: ApplyGate::default(),
             deltas: DeltaExpansion::new(options.value_deltas, state, last_index),
             checkpoints: CheckpointScheduler::new(store, state.removed_records(), options),
             caches: CachePlanner::new(&Pool::new(options.memory.pool), options.memory.window),
@@ -253,7 +256,10 @@ impl Storage {
         now: Duration,
     ) -> bool {
         let target = self.compaction.target(&cx.state, now);
-        let Some(target) = target.filter(|_| self.applier.is_idle()) else {
+        // Pruning copies keys, and the events of a mass deletion hold the old ones until their checkpoint. A
+        // checkpoint that fails may need the compaction, though.
+        let awaits_checkpoint = self.checkpoints.is_over_limit() && self.checkpoints.last_failure().is_none();
+        let Some(target) = target.filter(|_| self.applier.is_idle() && !awaits_checkpoint) else {
             return false;
         };
         // Check the revisions pinned by replies before those of registered readers: a serve core may register as a

@@ -2,11 +2,13 @@
 
 use super::Storage;
 use crate::log_core::apply::entry::DecodedEntry;
+use crate::log_core::apply::pause::ApplyPause;
 use crate::log_core::checkpoint::CheckpointScheduler;
 use crate::log_core::context::LogContext;
 use crate::log_core::mailbox::profile::{SpaceReport, SpaceShortage};
 use crate::log_core::requests::proposals::ClientProposal;
 use crate::log_core::space::{LimitScopes, SpaceFacts, StorageSpaceTracker, WriteSpaceVerdict};
+use ringd_flow::WriteCost;
 use ringd_state_machine::state::outcome::Outcome;
 use std::time::Duration;
 
@@ -17,22 +19,36 @@ impl Storage {
 
     /// What this member has run out of, and its limits.
     pub(crate) fn space_report(&self, cx: &LogContext) -> SpaceReport {
-        self.space.report(cx.member_id(), &cx.state, &self.checkpoints)
+        SpaceReport {
+            is_paused: self.pause() == Some(ApplyPause::Index),
+            ..self.space.report(cx.member_id(), &cx.state, &self.checkpoints)
+        }
     }
 
     /// Sets which limits refuse writes, and the member whose alarm this one must disarm once it has space.
-    pub(crate) fn set_limit_scopes(&mut self, scopes: LimitScopes, abandoned_alarm: Option<u64>) {
+    pub(crate) fn set_limit_scopes(&mut self, scopes: LimitScopes, abandoned_alarm: Option<u64>, now: Duration) {
+        self.gate.set_index_scope(scopes.index, now);
         self.space.set_scopes(scopes, abandoned_alarm);
     }
 
     pub(crate) fn set_free_space(&mut self, cx: &LogContext, write_bytes: Option<u64>) {
-        self.space.set_free_space(write_bytes, cx.replica.wal_ref());
+        self.space.set_free_space(write_bytes, facts(cx, &self.checkpoints));
+        self.checkpoints.set_free_space(write_bytes);
+    }
+
+    pub(crate) fn expect_large_writes(&mut self) {
+        self.space.take_large_writes();
+    }
+
+    /// Whether the writes in flight, which store up to `bytes`, may reach the quota.
+    pub(crate) fn may_be_filled_by(&self, cx: &LogContext, bytes: usize) -> bool {
+        self.space.may_be_filled_by(bytes, facts(cx, &self.checkpoints))
     }
 
     /// Whether the volumes of this member and of a quorum can hold an entry of `bytes` after `pending_bytes` of others.
     pub(crate) fn volumes_can_hold(&self, cx: &LogContext, bytes: usize, pending_bytes: usize) -> bool {
         self.space
-            .volumes_can_hold(bytes, pending_bytes, facts(cx, &self.checkpoints))
+            .volumes_can_hold(bytes, WriteCost::default(), pending_bytes, facts(cx, &self.checkpoints))
     }
 
     pub(crate) fn log_as_learner(&mut self, lacks: Option<SpaceShortage>) {
@@ -53,7 +69,7 @@ impl Storage {
     ) -> WriteSpaceVerdict {
         let facts = facts(cx, &self.checkpoints);
         self.space
-            .admit_write(&write.payload, write.quota_bytes, pending_bytes, facts, now)
+            .admit_write(&write.payload, write.cost, pending_bytes, facts, now)
     }
 
     /// Whether an applied write has filled this member, which must raise NOSPACE.

@@ -331,6 +331,12 @@ impl Connection {
         self.streams.len()
     }
 
+    /// The memory of header lists: those of the open streams, which their consumers may keep, and the last one.
+    pub(crate) fn header_bytes(&self) -> usize {
+        let of_streams = self.streams.header_bytes() + self.streams.excess_header_bytes();
+        of_streams as usize + self.headers.capacity()
+    }
+
     /// Whether events are pending, such as the resets of streams that are already closed.
     pub(crate) fn has_events(&self) -> bool {
         !self.pending.is_empty()

@@ -201,7 +201,7 @@ impl Connection {
         stream.progressed = self.now;
         stream.remote_open = !end;
         stream.content_left = content_length;
-        stream.excess_header_bytes = excess_header_bytes;
+        stream.header_bytes = self.headers.size() as u32;
         let stream = self.streams.insert(stream);
         self.rate_limits.window_updates.credit(HTTP_WINDOW_UPDATES_PER_STREAM);
         Ok(Some(Event::Request { stream, end }))

@@ -77,6 +77,8 @@ pub struct Connection {
     body: Option<Body>,
     response: ResponseState,
     max_body: u64,
+    /// The memory of the last request's head, which its consumer may keep.
+    head_bytes: usize,
     /// The current request is HEAD: no body in the response.
     is_head: bool,
     /// The current request is HTTP/1.0: no chunks in the response.
@@ -105,6 +107,7 @@ impl Connection {
             body: None,
             response: ResponseState::Idle,
             max_body,
+            head_bytes: 0,
             is_head: false,
             is_http10: false,
             keep_alive: true,
@@ -211,6 +214,9 @@ impl Connection {
             }
         };
         self.response = ResponseState::Due;
+        let fields = request.fields.iter();
+        let fields = fields.map(|field| size_of_val(field) + field.0.len() + field.1.len());
+        self.head_bytes = request.target.len() + fields.sum::<usize>();
         self.is_head = request.method == "HEAD";
         self.is_http10 = request.minor_version == 0;
         self.keep_alive = request.keep_alive;
@@ -442,6 +448,12 @@ impl Connection {
     /// Bytes waiting to be sent. A producer should pause while this is large.
     pub fn output_length(&self) -> usize {
         self.output.len()
+    }
+
+    /// The memory that the connection holds apart from bodies and output.
+    pub fn state_bytes(&self) -> usize {
+        // The input's allocation may still include the head that was parsed from it.
+        self.input.capacity() + 2 * self.head_bytes
     }
 
     /// Takes all pending output, and replaces it with the empty buffer `spare`.

@@ -3,7 +3,8 @@
 mod exchanges;
 mod gate;
 
-use super::connection::{Connection, MoveState, UploadState};
+use super::connection::{Connection, Handshake, MoveState, UploadState};
+use super::holdings::{Charge, CoreHoldings, Holdings};
 use super::ids::{Call, ClientInfo, ConnectionKey, GrpcCallLocator, OriginatingClientRequest, RequestId};
 use super::local_calls::{self, InProcessCallState, InProcessGrpcCalls};
 use super::memory::{ClientBufferUsage, ConnectionMemoryBudget, ResponseMemoryPermit};
@@ -13,6 +14,7 @@ use super::plain::NonGrpcHttp2Requests;
 use super::protocol::ConnectionProtocol;
 use super::sink::ResponseSink;
 use crate::limits::NET_LOCAL_STREAMS;
+use crate::limits::holdings::{CONNECTION_BYTES, TLS_BYTES};
 use crate::limits::placement::{ACTIVE_WORK, MOVE_INTERVAL};
 use crate::reactor::balancer::ConnectionCounts;
 use crate::reactor::serve::{Notify, SocketStream};
@@ -55,8 +57,8 @@ pub struct Net {
     pub(super) statistics: TrafficStatistics,
     pub(super) memory: ConnectionMemoryBudget,
     pub(super) options: ConnectionOptions,
-    /// The number of TLS handshakes in flight.
-    pub(super) handshakes: usize,
+    pub(super) holdings: Rc<CoreHoldings>,
+    pub(super) handshakes: Slab<Handshake>,
     pub(super) gate: Gate,
     pub(super) closing: bool,
     /// Shutdown is complete, and the flush task exits.
@@ -81,8 +83,9 @@ impl Net {
             locals: InProcessGrpcCalls::default(),
             statistics: TrafficStatistics::default(),
             memory: ConnectionMemoryBudget::new(&options),
+            holdings: CoreHoldings::new(&options.pool, options.serve_cores),
             options,
-            handshakes: 0,
+            handshakes: Slab::new(),
             gate: Gate::Open,
             closing: false,
             ended: false,
@@ -145,11 +148,15 @@ impl Net {
         (self.memory.used, self.memory.limits())
     }
 
-    /// The memory of the connections themselves, without requests and responses.
+    /// The memory of the connections and of what they hold open, without requests and responses.
     pub fn connection_bytes(&self) -> usize {
-        /// A connection's read task and protocol state.
-        const STATE_BYTES: usize = 4 << 10;
-        self.connections.capacity() * size_of::<Connection>() + self.connections.len() * STATE_BYTES
+        self.holdings.bytes()
+    }
+
+    /// Counts `bytes` against a connection's [holdings](super::holdings), until the result is dropped.
+    pub fn charge(&self, connection: ConnectionKey, bytes: usize) -> Charge {
+        let holdings = self.find(connection).map(|slot| &self.connections[slot].holdings);
+        holdings.map(|holdings| holdings.charge(bytes)).unwrap_or_default()
     }
 
     /// The client of a connection that is still open.
@@ -322,9 +329,15 @@ impl Net {
         }
     }
 
-    /// Whether there is room for a new call that lasts until its client cancels it.
-    pub fn admits_endless(&self, call: Call) -> bool {
-        matches!(call.id, GrpcCallLocator::Stream(_)) || self.locals.len() <= NET_LOCAL_STREAMS
+    /// Whether there is room for a new call. `is_endless` is whether it lasts until its client cancels it.
+    pub fn admits(&self, call: Call, is_endless: bool) -> bool {
+        let has_room =
+            || (self.find(call.connection)).is_none_or(|slot| self.connections[slot].charge.has_room(is_endless));
+        match call.id {
+            GrpcCallLocator::Stream(_) => has_room(),
+            // The request that makes a brief in-process call has been admitted, and must be able to complete.
+            GrpcCallLocator::Local(_) => !is_endless || self.locals.len() <= NET_LOCAL_STREAMS && has_room(),
+        }
     }
 
     /// Marks a call that lasts until its client cancels it, such as a watch. Its producer must stop while it has no
@@ -371,6 +384,7 @@ impl Net {
         let Some(connection) = self.connections.get_mut(slot) else {
             return;
         };
+        connection.charge.set(connection.state_bytes());
         let now = connection.memory_usage();
         let before = std::mem::replace(&mut connection.counted, now);
         self.memory.change(before, now);
@@ -421,8 +435,13 @@ impl Net {
         let generation = self.generation;
         let resume = Rc::new(Notify::new());
         let opened = self.tick();
+        let holdings = Holdings::new(&self.holdings);
+        let tls_bytes = if stream.is_tls() { TLS_BYTES } else { 0 };
         let slot = self.connections.insert(Connection {
             generation,
+            charge: holdings.charge(CONNECTION_BYTES + tls_bytes),
+            holdings,
+            tls_bytes,
             info,
             stream,
             protocol: ConnectionProtocol::Unknown(Vec::new()),

@@ -219,6 +219,7 @@ fn options() -> ConnectionOptions {
         max_body: 1000,
         connections: 64,
         pool: Pool::new(PoolBounds::fixed(|_| 64 << 20)),
+        serve_cores: 1,
         listeners: Arc::new([]),
     }
 }

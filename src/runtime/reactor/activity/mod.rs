@@ -118,7 +118,8 @@ impl ThreadActivity {
 }
 
 /// An injected bug for tests of server processes. The calling thread stays here while the directory in
-/// `RINGD_STUCK_THREADS` has a file of its name. It spins if the file holds `spin`, and sleeps otherwise.
+/// `RINGD_STUCK_THREADS` has a file of its name. It spins if the file holds `spin`, panics if it holds
+/// `panic`, and sleeps otherwise.
 #[cfg(all(feature = "testing", debug_assertions))]
 fn stick_if_injected() {
     thread_local! {
@@ -126,6 +127,7 @@ fn stick_if_injected() {
             .and_then(|directory| Some(Path::new(&directory).join(std::thread::current().name()?)));
     }
     while let Some(mode) = TRIGGER.with(|path| std::fs::read(path.as_ref()?).ok()) {
+        assert!(mode != b"panic", "an injected panic");
         if mode != b"spin" {
             std::thread::sleep(Duration::from_millis(100));
         }

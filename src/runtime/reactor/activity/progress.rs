@@ -4,7 +4,7 @@
 //! thread that stays within one loop iteration:
 //!
 //! * The CPU time that it uses. A thread that is throttled, or waits for a CPU, uses none.
-//! * The samples that find it asleep, as on a lock or a full pipe. A wait for the disk is another scheduler state.
+//! * The samples that find it asleep, as on a lock. A wait for the disk is another scheduler state.
 //!
 //! No sample counts for more than one interval, so a frozen machine adds at most that, whatever its clocks report.
 

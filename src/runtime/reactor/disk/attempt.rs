@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `ECANCELED` | never ran: a helper thread runs it | the same; after a short or failed write the write decides |
 //! | `EINTR` | submitted again | submitted again, with its write |
-//! | `EAGAIN` | submitted again | failure: it may be a writeback error, which a second sync would hide |
+//! | `EAGAIN` | a helper thread waits for it | failure: it may be a writeback error, which a second sync would hide |
 //! | other errors | failure | failure |
 //!
 //! The kernel cancels what needs an io-wq worker when it can't create one (`RLIMIT_NPROC`, `pids.max`).
@@ -28,8 +28,10 @@ pub(super) struct IoUringSubmissionState {
 pub(super) enum IoUringAttemptOutcome {
     /// This many bytes were transferred. If that is the full length, any requested sync has succeeded too.
     Moved(usize),
-    /// Resubmit the disk operation. The errno is reported if the retries run out.
-    Retry(i32),
+    /// Resubmit the disk operation. It fails with EINTR if the retries run out.
+    Interrupted,
+    /// The file system cannot take the transfer now.
+    Busy,
     /// The kernel did not run the operation, or its sync.
     Cancelled,
     /// The fdatasync may have run before the write that it was linked to.
@@ -70,7 +72,8 @@ impl IoUringSubmissionState {
         let Ok(moved) = usize::try_from(result) else {
             return match -result {
                 libc::ECANCELED => IoUringAttemptOutcome::Cancelled,
-                errno @ (libc::EINTR | libc::EAGAIN) => IoUringAttemptOutcome::Retry(errno),
+                libc::EINTR => IoUringAttemptOutcome::Interrupted,
+                libc::EAGAIN => IoUringAttemptOutcome::Busy,
                 errno => IoUringAttemptOutcome::Failed(errno),
             };
         };
@@ -78,7 +81,7 @@ impl IoUringSubmissionState {
             // The rest of a short write is submitted with another fdatasync, which covers these bytes too.
             _ if moved < length => IoUringAttemptOutcome::Moved(moved),
             Some(libc::ECANCELED) => IoUringAttemptOutcome::Cancelled,
-            Some(errno) => IoUringAttemptOutcome::Retry(errno),
+            Some(_) => IoUringAttemptOutcome::Interrupted,
             None if self.may_be_unlinked => IoUringAttemptOutcome::Unordered,
             None => IoUringAttemptOutcome::Moved(moved),
         }
@@ -105,7 +108,7 @@ mod tests {
         for errno in 1..200 {
             let expected = match errno {
                 ECANCELED => IoUringAttemptOutcome::Cancelled,
-                EINTR => IoUringAttemptOutcome::Retry(EINTR),
+                EINTR => IoUringAttemptOutcome::Interrupted,
                 _ => IoUringAttemptOutcome::Failed(errno),
             };
             assert_eq!(next(linked(LENGTH, -errno)), expected);
@@ -123,7 +126,7 @@ mod tests {
         for (write, expected) in [
             (4096, IoUringAttemptOutcome::Moved(4096)),
             (-ENOSPC, IoUringAttemptOutcome::Failed(ENOSPC)),
-            (-EAGAIN, IoUringAttemptOutcome::Retry(EAGAIN)),
+            (-EAGAIN, IoUringAttemptOutcome::Busy),
             (-ECANCELED, IoUringAttemptOutcome::Cancelled),
         ] {
             assert_eq!(linked(write, -ECANCELED).next(LENGTH as usize), expected);

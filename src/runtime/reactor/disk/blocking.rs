@@ -2,7 +2,7 @@
 
 use super::DiskOptions;
 use super::files::{self, OpenFile};
-use crate::limits::DISK_CONTINUATIONS;
+use crate::limits::{DISK_BUSY_PAUSE, DISK_CONTINUATIONS};
 use ringd_base::io::buffer::ALIGNMENT;
 use ringd_base::io::disk::{DiskOpOutcome, Operation};
 use std::fs::{self, File};
@@ -117,7 +117,7 @@ pub(super) fn write_is_stuck() -> io::Error {
 pub(in crate::reactor) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut done = 0;
     for _ in 0..DISK_CONTINUATIONS {
-        let moved = match file.read_at(&mut buffer[done..], offset + done as u64) {
+        let moved = match wait_while_busy(|| file.read_at(&mut buffer[done..], offset + done as u64)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             other => other?,
         };
@@ -132,7 +132,13 @@ pub(in crate::reactor) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> i
 
 fn write(open: &OpenFile, offset: u64, buffer: &[u8], durable: bool) -> io::Result<()> {
     let file = &open.file;
-    let flags = if durable { libc::RWF_DSYNC } else { 0 };
+    // A separate sync keeps its errors apart from those of the write, since only the write may be repeated.
+    let syncs_separately = durable && !open.guarantees.honours_dsync;
+    let flags = if durable && !syncs_separately {
+        libc::RWF_DSYNC
+    } else {
+        0
+    };
     let mut done = 0;
     for _ in 0..DISK_CONTINUATIONS {
         let rest = &buffer[done..];
@@ -141,23 +147,33 @@ fn write(open: &OpenFile, offset: u64, buffer: &[u8], durable: bool) -> io::Resu
             iov_len: rest.len(),
         };
         let position = libc::off_t::try_from(offset + done as u64).map_err(io::Error::other)?;
-        // SAFETY: `part` describes `rest`, which outlives the call and is only read by it.
-        let moved = unsafe { libc::pwritev2(file.as_raw_fd(), &part, 1, position, flags) };
-        let Ok(moved) = usize::try_from(moved) else {
-            let error = io::Error::last_os_error();
-            if error.kind() == io::ErrorKind::Interrupted {
-                continue;
-            }
-            return Err(error);
+        let written = wait_while_busy(|| {
+            // SAFETY: `part` describes `rest`, which outlives the call and is only read by it.
+            let moved = unsafe { libc::pwritev2(file.as_raw_fd(), &part, 1, position, flags) };
+            usize::try_from(moved).map_err(|_| io::Error::last_os_error())
+        });
+        let moved = match written {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            other => other?,
         };
         match after_write(done, moved, buffer.len()) {
-            IoProgress::Complete(_) if durable && !open.guarantees.honours_dsync => return file.sync_data(),
+            IoProgress::Complete(_) if syncs_separately => return file.sync_data(),
             IoProgress::Complete(_) => return Ok(()),
             IoProgress::Continue(reached) => done = reached,
             IoProgress::Stuck => break,
         }
     }
     Err(write_is_stuck())
+}
+
+/// Repeats `transfer` for as long as the file system answers with EAGAIN.
+fn wait_while_busy(mut transfer: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+    loop {
+        match transfer() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(DISK_BUSY_PAUSE),
+            result => return result,
+        }
+    }
 }
 
 fn fallocate(file: &File, mode: i32, offset: u64, length: u64) -> io::Result<()> {
@@ -169,8 +185,10 @@ fn fallocate(file: &File, mode: i32, offset: u64, length: u64) -> io::Result<()>
             return Ok(());
         }
         let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
+        match error.kind() {
+            io::ErrorKind::Interrupted => {}
+            io::ErrorKind::WouldBlock => std::thread::sleep(DISK_BUSY_PAUSE),
+            _ => return Err(error),
         }
     }
 }

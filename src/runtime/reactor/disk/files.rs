@@ -22,7 +22,7 @@ const F_SETSIG: i32 = 10;
 pub(in crate::reactor) struct OpenFile {
     pub(in crate::reactor) file: ManuallyDrop<File>,
     pub(in crate::reactor) path: PathBuf,
-    pub(in crate::reactor) guarantees: FileSystemGuarantees,
+    pub(super) guarantees: FileSystemGuarantees,
     /// Set if an event loop may drop the last reference. A close waits for the server of a FUSE or network file system,
     /// and for the blocks of a removed file to be freed.
     pub(in crate::reactor) closes_in_background: bool,
@@ -84,18 +84,15 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     } else {
         options.open(path)?
     };
-    // A read that updates the access time waits for the file system's journal, in the thread that submits it. Only the
-    // file's owner may turn that off, so a failure is ignored.
+    // A read that updates the access time waits for the file system's journal. Only the file's owner may turn that
+    // off, so a failure is ignored.
     let _ = change_flags(&file, |flags| flags | libc::O_NOATIME);
-    let mut guarantees = guarantees::of(&file, path)?;
+    let guarantees = guarantees::of(&file, path)?;
     if !guarantees.has_reliable_direct_writes {
         warn_of_buffering(path, "btrfs can lose writes with O_DIRECT");
         change_flags(&file, |flags| flags & !libc::O_DIRECT)?;
     }
-    if buffer_large_sectors(&file, path)? && mode != OpenMode::ReadOnly {
-        // XFS accepts a buffered write without blocking, but then syncs it in the submitting thread.
-        guarantees.submits_without_blocking = false;
-    }
+    buffer_large_sectors(&file, path)?;
     let length = file.metadata()?.len();
     let open = OpenFile {
         guarantees,
@@ -106,14 +103,14 @@ pub(in crate::reactor) fn open(path: &Path, mode: OpenMode, direct: bool) -> io:
     Ok((open, length))
 }
 
-/// Turns off O_DIRECT if a sector is larger than the blocks of ringd's formats, and returns whether it is.
+/// Turns off O_DIRECT if a sector is larger than the blocks of ringd's formats.
 ///
 /// A write then changes part of a sector, possibly while another write changes the rest. The kernel's page cache merges
 /// them, and writes the sector's other bytes back unchanged. As in rule 3, that is safe if sector writes are atomic.
-fn buffer_large_sectors(file: &File, path: &Path) -> io::Result<bool> {
+fn buffer_large_sectors(file: &File, path: &Path) -> io::Result<()> {
     let alignment = alignment::of(file)?;
     if alignment <= ALIGNMENT as u64 {
-        return Ok(false);
+        return Ok(());
     }
     static WARNED: AtomicBool = AtomicBool::new(false);
     if !WARNED.swap(true, Ordering::Relaxed) {
@@ -123,8 +120,7 @@ fn buffer_large_sectors(file: &File, path: &Path) -> io::Result<bool> {
             "O_DIRECT needs an alignment of more than 4096 bytes; falling back to buffered I/O"
         );
     }
-    change_flags(file, |flags| flags & !libc::O_DIRECT)?;
-    Ok(true)
+    change_flags(file, |flags| flags & !libc::O_DIRECT)
 }
 
 fn change_flags(file: &File, change: impl FnOnce(i32) -> i32) -> io::Result<()> {

@@ -1,7 +1,6 @@
-//! What a file system guarantees beyond the system calls' common contract. The kernel accepts RWF_DSYNC and io_uring
-//! requests for all file systems, but leaves it to each whether the write is durable and the submission does not block.
+//! What a file system guarantees beyond the system calls' common contract. The kernel accepts RWF_DSYNC and O_DIRECT
+//! for many file systems, but leaves it to each whether the write is durable.
 
-use io_uring::squeue;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -19,31 +18,14 @@ const HONOURING: [libc::c_long; 4] = [
     libc::TMPFS_MAGIC,
 ];
 
-/// File systems on which io_uring may try a read or write in the submitting thread, because they return EAGAIN instead
-/// of waiting for the device. FUSE, for one, claims to be ready and then waits for its server inside `io_uring_enter`.
-const NON_BLOCKING: [libc::c_long; 3] = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::TMPFS_MAGIC];
-
 /// The guarantees of one file's file system.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::reactor) struct FileSystemGuarantees {
+pub(super) struct FileSystemGuarantees {
     /// Whether a write with RWF_DSYNC is durable when it returns. If not, an fdatasync follows each durable write.
     pub(super) honours_dsync: bool,
-    /// Whether io_uring can submit a read or write without blocking.
-    pub(super) submits_without_blocking: bool,
     /// Whether a direct write stores any buffer. On Linux 6.1, btrfs loses one that is only partly mapped, and may
     /// still report success. Touching it first would not do: the kernel can unmap a page at any time.
     pub(super) has_reliable_direct_writes: bool,
-}
-
-impl FileSystemGuarantees {
-    /// The flags of an io_uring entry for the file. They send it straight to a kernel worker if it could block.
-    pub(in crate::reactor) fn entry_flags(self) -> squeue::Flags {
-        if self.submits_without_blocking {
-            squeue::Flags::empty()
-        } else {
-            squeue::Flags::ASYNC
-        }
-    }
 }
 
 /// The guarantees for `file`. The first file system that may ignore RWF_DSYNC is logged.
@@ -60,7 +42,6 @@ pub(super) fn of(file: &File, path: &Path) -> io::Result<FileSystemGuarantees> {
     }
     Ok(FileSystemGuarantees {
         honours_dsync: honoured,
-        submits_without_blocking: NON_BLOCKING.contains(&kind),
         has_reliable_direct_writes: kind != libc::BTRFS_SUPER_MAGIC,
     })
 }

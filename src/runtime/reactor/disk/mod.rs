@@ -5,7 +5,8 @@
 //!
 //! A durable write uses RWF_DSYNC, or is followed by an fdatasync where the file system may ignore that flag
 //! (`guarantees`). A failed operation is reported once and never retried. Only interrupted and short transfers are
-//! continued, and operations that the kernel cancelled without running them go to a helper thread (`attempt`).
+//! continued, and operations that the kernel cancelled without running them go to a helper thread (`attempt`). A file
+//! system that answers a transfer with EAGAIN is treated like a stalled disk: the transfer waits until it succeeds.
 
 mod alignment;
 mod attempt;
@@ -15,7 +16,6 @@ mod files;
 mod guarantees;
 mod inline_disk;
 mod pending;
-mod recent_writes;
 mod ring_disk;
 mod thread_disk;
 mod workers;

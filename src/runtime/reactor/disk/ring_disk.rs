@@ -4,17 +4,15 @@
 //! run on helper threads that ring the owner's doorbell. The ring polls the doorbell's eventfd, so a single wait covers
 //! disk completions, helpers, mailboxes, sockets and a timeout.
 //!
-//! The kernel always runs syncs and fallocate on its workers. It tries reads and writes in the submitting thread, which
-//! is allowed only on file systems that do not block it (`guarantees`, `recent_writes`).
+//! The kernel's workers run every disk operation (`ring::ON_WORKER`), so the owner never waits for the device.
 
 use super::DiskOptions;
 use super::attempt::{IoUringAttemptOutcome, IoUringSubmissionState};
 use super::blocking::{self, DiskJob, IoProgress, PUNCH_HOLE};
 use super::files::{FileTable, OpenFile};
 use super::pending::PendingOperation;
-use super::recent_writes::RecentWrites;
 use super::workers::DiskWorkerThreads;
-use crate::limits::{DISK_CONTINUATIONS, LOG_RING_ENTRIES};
+use crate::limits::{DISK_CONTINUATIONS, KERNEL_WORKERS_MIN, LOG_RING_ENTRIES};
 use crate::reactor::socket_waits::SocketWait;
 use crate::reactor::{Doorbell, ring};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
@@ -36,7 +34,7 @@ pub enum DurableWriteMethod {
     Dsync,
     /// A write and an fdatasync, submitted as linked io_uring entries.
     LinkedSync,
-    /// `pwritev2(RWF_DSYNC)` on a helper thread; it calls fdatasync as well where the file system may ignore the flag.
+    /// `pwritev2(RWF_DSYNC)` on a helper thread, or a write and an fdatasync where the file system may ignore the flag.
     Thread,
 }
 
@@ -53,10 +51,9 @@ pub struct IoUringDisk {
     options: DiskOptions,
     method: DurableWriteMethod,
     /// The kernel has cancelled an io_uring operation for lack of a worker thread. Such cancellations are slow, so from
-    /// then on only reads that need no worker go through io_uring.
+    /// then on helper threads run all operations.
     lacks_workers: bool,
     files: FileTable,
-    recent_writes: RecentWrites,
     workers: DiskWorkerThreads,
     in_flight: Slab<InFlightDiskOperation>,
     /// Keys of operations that wait for space in the submission queue.
@@ -115,7 +112,6 @@ impl IoUringDisk {
             method,
             lacks_workers: false,
             files: FileTable::default(),
-            recent_writes: RecentWrites::default(),
             workers: DiskWorkerThreads::start(options, doorbell)?,
             in_flight: Slab::new(),
             backlog: VecDeque::new(),
@@ -177,12 +173,15 @@ impl IoUringDisk {
         }
     }
 
-    fn uses_ring(&self, operation: &Operation, file: Option<&OpenFile>) -> bool {
+    fn uses_ring(&self, operation: &Operation) -> bool {
         match operation {
-            Operation::Read { .. } if file.is_some_and(|file| file.guarantees.submits_without_blocking) => true,
             _ if self.lacks_workers => false,
             Operation::Read { .. } => true,
-            Operation::Write { durable: true, .. } => self.method != DurableWriteMethod::Thread,
+            // The kernel's workers have one queue. A WAL write must not wait in it while all of them wait for the disk
+            // of the page file.
+            Operation::Write { durable: true, .. } => {
+                self.method != DurableWriteMethod::Thread && self.in_flight.len() < KERNEL_WORKERS_MIN
+            }
             Operation::Sync { .. } => !self.options.no_fsync,
             Operation::Write { .. } | Operation::Allocate { .. } | Operation::PunchHole { .. } => true,
             _ => false,
@@ -220,19 +219,17 @@ impl IoUringDisk {
     /// The submission entries for the remainder of an operation: one, or two linked ones.
     fn entries_of(&mut self, key: usize) -> Vec<squeue::Entry> {
         let (method, syncs) = (self.method, !self.options.no_fsync);
-        let since = self.in_flight[key].pending.since;
-        let Some(IoUringFileOperation { id, file, kind }) = &mut self.in_flight[key].transfer else {
+        let Some(IoUringFileOperation { file, kind, .. }) = &mut self.in_flight[key].transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
         let fd = types::Fd(file.file.as_raw_fd());
         let user_data = key as u64 * 2;
-        let mut entry_flags = file.guarantees.entry_flags();
         let fdatasync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build();
         match kind {
             IoUringFileOpKind::Read { offset, buffer, done } => {
                 let (position, rest) = (*offset + *done as u64, &mut buffer[*done..]);
                 let read = opcode::Read::new(fd, rest.as_mut_ptr(), length_of(rest)).offset(position);
-                vec![read.build().user_data(user_data).flags(entry_flags)]
+                vec![read.build().user_data(user_data).flags(ring::ON_WORKER)]
             }
             IoUringFileOpKind::Write {
                 offset,
@@ -242,19 +239,22 @@ impl IoUringDisk {
             } => {
                 let (position, rest) = (*offset + *done as u64, &buffer[*done..]);
                 let durable = *durable && syncs;
-                if !self.recent_writes.is_responsive(*id, since) {
-                    entry_flags |= squeue::Flags::ASYNC;
-                }
                 let write = opcode::Write::new(fd, rest.as_ptr(), length_of(rest)).offset(position);
                 if durable && (method == DurableWriteMethod::LinkedSync || !file.guarantees.honours_dsync) {
                     let write = write
                         .build()
                         .user_data(user_data)
-                        .flags(entry_flags | squeue::Flags::IO_LINK);
+                        .flags(ring::ON_WORKER | squeue::Flags::IO_LINK);
                     return vec![write, fdatasync.user_data(user_data + 1)];
                 }
                 let flags = if durable { libc::RWF_DSYNC } else { 0 };
-                vec![write.rw_flags(flags).build().user_data(user_data).flags(entry_flags)]
+                vec![
+                    write
+                        .rw_flags(flags)
+                        .build()
+                        .user_data(user_data)
+                        .flags(ring::ON_WORKER),
+                ]
             }
             IoUringFileOpKind::Sync => vec![fdatasync.user_data(user_data + 1)],
             IoUringFileOpKind::Fallocate { mode, offset, length } => {
@@ -301,17 +301,20 @@ impl IoUringDisk {
         };
         let moved = match entry.attempt.next(length) {
             IoUringAttemptOutcome::Moved(moved) => moved,
-            IoUringAttemptOutcome::Retry(_) if may_continue => return self.backlog.push_back(key),
-            IoUringAttemptOutcome::Retry(errno) | IoUringAttemptOutcome::Failed(errno) => {
+            IoUringAttemptOutcome::Interrupted if may_continue => return self.backlog.push_back(key),
+            IoUringAttemptOutcome::Interrupted => {
+                return self.complete(key, |_| Err(io::Error::from_raw_os_error(libc::EINTR)));
+            }
+            IoUringAttemptOutcome::Failed(errno) => {
                 return self.complete(key, |_| Err(io::Error::from_raw_os_error(errno)));
             }
-            IoUringAttemptOutcome::Unordered => return self.send_to_helper(key),
+            IoUringAttemptOutcome::Busy | IoUringAttemptOutcome::Unordered => return self.send_to_helper(key),
             IoUringAttemptOutcome::Cancelled => {
                 if !std::mem::replace(&mut self.lacks_workers, true) {
                     tracing::warn!(
                         operation = %entry.pending,
                         "the kernel cancelled a disk operation, probably at a thread limit (RLIMIT_NPROC, pids.max); \
-                         writing and syncing on helper threads from now on"
+                         using helper threads from now on"
                     );
                 }
                 return self.send_to_helper(key);
@@ -350,9 +353,6 @@ impl IoUringDisk {
         let Some(transfer) = transfer else {
             unreachable!("the disk operation belongs to a helper thread, not io_uring")
         };
-        if matches!(transfer.kind, IoUringFileOpKind::Write { .. }) {
-            self.recent_writes.completed(transfer.id, Instant::now());
-        }
         self.ready.push_back(DiskCompletion {
             token: pending.token,
             result: outcome(transfer.kind).map_err(|source| pending.error(source)),
@@ -448,7 +448,7 @@ impl Disk for IoUringDisk {
             attempt: IoUringSubmissionState::default(),
             continuations: 0,
         };
-        if !self.uses_ring(&operation, file.as_deref()) {
+        if !self.uses_ring(&operation) {
             let key = self.in_flight.insert(entry);
             return self.workers.send(key, DiskJob { operation, file });
         }

@@ -1,5 +1,5 @@
 //! A disk that runs blocking system calls on a few threads, without io_uring. Durable writes use `pwritev2(RWF_DSYNC)`,
-//! plus an fdatasync where the file system may ignore that flag.
+//! or an fdatasync where the file system may ignore that flag.
 
 use super::DiskOptions;
 use super::blocking::{DiskJob, DiskJobOutput};

@@ -4,26 +4,45 @@
 //! the error, or on whether any call needed the page. One task of each serve core forwards the reports to the log core.
 
 use super::notify::Notify;
+use super::waits::run_blocking;
+use crate::reactor::disk::OpenFile;
 use ringd_base::io::corruption::Damage;
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
+use std::sync::Arc;
 
-/// Holds only one report, which is enough: every report begins a repair, and every report except that of a failed read
-/// raises the alarm.
+struct Report {
+    file: Arc<OpenFile>,
+    damage: Damage,
+    description: String,
+}
+
+/// Holds only one report for each open file, which is enough: every report begins a repair, and every report except
+/// that of a failed read raises the alarm.
 #[derive(Default)]
-struct PendingReport {
-    report: Cell<Option<(Damage, String)>>,
+struct PendingReports {
+    reports: RefCell<Vec<Report>>,
     added: Notify,
 }
 
 thread_local! {
-    static PENDING: Rc<PendingReport> = Rc::default();
+    static PENDING: Rc<PendingReports> = Rc::default();
 }
 
-pub(super) fn report(damage: Damage, description: String) {
+pub(super) fn report(file: &Arc<OpenFile>, damage: Damage, description: String) {
+    let report = Report {
+        file: file.clone(),
+        damage,
+        description,
+    };
     PENDING.with(|pending| {
-        let earlier = pending.report.take().filter(|_| damage == Damage::Unreadable);
-        pending.report.set(earlier.or(Some((damage, description))));
+        let mut reports = pending.reports.borrow_mut();
+        match reports.iter_mut().find(|earlier| Arc::ptr_eq(&earlier.file, file)) {
+            Some(_) if damage == Damage::Unreadable => {}
+            Some(earlier) => *earlier = report,
+            None => reports.push(report),
+        }
         pending.added.notify();
     });
 }
@@ -32,9 +51,18 @@ pub(super) fn report(damage: Damage, description: String) {
 pub async fn next_corruption() -> (Damage, String) {
     let pending = PENDING.with(Rc::clone);
     loop {
-        if let Some(report) = pending.report.take() {
-            return report;
+        let Some(report) = pending.reports.borrow_mut().pop() else {
+            pending.added.notified().await;
+            continue;
+        };
+        // A read may finish on the file that a repair has just replaced.
+        if !run_blocking(move || is_replaced(&report.file)).await {
+            return (report.damage, report.description);
         }
-        pending.added.notified().await;
     }
+}
+
+/// Whether another file has taken this one's path. This may wait for the disk.
+fn is_replaced(file: &OpenFile) -> bool {
+    matches!((file.file.metadata(), file.path.metadata()), (Ok(own), Ok(named)) if own.ino() != named.ino())
 }

@@ -2,7 +2,7 @@
 
 use super::notify::Notify;
 use super::{corruption, waits};
-use crate::limits::{DISK_CONTINUATIONS, PAGE_READS_IN_FLIGHT};
+use crate::limits::{DISK_BUSY_PAUSE, DISK_CONTINUATIONS, KERNEL_WORKER_RETRY_DELAY, PAGE_READS_IN_FLIGHT};
 use crate::reactor::disk::{IoProgress, OpenFile, after_read, open, read_at};
 use crate::reactor::stall;
 use ringd_base::io::buffer::AlignedBuffer;
@@ -12,7 +12,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -58,6 +57,8 @@ struct ReadPermitWaiter {
 
 thread_local! {
     static READ_PERMITS: Rc<FileReadSemaphore> = Rc::default();
+    /// When the kernel last cancelled a read because it could not create a worker thread. Such cancellations are slow.
+    static LACKED_WORKER_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 impl PageFileReader {
@@ -78,19 +79,6 @@ impl PageFileReader {
         &self.file.path
     }
 
-    fn report(&self, damage: Damage, description: String) {
-        // A read may finish on the file that a repair has just replaced.
-        if !self.is_replaced() {
-            corruption::report(damage, description);
-        }
-    }
-
-    /// Whether another file has taken this one's path. Blocks briefly.
-    fn is_replaced(&self) -> bool {
-        let (own, named) = (self.file.file.metadata(), self.file.path.metadata());
-        matches!((own, named), (Ok(own), Ok(named)) if own.ino() != named.ino())
-    }
-
     /// Reads `length` bytes at `offset`, both multiples of 4096. Also returns the number of bytes read, which is short
     /// only at end of file. An error of the medium that repeats is also reported, which begins a repair.
     pub async fn read(&self, offset: u64, length: usize) -> Result<(AlignedBuffer, usize), DiskError> {
@@ -99,7 +87,11 @@ impl PageFileReader {
             match self.read_unreported(offset, length).await {
                 Err(error) if error.is_medium_error() => {
                     if !std::mem::take(&mut may_retry) {
-                        self.report(Damage::Unreadable, format!("{error}, at byte offset {offset}"));
+                        corruption::report(
+                            &self.file,
+                            Damage::Unreadable,
+                            format!("{error}, at byte offset {offset}"),
+                        );
                         return Err(error);
                     }
                 }
@@ -115,24 +107,9 @@ impl PageFileReader {
         let mut buffer = AlignedBuffer::zeroed(length);
         let mut done = 0;
         for _ in 0..DISK_CONTINUATIONS {
-            let result;
-            (buffer, result) = waits::read(self.file.clone(), offset, buffer, done).await;
-            let moved = match usize::try_from(result) {
-                Ok(moved) => moved,
-                Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => continue,
-                // The kernel could not create a worker thread. A helper thread may exist already.
-                Err(_) if -result == libc::ECANCELED => {
-                    let file = self.file.clone();
-                    let read;
-                    (buffer, read) = waits::run_blocking(move || {
-                        let read = read_at(&file.file, offset + done as u64, &mut buffer[done..]);
-                        (buffer, read)
-                    })
-                    .await;
-                    read.map_err(|error| self.failed(error))?
-                }
-                Err(_) => return Err(self.failed(io::Error::from_raw_os_error(-result))),
-            };
+            let moved;
+            (buffer, moved) = self.read_part(offset, buffer, done).await;
+            let moved = moved.map_err(|error| self.failed(error))?;
             match after_read(done, moved, buffer.len()) {
                 IoProgress::Continue(reached) => done = reached,
                 IoProgress::Complete(length) => {
@@ -143,6 +120,37 @@ impl PageFileReader {
             }
         }
         Err(self.failed(io::Error::other("too many short file reads")))
+    }
+
+    /// Reads once into `buffer[done..]`, and returns the number of bytes read.
+    async fn read_part(
+        &self,
+        offset: u64,
+        mut buffer: AlignedBuffer,
+        done: usize,
+    ) -> (AlignedBuffer, io::Result<usize>) {
+        let lacks_worker = || {
+            LACKED_WORKER_AT
+                .get()
+                .is_some_and(|at| at.elapsed() < KERNEL_WORKER_RETRY_DELAY)
+        };
+        while !lacks_worker() {
+            let result;
+            (buffer, result) = waits::read(self.file.clone(), offset, buffer, done).await;
+            match usize::try_from(result).map_err(|_| -result) {
+                Ok(moved) => return (buffer, Ok(moved)),
+                Err(libc::EINTR | libc::EAGAIN) => super::sleep(DISK_BUSY_PAUSE).await,
+                Err(libc::ECANCELED) => LACKED_WORKER_AT.set(Some(Instant::now())),
+                Err(errno) => return (buffer, Err(io::Error::from_raw_os_error(errno))),
+            }
+        }
+        // A helper thread may exist already.
+        let file = self.file.clone();
+        waits::run_blocking(move || {
+            let moved = read_at(&file.file, offset + done as u64, &mut buffer[done..]);
+            (buffer, moved)
+        })
+        .await
     }
 
     fn failed(&self, source: io::Error) -> DiskError {
@@ -157,7 +165,7 @@ impl PageFileReader {
 /// Reports that `file` is corrupt. Returns the description, which names the file.
 pub fn report_corruption(file: &PageFileReader, problem: &dyn Display) -> String {
     let description = format!("page file {}: {problem}", file.path().display());
-    file.report(Damage::Corrupt, description.clone());
+    corruption::report(&file.file, Damage::Corrupt, description.clone());
     description
 }
 

@@ -102,6 +102,10 @@ impl SocketStream {
         session.unwrap_or_default()
     }
 
+    pub(crate) fn is_tls(&self) -> bool {
+        self.session.is_some()
+    }
+
     /// Whether the peer has presented a certificate that is revoked.
     pub fn is_revoked(&self, revocations: &RevokedSerialNumbers) -> bool {
         let session = self.session.as_ref();

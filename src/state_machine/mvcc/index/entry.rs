@@ -16,12 +16,14 @@ struct IndexEntryHeader {
     list: AtomicPtr<RevisionListHeader>,
     /// The length of the key's newest value. The writer stores it after it has appended that value's revision.
     value_length: AtomicU32,
-    /// The key's length, and [`SHARED`]. The key follows directly, so this cannot be one of loom's larger atomics.
+    /// The key's length, and its [`SHARE`]s. The key follows directly, so this cannot be one of loom's larger atomics.
     key_length: atomic::AtomicU32,
 }
 
-/// Set while both the tree and a [`super::SharedKey`] own the entry.
-const SHARED: u32 = 1 << 31;
+/// The top two bits of `key_length` count the entry's owners beyond the first: the tree and each [`super::SharedKey`].
+const SHARE: u32 = 1 << 30;
+/// The largest such count.
+pub(super) const SHARES_MAX: u32 = u32::MAX / SHARE;
 
 /// The byte offset of the key in an index entry: directly after the last field of `IndexEntryHeader`.
 const KEY: usize = offset_of!(IndexEntryHeader, key_length) + size_of::<u32>();
@@ -45,7 +47,10 @@ impl Entry {
     }
 
     fn allocate(key: &[u8], list: *mut RevisionListHeader) -> Entry {
-        let key_length = i32::try_from(key.len()).expect("a key is far shorter than 2 GiB: requests are bounded");
+        assert!(
+            key.len() < SHARE as usize,
+            "a key is far shorter than 1 GiB: requests are bounded"
+        );
         let layout = layout(key.len());
         // SAFETY: the layout is never of size zero.
         let head = unsafe { alloc(layout) }.cast::<IndexEntryHeader>();
@@ -57,7 +62,7 @@ impl Entry {
         unsafe {
             (&raw mut (*head).list).write(AtomicPtr::new(list));
             (&raw mut (*head).value_length).write(AtomicU32::new(0));
-            (&raw mut (*head).key_length).write(atomic::AtomicU32::new(key_length.cast_unsigned()));
+            (&raw mut (*head).key_length).write(atomic::AtomicU32::new(key.len() as u32));
             head.cast::<u8>()
                 .add(KEY)
                 .copy_from_nonoverlapping(key.as_ptr(), key.len());
@@ -76,7 +81,7 @@ impl Entry {
     pub(crate) unsafe fn key<'a>(self) -> &'a [u8] {
         // SAFETY: the caller guarantees that the entry is alive; length and key never change.
         unsafe {
-            let length = (*self.0).key_length.load(Ordering::Relaxed) & !SHARED;
+            let length = (*self.0).key_length.load(Ordering::Relaxed) % SHARE;
             std::slice::from_raw_parts(self.0.cast::<u8>().add(KEY), length as usize)
         }
     }
@@ -142,20 +147,26 @@ impl Entry {
         layout(unsafe { self.key() }.len()).size()
     }
 
-    /// Adds a second owner, and returns false if there is one already.
+    /// Adds an owner, unless the entry has `shares_max` beside the tree already. Returns whether it was added.
     ///
     /// # Safety
     /// The entry is in the writer's tree.
-    pub(crate) unsafe fn share(self) -> bool {
+    pub(crate) unsafe fn share(self, shares_max: u32) -> bool {
         // SAFETY: the tree keeps the entry alive.
-        unsafe { (*self.0).key_length.fetch_or(SHARED, Ordering::Relaxed) & SHARED == 0 }
+        let word = unsafe { &(*self.0).key_length };
+        // Only the writer adds owners, so the count cannot rise between the two steps.
+        let has_room = word.load(Ordering::Relaxed) / SHARE < shares_max.min(SHARES_MAX);
+        if has_room {
+            word.fetch_add(SHARE, Ordering::Relaxed);
+        }
+        has_room
     }
 
     /// # Safety
     /// The entry must not be freed.
     pub(crate) unsafe fn is_shared(self) -> bool {
         // SAFETY: the caller guarantees that the entry is alive.
-        unsafe { (*self.0).key_length.load(Ordering::Acquire) & SHARED != 0 }
+        unsafe { (*self.0).key_length.load(Ordering::Acquire) >= SHARE }
     }
 
     /// Frees the entry, not its list, unless it has another owner.
@@ -163,10 +174,10 @@ impl Entry {
     /// # Safety
     /// Once per owner, when nobody can read the entry through that owner any more.
     pub(crate) unsafe fn free(self) {
-        // SAFETY: the caller's ownership keeps the entry alive until here. Only one owner clears the bit, and the other
-        // acquires that owner's reads before it frees. The layout is the one that the entry was made with.
+        // SAFETY: the caller's ownership keeps the entry alive until here. Only the last owner finds a count of 0, and
+        // it acquires the others' reads before it frees. The layout is the one that the entry was made with.
         unsafe {
-            if !self.is_shared() || (*self.0).key_length.fetch_and(!SHARED, Ordering::AcqRel) & SHARED == 0 {
+            if !self.is_shared() || (*self.0).key_length.fetch_sub(SHARE, Ordering::AcqRel) < SHARE {
                 dealloc(self.0.cast(), layout(self.key().len()));
             }
         }

@@ -366,4 +366,8 @@ impl<V: Send + Sync + 'static> KeyIndexReader for PinnedIndex<'_, V> {
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
         PinnedIndex::count(self, start, end, at_main)
     }
+
+    fn newest_value_length(&self, key: &[u8]) -> usize {
+        self.root().newest_value_length(key)
+    }
 }

@@ -20,4 +20,7 @@ pub trait KeyIndexReader {
 
     /// Counts the keys from `start` to `end`, with bounded work. Also returns the key to resume from, if any.
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>);
+
+    /// The length of the last value that was written to `key`, even after this state; 0 if the key was deleted.
+    fn newest_value_length(&self, key: &[u8]) -> usize;
 }

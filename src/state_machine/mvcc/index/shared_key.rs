@@ -1,6 +1,6 @@
-//! A key that shares its memory with the index, so that a lease does not hold its keys a second time.
+//! A key that shares its memory with the index, so that neither a lease nor a deletion's event holds it again.
 
-use super::entry::Entry;
+use super::entry::{Entry, SHARES_MAX};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
@@ -15,14 +15,29 @@ unsafe impl Send for SharedKey {}
 unsafe impl Sync for SharedKey {}
 
 impl SharedKey {
-    /// Shares an entry's key, or copies it if it is shared already.
+    /// Shares an entry's key for its lease.
     ///
     /// # Safety
     /// The entry is in the writer's tree.
     pub(super) unsafe fn of(entry: Entry) -> SharedKey {
         // SAFETY: the caller guarantees that the entry is in the writer's tree.
+        unsafe { SharedKey::within(entry, SHARES_MAX) }
+    }
+
+    /// Shares an entry's key for an event. That leaves a share for a lease, whose copy would not be counted.
+    ///
+    /// # Safety
+    /// The entry is in the writer's tree.
+    pub(super) unsafe fn for_event(entry: Entry) -> SharedKey {
+        // SAFETY: the caller guarantees that the entry is in the writer's tree.
+        unsafe { SharedKey::within(entry, SHARES_MAX - 1) }
+    }
+
+    /// Copies the key if it has `shares_max` owners beside the tree already.
+    unsafe fn within(entry: Entry, shares_max: u32) -> SharedKey {
+        // SAFETY: the caller guarantees that the entry is in the writer's tree.
         unsafe {
-            if entry.share() {
+            if entry.share(shares_max) {
                 SharedKey(entry)
             } else {
                 SharedKey::copy_of(entry.key())

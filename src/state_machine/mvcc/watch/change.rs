@@ -49,7 +49,11 @@ impl<'a> KeyChangeEvent<'a> {
                 Some(previous) if previous.main < record.revision.main => PrevKvLocation::At(previous),
                 _ => PrevKvLocation::InIndex,
             },
-            body: EventKeyValue::Encoded(record.event()),
+            body: if record.is_encoded() {
+                EventKeyValue::Encoded(record.event())
+            } else {
+                EventKeyValue::Fields(record.fields())
+            },
         }
     }
 

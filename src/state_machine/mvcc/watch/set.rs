@@ -23,13 +23,21 @@ impl WatchedKeyRange {
         }
     }
 
-    /// The bytes of this key range that count against the memory budget for watch keys.
-    pub(super) fn charged_bytes(&self) -> usize {
-        let bytes = match self {
+    fn bytes(&self) -> usize {
+        match self {
             WatchedKeyRange::Key(key) => key.len(),
             WatchedKeyRange::Range(start, end) => start.len() + end.as_deref().map_or(0, <[u8]>::len),
-        };
-        bytes.saturating_sub(WATCH_KEY_BYTES_FREE)
+        }
+    }
+
+    /// The bytes of this key range that count against the memory budget for watch keys.
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.bytes().saturating_sub(WATCH_KEY_BYTES_FREE)
+    }
+
+    /// The other bytes, which count with the watch itself.
+    pub(super) fn uncharged_bytes(&self) -> usize {
+        self.bytes().min(WATCH_KEY_BYTES_FREE)
     }
 }
 

@@ -98,6 +98,8 @@ impl Watch {
 pub(super) struct WatchStreamState {
     /// All watches by id, including those that the server canceled.
     pub watches: BTreeMap<i64, u32>,
+    /// The sum of their `WatchedKeyRange::uncharged_bytes`.
+    pub key_bytes: usize,
     /// The ID at which the search for a free watch ID resumes.
     pub next_id: i64,
     /// Unsynced watches.

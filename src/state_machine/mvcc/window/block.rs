@@ -3,20 +3,32 @@
 //!
 //! A head is 32 bytes; a record is found by binary search over the heads. Both parts are append-only, so a block is
 //! read while its last records are being written.
+//!
+//! One entry can delete all keys, and its events stay in memory until a checkpoint has stored them. So the deletion of
+//! a long key begins a *block of deletions*, which has little room for bytes, and shares such keys with the index.
 
 use super::CachedEventRef;
+use crate::limits::WINDOW_BLOCK_BYTES;
+use crate::mvcc::index::SharedKey;
 use crate::mvcc::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use bytes::Bytes;
 use ringd_storage::pages::prefetch::prefetch_ahead_of;
 use std::cmp::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The size of an encoded record header (`CachedEventHeader`), in bytes.
 pub(super) const HEAD_BYTES: usize = 32;
 /// Marks a tombstone in a header's `start`. Only a block's first record can be longer than a usual block.
 const TOMBSTONE: u32 = 1 << 31;
+/// The records of a block of deletions.
+const DELETIONS_RECORDS: usize = 1024;
+/// The room that a block of deletions has for the records which share no key.
+const DELETIONS_BYTES: usize = 32 << 10;
+
+/// The shared keys of a block of deletions, each at the index of its record.
+type SharedKeys = Arc<[OnceLock<SharedKey>]>;
 
 /// The fixed-size header of a record in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +37,7 @@ struct CachedEventHeader {
     /// The revision of the key's previous record; `ZERO` for none.
     previous: Revision,
     tombstone: bool,
-    /// The offset of the event's encoded `KeyValue` in the block's bytes, and its length.
+    /// The offset of the event's encoded `KeyValue` in the block's bytes, and its length; 0 for a shared key.
     start: u32,
     length: u32,
 }
@@ -82,6 +94,9 @@ pub(crate) struct WindowBlock {
     pub first: Revision,
     heads: Arc<AppendOnlyBlock>,
     bytes: Arc<AppendOnlyBlock>,
+    keys: Option<SharedKeys>,
+    /// The most bytes that the shared keys can have.
+    key_bytes_max: usize,
 }
 
 impl WindowBlock {
@@ -95,12 +110,13 @@ impl WindowBlock {
         let heads = self.heads.filled();
         let head = CachedEventHeader::decode(&heads[at * HEAD_BYTES..(at + 1) * HEAD_BYTES]);
         let (start, length) = (head.start as usize, head.length as usize);
-        let event = &self.bytes.filled()[start..start + length];
+        let key = self.keys.as_ref().and_then(|keys| keys[at].get());
         CachedEventRef {
             revision: head.revision,
             previous: (head.previous != Revision::ZERO).then_some(head.previous),
             tombstone: head.tombstone,
-            event,
+            bytes: key.map_or_else(|| &self.bytes.filled()[start..start + length], |key| &key[..]),
+            is_encoded: key.is_none(),
         }
     }
 
@@ -132,7 +148,8 @@ impl WindowBlock {
         low
     }
 
-    /// The encoded `KeyValue` of the record at exactly this revision, as a watch event carries it.
+    /// The encoded `KeyValue` of the record at exactly this revision, as a watch event carries it. A deletion with a
+    /// shared key has none.
     #[inline]
     pub(super) fn event(&self, revision: Revision) -> Option<&[u8]> {
         (self.guess_event(revision)).or_else(|| self.event_at(self.position(revision), revision))
@@ -159,7 +176,7 @@ impl WindowBlock {
             return None;
         }
         let CachedEventHeader { start, length, .. } = CachedEventHeader::decode(head);
-        Some(&self.bytes.filled()[start as usize..][..length as usize])
+        (length > 0).then(|| &self.bytes.filled()[start as usize..][..length as usize])
     }
 
     /// The record header that [`WindowBlock::position`] probes first, for prefetching.
@@ -180,9 +197,9 @@ impl WindowBlock {
         &self.bytes
     }
 
-    /// Memory the block takes when full, in bytes.
+    /// Memory the block takes when full, in bytes. That includes the shared keys, which a compaction may leave to it.
     pub(super) fn capacity(&self) -> usize {
-        self.heads.capacity() + self.bytes.capacity()
+        self.heads.capacity() + self.bytes.capacity() + self.key_bytes_max
     }
 }
 
@@ -200,6 +217,9 @@ pub(crate) struct EventBlockWriter {
     bytes: AppendOnlyBlockWriter,
     /// The offset of the bytes at the end that [`Self::stage`] has written, and no header refers to.
     staged: Option<usize>,
+    keys: Option<SharedKeys>,
+    key_bytes: usize,
+    key_bytes_max: usize,
 }
 
 impl EventBlockWriter {
@@ -211,7 +231,47 @@ impl EventBlockWriter {
             heads,
             bytes,
             staged: None,
+            keys: None,
+            key_bytes: 0,
+            key_bytes_max: 0,
         }
+    }
+
+    /// An empty block of deletions, in which a key of `length` bytes can be shared.
+    pub(super) fn for_deletions(length: usize) -> EventBlockWriter {
+        EventBlockWriter {
+            heads: AppendOnlyBlockWriter::new(DELETIONS_RECORDS * HEAD_BYTES),
+            bytes: AppendOnlyBlockWriter::new(DELETIONS_BYTES),
+            staged: None,
+            keys: Some((0..DELETIONS_RECORDS).map(|_| OnceLock::new()).collect()),
+            key_bytes: 0,
+            key_bytes_max: length.max(WINDOW_BLOCK_BYTES),
+        }
+    }
+
+    pub(super) fn has_shared_keys(&self) -> bool {
+        self.key_bytes > 0
+    }
+
+    /// Whether a deletion that shares a key of `length` bytes fits.
+    pub(super) fn fits_shared(&self, length: usize) -> bool {
+        self.key_bytes + length <= self.key_bytes_max && self.heads.free() >= HEAD_BYTES
+    }
+
+    /// Appends a deletion for which [`Self::fits_shared`] holds.
+    pub(super) fn append_shared(&mut self, revision: Revision, previous: Revision, key: SharedKey) {
+        self.key_bytes += key.len();
+        self.staged = None;
+        let keys = self.keys.as_ref().expect("only a block of deletions has room for keys");
+        keys[self.heads.length() / HEAD_BYTES].get_or_init(|| key);
+        let head = CachedEventHeader {
+            revision,
+            previous,
+            tombstone: true,
+            start: 0,
+            length: 0,
+        };
+        self.heads.append(HEAD_BYTES, |out| head.encode(out));
     }
 
     /// Whether a record of `length` bytes fits.
@@ -225,6 +285,8 @@ impl EventBlockWriter {
             first,
             heads: self.heads.block().clone(),
             bytes: self.bytes.block().clone(),
+            keys: self.keys.clone(),
+            key_bytes_max: self.key_bytes_max,
         }
     }
 

@@ -6,15 +6,19 @@
 //! next checkpoint (a scan of the records not yet in the page store). Whole blocks are dropped from the old end, and
 //! only once the page store has their records (safety rule 12).
 //!
-//! Each record takes 32 bytes plus its encoded `KeyValue`. A lookup is O(log blocks), plus O(log n) within the block,
-//! where n counts its records that share a main revision. Both usually take one step.
+//! Each record takes 32 bytes plus its encoded `KeyValue`, except that the deletions of long keys can share those with
+//! the index (see `block`). A lookup is O(log blocks), plus O(log n) within the block, where n counts its records that
+//! share a main revision. Both usually take one step.
 
 mod block;
 
+use super::index::SharedKey;
 use super::index::append::{AppendOnlyBlock, AppendOnlyBlockWriter};
 use super::record::KeyValueView;
 use super::revision::Revision;
-use crate::limits::{WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN};
+use crate::limits::{
+    WINDOW_BLOCK_BYTES, WINDOW_BLOCK_RECORDS_MIN, WINDOW_RECORD_BYTES_MIN, WINDOW_SHARED_KEY_BYTES_MIN,
+};
 use block::{EventBlockWriter, WindowBlock};
 use bytes::Bytes;
 use ringd_base::varint::take_varint;
@@ -44,43 +48,76 @@ pub struct CachedEventRef<'a> {
     /// Whether the change is a deletion.
     pub tombstone: bool,
     /// The encoded `KeyValue` as sent in events and responses. A tombstone has only the key and mod revision.
-    event: &'a [u8],
+    bytes: &'a [u8],
+    /// False if `bytes` is only the key of a deletion, which is shared with the index.
+    is_encoded: bool,
 }
 
 impl<'a> CachedEventRef<'a> {
-    /// The encoded `KeyValue` for an event or a response.
-    pub fn event(&self) -> &'a [u8] {
-        self.event
+    /// Whether the record has an [`Self::event`]. Every put has one.
+    pub fn is_encoded(&self) -> bool {
+        self.is_encoded
     }
 
-    /// The encoded `KeyValue` as the `key` bucket stores it: only the key for a tombstone.
+    /// The encoded `KeyValue` for an event or a response, if the record [`Self::is_encoded`].
+    pub fn event(&self) -> &'a [u8] {
+        assert!(self.is_encoded, "a shared key is not an encoded event");
+        self.bytes
+    }
+
+    /// Like [`Self::event`], as the `key` bucket stores it: only the key for a tombstone.
     pub fn stored(&self) -> &'a [u8] {
         if self.tombstone {
-            &self.event[..self.key_range().end]
+            &self.event()[..self.key_range().end]
         } else {
-            self.event
+            self.event()
         }
+    }
+
+    /// [`Self::stored`] of any record. One that is not encoded is written to `buffer`.
+    pub fn stored_in<'b>(&'b self, buffer: &'b mut Vec<u8>) -> &'b [u8] {
+        if self.is_encoded {
+            return self.stored();
+        }
+        buffer.clear();
+        deletion(self.bytes, 0).encode(buffer);
+        buffer
     }
 
     /// The record's key.
     pub fn key(&self) -> &'a [u8] {
-        &self.event[self.key_range()]
+        if self.is_encoded {
+            &self.bytes[self.key_range()]
+        } else {
+            self.bytes
+        }
     }
 
     /// Unless it is empty, the key is the `KeyValue`'s first protobuf field: a one-byte tag, the length, then the key.
     fn key_range(&self) -> Range<usize> {
         const KEY_TAG: u8 = 0x0a;
-        let Some((&KEY_TAG, mut rest)) = self.event.split_first() else {
+        let Some((&KEY_TAG, mut rest)) = self.bytes.split_first() else {
             return 0..0;
         };
         let length = take_varint(&mut rest).expect("the window holds what apply encoded");
-        let start = self.event.len() - rest.len();
+        let start = self.bytes.len() - rest.len();
         start..start + length as usize
     }
 
     /// The record's decoded `KeyValue` fields.
     pub fn fields(&self) -> KeyValueView<'a> {
-        KeyValueView::decode(self.event).expect("the window holds what apply encoded")
+        if !self.is_encoded {
+            return deletion(self.bytes, self.revision.main);
+        }
+        KeyValueView::decode(self.bytes).expect("the window holds what apply encoded")
+    }
+}
+
+fn deletion(key: &[u8], mod_revision: i64) -> KeyValueView<'_> {
+    KeyValueView {
+        key,
+        mod_revision,
+        ..KeyValueView::default()
     }
 }
 
@@ -199,7 +236,7 @@ impl EventWindowSnapshot {
                 shared = None;
             }
             (block, position) = (scan.block, scan.position);
-            if record.event.len() > UNCOMPRESSED_VALUE_MAX_BYTES {
+            if record.bytes.len() > UNCOMPRESSED_VALUE_MAX_BYTES {
                 scan.prefetch_ahead();
             }
             Some(make(
@@ -271,7 +308,7 @@ impl WindowIterator<'_> {
         if let Some((_, block)) = self.view.blocks.get(self.block)
             && ahead < block.count()
         {
-            prefetch_bytes(block.record(ahead).event, 3);
+            prefetch_bytes(block.record(ahead).bytes, 3);
         }
     }
 }
@@ -306,6 +343,8 @@ pub struct EventWindow {
     bytes: usize,
     /// Total bytes of all MVCC records ever appended, including those since dropped from memory.
     appended_bytes: u64,
+    /// The part of `appended_bytes` from puts.
+    put_bytes: u64,
     /// The part of `appended_bytes` from records whose value is large enough for a checkpoint to compress.
     large_bytes: u64,
     /// Memory of dropped blocks, oldest first. Reusing it saves a page fault for every 4 KiB that is appended.
@@ -324,6 +363,7 @@ impl EventWindow {
             first_main: revision + 1,
             bytes: 0,
             appended_bytes: 0,
+            put_bytes: 0,
             large_bytes: 0,
             spare: VecDeque::new(),
             average: WINDOW_RECORD_BYTES_MIN,
@@ -352,10 +392,40 @@ impl EventWindow {
             .expect("just made")
             .append(revision, previous, tombstone, fields, (length, staged_bytes));
         self.appended_bytes += (block::HEAD_BYTES + length) as u64;
+        if !tombstone {
+            self.put_bytes += (block::HEAD_BYTES + length) as u64;
+        }
         if fields.value.len() > UNCOMPRESSED_VALUE_MAX_BYTES {
             self.large_bytes += length as u64;
         }
         self.average = (self.average * 63 + length) / 64;
+        self.last = revision;
+    }
+
+    /// Appends the deletion of `key`. `share` is called if the window can hold the index's key instead of a copy.
+    pub(crate) fn append_deletion(
+        &mut self,
+        revision: Revision,
+        previous: Revision,
+        key: &[u8],
+        share: impl FnOnce() -> SharedKey,
+    ) {
+        let fields = deletion(key, revision.main);
+        let length = fields.encoded_length();
+        let is_long = key.len() >= WINDOW_SHARED_KEY_BYTES_MIN;
+        let can_share = |block: &EventBlockWriter| is_long && block.fits_shared(key.len());
+        let newest = self.newest.as_ref();
+        let is_full = newest.is_none_or(|block| !can_share(block) && !block.fits(length));
+        // Short keys between long ones must not lead back to copies.
+        if is_full && (is_long || newest.is_some_and(EventBlockWriter::has_shared_keys)) {
+            self.push_block(revision, EventBlockWriter::for_deletions(key.len()));
+        }
+        let Some(block) = self.newest.as_mut().filter(|block| can_share(block)) else {
+            return self.append(revision, Some(previous), true, &fields);
+        };
+        assert!(revision > self.last, "{revision:?} does not follow {:?}", self.last);
+        block.append_shared(revision, previous, share());
+        self.appended_bytes += (block::HEAD_BYTES + length) as u64;
         self.last = revision;
     }
 
@@ -378,7 +448,10 @@ impl EventWindow {
         let expected = (self.average / 2).min(WINDOW_BLOCK_BYTES / WINDOW_BLOCK_RECORDS_MIN);
         let memory = self.take_spare(length);
         let memory = memory.unwrap_or_else(|| AppendOnlyBlockWriter::new(length.max(WINDOW_BLOCK_BYTES)));
-        let writer = EventBlockWriter::new(memory, expected);
+        self.push_block(first, EventBlockWriter::new(memory, expected));
+    }
+
+    fn push_block(&mut self, first: Revision, writer: EventBlockWriter) {
         let block = Arc::new(writer.block(first));
         self.bytes += block.capacity();
         Arc::make_mut(&mut self.blocks).push((first, block));
@@ -391,6 +464,11 @@ impl EventWindow {
         AppendOnlyBlockWriter::reuse(spare)
             .map_err(|held| self.spare.push_front(held))
             .ok()
+    }
+
+    /// Bytes of all puts ever appended.
+    pub fn put_bytes(&self) -> u64 {
+        self.put_bytes
     }
 
     /// Bytes of all records ever appended whose values a checkpoint would compress.

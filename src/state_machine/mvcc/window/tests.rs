@@ -250,3 +250,27 @@ fn staged_value_is_not_copied_unless_its_record_turns_out_differently() {
         None
     );
 }
+
+#[test]
+fn deletions_of_long_keys_share_them_and_read_like_copies() {
+    let key = |sub: u32| format!("{sub:0width$}", width = if sub % 3 == 2 { 10 } else { 4000 }).into_bytes();
+    let (mut window, mut shared) = (EventWindow::new(2), 0);
+    for sub in 0..3000 {
+        window.append_deletion(Revision::new(3, sub), Revision::new(2, sub), &key(sub), || {
+            shared += 1;
+            SharedKey::copy_of(&key(sub))
+        });
+    }
+    window.append(Revision::new(4, 0), None, false, &fields(b"key", b"value", 4));
+    assert!(shared > 1900, "{shared}");
+    assert!(window.bytes() > 2000 * 4000, "the keys count, so that they are trimmed");
+    let view = window.view();
+    for sub in 0..3000 {
+        let record = view.get(Revision::new(3, sub)).unwrap();
+        assert!(record.tombstone && record.previous == Some(Revision::new(2, sub)));
+        assert_eq!((record.key(), record.fields()), (&key(sub)[..], deletion(&key(sub), 3)));
+        let stored = record.stored_in(&mut Vec::new()).to_vec();
+        assert_eq!(KeyValueView::decode(&stored), Some(deletion(&key(sub), 0)));
+    }
+    assert_eq!(view.get(Revision::new(4, 0)).unwrap().fields().value, b"value");
+}

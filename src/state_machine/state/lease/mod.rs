@@ -92,6 +92,8 @@ struct Lease {
     wake_at: Option<Duration>,
     /// The time of this lease's current entry in the heap of lease checkpoint deadlines (`Lessor::checkpoints`).
     checkpoint_at: Option<Duration>,
+    /// By how many milliseconds outages have postponed the expiry since the last renewal.
+    postponed_ms: u32,
     keys: AttachedKeys,
 }
 
@@ -133,6 +135,7 @@ impl Lease {
             delegation: None,
             wake_at: None,
             checkpoint_at: None,
+            postponed_ms: 0,
             keys: AttachedKeys::default(),
         }
     }
@@ -147,11 +150,24 @@ impl Lease {
 
     /// Stops serve cores from renewing the lease, and adopts the expiry that they last set.
     fn reclaim(&mut self) {
-        self.expiry = self
-            .delegation
-            .as_ref()
-            .and_then(DelegatedLeaseExpiry::reclaim)
-            .or(self.expiry);
+        let delegated = self.delegation.as_ref().and_then(DelegatedLeaseExpiry::reclaim);
+        if delegated > self.expiry {
+            self.postponed_ms = 0;
+        }
+        self.expiry = delegated.or(self.expiry);
+    }
+
+    /// Gives back the `time` of an outage, unless the lease has got half of its TTL back already. A client renews after
+    /// a third of the TTL, so by then its renewal was waiting when an outage ended, and the lease is abandoned.
+    fn postpone(&mut self, time: Duration, now: Duration) {
+        self.reclaim();
+        let has_credit = i64::from(self.postponed_ms) < self.ttl_s.saturating_mul(500);
+        if let Some(expiry) = self.expiry.filter(|expiry| has_credit && self.wake_at <= Some(*expiry)) {
+            let postponed = expiry.saturating_add(time).min(self.full_expiry(now)).max(expiry);
+            let added_ms = u32::try_from((postponed - expiry).as_millis()).unwrap_or(u32::MAX);
+            self.postponed_ms = self.postponed_ms.saturating_add(added_ms);
+            self.expiry = Some(postponed);
+        }
     }
 
     /// When the granted TTL ends if it begins at `now`.
@@ -262,6 +278,11 @@ impl Lessor {
             .map(|lease| std::mem::take(&mut lease.keys).into_iter())
     }
 
+    /// The number of keys that are attached to a lease.
+    pub fn key_count(&self, id: i64) -> usize {
+        self.leases.get(&id).map_or(0, |lease| lease.keys.len())
+    }
+
     /// Stops counting a key that [`Lessor::take_keys`] has returned.
     pub(crate) fn release_key(&mut self) {
         self.attached_keys -= 1;
@@ -349,6 +370,7 @@ impl Lessor {
         if lease.expiry.is_some_and(|expiry| expiry <= now) {
             return LeaseRenewalResult::AwaitRevoke;
         }
+        lease.postponed_ms = 0;
         if lease.remaining_ttl_s > 0 && self.config.checkpoint_interval.is_some() {
             // The lease must not expire while the entry that clears its checkpoint waits for a disk.
             lease.expiry = lease.expiry.map(|expiry| expiry.max(lease.full_expiry(now)));
@@ -447,19 +469,15 @@ impl Lessor {
         }
     }
 
-    /// Postpones the primary's lease expiries by `time`, but not beyond a full TTL from `now`. Like
-    /// [`Self::restart_ttls`], it skips the leases whose revocation is proposed. The timers are not updated: they fire
-    /// early, and are then set again.
-    pub fn postpone_expiries(&mut self, time: Duration, now: Duration) {
+    /// Postpones the primary's lease expiries by the `time` of an outage, or with `is_ttl_restarted` to a full TTL from
+    /// `now`, and never beyond that. It skips the leases whose revocation is proposed, and those that nobody has
+    /// renewed after earlier outages. The timers are not updated: they fire early, and are then set again.
+    pub fn postpone_expiries(&mut self, time: Duration, is_ttl_restarted: bool, now: Duration) {
         if let Some(takeover) = &mut self.takeover {
             takeover.extend += time;
         }
-        for lease in self.leases.values_mut() {
-            lease.reclaim();
-            if let Some(expiry) = lease.expiry.filter(|expiry| lease.wake_at <= Some(*expiry)) {
-                lease.expiry = Some(expiry.saturating_add(time).min(lease.full_expiry(now)).max(expiry));
-            }
-        }
+        let time = if is_ttl_restarted { Duration::MAX } else { time };
+        self.leases.values_mut().for_each(|lease| lease.postpone(time, now));
     }
 
     /// Assigns expiries to the next batch of leases after this member became leader.
@@ -499,6 +517,7 @@ impl Lessor {
         self.outdated_checkpoints.clear();
         for lease in self.leases.values_mut() {
             lease.delegation = None;
+            lease.postponed_ms = 0;
             (lease.expiry, lease.wake_at, lease.checkpoint_at) = (None, None, None);
         }
     }

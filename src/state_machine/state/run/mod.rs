@@ -239,12 +239,8 @@ impl State {
         self.count_write(key, None, writing);
         let previous = self.index.delete(key, revision)?;
         writing.next_record();
-        let event = KeyValueView {
-            key,
-            mod_revision: revision.main,
-            ..KeyValueView::default()
-        };
-        self.window.append(revision, Some(previous.revision), true, &event);
+        let share = || self.index.tree().share_with_event(key);
+        self.window.append_deletion(revision, previous.revision, key, share);
         if previous.lease != 0 {
             self.lessor.detach(previous.lease, key);
         }

@@ -4,7 +4,7 @@ use crate::fields::Malformed;
 use crate::state_table::ClusterRole;
 
 /// Why a cluster refused a request because of its role, or a request that concerns the role. Clients match on the
-/// first five texts.
+/// first seven texts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StandbyError {
     #[error("etcdserver: cluster is a standby and refuses writes; write to its source")]
@@ -13,6 +13,10 @@ pub enum StandbyError {
     Fenced,
     #[error("etcdserver: standby cluster has not finished its initial copy")]
     Copying,
+    #[error("etcdserver: cluster is fenced and its keys are stale; read from the destination of the switchover")]
+    Moved,
+    #[error("etcdserver: standby cluster is not following its source and its keys are stale; check the replicator")]
+    Behind,
     #[error("etcdserver: standby epoch has changed")]
     Epoch,
     #[error("etcdserver: standby batch is out of order")]
@@ -46,6 +50,15 @@ impl From<Malformed> for StandbyError {
 }
 
 impl StandbyError {
+    /// The error for a read of keys that may be stale in `role`.
+    pub fn of_read_in(role: ClusterRole) -> StandbyError {
+        match role {
+            ClusterRole::Copying => StandbyError::Copying,
+            ClusterRole::Standby => StandbyError::Behind,
+            ClusterRole::Fenced | ClusterRole::Open => StandbyError::Moved,
+        }
+    }
+
     /// The error for a write that is refused in `role`. An open cluster refuses only those to fenced prefixes.
     pub fn of_write_in(role: ClusterRole) -> StandbyError {
         match role {

@@ -31,6 +31,14 @@ pub fn normalize_prefixes(prefixes: &[Bytes]) -> Result<Vec<Bytes>, StandbyError
 }
 
 impl StandbyTracker {
+    /// The destination of the recovery fence, which a restored or recovered cluster has until its revision is raised.
+    pub const RECOVERY_DESTINATION: u64 = u64::MAX;
+
+    pub fn has_recovery_fence(&self) -> bool {
+        let fence = self.whole_fence();
+        fence.is_some_and(|fence| fence.destination_id == Self::RECOVERY_DESTINATION)
+    }
+
     /// Fails if the cluster refuses a client's request. As with permissions, both branches of a transaction count.
     pub(in crate::state) fn admit(&self, request: &InternalRaftRequest, lessor: &Lessor) -> Result<(), StandbyError> {
         let role = self.role();
@@ -56,7 +64,7 @@ impl StandbyTracker {
         self.is_active() && (!self.role().allows(Operation::Write) || has_fenced_key())
     }
 
-    fn fenced_prefixes(&self) -> impl Iterator<Item = &Bytes> {
+    pub(super) fn fenced_prefixes(&self) -> impl Iterator<Item = &Bytes> {
         self.state.fences.iter().flat_map(|fence| &fence.prefixes)
     }
 }

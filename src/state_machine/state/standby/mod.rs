@@ -35,13 +35,15 @@ pub use error::StandbyError;
 pub use fence::{covers, normalize_prefixes};
 pub use stored::{decode_standby, stored_role};
 
-use crate::limits::standby::{STANDBY_CHANGES_BYTES_MAX, STANDBY_PARTS_MAX, STANDBY_PREFIXES_MAX};
+use crate::limits::standby::{STANDBY_CHANGES_BYTES_MAX, STANDBY_PARTS_MAX, STANDBY_PREFIXES_MAX, STANDBY_SILENCE_MAX};
+use crate::mvcc::freshness::Freshness;
 use crate::mvcc::record::KeyValueView;
 use crate::state_table::ClusterRole;
 use bytes::Bytes;
 use ringd_base::io::crc::crc32c_append;
 use ringd_proto::etcdserverpb::{InternalRaftRequest, InternalStandbyRequest, LeaseCheckpointRequest};
 use ringd_proto::ringdpb::{Fence, StandbyAppendRequest, StandbyChangeRequest, StandbySource, StandbyState};
+use std::time::Duration;
 
 /// The log entry of a change. Without a change it only names `supporters`.
 pub fn change_entry(change: Option<StandbyChangeRequest>, supporters: Vec<u64>) -> InternalRaftRequest {
@@ -112,6 +114,7 @@ pub struct StandbyTracker {
     /// How many parts the page file has, and how many of those are still among `parts`.
     stored_parts: usize,
     unchanged_parts: usize,
+    freshness: Freshness,
 }
 
 impl StandbyTracker {
@@ -143,6 +146,25 @@ impl StandbyTracker {
             None if self.whole_fence().is_some() => ClusterRole::Fenced,
             None => ClusterRole::Open,
         }
+    }
+
+    pub fn freshness(&self) -> &Freshness {
+        &self.freshness
+    }
+
+    /// Whether all keys may be stale (safety rule 70).
+    pub fn is_stale(&self, now: Duration) -> bool {
+        self.freshness.is_stale(self.role(), || now)
+    }
+
+    pub(super) fn confirm_following(&mut self, now: Duration) {
+        self.freshness.follows_until = now + STANDBY_SILENCE_MAX;
+    }
+
+    /// Views share the prefixes, so they are collected only when the fences change.
+    fn share_fenced_prefixes(&mut self) {
+        let prefixes = Vec::from_iter(self.fenced_prefixes().cloned());
+        self.freshness.fenced_prefixes = (!prefixes.is_empty()).then(|| prefixes.into());
     }
 
     /// Whether this is a standby cluster.
@@ -216,6 +238,7 @@ impl StandbyTracker {
         }
         self.state.fences = copy.state.fences;
         self.state.fences_copied_at = index;
+        self.share_fenced_prefixes();
         self.has_changed = true;
         Ok(())
     }
@@ -239,6 +262,7 @@ impl StandbyTracker {
         self.has_changed |= self.is_active() || is_active;
         self.state.epoch = if is_active { index } else { 0 };
         self.state.source.iter_mut().for_each(|source| source.sequence = 0);
+        self.share_fenced_prefixes();
         self.clear_parts();
     }
 

@@ -54,6 +54,7 @@ impl StandbyTracker {
     pub(in crate::state) fn restore(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         if key == STANDBY {
             self.state = decode_standby(value)?;
+            self.share_fenced_prefixes();
         } else if key == STANDBY_ENDED {
             self.ended_at = u64::from_be_bytes(value.try_into().map_err(|_| "an invalid log index")?);
         } else if key != part_key(self.parts.len()) || self.add_part(value).is_err() {

@@ -5,6 +5,7 @@ use super::requests::*;
 use crate::limits::INDEX_SLICE_ENTRIES;
 use crate::mvcc::revision::Revision;
 use crate::state::compare::{self, TxnRangeCompareEvaluator};
+use crate::state::cost;
 use crate::state::outcome::ApplyResponse;
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -111,6 +112,79 @@ fn refused_transaction_reads_no_values() {
     assert_eq!(member.state.required_records(&request).len(), 10);
     member.alarm(1, 1, 1);
     assert_eq!(member.state.required_records(&request), []);
+}
+
+fn estimate(member: &Member, request: TxnRequest) -> ringd_flow::WriteCost {
+    cost::of_entry(&entry(request), member.state.keys())
+}
+
+fn compare_prefix(target: i32) -> TxnRequest {
+    let compare = vec![Compare {
+        target,
+        key: "key".into(),
+        range_end: "kez".into(),
+        ..Default::default()
+    }];
+    TxnRequest {
+        compare,
+        ..txn(vec![Request::RequestPut(put("x", ""))])
+    }
+}
+
+#[test]
+fn rule_71_estimate_has_the_bytes_that_apply_stores() {
+    let mut member = Member::new();
+    let value = Bytes::from(vec![0; 100_000]);
+    member.put(PutRequest { value, ..put("a", "") }).unwrap();
+    let request = txn(vec![Request::RequestPut(PutRequest {
+        ignore_value: true,
+        ..put("a", "")
+    })]);
+    let estimated = estimate(&member, request.clone()).stored_bytes as u64;
+    let before = member.state.window().appended_bytes();
+    member.txn(request).unwrap();
+    let stored = member.state.window().appended_bytes() - before;
+    assert!((stored..stored + 300).contains(&estimated), "{estimated} for {stored}");
+}
+
+#[test]
+fn rule_71_estimate_follows_the_live_keys_and_counts_each_once() {
+    let delete = || {
+        Request::RequestDeleteRange(ringd_proto::etcdserverpb::DeleteRangeRequest {
+            key: "key".into(),
+            range_end: "kez".into(),
+            prev_kv: false,
+        })
+    };
+    let between_writes = [
+        puts(1),
+        vec![
+            Request::RequestRange(range("key", "kez")),
+            Request::RequestPut(put("x", "")),
+        ],
+    ];
+    let requests = [
+        compare_prefix(2),
+        compare_prefix(3),
+        txn(between_writes.concat()),
+        txn(vec![delete()]),
+    ];
+    let mut member = Member::new();
+    member.txn(txn(puts(5000))).unwrap();
+    let [revisions, values, range, deletion] = requests.clone().map(|request| estimate(&member, request));
+    assert!(
+        [revisions, values, range, deletion]
+            .iter()
+            .all(|cost| cost.is_costly(100))
+    );
+    assert!(values.work_bytes > 5 * revisions.work_bytes);
+    assert_eq!(deletion.stored_bytes, 0, "the quota refuses no deletion");
+    assert!(estimate(&member, txn(vec![delete(); 10])).work_bytes < deletion.work_bytes / 10 * 11);
+    member.txn(txn(vec![delete()])).unwrap();
+    for request in requests {
+        let cost = estimate(&member, request);
+        assert!(cost.is_variable && !cost.is_costly(100), "{cost:?}");
+    }
 }
 
 fn letter(number: u8) -> Bytes {

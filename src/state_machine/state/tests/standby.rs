@@ -103,7 +103,7 @@ impl Member {
             sequence: self.source().sequence + 1,
             changes: Bytes::copy_from_slice(changes),
             is_partial,
-            is_pipelined: false,
+            ..Default::default()
         }
     }
 

@@ -150,11 +150,12 @@ impl ValueCompressor {
         &self.registry.new
     }
 
-    /// Updates the encoder after a commit. Dictionaries that the commit deleted or did not need are never used again,
-    /// and neither are candidate or planned ones: they may hold deleted data.
+    /// Updates the encoder after a commit. Dictionaries that the commit deleted or did not need are never used again.
+    /// A deletion also ends the candidate and planned ones, which may hold the same deleted data.
     pub(super) fn committed(&mut self, stored: &Dictionaries, deleted: Vec<Dictionary>) {
         if !deleted.is_empty() {
             self.plan = None;
+            self.candidates = CandidateDictionaries::default();
             self.registry.reserved = 0;
         }
         let new = std::mem::take(&mut self.registry.new).into_values();
@@ -168,7 +169,8 @@ impl ValueCompressor {
             }
         }
         self.registry.bytes = stored.bytes();
-        (self.candidates, self.last_family, self.block, self.arena) = Default::default();
+        self.candidates.committed();
+        (self.last_family, self.block, self.arena) = Default::default();
     }
 
     /// Encodes the values of `records`, and returns them in the same order.

@@ -10,6 +10,9 @@ use bytes::Bytes;
 use indexmap::IndexMap;
 use std::sync::Arc;
 
+/// Bytes of the newest candidates that outlast a commit. Under light load, siblings rarely share a checkpoint.
+const KEPT_CANDIDATE_BYTES: usize = 1 << 20;
+
 /// The key up to its last `-` or `/`, which Kubernetes' `generateName` makes common to siblings. `None` if that is only
 /// the key's class.
 pub(super) fn family_of(key: &[u8]) -> Option<&[u8]> {
@@ -24,8 +27,9 @@ pub(super) fn fits_family(block_bytes: usize, value_bytes: usize) -> bool {
 }
 
 struct CandidateDictionary {
-    /// Shares the memory of its record, since most candidates are never tried. The next commit drops them all.
+    /// Shares the memory of its record, since most candidates are never tried. A commit drops or copies it.
     value: Bytes,
+    is_copied: bool,
     /// Bytes that this candidate would have saved so far as the compression dictionary of its sibling keys.
     saved: usize,
     /// How many values to skip after this candidate dictionary failed a trial, and how many of them are left.
@@ -38,6 +42,20 @@ struct CandidateDictionary {
 pub(crate) struct CandidateDictionaries(IndexMap<Box<[u8]>, CandidateDictionary>);
 
 impl CandidateDictionaries {
+    /// Keeps only the newest candidates, and lets go of their records' memory.
+    pub(super) fn committed(&mut self) {
+        let mut bytes = 0;
+        let last_dropped = self.0.values().rposition(|candidate| {
+            bytes += candidate.value.len();
+            bytes > KEPT_CANDIDATE_BYTES
+        });
+        self.0.drain(..last_dropped.map_or(0, |last| last + 1));
+        for candidate in self.0.values_mut().filter(|candidate| !candidate.is_copied) {
+            candidate.value = Bytes::copy_from_slice(&candidate.value);
+            candidate.is_copied = true;
+        }
+    }
+
     /// Tries the key family's candidate dictionary on `value`, which compresses to `block_bytes` without it. Returns
     /// the candidate once it would have saved enough bytes to be adopted.
     pub(super) fn observe(
@@ -75,6 +93,7 @@ impl CandidateDictionary {
     fn new(value: &Bytes, backoff: u32) -> CandidateDictionary {
         CandidateDictionary {
             value: value.clone(),
+            is_copied: false,
             saved: 0,
             backoff,
             skips: backoff / 2,

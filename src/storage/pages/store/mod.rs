@@ -100,6 +100,15 @@ pub struct PinnedCommit {
     pub held_bytes: u64,
 }
 
+/// The space that all readers of older commits take together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PinnedSpace {
+    /// The bytes that would be reusable without them.
+    pub bytes: u64,
+    /// By how much they enlarge the file: those bytes, and the free ones that a pinned page keeps from being truncated.
+    pub file_bytes: u64,
+}
+
 pub(super) struct PublishedCommitRoot {
     pub generation: u64,
     pub root: Weak<CommittedRootData>,
@@ -493,6 +502,23 @@ impl PageStore {
             })
         })
         .collect()
+    }
+
+    /// The space that the readers of older commits take.
+    pub fn pinned_space(&mut self) -> PinnedSpace {
+        let live = self.live();
+        let roots = self.root.inner.trees.iter().filter_map(|tree| tree.root);
+        let used_end = roots.map(|root| root.highest + 1).max().unwrap_or(FIRST_DATA_PAGE);
+        let (mut pages, mut among_used, mut end) = (0, 0, used_end);
+        for run in self.space().pinned(self.older_generation, &live) {
+            pages += run.len() as u64;
+            among_used += u64::from(run.end.min(used_end).saturating_sub(run.start));
+            end = end.max(run.end);
+        }
+        PinnedSpace {
+            bytes: pages * PAGE_BYTES as u64,
+            file_bytes: (among_used + u64::from(end - used_end)) * PAGE_BYTES as u64,
+        }
     }
 
     /// Releases a commit that readers still hold; their reads fail with `Expired` from now on.

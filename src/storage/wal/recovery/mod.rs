@@ -39,7 +39,7 @@ use super::segment::{
     ActiveSegment, FramePosition, HEAD_MAX, SegmentCorruption, SegmentName, SegmentScanResult, write_head,
 };
 use super::writer::Writer;
-use super::{Error, Options, StoredTerm};
+use super::{DurableEnd, Error, Options, StoredTerm};
 use crate::limits::WAL_PIECE_BYTES;
 use bytes::Bytes;
 use reader::Segment;
@@ -255,6 +255,8 @@ pub fn recover<D: Disk + ?Sized>(
             directory: directory.to_path_buf(),
         });
     }
+    // A tool may read the files of a running member, whose record must not be newer than the segments.
+    let recorded = options.end_file.as_ref().and_then(|path| DurableEnd::read(disk, path));
     // With `pad_batches`, the copy of the last segment needs the temporary file's name and space.
     let reused = match options.reuses_preallocated && !options.pad_batches {
         true => preallocate::find_reusable(disk, directory, &options)?,
@@ -280,10 +282,7 @@ pub fn recover<D: Disk + ?Sized>(
     }
     let scanned = read_segment(disk, &mut last, previous, &mut log)?;
     let repair = torn_tail(&last, &scanned, &options)?;
-    // A ringd segment truncated within its header records has lost its format record and looks like an etcd segment.
-    if scanned.key.is_some() || last.length < HEAD_MAX as u64 {
-        check_length(&last, &options)?;
-    }
+    check_end(&last, &scanned, &log, recorded, &options)?;
     let Some(metadata) = log.metadata else {
         return Err(Error::Corrupt {
             path: last.path,
@@ -422,6 +421,38 @@ fn read_segment<D: Disk + ?Sized>(
             reason: format!("{}; it does not continue {}", corruption.reason, before.file_name()),
         }),
         _ => Ok(scanned),
+    }
+}
+
+/// Refuses a last segment that is truncated, or whose valid records end before the `recorded` end.
+fn check_end(
+    last: &Segment,
+    scanned: &SegmentScanResult,
+    log: &ReplayState,
+    recorded: Option<DurableEnd>,
+    options: &Options,
+) -> Result<(), Error> {
+    // A ringd segment truncated within its header records has lost its format record and looks like an etcd segment.
+    if scanned.key.is_some() || last.length < HEAD_MAX as u64 {
+        check_length(last, options)?;
+    }
+    let found = scanned.key.map(|key| DurableEnd {
+        key,
+        sequence: last.name.sequence,
+        offset: scanned.end,
+        state: log.hard_state,
+        last_index: log.last_index.max(last.name.first_index.saturating_sub(1)),
+    });
+    match recorded.zip(found) {
+        Some((recorded, found)) if recorded.is_lost_in(&found) => Err(Error::Corrupt {
+            path: last.path.clone(),
+            offset: found.offset,
+            reason: format!(
+                "the end of the WAL is missing: it ends at entry {}, but was durable up to entry {} at offset {}",
+                found.last_index, recorded.last_index, recorded.offset
+            ),
+        }),
+        _ => Ok(()),
     }
 }
 

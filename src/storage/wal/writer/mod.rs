@@ -35,7 +35,7 @@ use super::record::{Entry, HardState, Metadata, Snapshot};
 use super::recycle::SegmentRecycling;
 use super::segment::{ActiveSegment, FramePosition, SegmentName};
 use super::term_file::TermFileWriter;
-use super::{Error, NewestSegmentFile, Options, TOKENS};
+use super::{DurableEnd, Error, NewestSegmentFile, Options, TOKENS};
 use crate::limits::WAL_BATCH_BYTES_MAX;
 use retire::Retirement;
 use ringd_base::injected_bug::is_injected;
@@ -159,6 +159,7 @@ pub struct Writer {
     /// The ticket of the newest append, and that of the newest durable append.
     last_ticket: AppendDurabilityTicket,
     durable: AppendDurabilityTicket,
+    durable_end: Option<DurableEnd>,
     /// The raft index of the last entry appended, which may still be queued.
     last_index: u64,
     /// The raft index of the last entry that was put into a WAL batch.
@@ -227,6 +228,7 @@ impl Writer {
             queued_bytes: 0,
             last_ticket: AppendDurabilityTicket(0),
             durable: AppendDurabilityTicket(0),
+            durable_end: None,
             last_index,
             written_index: last_index,
             written_state: hard_state,
@@ -464,6 +466,11 @@ impl Writer {
         self.durable
     }
 
+    /// The WAL's state after the last batch of this writer that completed an append.
+    pub fn durable_end(&self) -> Option<DurableEnd> {
+        self.durable_end
+    }
+
     /// The highest index appended.
     pub fn last_index(&self) -> u64 {
         self.last_index
@@ -677,6 +684,19 @@ impl Writer {
         disk.submit(self.options.tokens.start, operation);
     }
 
+    fn note_durable_end(&mut self) {
+        // Recycling may drop the first part of an append, which nobody was told about.
+        if let Some(key) = self.active.key.filter(|_| self.unacknowledged.is_empty()) {
+            self.durable_end = Some(DurableEnd {
+                key,
+                sequence: self.active.name.sequence,
+                offset: self.active.offset,
+                state: self.written_state,
+                last_index: self.written_index,
+            });
+        }
+    }
+
     fn log_completed(&mut self, result: Result<DiskOpOutcome, DiskError>) -> Result<Option<PersistedBatch>, Error> {
         match std::mem::replace(&mut self.current, WalWriterIoState::Failed) {
             WalWriterIoState::Batch {
@@ -697,6 +717,7 @@ impl Writer {
                 self.active.allows_deltas |= raises_version;
                 self.has_deltas |= raises_version;
                 self.durable = persisted.through;
+                self.note_durable_end();
                 self.recent.count(persisted.bytes as u64);
                 self.batch_took = None;
                 self.current = WalWriterIoState::Idle;

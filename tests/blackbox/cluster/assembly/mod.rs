@@ -267,12 +267,13 @@ fn join_without_a_certificate_needs_the_root_password() {
         pods.start(1..2, 2);
         pods.await_readyz(1..2, &[outcome]);
     }
-    // The flag applies only to a new cluster.
+    // The password closes the cluster again at the next startup.
     pods.ringctl(0, &[ROOT, "auth", "disable"]).expect(0, &[]);
     pods.0[0].stop();
     pods.start(0..1, 2);
     pods.await_voters(2);
-    pods.ringctl(0, &["put", "colour", "red"]).expect(0, &["OK"]);
+    pods.ringctl(0, &["put", "colour", "red"])
+        .expect(1, &["user name is empty"]);
 }
 
 #[test]
@@ -389,7 +390,7 @@ fn restored_root_password_is_replaced_only_on_request_and_a_mismatch_is_logged()
 }
 
 #[test]
-fn enforced_root_password_closes_an_open_cluster_but_never_opens_a_closed_one() {
+fn root_password_closes_an_open_cluster_but_never_opens_a_closed_one() {
     let directory = tempfile::tempdir().expect("a directory");
     for size in [1, 3] {
         let mut pods = Pods::prepare(size, &[]);
@@ -398,7 +399,7 @@ fn enforced_root_password_closes_an_open_cluster_but_never_opens_a_closed_one() 
         pods.ringctl(0, &["put", "colour", "blue"]).expect(0, &["OK"]);
         for password in ["secret", "other"] {
             assert!(pods.0[0].stop().success());
-            pods.0[0].set_overrides(&[password_flag(&directory, password), "--enforce-root-password".into()]);
+            pods.0[0].set_overrides(&[password_flag(&directory, password)]);
             pods.start(0..1, size);
             pods.ringctl(0, &["get", "colour", "--consistency=s"])
                 .expect(1, &["user name is empty"]);
@@ -408,7 +409,38 @@ fn enforced_root_password_closes_an_open_cluster_but_never_opens_a_closed_one() 
 }
 
 #[test]
-fn enforced_root_password_applies_to_a_root_without_one() {
+fn root_password_closes_an_open_standby_cluster_once_it_is_promoted() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let source = Server::start(Program::Ringd, &[]);
+    let mut pods = Pods::prepare(1, &[]);
+    pods.start(0..1, 1);
+    pods.await_voters(1);
+    let mut replicate = support::server::bound_to_this_thread(ringctl_path());
+    replicate.args([
+        "replicate",
+        "--endpoints",
+        &source.address(),
+        "--to",
+        &pods.0[0].address(),
+    ]);
+    let mut replicator = replicate.spawn().expect("ringctl starts");
+    wait::until("the copy is complete", || {
+        let metrics = pods.0[0].http_body("/metrics");
+        metrics.is_ok_and(|metrics| metrics.contains(r#"ringd_cluster_role{role="standby"} 1"#))
+    });
+    replicator.kill().and_then(|()| replicator.wait()).expect("it ends");
+    assert!(pods.0[0].stop().success());
+    pods.0[0].set_overrides(&[password_flag(&directory, "secret")]);
+    pods.start(0..1, 1);
+    let get = || pods.ringctl(0, &["get", "colour", "--consistency=s"]);
+    get().expect(0, &[]);
+    pods.ringctl(0, &["promote", "--yes"]).expect(0, &[]);
+    wait::until("the cluster is closed", || get().output.contains("user name is empty"));
+    pods.ringctl(0, &[ROOT, "put", "colour", "blue"]).expect(0, &["OK"]);
+}
+
+#[test]
+fn root_password_applies_to_a_root_without_one() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut pods = Pods::prepare(1, &[]);
     pods.start(0..1, 1);
@@ -416,7 +448,7 @@ fn enforced_root_password_applies_to_a_root_without_one() {
     pods.ringctl(0, &["user", "add", "root", "--no-password"])
         .expect(0, &[]);
     assert!(pods.0[0].stop().success());
-    pods.0[0].set_overrides(&[password_flag(&directory, "secret"), "--enforce-root-password".into()]);
+    pods.0[0].set_overrides(&[password_flag(&directory, "secret")]);
     pods.start(0..1, 1);
     pods.await_voters(1);
     pods.ringctl(0, &["get", "colour"]).expect(1, &["user name is empty"]);

@@ -2,8 +2,12 @@
 
 use super::{AUTO, Pods, ROOT, password_flag};
 use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::thread;
 use support::cluster::Cluster;
 use support::exited::ProcessOutput;
 use support::proxy::PeerTrafficProxies;
@@ -105,6 +109,67 @@ fn root_password_is_not_sent_to_callers() {
     pods.lose(0);
     pods.start(0..1, 1);
     pods.await_readyz(0..1, &["503", "add its cluster's members to --initial-cluster"]);
+}
+
+/// Forwards the connections of `listener` to `target`, and returns what they send.
+fn record(listener: TcpListener, target: String) -> Arc<Mutex<Vec<u8>>> {
+    let sent = Arc::new(Mutex::new(Vec::new()));
+    let recorded = sent.clone();
+    let forward = move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(&target)?;
+        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+        let sent = sent.clone();
+        thread::spawn(move || {
+            let mut buffer = [0; 4096];
+            while let Ok(length @ 1..) = client.read(&mut buffer) {
+                sent.lock().expect("no panic").extend(&buffer[..length]);
+                let _ = server.write_all(&buffer[..length]);
+            }
+            server.shutdown(Shutdown::Both)
+        });
+        Ok(())
+    };
+    thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(forward(client))));
+    recorded
+}
+
+#[test]
+fn join_without_tls_sends_a_proof_that_fits_no_other_member_and_no_password() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut pods = Pods::prepare(2, &[&password_flag(&directory, "correct-horse")]);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    pods.0[0].advertise_peers_at(listener.local_addr().expect("an address"));
+    let sent = record(listener, pods.0[0].peer_address());
+    pods.start(0..1, 1);
+    pods.await_voters(1);
+    pods.start(1..2, 2);
+    pods.await_voters(2);
+    let sent = String::from_utf8_lossy(&sent.lock().expect("no panic")).into_owned();
+    assert!(!sent.contains("correct-horse"), "the password was sent");
+
+    let start = sent.rfind(r#"{"applicant""#).expect("a request to join");
+    let mut values = serde_json::Deserializer::from_str(&sent[start..]).into_iter::<serde_json::Value>();
+    let mut join = values.next().expect("a value").expect("JSON");
+    let post = |join: &serde_json::Value| {
+        let body = join.to_string();
+        let head = format!(
+            "POST /ringd/assembly HTTP/1.1\r\nHost: x\r\nContent-Length: {}",
+            body.len()
+        );
+        let request = format!("{head}\r\nConnection: close\r\n\r\n{body}");
+        http::send_raw(&pods.0[0].peer_address(), "POST", request.as_bytes()).status
+    };
+    assert_eq!(post(&join), 200);
+    let mut other = join.clone();
+    other["applicant"]["seat"]["name"] = "other".into();
+    assert_eq!(post(&other), 403);
+    // This is how ringd 0.5.0 asks.
+    join["rootPasswordProof"].take();
+    for (password, status) in [("wrong", 403), ("correct-horse", 200)] {
+        join["rootPassword"] = password.into();
+        assert_eq!(post(&join), status);
+    }
 }
 
 #[test]
@@ -242,8 +307,8 @@ fn recovery_of_a_lagging_survivor_reuses_no_revision() {
     pods.start(2..3, 3);
     pods.await_voters(3);
     for pod in 0..3 {
-        pods.ringctl(pod, &["get", "colour", "-w", "fields"])
-            .expect(0, &["blue", ": 1000000002"]);
+        pods.ringctl(pod, &["get", "colour"]).expect(0, &["blue"]);
+        assert!(pods.0[pod].hash(0).2 > 1 << 50);
         let resumed = pods.ringctl(pod, &["watch", "lost", "--rev=33"]).output;
         assert!(resumed.contains("compacted"), "{resumed}");
     }

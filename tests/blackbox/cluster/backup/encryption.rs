@@ -51,6 +51,32 @@ fn encrypted_backup_resumes_without_the_private_key_and_restores_only_with_it() 
     assert_same_history(&server, &backup.serve(Program::Ringd, &[&identity]), last);
 }
 
+#[test]
+fn encrypted_backup_never_goes_on_in_plain_text() {
+    let server = Server::subject(&[]);
+    let mut backup = BackupFixture::of(&server, &["--recipient", RECIPIENT]);
+    let mut plain = BackupFixture::new();
+    plain.url = backup.url.clone();
+    let mut assert_refused = |flags: &[&str]| {
+        fs::write(plain.path("log"), "").unwrap();
+        plain.start(&server.address(), flags);
+        plain.wait_for_log("holds an encrypted backup");
+        assert_eq!(plain.wait_for_exit().code(), Some(1));
+    };
+    // The running process is not displaced.
+    assert_refused(&[&super::second_cluster::replaces(&server)]);
+    backup.wait_for_revision(put(&server, "key", "value"));
+    backup.stop();
+    assert_refused(&[]);
+    fs::remove_file(backup.objects("full")[0].with_file_name("head")).unwrap();
+    assert_refused(&[]);
+    assert_eq!(backup.timelines().len(), 1);
+
+    let last = put(&server, "key", "later");
+    backup.start(&server.address(), &["--recipient", RECIPIENT]);
+    backup.wait_for_revision(last);
+}
+
 /// The sample backup was written by the first release, and is never regenerated. Its second timeline (unbroken history
 /// of revisions) is encrypted. The hashes are those that the cluster, an etcd 3.7.4, reported.
 #[test]

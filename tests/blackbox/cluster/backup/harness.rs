@@ -228,6 +228,7 @@ impl BackupFixture {
             _ => Command::new(tool("reference/etcdutl")),
         };
         command.args(["snapshot", "restore"]).arg(self.path("restored.db"));
+        command.args((server.program() == Program::Ringd).then_some("--keep-revisions"));
         command.arg("--initial-cluster=default=http://127.0.0.1:2380");
         command.arg("--initial-advertise-peer-urls=http://127.0.0.1:2380");
         assert_succeeds(output(command.arg("--data-dir").arg(server.data_directory())));
@@ -258,6 +259,7 @@ pub fn call<R: Request>(server: &Server, request: R) -> R::Response {
         Client::builder([server.address()])
             .timeout(TIMEOUT)
             .connect_lazy()?
+            .with_allow_stale(true)
             .call(request)
             .await
     };

@@ -84,34 +84,37 @@ fn timelines_of_another_cluster_expire_only_while_it_is_named() {
 }
 
 #[test]
-fn restored_cluster_adopts_an_abandoned_backup_but_not_a_running_one() {
-    let first = Server::subject(&[]);
-    let second = Server::subject(&["--initial-cluster-token=other"]);
-    let mut backup = BackupFixture::of(&first, &[]);
-    let mut successor = BackupFixture::new();
-    successor.url = backup.url.clone();
-    successor
-        .environment
-        .push(("RINGCTL_ADOPT_ABANDONED_BACKUP", "true".into()));
-    successor
-        .environment
-        .extend(clock::environment(successor.scratch.path()));
-
-    // The first process is only being restarted.
+fn restored_cluster_takes_over_only_after_the_timeline_that_it_names() {
+    let production = Server::subject(&["--initial-cluster-token=production"]);
+    let mut backup = BackupFixture::of(&production, &[]);
+    backup.wait_for_revision(put(&production, "key", "production"));
     backup.stop();
-    successor.start(&second.address(), &[]);
-    successor.wait_for_log("checking that no process still writes it");
-    backup.start(&first.address(), &[]);
-    successor.wait_for_log("which is still running");
-    backup.wait_for_revision(put(&first, "key", "first"));
-    assert_ne!(successor.get("/readyz"), "ok\n");
-    successor.stop();
-    backup.stop();
-    assert_eq!(backup.ranges(), [(1, 2)]);
+    let restored = backup.serve(Program::Ringd, &[]);
+    let last = put(&restored, "key", "restored");
+    let flag = format!("--replaces-timeline={}", backup.timelines()[0]["id"].as_str().unwrap());
 
-    clock::set_offset(successor.scratch.path(), 600);
-    successor.start(&second.address(), &[]);
-    wait::until("the successor is ready", || successor.get("/readyz") == "ok\n");
-    put(&second, "key", "second");
-    wait::until("both timelines", || backup.ranges() == [(1, 2), (1, 2)]);
+    // The real backup has been down for ten minutes. The chart of 0.5.0 sets this variable in a rehearsal too.
+    let mut other = BackupFixture::new();
+    other.url = backup.url.clone();
+    (other.environment).push(("RINGCTL_ADOPT_ABANDONED_BACKUP", "true".into()));
+    other.environment.extend(clock::environment(other.scratch.path()));
+    clock::set_offset(other.scratch.path(), 600);
+    other.start(&restored.address(), &[]);
+    other.wait_for_log("holds the backup of cluster");
+    assert_eq!(other.wait_for_exit().code(), Some(1));
+    assert_eq!(contents(&backup.serve(Program::Ringd, &[])), ["key=production"]);
+
+    // The flag may stay after the takeover.
+    for _ in 0..2 {
+        backup.start(&restored.address(), &[&flag]);
+        wait::until("the backup is ready", || backup.get("/readyz") == "ok\n");
+        backup.wait_for_revision(last);
+        backup.stop();
+    }
+    assert_eq!(contents(&backup.serve(Program::Ringd, &[])), ["key=restored"]);
+
+    // It does not let a cluster with a copy of these settings take over again.
+    other.start(&production.address(), &[&flag]);
+    assert_eq!(other.wait_for_exit().code(), Some(1));
+    assert_eq!(backup.timelines().len(), 2);
 }

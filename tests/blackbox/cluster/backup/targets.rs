@@ -1,5 +1,6 @@
 //! Backup targets that fail, are shared by two backup processes, or have expired objects.
 
+use super::encryption::{RECIPIENT, SAMPLE};
 use super::harness::*;
 use std::fs;
 use std::path::Path;
@@ -57,14 +58,16 @@ fn second_process_takes_over_and_the_first_exits() {
 #[test]
 fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     let server = Server::subject(&[]);
-    let mut backup = BackupFixture::of(&server, &["--recipient", super::encryption::RECIPIENT]);
+    let mut backup = BackupFixture::of(&server, &[]);
     backup.stop();
     let foreign = Path::new(&backup.url).join("notes.txt");
     fs::write(&foreign, "not an object").unwrap();
     // A foreign entry that cannot even be examined.
     let link = backup.objects("full")[0].with_file_name("loop");
     std::os::unix::fs::symlink(&link, &link).unwrap();
-    backup.start(&server.address(), &["--retention=3s", "--full-interval=1s"]);
+    // The recipient starts a second timeline.
+    let flags = ["--retention=3s", "--full-interval=1s", "--recipient", RECIPIENT];
+    backup.start(&server.address(), &flags);
     backup.wait_for_revision(1);
     let first = backup.objects("full").pop().unwrap();
     wait::until("the removal", || {
@@ -78,12 +81,13 @@ fn retention_removes_old_objects_and_keeps_every_moment_within_it() {
     let [(oldest, _)] = backup.ranges()[..] else {
         panic!("{:?}", backup.ranges())
     };
+    let identity = format!("--identity={SAMPLE}/identity.txt");
     assert_same_history(
         &server,
-        &backup.serve(Program::Ringd, &["--to-revision", &oldest.to_string()]),
+        &backup.serve(Program::Ringd, &["--to-revision", &oldest.to_string(), &identity]),
         oldest,
     );
-    assert_succeeds(backup.restore(&["--to-revision", &(oldest + 1).to_string()]));
+    assert_succeeds(backup.restore(&["--to-revision", &(oldest + 1).to_string(), &identity]));
 }
 
 /// Takes all free space of a file system, with a file in `directory`.

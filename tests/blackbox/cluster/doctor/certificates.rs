@@ -110,6 +110,6 @@ fn separate_certificates_for_serving_and_dialing_are_no_finding() {
     let cluster = super::harness::start(&[RINGD; 3], &as_args(&flags));
     Ringctl::at(&cluster.members[0]).finds_nothing();
     let cluster = super::harness::start(&[ETCD, RINGD, RINGD], &as_args(&flags));
-    let expected = ["No findings", "one: its --peer-client-cert-file is not visible"];
+    let expected = ["Incomplete", "one: its --peer-client-cert-file is not visible"];
     Ringctl::at(&cluster.members[0]).prints(STRICT, 2, &expected);
 }

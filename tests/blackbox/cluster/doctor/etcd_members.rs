@@ -1,6 +1,7 @@
-//! Looking at an etcd does not make it read its whole store.
+//! The doctor finds an etcd member that has diverged, without stopping the writes of any.
 
-use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, start};
+use super::harness::{DOCTOR, ETCD, PATIENT, RINGD, Ringctl, start};
+use std::fs;
 use support::cluster::Cluster;
 
 /// How often the etcd members have hashed their stores, and how many bytes they have sent to clients.
@@ -14,7 +15,7 @@ fn work(cluster: &Cluster) -> [u64; 2] {
 }
 
 #[test]
-fn etcd_is_scanned_only_on_request_and_the_report_says_so() {
+fn etcd_hashes_its_store_only_on_request() {
     const VALUE_BYTES: usize = 1_000_000;
     for programs in [[ETCD; 3], [ETCD, RINGD, RINGD]] {
         let cluster = start(&programs, &[]);
@@ -24,7 +25,9 @@ fn etcd_is_scanned_only_on_request_and_the_report_says_so() {
         let ringctl = Ringctl::at(&cluster.members[0]);
         ringctl.prints("status", 0, &["healthy"]);
         ringctl.prints("top --once --interval=100ms", 1, &["the server is etcd"]);
-        ringctl.prints(&bundle, 0, &["were not compared", "--scan-etcd", "Wrote"]);
+        ringctl.with("--skip=hashes").prints(&bundle, 0, &["Wrote"]);
+        let [_, sent] = work(&cluster);
+        assert!(sent < VALUE_BYTES as u64, "{sent} bytes");
         // No check but those that etcd can never pass keeps the code from being 0.
         let hidden = ringctl.with("--skip=hashes").json(DOCTOR)["hidden"].clone();
         let hidden = Vec::from_iter(
@@ -35,19 +38,50 @@ fn etcd_is_scanned_only_on_request_and_the_report_says_so() {
                 .filter_map(|name| name.as_str()),
         );
         let strict = ringctl.with("--strict").with(&format!("--skip={}", hidden.join(",")));
-        strict.prints(DOCTOR, 0, &["were not compared", "--scan-etcd"]);
-        let report = ringctl.json(DOCTOR);
-        let has_hashes = |list: &str| report[list].to_string().contains("hashes");
-        assert!(has_hashes("skipped") && !has_hashes("passed"), "{report}");
-        let [hashes, sent] = work(&cluster);
-        assert!(
-            hashes == 0 && sent < VALUE_BYTES as u64,
-            "{hashes} hashes, {sent} bytes"
-        );
+        strict.prints(DOCTOR, 0, &["No findings;"]);
+        let report = ringctl.with(PATIENT).json(DOCTOR);
+        assert!(report["passed"].to_string().contains("hashes"), "{report}");
+        assert_eq!(work(&cluster)[0], 0);
 
         let report = ringctl.with("--scan-etcd").prints(&bundle, 0, &["Wrote"]);
         assert!(!report.contains("hashes"), "{report}");
-        let [hashes, sent] = work(&cluster);
-        assert!(hashes > 0 && (programs.contains(&RINGD) || sent > VALUE_BYTES as u64));
+        assert!(work(&cluster)[0] > 0);
     }
+}
+
+/// Replaces bytes in the database of the third member.
+fn corrupt(cluster: &mut Cluster, right: &[u8], wrong: &[u8]) {
+    let member = &mut cluster.members[2];
+    member.stop();
+    let database = member.data_directory().join("member/snap/db");
+    let mut bytes = fs::read(&database).expect("a database");
+    while let Some(at) = bytes.windows(right.len()).position(|part| part == right) {
+        bytes[at..at + right.len()].copy_from_slice(wrong);
+    }
+    fs::write(&database, bytes).expect("the database is written");
+    member.restart();
+}
+
+#[test]
+fn diverged_etcd_member_is_found_by_default() {
+    let mut cluster = start(&[ETCD; 3], &[]);
+    for key in 0..20 {
+        cluster.members[0].put(&format!("filler/{key}"), vec![7; 100_000]);
+    }
+    cluster.members[2].put("key", "the right value");
+    corrupt(&mut cluster, b"the right value", b"the wrong value");
+    let report = Ringctl::at(&cluster.members[0]).finds(&["hashes differ", "NOT with a majority"]);
+    assert_eq!(report.matches("NOT with").count(), 1, "{report}");
+    assert_eq!(work(&cluster)[0], 0);
+}
+
+#[test]
+fn etcd_member_that_lacks_the_last_revision_is_found() {
+    let mut cluster = start(&[ETCD; 3], &[]);
+    cluster.members[2].put("first", "value");
+    let last = cluster.members[2].put("second", "value");
+    let record = |main: i64, sub: i64| [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
+    corrupt(&mut cluster, &record(last, 0), &record(last - 1, 1));
+    let evidence = "has applied the whole log, but is at revision 2, and another member at 3";
+    Ringctl::at(&cluster.members[0]).finds(&["hashes differ", evidence]);
 }

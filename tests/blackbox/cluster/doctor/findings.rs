@@ -131,7 +131,7 @@ fn history_is_found_until_it_is_compacted_or_will_be() {
         member.spawn_command(command).expect("it starts");
         if program != RINGD {
             let hidden = "UNCHECKED compaction cause one: --auto-compaction-retention is not on its command line";
-            ringctl.prints(DOCTOR, 2, &["No findings", hidden]);
+            ringctl.prints(DOCTOR, 2, &["Incomplete", hidden]);
             ringctl.ok("compaction latest");
             wait::until("the check passes", || {
                 ringctl.json(DOCTOR)["passed"].to_string().contains("compaction")

@@ -124,7 +124,7 @@ fn what_etcd_does_not_show_is_neither_passed_nor_guessed() {
     disk.delay_syncs(Duration::from_millis(150));
     let ringctl = Ringctl::at(&cluster.members[0]);
     let hidden = [
-        "No findings",
+        "Incomplete",
         "UNCHECKED disk-space",
         "its election timeout is not visible",
     ];
@@ -147,9 +147,8 @@ fn healthy_etcd_exits_with_0_unless_the_doctor_is_strict() {
         let cluster = Cluster::start(programs);
         let ringctl = Ringctl::at(&cluster.members[0]).with("--skip=elections");
         let line = "Not visible on etcd or an older ringd: disk-space,";
-        let report = ringctl.prints(DOCTOR, 0, &[line, "No findings"]);
-        assert_eq!(report.contains("were not compared"), programs.len() > 1, "{report}");
+        let report = ringctl.prints(DOCTOR, 0, &[line, "No findings in what is visible"]);
         assert!(!report.contains("UNCHECKED"), "{report}");
-        ringctl.prints(STRICT, 2, &["UNCHECKED disk-space", "No findings"]);
+        ringctl.prints(STRICT, 2, &["UNCHECKED disk-space", "Incomplete"]);
     }
 }

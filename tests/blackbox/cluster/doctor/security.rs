@@ -1,6 +1,7 @@
 //! Open ports, certificates, and what a user without the root role can check.
 
 use super::harness::{DOCTOR, ETCD, RINGD, Ringctl, start};
+use crate::backup::harness::{assert_succeeds, output, ringctl};
 use std::time::{Duration, SystemTime};
 use support::certificates::{CertificateAuthority, TlsFiles, as_args};
 use support::cluster::{Cluster, STEADY};
@@ -108,9 +109,36 @@ fn checks_that_need_root_do_not_pass_without_it() {
     anonymous.enable_authentication("secret").finds_nothing();
     let ann = anonymous.with("--user=ann:secret");
     ann.prints("status", 0, &["1 more member may fail"]);
-    ann.prints(DOCTOR, 2, &["UNCHECKED hashes", "needs the role root", "No findings"]);
+    ann.prints(DOCTOR, 2, &["UNCHECKED hashes", "needs the role root", "Incomplete"]);
     anonymous.prints(DOCTOR, 2, &["UNCHECKED alarms", "--user"]);
     anonymous
         .with("--user=ann:wrong")
         .prints("status", 2, &["authentication failed"]);
+}
+
+#[test]
+fn empty_password_of_root_is_found_until_it_is_changed() {
+    for program in [RINGD, ETCD] {
+        let cluster = start(&[program], &["--bcrypt-cost=4"]);
+        assert_succeeds(cluster.etcdctl(&[0], &["user", "add", "root:"]));
+        let anonymous = Ringctl::at(&cluster.members[0]);
+        anonymous.ok("auth enable");
+        anonymous.finds(&["CRITICAL Root's password is empty"]);
+        let endpoints = format!("--endpoints={}", cluster.members[0].address());
+        let password = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&password, "secret\n").expect("a password");
+        let mut change = ringctl(&[
+            "user",
+            "passwd",
+            "root",
+            "--interactive=false",
+            "--user=root:",
+            &endpoints,
+        ]);
+        change
+            .arg("--dial-timeout=60s")
+            .stdin(password.reopen().expect("the file"));
+        assert_succeeds(output(&mut change));
+        anonymous.with("--user=root:secret").finds_nothing();
+    }
 }

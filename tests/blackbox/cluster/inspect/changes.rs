@@ -106,6 +106,7 @@ fn page_lists_changes_and_its_commands_undo_them() {
         &["1 created, 2 changed, 1 deleted since revision 5", "<img src=x>"],
     );
     let place = open_diff(&mut browser, "web");
+    browser.click(&place, "Show them");
     browser.expect(&place, &["-  replicas: 1\n+  replicas: 2", "are folded"]);
     assert!(!browser.text(&place).contains("friday"));
     browser.click(&place, "Show managedFields");
@@ -116,6 +117,7 @@ fn page_lists_changes_and_its_commands_undo_them() {
     browser.click(&place, "Show them");
     browser.expect(&place, &["+value: hunter2"]);
     let place = open_diff(&mut browser, "x%3E");
+    browser.click(&place, "Show them");
     browser.expect(&place, &["+value: held"]);
     assert_succeeds(output(&mut paste(&browser.text(&format!("{place} .revert code")), "y")));
     assert_eq!(call(&server, RangeRequest::prefix("/s*/<")).count, 0);

@@ -155,8 +155,12 @@ fn prefixes_and_namespaces_select_the_same_keys_of_a_cluster_and_a_file() {
             ("-n team --etcd-prefix=/else", &[]),
         ] {
             let lines = String::from_iter(selected.iter().map(|at| format!("added   {:?}\n", keys[*at])));
-            let notes = assert_diff(&server, &format!("{source}@1 {source} {flags}"), &lines);
-            assert_eq!(notes.contains("neither source has a selected key"), lines.is_empty());
+            let line = format!("{source}@1 {source} {flags}");
+            if lines.is_empty() {
+                assert_trouble(&server, &line, "neither source has a selected key");
+            } else {
+                assert_diff(&server, &line, &lines);
+            }
         }
     }
 }
@@ -214,8 +218,11 @@ fn key_on_which_two_members_differ_is_named() {
     // A linearizable read, after which the member has applied the put.
     printed(&cluster.members[1], "get /key");
     assert_diff(&cluster.members[0], &format!("{first} {second}"), "");
-    let notes = assert_diff(&cluster.members[0], &format!("{first} {first}"), "");
-    assert!(notes.contains("both answer as member"), "{notes}");
+    assert_trouble(
+        &cluster.members[0],
+        &format!("{first} {first}"),
+        "both answer as member",
+    );
 
     cluster.members[1].stop();
     let database = cluster.members[1].data_directory().join("member/snap/db");
@@ -298,7 +305,7 @@ fn each_cluster_has_its_own_certificates_and_user() {
             "permission denied",
         );
     }
-    let cause = format!("B (https://{}): etcdserver: authentication failed", two.address());
+    let cause = format!("B (https://{}): etcdserver: permission denied", two.address());
     assert_trouble(&one, &format!("{global} --prefix=/app/"), &cause);
 }
 

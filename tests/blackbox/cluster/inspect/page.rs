@@ -47,7 +47,7 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
     browser.expect("main", &["may show a secret"]);
     for request in ["value?format=hex&", "value?", "history?"] {
         let response = ui.api(&format!("{request}key={SECRET}")).to_string();
-        assert!(response.contains("is_secret") && !response.contains("\"text") && !response.contains("aHVu"));
+        assert!(response.contains("\"size\"") && !response.contains("\"text") && !response.contains("aHVu"));
     }
     browser.click("main", "Show them");
     browser.expect("main:focus", &["-  key: b2xk", "+  key: aHVudGVyMg=="]);
@@ -59,8 +59,11 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
     browser.expect("main", &["may be a secret"]);
 
     browser.open(&format!("{}#/value?key=/app/lock", ui.url));
-    browser.expect("main", &["0000000000000abc", "3600 s", "held"]);
+    browser.expect("main", &["0000000000000abc", "3600 s"]);
+    browser.click("main", "Show it");
+    browser.expect("main", &["held"]);
     browser.open(&format!("{}#/history?key=/app/config", ui.url));
+    browser.click("main", "Show them");
     browser.expect("main", &["-  \"replicas\": 11\n+  \"replicas\": 12"]);
     browser.click("main", "Show older versions");
     browser.expect("main", &["version 1 "]);
@@ -72,6 +75,7 @@ fn browse_values(browser: &mut Browser, ui: &Ui) {
         &["delete", "Revision 17", "--exact-key=/app/gone --to-revision=16"],
     );
     browser.click(".version", "Value");
+    browser.click("main", "Show it");
     browser.expect("main", &["As of revision 16", "last words"]);
 }
 
@@ -125,6 +129,7 @@ fn browse(browser: &mut Browser, ui: &Ui, server: &Server) {
     ["ArrowDown", "ArrowDown", "Enter"]
         .iter()
         .for_each(|key| browser.press(key));
+    browser.click("main", "Show it");
     browser.expect("main", &[ODD_NAME, "ff 00 62 69"]);
     browser.click("main", "History");
     browser.expect("main", &["<script>alert(1)</script>", "--to-revision=2"]);
@@ -273,7 +278,7 @@ fn requests_need_the_token_the_own_host_and_the_own_origin() {
     assert!(token.len() == 32 && *token != Ui::start(command(&server, "ui")).token);
     let (host, port) = address.split_once(':').unwrap();
     assert!(host == "127.0.0.1" && TcpStream::connect(format!("127.0.0.2:{port}")).is_err());
-    let own = format!("/{token}/api/value?key=/key");
+    let own = format!("/{token}/api/value?key=/key&reveal=1");
     for (method, target, fields, status) in [
         ("GET", &*own, format!("Host: {address}"), 200),
         (
@@ -319,13 +324,59 @@ fn requests_need_the_token_the_own_host_and_the_own_origin() {
 }
 
 #[test]
-fn truncated_secret_stays_hidden_under_any_key() {
+fn no_value_is_sent_unasked_whatever_its_key_and_its_kind() {
     let server = Server::subject(&[]);
-    let value = b"k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x40hunter2";
-    call(&server, PutRequest::new("/copy", value));
-    let response = Ui::start(command(&server, "ui")).api("value?key=/copy&format=hex");
-    assert_eq!(response["is_secret"], true);
-    assert!(!response.to_string().contains("hunter2"), "{response}");
+    let ui = Ui::start(command(&server, "ui"));
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"db": "hunter2"}}).to_string();
+    for (key, value) in [
+        ("/copy", "k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x40hunter2"),
+        (
+            "/ci/credentials",
+            r#"{"apiVersion":"v1","kind":"Config","users":[{"user":{"token":"hunter2"}}]}"#,
+        ),
+        ("/registry/configmaps/shop/db-password", &config_map),
+        ("/app/dsn", "postgres://app:hunter2@db"),
+    ] {
+        let since = put(&server, key, "old");
+        put(&server, key, value);
+        for request in [
+            "value?format=text&",
+            "value?format=hex&",
+            "history?",
+            &format!("change?since={since}&"),
+        ] {
+            let response = ui.api(&format!("{request}key={key}"));
+            let text = response.to_string();
+            assert!(
+                !text.contains("hunter") && !text.contains("\"text\"") && !text.contains("\"diff\""),
+                "{text}"
+            );
+            assert!(response["error"].is_null(), "{text}");
+        }
+    }
+    assert!(ui.api("value?key=/app/dsn&reveal=1").to_string().contains("hunter2"));
+}
+
+#[test]
+fn keys_and_changes_fail_without_a_quorum() {
+    let mut cluster = Cluster::start(&[Program::Ringd; 2]);
+    put(&cluster.members[0], "/key", "old");
+    let mut ui = command(&cluster.members[0], "ui");
+    ui.env("ETCDCTL_COMMAND_TIMEOUT", "1s");
+    let ui = Ui::start(ui);
+    support::wait::until("the page lists the key", || ui.api("list").to_string().contains("/key"));
+    cluster.members[1].kill();
+    for request in [
+        "list",
+        "search?text=key",
+        "value?key=/key&reveal=1",
+        "history?key=/key",
+        "baselines",
+        "changes?since=1",
+        "change?since=1&key=/key",
+    ] {
+        assert_eq!(ui.api(request)["error"], "unreachable", "{request}");
+    }
 }
 
 #[test]
@@ -341,7 +392,7 @@ fn large_values_come_in_parts_and_commands_name_revisions_that_can_be_read() {
     let live = Ui::start(command(&server, "ui"));
     let stored = Ui::start(command(&server, &format!("ui --from={}", backup.url)));
     for (ui, revision) in [(live, 3), (stored, 2)] {
-        let versions = &ui.api("history?key=/key")["versions"];
+        let versions = &ui.api("history?key=/key&reveal=1")["versions"];
         assert_eq!(
             (&versions[0]["is_cut"], versions[0]["time"].is_string()),
             (&json!(true), revision == 2)
@@ -351,7 +402,7 @@ fn large_values_come_in_parts_and_commands_name_revisions_that_can_be_read() {
         assert_succeeds(output(&mut paste(&format!("{revert} --dry-run"), "")));
         let (mut parts, mut offset) = (Vec::new(), json!(0));
         while !offset.is_null() {
-            let content = &ui.api(&format!("value?key=/key&revision={revision}&offset={offset}"))["content"];
+            let content = &ui.api(&format!("value?key=/key&revision={revision}&offset={offset}&reveal=1"))["content"];
             parts.push(content["text"].as_str().unwrap().to_string());
             offset = content["next"].clone();
         }

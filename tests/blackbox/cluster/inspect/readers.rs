@@ -205,11 +205,9 @@ fn mistyped_path_is_named_and_nothing_is_created() {
         "snapshot convert DIR OUT",
         "snapshot restore DIR --data-dir=OUT/below",
     ];
-    for line in STORED.iter().chain(&OFFLINE[..6]).chain(&others) {
+    for line in STORED.iter().chain(&OFFLINE[..7]).chain(&others) {
         assert_names(line, run_on(line, &typo), "typo: No such file");
     }
-    let warned = assert_succeeds(run_on(OFFLINE[6], &typo));
-    assert!(warned.error.contains("typo does not exist"), "{warned:?}");
     assert!(files_in(scratch.path()).is_empty() && !typo.exists());
 }
 
@@ -247,7 +245,7 @@ fn commands_work_with_tls_flags_and_name_tls_without_them() {
     }
 }
 
-/// Whatever needs no quorum still works, and nothing else passes for an empty result.
+/// Only what names one member's own data still works, and nothing else passes for a current or an empty result.
 #[test]
 fn member_without_a_quorum_is_read_alone_or_named() {
     for program in [Program::Ringd, Program::Reference] {
@@ -255,7 +253,7 @@ fn member_without_a_quorum_is_read_alone_or_named() {
         put(&cluster.members[0], "/app/a/b/c", "value");
         cluster.members[1].kill();
         let server = &mut cluster.members[0];
-        let is_local = |line: &str| line.starts_with("usage") || line.contains("member:");
+        let is_local = |line: &str| line.contains("member:");
         for line in LIVE.iter().filter(|line| is_local(line)) {
             assert_works(line, run(server, &line.replace("ADDRESS", &server.address())));
         }

@@ -113,8 +113,12 @@ fn tls_and_user_commands_succeed() {
 fn restored_snapshot_has_its_keys_and_a_bumped_revision() {
     let page = "docs/operating/backup.md";
     let restart = "kill $member; wait $member\nringd --data-dir restored 2>restored.log &\n";
-    let after = &[restart, KEPT, "etcdctl get kept -w json\n"];
-    let expected = &["REVISION", "\"revision\":1000000002"];
+    let after = &[
+        restart,
+        KEPT,
+        "etcdctl get kept -w json | grep -E '\"revision\":[0-9]{16}'\n",
+    ];
+    let expected = &["REVISION", "\"revision\":"];
     run_page(
         page,
         &["## Snapshots", "## A copy of member/snap/db"],
@@ -130,7 +134,7 @@ fn continuous_backup_of_a_compacted_cluster_is_restored() {
     let backup = commands("docs/operating/backup.md", headings).replace("/var/backups/ringd", "backups");
     let restore = "\
 kill $member; wait $member
-ringctl snapshot restore moment.db --data-dir moment --bump-revision 1000000000 --mark-compacted
+ringctl snapshot restore moment.db --data-dir moment
 ringd --data-dir moment 2>moment.log &
 ";
     let script = [MEMBER, PUT, PUT, "etcdctl compaction 3\n", &backup, restore, KEPT].concat();

@@ -17,7 +17,11 @@ fn generated_pages_match_the_programs() {
 fn offline_ringctl_commands_succeed() {
     let backup = "etcdctl snapshot save backup.db\nkill $member; wait $member\n";
     let headings = &["## Restore", "## Inspect files"];
-    let expected = &["revision 1000000002", "one/member/wal: sound", "put\tkept\there"];
+    let expected = &[
+        "will continue at a higher revision",
+        "one/member/wal: sound",
+        "put\tkept\there",
+    ];
     run_page(
         "docs/reference/ringctl.md",
         headings,

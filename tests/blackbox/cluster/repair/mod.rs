@@ -187,6 +187,41 @@ fn rule_41_member_with_a_corrupt_wal_elects_no_leader_that_lacks_its_entries() {
     });
 }
 
+/// The leader is down too, so only the member's own record tells that the zeroed entry was acknowledged.
+#[test]
+fn member_whose_wal_ends_in_zeros_is_repaired_and_deletes_the_old_wal_at_the_next_compaction() {
+    block_on(async {
+        let mut cluster = start(&[RINGD; 3], &[ONE_SEGMENT]).await;
+        cluster.settle().await;
+        cluster.members[1].stop();
+        let page_file = fs::read(cluster.members[1].page_file()).expect("the page file");
+        cluster.members[1].restart();
+        cluster.members[2].kill();
+        let channel = cluster.members[0].channel().await;
+        channel.put("acknowledged", [b'v'; 2000]).await;
+        channel.put("later", "").await;
+        // The member records the end of its WAL in the background.
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        (0..2).for_each(|member| cluster.members[member].kill());
+        fs::write(cluster.members[1].page_file(), page_file).expect("the checkpoints are undone");
+        let segment = wal_files(&cluster.members[1], ".wal").pop().expect("a segment");
+        let bytes = fs::read(&segment).expect("the segment");
+        let at = bytes.windows(12).position(|bytes| bytes == b"acknowledged");
+        overwrite(&segment, at.expect("the key") as u64, &[0; 16_384]);
+        (1..3).for_each(|member| cluster.members[member].spawn().expect("it starts"));
+        let is_waiting = async || readiness(&cluster.members[1]).contains("recovering lost WAL entries");
+        wait::until_async("the member reports its loss", is_waiting).await;
+        cluster.members[0].restart();
+        expect_repaired(&mut cluster, 1, 1).await;
+        let channel = cluster.members[1].channel().await;
+        let found = channel.range(&etcd::get("acknowledged")).await;
+        assert_eq!(found.count, 1);
+        channel.compact(found.header.expect("a header").revision, false).await;
+        let is_deleted = async || wal_files(&cluster.members[1], ".corrupt").is_empty();
+        wait::until_async("the old WAL is deleted", is_deleted).await;
+    });
+}
+
 /// Nothing else could supply the entries, so the WAL stays as it is.
 #[test]
 fn member_that_has_become_the_sole_voter_keeps_its_corrupt_wal() {

@@ -26,7 +26,7 @@ fn offline_commands_say_that_they_drop_a_fence_or_the_role_of_a_standby() {
     wait::until("the warning", || {
         backup.restore(&[]).error.contains("the fence is dropped")
     });
-    control(&source, &format!("snapshot save {scratch}/fenced.db"));
+    control(&source, &format!("snapshot save {scratch}/fenced.db --allow-stale"));
     source.kill();
     for line in [
         format!("salvage {data} {scratch}/salvaged.db"),

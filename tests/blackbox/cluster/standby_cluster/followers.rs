@@ -37,7 +37,7 @@ fn age_and_lag_grow_while_the_source_is_fenced_for_another_cluster() {
             let id = format!("{:x}", state(&source).fences[0].destination_id);
             assert!(backup.log().contains(&id) && restarted.log().contains(&id));
         } else {
-            control(&source, "alarm disarm");
+            control(&source, "alarm disarm CORRUPT");
             restarted.wait_for_present();
             backup.wait_for_now();
         }

@@ -114,3 +114,13 @@ fn rule_51_fence_tells_apart_standbys_with_one_cluster_id() {
         );
     }
 }
+
+#[test]
+fn standby_is_not_promoted_while_its_replicator_reaches_the_source() {
+    let (source, standby) = pair(Program::Ringd);
+    let _replicator = Replicator::synced(&source, &standby, "");
+    assert_fails(run(&standby, "promote --yes"), &["the source is running", "switchover"]);
+    assert_eq!(refusal(&standby, "key"), Some(Reason::StandbyCluster));
+    source.signal("STOP");
+    assert_succeeds(run(&standby, "promote --yes"));
+}

@@ -49,6 +49,7 @@ fn standby_with_the_same_or_a_lower_quota_follows_a_full_source_and_its_cure() {
             );
         }
         cure(&source, &standby, &mut replicator);
+        drop(replicator);
         control(&standby, "promote --yes");
         assert_eq!(refusal(&standby, "key"), None);
         fill(&standby);

@@ -1,7 +1,7 @@
 //! Walks the columns of the table of states that are a cluster's roles (safety rule 52).
 
 use ringd::api::method::Method;
-use ringd::state_table::ClusterRole;
+use ringd::state_table::{ClusterRole, Operation};
 use ringd_client::proto::admin_latest::standby_change_request::Action;
 
 use super::harness::{Replicator, change, pair};
@@ -11,8 +11,13 @@ use support::block_on;
 use support::server::{Program, Server};
 
 fn assert_column(server: &mut Server, role: ClusterRole) {
+    // These calls allow stale data.
+    let allows = |method: Method| match method.operation() {
+        Operation::Backup => role.allows(Operation::StaleBackup),
+        operation => role.allows(operation),
+    };
     let served = block_on(served(server, None, 1, "2S"));
-    let refused = served.iter().filter(|method| !role.allows(method.operation()));
+    let refused = served.iter().filter(|method| !allows(**method));
     assert_eq!(Vec::from_iter(refused), [] as [&Method; 0], "{role:?}");
     // These have valid requests, and so show that an allowed cell is served.
     for method in [
@@ -23,11 +28,7 @@ fn assert_column(server: &mut Server, role: ClusterRole) {
         Method::Snapshot,
         Method::MemberList,
     ] {
-        assert_eq!(
-            served.contains(&method),
-            role.allows(method.operation()),
-            "{role:?} {method:?}"
-        );
+        assert_eq!(served.contains(&method), allows(method), "{role:?} {method:?}");
     }
     server.stop();
     assert_offline_commands(server, |operation| role.allows(operation), "standby");

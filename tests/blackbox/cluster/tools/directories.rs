@@ -69,3 +69,34 @@ fn import_refuses_the_wal_of_another_member() {
     assert_fails(import(other), &["it is the WAL of member", other.name()]);
     assert_succeeds(import(own));
 }
+
+#[test]
+fn set_aside_with_a_wrong_directory_fails_and_moves_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let scratch = directory.path().display();
+    let [mut server, mut other] = ["wal", "other"].map(|name| {
+        let mut server = Server::prepare(Program::Ringd, &[&format!("--wal-dir={scratch}/{name}")]);
+        server.set_overrides(&[format!("--initial-cluster-token={name}")]);
+        server.restart();
+        put(&server, "key", "value");
+        server
+    });
+    assert!(server.stop().success() && other.stop().success());
+    fs::create_dir(directory.path().join("empty")).unwrap();
+    let data = server.data_directory().display().to_string();
+    for (flags, cause) in [
+        (format!("{data} --wal-dir={scratch}/typo"), "typo: No such file"),
+        (format!("{data} --wal-dir={scratch}"), "not a WAL directory"),
+        (format!("{data} --wal-dir={scratch}/empty"), "has no WAL"),
+        (format!("{data} --wal-dir={scratch}/other"), "another member"),
+        (data.clone(), "has no WAL"),
+        (format!("{data}/.. --wal-dir={scratch}/wal"), "not a data directory"),
+        (format!("{data}-typo --wal-dir={scratch}/wal"), "typo: No such file"),
+    ] {
+        assert_fails(offline(&format!("set-aside --data-dir={flags}")), &[cause]);
+    }
+    server.restart();
+    assert_eq!(contents(&server), ["key=value"]);
+    server.stop();
+    assert_succeeds(offline(&format!("set-aside --data-dir={data} --without-wal")));
+}

@@ -63,6 +63,7 @@ fn reclaim_leaves_one_tombstone_and_only_the_named_alarm_is_disarmed() {
         );
     }
     control(&server, "alarm disarm nospace");
+    assert_fails(online(&server, "alarm disarm"), &["a CORRUPT alarm remains"]);
     assert_eq!(control(&server, "alarm list").trim(), "memberID:7 alarm:CORRUPT");
 }
 

@@ -1,15 +1,20 @@
 //! ringctl loses no file silently, names the cause of a surprise, and has what its help offers.
 
+mod credentials;
 mod directories;
 mod help;
+mod input;
 mod maintenance;
 mod output_files;
 mod passwords;
 mod permissions;
+mod prune;
 mod targets;
 mod tls;
 
 use crate::backup::harness::*;
+use std::io::{Seek, Write};
+use std::process::Command;
 use support::cluster::CommandOutput;
 use support::server::Server;
 
@@ -21,6 +26,19 @@ fn offline(line: &str) -> CommandOutput {
 fn online(server: &Server, line: &str) -> CommandOutput {
     let timeouts = "--command-timeout=60s --dial-timeout=60s";
     offline(&format!("{line} --endpoints={} {timeouts}", server.address()))
+}
+
+/// Runs `program` for `server`, with `input` in a file on its standard input.
+fn with_input(mut program: Command, server: &Server, line: &str, input: &str) -> CommandOutput {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(input.as_bytes()).unwrap();
+    file.rewind().unwrap();
+    program.args(line.split(' ')).args(["--endpoints", &server.address()]);
+    output(
+        program
+            .args(["--dial-timeout=60s", "--command-timeout=60s"])
+            .stdin(file),
+    )
 }
 
 #[track_caller]

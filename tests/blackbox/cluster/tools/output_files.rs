@@ -1,7 +1,8 @@
-//! A command replaces only its own earlier output.
+//! A command replaces only its own earlier output, and what it writes is private.
 
 use super::*;
 use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use support::server::Program;
 
 #[test]
@@ -97,6 +98,44 @@ fn bundle_replaces_a_bundle_but_no_snapshot() {
         let result = doctor();
         assert!(result.error.contains("Wrote "), "{result:?}");
     }
+}
+
+/// Runs `write` with a file that everybody can read at `stale`, and then with a link to such a file.
+fn assert_private_over(stale: &str, write: impl Fn(&str) -> CommandOutput) {
+    for is_link in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, stale, linked] = ["file", stale, "linked"].map(|name| directory.path().join(name));
+        if is_link {
+            symlink(&linked, &stale).unwrap();
+        }
+        fs::write(&stale, "").unwrap();
+        fs::set_permissions(&stale, fs::Permissions::from_mode(0o666)).unwrap();
+        // A reader who has the old file open is not affected by a later change of its mode.
+        let reader = fs::File::open(&stale).unwrap();
+        let result = write(file.to_str().unwrap());
+        let written = fs::metadata(&file).unwrap();
+        assert!(written.len() > 0, "{result:?}");
+        assert_eq!(written.permissions().mode() & 0o777, 0o600);
+        assert_eq!(reader.metadata().unwrap().len(), 0);
+    }
+}
+
+#[test]
+fn snapshot_is_private_over_an_old_partial_file() {
+    let server = Server::subject(&[]);
+    for stale in ["file.part", "file"] {
+        assert_private_over(stale, |file| online(&server, &format!("snapshot save {file}")));
+    }
+}
+
+#[test]
+fn restored_backup_and_bundle_are_private_over_an_old_file() {
+    let server = Server::subject(&[]);
+    let backup = BackupFixture::of(&server, &[]);
+    assert_private_over("file", |file| backup.run("restore", &["--output", file]));
+    assert_private_over("file", |file| {
+        online(&server, &format!("doctor --duration=1s --bundle={file}"))
+    });
 }
 
 #[test]

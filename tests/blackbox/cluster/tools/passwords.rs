@@ -1,17 +1,14 @@
-//! A password that is probably not the intended one causes a warning, and is still etcdctl's.
+//! ringctl sets no empty password and no part of one. Under the name etcdctl, it does so with a warning.
 
 use super::*;
-use std::fs::{self, File};
+use std::fs;
+use support::cli::CliProgram;
 
 #[test]
 fn cut_empty_and_padded_passwords_are_reported() {
-    let (server, directory) = (Server::subject(&["--bcrypt-cost=4"]), tempfile::tempdir().unwrap());
-    let with_input = |line: &str, input: &str| {
-        let file = directory.path().join("input");
-        fs::write(&file, input).unwrap();
-        let mut command = ringctl(&Vec::from_iter(line.split(' ')));
-        command.args(["--endpoints", &server.address(), "--dial-timeout=60s"]);
-        let result = output(command.stdin(File::open(file).unwrap()));
+    let server = Server::subject(&["--bcrypt-cost=4"]);
+    let etcdctl = |line: &str, input: &str| {
+        let result = with_input(CliProgram::Ringctl.command(), &server, line, input);
         assert!(!result.error.contains("horse"), "{result:?}");
         result
     };
@@ -21,17 +18,43 @@ fn cut_empty_and_padded_passwords_are_reported() {
         ("user passwd ann --interactive=false", "horse battery", "first word"),
         ("user passwd ann --interactive=false", "horse \n", "are dropped"),
         ("user passwd ann", "horse \nhorse \n", "are dropped"),
-        ("user add bob:", "", "follows the colon"),
+        ("user add bob:", "", "is empty"),
         ("user add cat --new-user-password=horse\r", "", "counts as part"),
-        ("user list --user=ann", "", "without a login"),
+        ("user list --user=ann", "", "is empty"),
         ("user list --user=ann:horse\t", "", "counts as part"),
     ] {
-        assert_warns(with_input(line, input), text);
+        assert_warns(etcdctl(line, input), text);
     }
-    let clean = with_input("user passwd ann --interactive=false", "horse\r\n");
+    let clean = etcdctl("user passwd ann --interactive=false", "horse\r\n");
     assert_eq!(assert_succeeds(clean).error, "");
     assert_succeeds(online(&server, "auth enable"));
     assert_succeeds(online(&server, "user list --user=root:horse"));
+}
+
+#[test]
+fn empty_password_is_refused_and_one_with_blanks_is_kept_whole() {
+    let server = Server::subject(&["--bcrypt-cost=4"]);
+    let run = |line: &str, input: &str| with_input(ringctl(&[]), &server, line, input);
+    assert_succeeds(run("user add ann:secret", ""));
+    for line in [
+        "user add root --interactive=false",
+        "user add root",
+        "user add root:",
+        "user add root:\r",
+        "user add root --new-user-password=",
+        "user passwd ann --interactive=false",
+        "user passwd ann",
+    ] {
+        for input in ["", "\n\n", "\u{feff}\r\n", " \n", "\nsecret\n"] {
+            assert_fails(run(line, input), &["empty"]);
+        }
+    }
+    assert_eq!(run("user list", "").out, "ann\n");
+    assert_succeeds(run("user add certified --no-password", ""));
+    assert_succeeds(run("user add root --interactive=false", "\u{feff}horse battery\r\n"));
+    assert_succeeds(run("auth enable", ""));
+    assert_fails(run("user list --user=root:horse", ""), &["authentication failed"]);
+    assert_succeeds(run("user list --user=root", "horse battery\n"));
 }
 
 #[test]

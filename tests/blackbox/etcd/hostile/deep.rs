@@ -163,7 +163,7 @@ fn directory_that_a_deep_transaction_has_stopped_starts_with_its_data() {
     assert_eq!(write_sample(&mut control), Status::ok());
     let stored = control.hash(0);
     control.put("later", "value");
-    for flags in [&[][..], &["--force-new-cluster"]] {
+    for flags in [&[][..], &["--force-new-cluster", "--keep-revisions"]] {
         let mut server = Server::prepare(Program::Ringd, flags);
         std::fs::create_dir(server.data_directory()).expect("a data directory");
         tar(&server.data_directory(), "--no-same-owner -xzf", &[STOPPED]);

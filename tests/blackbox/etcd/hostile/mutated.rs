@@ -33,14 +33,14 @@ const REQUESTS_MIN: usize = 100;
 const ROUND_REQUESTS: usize = 10_000;
 
 /// A connection to each member of one cluster, and a token for each kind of caller.
-struct Clients {
-    channels: Vec<Channel>,
-    root: AuthTokenClient,
+pub struct Clients {
+    pub channels: Vec<Channel>,
+    pub root: AuthTokenClient,
     tenant: AuthTokenClient,
 }
 
 impl Clients {
-    async fn log_in(channels: Vec<Channel>) -> Self {
+    pub async fn log_in(channels: Vec<Channel>) -> Self {
         let log_in = async |name| AuthTokenClient::login(&channels[0], name, name).await.expect("a token");
         let root = log_in("root").await;
         let tenant = log_in("tenant").await;
@@ -52,16 +52,20 @@ impl Clients {
         let channel = &self.channels[turn % self.channels.len()];
         // A follower that lags would respond differently to a request that is not linearizable.
         self.root.ok(channel, etcd::RANGE, &etcd::get("any")).await;
+        normalized(self.send_through(channel, request).await)
+    }
+
+    pub async fn send_through(&self, channel: &Channel, request: &MutatedRequest) -> Reply {
         let caller = match request.caller {
             Caller::Anonymous => &AuthTokenClient::default(),
             Caller::Forged => &AuthTokenClient::with("forged"),
             Caller::Tenant => &self.tenant,
             Caller::Root => &self.root,
         };
-        normalized(store::send(caller, channel, request.method, &request.bytes).await)
+        store::send(caller, channel, request.method, &request.bytes).await
     }
 
-    async fn assert_same_hashes(&self, control: &Clients) {
+    pub async fn assert_same_hashes(&self, control: &Clients) {
         let expected = store::revision_and_hash(&control.root, &control.channels[0]).await;
         for channel in &self.channels {
             assert_eq!(store::revision_and_hash(&self.root, channel).await, expected);
@@ -87,7 +91,7 @@ fn normalized(mut reply: Reply) -> Reply {
     reply
 }
 
-async fn prepare(server: &Server) {
+pub async fn prepare(server: &Server) {
     let channel = server.channel().await;
     store::fill(&channel).await;
     let root = users::enable(&channel).await;
@@ -101,7 +105,22 @@ async fn prepare(server: &Server) {
         .await;
 }
 
-fn start_members(cluster: &mut Cluster, containers: &[MemoryCgroup]) {
+/// Three members, each in a container of its own.
+pub fn start_cluster() -> Option<(Vec<MemoryCgroup>, Cluster)> {
+    let containers: Option<Vec<_>> = (0..3).map(|_| MemoryCgroup::create(CONTAINER_BYTES)).collect();
+    let containers = containers?;
+    // The usual temporary directory may be a tmpfs, whose files would count as a member's memory.
+    let disk = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let members = [(); 3].map(|()| Server::prepare_in(disk, Program::Ringd, &["--cores=1", CHEAP_LOGINS, PATIENT]));
+    let mut cluster = Cluster {
+        members: members.into(),
+    };
+    cluster.configure_initial_cluster();
+    start_members(&mut cluster, &containers);
+    Some((containers, cluster))
+}
+
+pub fn start_members(cluster: &mut Cluster, containers: &[MemoryCgroup]) {
     for (member, container) in cluster.members.iter_mut().zip(containers) {
         let mut command = member.command(Program::Ringd);
         container.confine(&mut command);
@@ -111,7 +130,7 @@ fn start_members(cluster: &mut Cluster, containers: &[MemoryCgroup]) {
 }
 
 /// The second client: reads, writes and probes at every member, until the sender of `stop` is dropped.
-async fn assert_served(cluster: &Cluster, root: &AuthTokenClient, stop: mpsc::Receiver<()>) {
+pub async fn assert_served(cluster: &Cluster, root: &AuthTokenClient, stop: mpsc::Receiver<()>) {
     let channels = cluster.channels().await;
     // A deletion of nothing goes through the log, and leaves the revision equal to etcd's.
     let calls = [
@@ -188,16 +207,9 @@ fn three_members_respond_as_etcd_does_serve_others_and_restart() {
     let count = number_from_environment("RINGD_MUTATIONS", 1500) as usize;
     let duration = Duration::from_secs(number_from_environment("RINGD_MUTATION_SECONDS", 45));
     println!("RINGD_MUTATION_SEED={seed}");
-    let containers: Option<Vec<_>> = (0..3).map(|_| MemoryCgroup::create(CONTAINER_BYTES)).collect();
-    let Some(containers) = containers else { return };
-    // The usual temporary directory may be a tmpfs, whose files would count as a member's memory.
-    let disk = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let members = [(); 3].map(|()| Server::prepare_in(disk, Program::Ringd, &["--cores=1", CHEAP_LOGINS, PATIENT]));
-    let mut cluster = Cluster {
-        members: members.into(),
+    let Some((containers, mut cluster)) = start_cluster() else {
+        return;
     };
-    cluster.configure_initial_cluster();
-    start_members(&mut cluster, &containers);
     let reference = Server::reference(&[CHEAP_LOGINS, PATIENT, store::UNLOGGED, "--unsafe-no-fsync"]);
     block_on(futures::future::join(prepare(&reference), prepare(&cluster.members[0])));
 

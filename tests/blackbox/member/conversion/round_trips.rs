@@ -11,13 +11,15 @@ use ringd::proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd::reactor::disk::OsFileSystem;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::path::Path;
+use std::process::Command;
 use support::conversion::{
     LAZY_COMMITS, RootUserConnection, copy_over, describe, expect_keys, expect_same, export, import, kill_under_load,
     populate, ringctl, switch_to_ringd, version_of,
 };
 use support::exited::ProcessOutput;
 use support::server::{Program, Server};
-use support::{block_on, skipped, wait};
+use support::{block_on, etcd, skipped, wait};
 
 /// Starts `program` on a copy of a stopped server's directory, and describes its state.
 fn describe_copy(server: &Server, program: Program) -> Vec<String> {
@@ -92,6 +94,48 @@ fn etcd_3_6_killed_under_load_converts_both_ways() {
 #[test]
 fn etcd_3_7_killed_under_load_converts_both_ways() {
     check_round_trip(Program::Reference);
+}
+
+/// The files below `path` that have `secret`.
+fn files_with(path: &Path, secret: &str) -> String {
+    let output = Command::new("grep").args(["-rlF", secret]).arg(path).output();
+    String::from_utf8(output.expect("grep runs").stdout).expect("file names")
+}
+
+#[test]
+fn saved_files_are_deleted_at_the_next_compaction_and_the_way_back_stays_open() {
+    let mut server = Server::start(Program::Reference, &[]);
+    put_keys(&server, 0..20, 100);
+    server.put("secret", "hunter2-hunter2");
+    server.stop();
+    restart_as(&mut server, Program::Ringd);
+    assert!(files_with(&server.data_directory(), "hunter2").contains("saved-1-etcd"));
+    server.with_channel(async |channel| channel.delete(&etcd::delete_prefix("secret")).await);
+    server.compact(server.put("other", ""));
+    server.with_channel(async |channel| channel.defragment().await);
+    let has_saved = |server: &Server, name: &str| {
+        ["snap", "wal"].map(|parent| member_path(server, parent).join(name).exists()) != [false; 2]
+    };
+    wait::until("etcd's files are deleted", || !has_saved(&server, "saved-1-etcd"));
+    assert_eq!(files_with(&server.data_directory(), "hunter2"), "");
+
+    server.stop();
+    export(&mut server, Program::Reference);
+    server.restart();
+    assert_eq!(count_keys(&server), 20);
+    server.stop();
+    let of_etcd = server.data_directory().with_file_name("of-etcd");
+    copy_over(&server.data_directory(), &of_etcd);
+    restart_as(&mut server, Program::Ringd);
+    // After etcd's files are copied back, what is left of ringd's may have the only copy of later writes.
+    server.stop();
+    copy_over(&of_etcd, &server.data_directory());
+    server.restart();
+    server.compact(server.put("other", ""));
+    let is_deleted = || !has_saved(&server, "saved-1-ringd") && !has_saved(&server, "saved-2-etcd");
+    wait::until("the files that were carried over are deleted", is_deleted);
+    server.stop();
+    assert!(has_saved(&server, "saved-3-etcd"));
 }
 
 /// A database restored by etcdutl still has the old cluster's raft `confState`.
@@ -205,9 +249,7 @@ fn older_copy_written_over_the_directory_starts_with_either_server() {
         }
         copy_over(copy.path(), &server.data_directory());
         if is_ringd_running {
-            put_keys(&server, 25..30, 100);
-            server.stop();
-            assert!(server.log().contains("was overwritten with another database"));
+            expect_overwrite_is_noticed(&mut server);
         }
         ProcessOutput::of(ringctl(&server, &["verify"])).expect(1, &["ringd's files are outdated"]);
         restart_as(&mut server, Program::Reference);
@@ -326,7 +368,12 @@ fn no_checkpoint_is_written_into_a_guard_file_that_was_copied_over_the_page_file
     server.call::<()>(support::etcd::DEFRAGMENT, &());
     let guard = format!("{:8192}", ringd::log_core::boot::database::GUARD_MARK);
     fs::write(server.page_file(), guard).expect("a file");
-    server.put("key", "value");
+    expect_overwrite_is_noticed(&mut server);
+}
+
+/// Causes a checkpoint, which may end the member before it has responded to the write.
+fn expect_overwrite_is_noticed(server: &mut Server) {
+    let _ = server.try_call::<()>(support::etcd::PUT, &support::etcd::put("lost", ""));
     server.stop();
     assert!(server.log().contains("was overwritten with another database"));
 }

@@ -169,6 +169,7 @@ fn backups_preserve_a_store_across_every_version() {
         let data = server.data_directory();
         let mut restore = restorer(program);
         restore.args(["snapshot", "restore", text(&backup), "--data-dir", text(&data)]);
+        restore.args((program == Program::Ringd).then_some("--keep-revisions"));
         printed(restore);
         server.spawn().expect("it starts");
         block_on(wait_until_serving(&server));

@@ -4,6 +4,7 @@ use super::{command, etcdutl, expect_same, fill, refuses, ringctl, text};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 use support::bump::restored;
 use support::cli::ringctl_path;
 use support::cluster::Cluster;
@@ -75,6 +76,61 @@ fn copy_from_a_stopped_or_killed_member_restores_in_ringd_and_after_conversion_i
             assert_eq!(member.hash(0), (hash, compacted, revision));
         }
     }
+}
+
+/// The number of checkpoints so far, and the size of the page file's contents.
+fn checkpoints_and_size(server: &Server) -> (u64, i64) {
+    let metrics = server.http_body("/metrics").expect("the metrics");
+    let name = "etcd_disk_backend_commit_duration_seconds_count ";
+    let count = metrics.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+    let status = server.with_channel(async |channel| channel.status().await);
+    (count.expect("a count"), status.db_size_in_use)
+}
+
+/// The log core's unit tests assert the limit of a second. This one leaves time for a loaded machine.
+fn put_and_await_checkpoint(server: &Server, key: &str, value: &[u8]) {
+    let (count, _) = checkpoints_and_size(server);
+    server.put(key, value);
+    wait::within(Duration::from_secs(4), "a checkpoint follows", || {
+        checkpoints_and_size(server).0 > count
+    });
+}
+
+#[test]
+fn light_load_reaches_the_copy_soon_and_neither_bloats_it_nor_keeps_the_member_busy() {
+    let mut server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
+    server.restart_cleanly();
+    let (first_count, first_size) = checkpoints_and_size(&server);
+    for number in 0..8 {
+        put_and_await_checkpoint(&server, &format!("key/{number}"), &incompressible(number, 800));
+    }
+    await_revision_in_copy(&server, 9);
+    let (count, size) = checkpoints_and_size(&server);
+    assert!(
+        count >= first_count + 8 && size <= first_size + 3 * 8192,
+        "{size} after {first_size}"
+    );
+    std::thread::sleep(Duration::from_secs(2));
+    assert!(checkpoints_and_size(&server).0 <= count + 1);
+}
+
+#[test]
+fn copy_that_takes_several_checkpoints_of_a_light_load_is_whole() {
+    let mut server = Server::start(Program::Ringd, &["--unsafe-no-fsync"]);
+    let value = incompressible(0, 1 << 20);
+    for number in 0..40 {
+        server.put(&format!("large/{number}"), &value);
+    }
+    server.restart_cleanly();
+    let copy = copy_database(&server);
+    let first = fs::read(&copy).expect("the copy");
+    for _ in 0..4 {
+        put_and_await_checkpoint(&server, "key", b"later");
+    }
+    let later = fs::read(server.page_file()).expect("the page file");
+    let meta_bytes = 2 * 8192;
+    fs::write(&copy, [&first[..meta_bytes], &later[meta_bytes..]].concat()).expect("a slow copy");
+    assert!(ringctl(&["snapshot", "status", text(&copy), "-wjson"]).contains("\"revision\":41,"));
 }
 
 #[test]

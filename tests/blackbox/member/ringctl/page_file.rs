@@ -50,7 +50,7 @@ fn page_file_is_restored_at_its_last_checkpoint() {
     lose_wal(&mut server);
     refuses(&arguments(text(&pages)), 1, &["the data is in", text(&pages)]);
 
-    let restored = restore(&server, newest, &[]);
+    let restored = restore(&server, newest, &["--keep-revisions"]);
     expect_same(&block_on(etcd::all_at(&restored, &revisions)), &wanted);
     let listed: pb::AuthUserListResponse = restored.call(etcd::USER_LIST, &pb::AuthUserListRequest {});
     assert_eq!(listed.users, ["ann"]);

@@ -41,7 +41,7 @@ fn progress_bar_is_shown_only_for_long_work_on_a_terminal() {
     let piped = piped.wait_with_output().expect("the program ends");
     let stderr = String::from_utf8_lossy(&piped.stderr);
     assert!(
-        stderr.starts_with("restored ") && stderr.lines().count() == 1,
+        stderr.starts_with("restored ") && stderr.lines().count() == 2 && !stderr.contains('%'),
         "{stderr}"
     );
 }

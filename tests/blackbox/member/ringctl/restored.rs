@@ -37,7 +37,15 @@ fn check_restore(program: Program) {
     let data = restored.data_directory();
     // A trailing slash as from shell completion, and a boolean spelling that Go's flags accept.
     let (target, flag) = (format!("{}/", text(&data)), "--skip-hash-check=FALSE");
-    ringctl(&["snapshot", "restore", text(&backup), "--data-dir", &target, flag]);
+    ringctl(&[
+        "snapshot",
+        "restore",
+        text(&backup),
+        "--data-dir",
+        &target,
+        flag,
+        "--keep-revisions",
+    ]);
     restored.restart();
     expect_same(&block_on(etcd::all_at(&restored, &revisions)), &wanted);
     // The restored data survives a kill.
@@ -74,7 +82,8 @@ fn a_restore_without_compression_has_page_format_1() {
     for (flag, format) in [("--value-compression=false", 1), ("--value-compression", 2)] {
         let restored = Server::prepare(Program::Ringd, &[]);
         let data = restored.data_directory();
-        ringctl(&["snapshot", "restore", text(&backup), "--data-dir", text(&data), flag]);
+        let data = format!("--data-dir={}", text(&data));
+        ringctl(&["snapshot", "restore", text(&backup), &data, flag, "--keep-revisions"]);
         assert_eq!(page_format(&restored), format);
     }
 }
@@ -138,6 +147,7 @@ fn backup_bootstraps_a_mixed_cluster() {
             &format!("--initial-advertise-peer-urls=http://{}", member.peer_address()),
             "--initial-cluster-token=restored",
             "--skip-hash-check=false",
+            "--bump-revision=0",
         ]);
     }
     cluster

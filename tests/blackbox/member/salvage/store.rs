@@ -179,7 +179,14 @@ impl Store {
         assert!(first.stop().success());
         let mut server = Server::prepare(Program::Ringd, &FLAGS);
         let (source, data) = (first.page_file(), server.data_directory());
-        ringctl(&["snapshot", "restore", text(&source), "--data-dir", text(&data)]);
+        ringctl(&[
+            "snapshot",
+            "restore",
+            text(&source),
+            "--data-dir",
+            text(&data),
+            "--keep-revisions",
+        ]);
         server.restart();
         let (address, endpoint) = (server.address(), "--endpoints");
         ringctl(&[
@@ -356,7 +363,14 @@ impl Salvaged {
     pub fn restore(&self) -> Server {
         let server = Server::prepare(Program::Ringd, &FLAGS);
         let data = server.data_directory();
-        ringctl(&["snapshot", "restore", text(&self.backup), "--data-dir", text(&data)]);
+        ringctl(&[
+            "snapshot",
+            "restore",
+            text(&self.backup),
+            "--data-dir",
+            text(&data),
+            "--keep-revisions",
+        ]);
         server
     }
 

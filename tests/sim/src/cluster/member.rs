@@ -99,7 +99,7 @@ pub struct Member {
     /// Whether the member has another value for a key than the others.
     pub is_diverged: bool,
     /// Whether it has recorded that the members' data differs.
-    pub has_warning: bool,
+    pub difference: Option<ringd_engine::peer_protocol::hashes::Difference>,
     /// The WALs that startups have replaced.
     pub replaced_wals: u64,
     canary: InjectedBug,
@@ -258,7 +258,7 @@ impl Member {
             is_tainted: false,
             corrupt_spare_sectors: Vec::new(),
             is_diverged: false,
-            has_warning: false,
+            difference: None,
             replaced_wals: 0,
             canary: plan.canary,
             sync_us: 0,
@@ -567,7 +567,7 @@ impl Member {
                 TransportCommand::Repair(request) => repairs.push(request),
                 TransportCommand::FetchVersions(query) => queries.push(query),
                 TransportCommand::CompareHashes(request) => comparison = Some(request),
-                TransportCommand::RecordDifference(differs) => self.has_warning = differs,
+                TransportCommand::RecordDifference(difference) => self.difference = difference,
                 TransportCommand::Checkpoint(_)
                 | TransportCommand::Members { .. }
                 | TransportCommand::ProgressHints { .. } => {}

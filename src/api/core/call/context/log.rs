@@ -12,6 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_engine::log_core::mailbox::rpc::{self, LogCoreRequest};
+use ringd_flow::WriteCost;
 use ringd_flow::limits::URGENT_FLOW_BYTES;
 use ringd_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, RequestHeader, ResponseHeader};
 use ringd_rpc::grpc::Status;
@@ -61,16 +62,16 @@ impl Context {
     pub(in crate::api) async fn propose(
         &self,
         request: InternalRaftRequest,
-        quota_bytes: usize,
+        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let bytes = request.encoded_len();
         if bytes as u64 > URGENT_FLOW_BYTES {
             // A conditional proposal keeps a copy of the request for a second attempt, which backpressure would not
             // count.
             confirm_holding(&self.core, self.caller, bytes).await?;
-            return self.propose_confirmed(request, quota_bytes).await;
+            return self.propose_confirmed(request, stored_bytes).await;
         }
-        self.with_permission(async |basis| self.propose_on(basis, request.clone(), quota_bytes).await)
+        self.with_permission(async |basis| self.propose_on(basis, request.clone(), stored_bytes).await)
             .await
     }
 
@@ -78,9 +79,9 @@ impl Context {
     pub(in crate::api) async fn propose_confirmed(
         &self,
         request: InternalRaftRequest,
-        quota_bytes: usize,
+        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
-        self.propose_on(ViewBasis::Confirmed, request, quota_bytes).await
+        self.propose_on(ViewBasis::Confirmed, request, stored_bytes).await
     }
 
     /// Like [`Self::propose`], within [`Self::with_permission`].
@@ -88,7 +89,7 @@ impl Context {
         &self,
         basis: ViewBasis,
         request: InternalRaftRequest,
-        quota_bytes: usize,
+        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let header = self.core.with_calls(|parts, _| {
             let id = parts.log.next_request_id();
@@ -102,7 +103,7 @@ impl Context {
             }
         });
         let header = header.map_err(|status| basis.refusal(status))?;
-        self.propose_with(Proposer::Call(self.caller), basis, header, request, quota_bytes)
+        self.propose_with(Proposer::Call(self.caller), basis, header, request, stored_bytes)
             .await
     }
 
@@ -135,7 +136,7 @@ impl Context {
         basis: ViewBasis,
         header: RequestHeader,
         mut request: InternalRaftRequest,
-        quota_bytes: usize,
+        stored_bytes: usize,
     ) -> Result<(ResponseHeader, ApplyResponse), Status> {
         let id = header.id;
         request.header = Some(header);
@@ -162,7 +163,7 @@ impl Context {
             delta: None,
             id,
             payload,
-            quota_bytes,
+            cost: WriteCost::storing(stored_bytes),
             deadline: Some(ticket.deadline),
             flow: ticket.flow(),
             based_on: basis.index(),

@@ -142,8 +142,10 @@ impl CallParts<'_> {
         let (core, caller, reads_at) = (task.core.clone(), task.caller, task.reads_at.clone());
         // An `async` block stores a future twice if it captures and awaits it, and these have kilobytes.
         let body = Box::pin(body(task));
+        let charge = self.calls.get(caller).map(|state| state.charge_task(size_of::<F>()));
         let task = async move {
             let result = body.await;
+            drop(charge);
             core.with_calls(|parts, net| {
                 reads_at
                     .take()
@@ -172,7 +174,8 @@ where
     A: Message + 'static,
 {
     let held = parts.calls.hold_request(caller, &message)?;
-    let request: Q = decode(message).map_err(|error| error::status(&error.into()))?;
+    // Copied, because the task may last, and the message may be a slice of a much larger buffer.
+    let request: Q = decode(Bytes::copy_from_slice(&message)).map_err(|error| error::status(&error.into()))?;
     if parts.env.is_detached() {
         return Err(error::stopped());
     }

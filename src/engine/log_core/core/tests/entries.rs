@@ -61,13 +61,13 @@ pub(super) fn grant_entry(id: i64, ttl: i64) -> InternalRaftRequest {
 }
 
 /// A proposal that bypasses flow control, with `token` as its ID.
-pub(super) fn proposal(token: u64, request: &InternalRaftRequest, quota_bytes: usize) -> Request {
+pub(super) fn proposal(token: u64, request: &InternalRaftRequest, stored_bytes: usize) -> Request {
     Request::Propose {
         token,
         id: token,
         payload: request.encode_to_vec().into(),
         delta: None,
-        quota_bytes,
+        cost: ringd_flow::WriteCost::storing(stored_bytes),
         deadline: None,
         flow: None,
         based_on: None,

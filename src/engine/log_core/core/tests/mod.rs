@@ -1,5 +1,6 @@
 //! Tests of the log core on an in-memory disk: proposals, restarts, checkpoints, compactions and leases.
 
+mod backlog;
 mod checkpoint_jobs;
 mod cluster;
 mod compaction;
@@ -8,6 +9,7 @@ mod entries;
 mod full_disk;
 mod full_disk_recovery;
 mod headroom;
+mod idle;
 mod leases;
 mod logged;
 mod memory;
@@ -82,6 +84,7 @@ fn boot() -> BootOptions {
             tick: TICK,
             election_timeout: 10 * TICK,
             first_id: 7 << 48,
+            started_at: Duration::ZERO,
             learners_max: 1,
             membership: Default::default(),
             strict_reconfiguration: true,

@@ -7,7 +7,6 @@ use crate::peer_protocol::messages::TransportEvent;
 use ringd_base::io::faulty::{DiskFaultRule, FaultyDisk};
 use ringd_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringd_proto::etcdserverpb::{AlarmRequest, AlarmType};
-use ringd_state_machine::state::StateError;
 use std::path::Path;
 
 const PAGE_FILE: &str = "/data/member/snap/db";
@@ -323,31 +322,45 @@ fn quota_full_of_live_data_causes_no_checkpoints() {
     assert_eq!(harness.checkpoints_in(LONG), 0);
 }
 
-/// Attempts to reclaim pages that a reader pins back off, and the alarm is still raised.
 #[test]
-fn quota_full_of_pinned_pages_causes_few_checkpoints() {
+fn rule_8_reader_outlasts_a_full_quota_until_it_pins_the_space_that_is_freed() {
     let (mut harness, full_at) = full_by_quota();
-    let held = harness.core.state().index().clone().pin().view().clone();
-    harness.delete(0, full_at);
-    harness.compact().unwrap().result.unwrap();
-    harness.disarm();
-    let made = harness.checkpoints_in(LONG);
-    assert!((1..=20).contains(&made), "{made} checkpoints");
-    // Only the uncheckpointed values were freed.
-    let fitted = (0..full_at).take_while(|&key| harness.try_put(key).is_ok()).count();
-    assert!(fitted < full_at / 8, "{fitted} of {full_at} puts fit");
-    let made = harness.checkpoints_in(LONG);
-    assert!((1..=20).contains(&made), "{made} checkpoints");
-    // If the last checkpoint has left the size just below the quota, it is the alarm that refuses the put.
-    match harness.try_put(KEYS) {
-        Ok(outcome) => assert!(matches!(outcome.result, Err(StateError::NoSpace))),
-        Err(reason) => assert_eq!(reason, RequestDropReason::NoSpace),
-    }
-    assert_eq!(harness.alarms(), [AlarmType::Nospace as i32]);
-    drop(held);
     harness.pass(LONG);
-    harness.disarm();
-    harness.await_space(KEYS);
+    let held = harness.core.state().index().clone().pin().view().clone();
+    harness.delete(0, 10);
+    harness.compact().unwrap().result.unwrap();
+    let made = harness.checkpoints_in(LONG);
+    assert!((1..=20).contains(&made), "{made} checkpoints");
+    assert!(!held.pages.is_expired());
+    harness.delete(10, full_at);
+    harness.compact().unwrap().result.unwrap();
+    let made = harness.checkpoints_in(LONG);
+    assert!((1..=20).contains(&made), "{made} checkpoints");
+    assert!(held.pages.is_expired() && harness.alarms().is_empty());
+    assert!(harness.fill(0) > full_at * 3 / 4);
+}
+
+/// Each of the readers pins little, and no measurement of the free space warns of the file's limit.
+#[test]
+fn rule_8_readers_are_ended_before_a_write_is_refused() {
+    const STORED_KEYS: usize = 1000;
+    for (quota_bytes, limit_bytes) in [(Some(7 << 20), u64::MAX), (None, 9 << 20), (Some(64 << 20), u64::MAX)] {
+        let mut boot = small();
+        (boot.options.quota_bytes, boot.pages.limit_bytes) = (quota_bytes, limit_bytes);
+        let mut harness = LogCoreHarness::start(FaultyDisk::new(4), boot);
+        let mut readers = Vec::new();
+        for number in 0..4 * STORED_KEYS {
+            harness.pass(Duration::from_millis(20));
+            let outcome = harness.try_put(number % STORED_KEYS).expect("there is space");
+            assert!(outcome.result.is_ok() && harness.alarms().is_empty());
+            if number % 100 == 99 {
+                harness.compact().unwrap().result.unwrap();
+                readers.push(harness.core.pages().root().clone());
+            }
+        }
+        let has_room = quota_bytes == Some(64 << 20);
+        assert_eq!(readers.iter().any(|root| root.is_expired()), !has_room);
+    }
 }
 
 /// A test member whose keys are only in the page store and have old revisions to compact. These are so few that a

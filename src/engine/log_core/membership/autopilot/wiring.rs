@@ -27,7 +27,7 @@ impl Membership {
     pub(crate) fn update_fitness(&mut self, cx: &mut LogContext, health: &Health, storage: &mut Storage) {
         let space = storage.space_report(cx);
         let states = self.leadership.raft_status().with_imposed(health.states(cx));
-        let may_lead = states.allows(Operation::Lead) && !health.repair().divergence().is_outvoted();
+        let may_lead = states.allows(Operation::Lead);
         let node = cx.replica.node();
         if node.conf_state().learners.contains(&node.id()) {
             storage.log_as_learner(space.lacks);

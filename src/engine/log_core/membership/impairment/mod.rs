@@ -8,6 +8,7 @@
 //! * The member leaves service only while profiles from after the impairment began show a healthy quorum. Members that
 //!   fail together therefore stay, or return with the next poll, and serve the deletions that cure them.
 
+pub(super) mod paused;
 mod wiring;
 
 use crate::log_core::mailbox::profile::{Impairment, Profile, SpaceReport, SpaceShortage};

@@ -75,7 +75,7 @@ impl Membership {
             now,
         });
         health.set_impairment(cause, is_stalled);
-        storage.set_limit_scopes(scopes, self.abandoned_alarm(cx));
+        storage.set_limit_scopes(scopes, self.abandoned_alarm(cx), now);
     }
 
     /// On the leader: a member that is gone, and so cannot disarm the NOSPACE alarm that it has raised.

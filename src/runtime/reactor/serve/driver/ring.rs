@@ -81,7 +81,7 @@ impl Ring {
                 let length = u32::try_from(rest.len()).unwrap_or(1 << 30);
                 let operation = opcode::Read::new(types::Fd(read.file.file.as_raw_fd()), rest.as_mut_ptr(), length);
                 let entry = operation.offset(read.offset + read.done as u64).build();
-                entry.flags(read.file.guarantees.entry_flags())
+                entry.flags(ring::ON_WORKER)
             }
             IoRequest::Moved => unreachable!("a submitted I/O request has its resources"),
         };

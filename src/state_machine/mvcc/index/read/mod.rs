@@ -59,6 +59,11 @@ impl<'t> IndexTreeRoot<'t> {
         unsafe { self.entry(key)?.revisions() }.meta_at(at_main)
     }
 
+    pub(super) fn newest_value_length(self, key: &[u8]) -> usize {
+        // SAFETY: an entry of a pinned root is valid while the root is.
+        self.entry(key).map_or(0, |entry| unsafe { entry.value_length() })
+    }
+
     pub(super) fn get_at_each<const N: usize>(self, key: &[u8], at_mains: [i64; N]) -> [Option<KeyVersionMetadata>; N] {
         let entry = self.entry(key);
         // SAFETY: an entry of a pinned root is valid while the root is.

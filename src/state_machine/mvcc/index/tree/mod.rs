@@ -265,6 +265,15 @@ impl KeyIndexTree {
         }
     }
 
+    /// Like [`Self::share`], for the event of the key's deletion.
+    pub(crate) fn share_with_event(&self, key: &[u8]) -> SharedKey {
+        match self.entry(key) {
+            // SAFETY: the entry was found in the writer's tree.
+            Some(entry) => unsafe { SharedKey::for_event(entry) },
+            None => SharedKey::copy_of(key),
+        }
+    }
+
     /// The revision of a key's newest version and the length of its value; `None` if the key does not exist.
     pub(crate) fn live_value(&self, key: &[u8]) -> Option<(Revision, usize)> {
         let entry = self.entry(key)?;
@@ -470,6 +479,7 @@ impl KeyIndexTree {
             unsafe {
                 if entry.is_shared()
                     && let Some(newest) = revisions.newest()
+                    && newest.lease != 0
                 {
                     self.moved_keys.push((newest.lease, SharedKey::of(copy)));
                 }
@@ -866,5 +876,9 @@ impl KeyIndexReader for KeyIndexTree {
 
     fn count(&self, start: &[u8], end: RangeEnd<'_>, at_main: i64) -> (u64, Option<ResumeKey>) {
         KeyIndexTree::count(self, start, end, at_main)
+    }
+
+    fn newest_value_length(&self, key: &[u8]) -> usize {
+        self.root().newest_value_length(key)
     }
 }

@@ -620,6 +620,7 @@ impl WatchEventBatch {
             self.expected_bytes += 2 * length;
             // Only records of the event window know their previous revision.
             if matches!(change.previous, PrevKvLocation::At(_))
+                && matches!(change.body, EventKeyValue::Encoded(_))
                 && length >= self.bounds.deferred_bytes_min
                 && matches.iter().all(|found| found.with_previous)
             {

@@ -18,7 +18,7 @@ use super::key_filter::{PrefixFilterUpdater, WatchedPrefixFilter};
 use super::message::{Message, WatchResponsePrefix};
 use super::set::WatchSet;
 use super::watch::{CreateRequest, SYNCED, StreamId, Watch, WatchDeliveryState, WatchStreamState, span};
-use crate::limits::{WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS};
+use crate::limits::{WATCH_BYTES, WATCH_PROGRESS_INTERVAL_MIN, WATCH_PROGRESS_REQUESTS, WATCH_STREAM_BYTES};
 use crate::mvcc::view::View;
 use bytes::Bytes;
 use eager::EagerProgress;
@@ -231,9 +231,13 @@ impl WatchHub {
         self.ticks.first().map(|(tick, _)| *tick)
     }
 
-    /// The number of watches that take memory. It includes those that have ended without their client's cancellation.
-    pub fn held_watches(&self) -> usize {
-        self.watches.len()
+    /// The memory of a stream and its watches, apart from long keys. It includes the watches that have ended without
+    /// their client's cancellation.
+    pub fn stream_bytes(&self, id: StreamId) -> usize {
+        let stream = self.streams.get(&id);
+        stream.map_or(0, |stream| {
+            WATCH_STREAM_BYTES + stream.watches.len() * WATCH_BYTES + stream.key_bytes
+        })
     }
 
     /// The memory of long watch keys, in bytes.
@@ -351,6 +355,7 @@ impl WatchHub {
         let begins = if start == 0 { view.revision } else { start };
         let is_unsynced = start != 0 && start <= view.revision;
         self.key_filter.watch_added(&span);
+        stream.key_bytes += span.uncharged_bytes();
         let number = self.watches.insert(Watch {
             stream: id,
             id: watch_id,
@@ -408,6 +413,7 @@ impl WatchHub {
         let Some(number) = stream.watches.remove(&watch_id) else {
             return;
         };
+        stream.key_bytes -= self.watches[number as usize].span.uncharged_bytes();
         stream.notified.remove(&number);
         stream.notifications_due.remove(&number);
         stream.awaited.remove(&number);

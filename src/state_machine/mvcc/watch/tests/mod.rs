@@ -119,6 +119,7 @@ impl TestStore {
             permissions: None,
             marker: None,
             role: Default::default(),
+            freshness: Default::default(),
             promoted_at: 0,
             revision: self.revision,
             compact_revision: self.compact_revision,

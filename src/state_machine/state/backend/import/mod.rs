@@ -13,17 +13,21 @@ mod sender;
 use super::names;
 use super::row::{ConfState, Row};
 use crate::auth::{ROOT, stored_key};
+use crate::limits::standby::STANDBY_NUMBER_MAX;
 use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_SKIPPED_MAX, RESTORE_REVISION_MAX};
 use crate::mvcc::marker::is_marker;
 use crate::mvcc::record::KeyValueView;
 use crate::mvcc::revision::Revision;
 use crate::state::members::{Member, RecordedSupport, parse_version};
 use crate::state::prefix_quotas::{decode_growth, decode_quotas};
-use crate::state::standby::decode_standby;
+use crate::state::standby::{StandbyTracker, decode_standby};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use prost::Message;
 use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
+use ringd_config::assembly::RestoredRevision;
+use ringd_proto::ringdpb::{Fence, StandbyState};
 use ringd_storage::bbolt::{self, Bucket, Cursor, DiskFile, ReadError, ValueOrBucket};
 use ringd_storage::limits::pages::{KEY_MAX_BYTES, MEMBERSHIP_MAX_BYTES, VALUE_MAX_BYTES};
 use ringd_storage::pages::{
@@ -148,8 +152,8 @@ struct ImportedStoreMetadata {
     skipped: Vec<String>,
     /// Whether the caller provides the members and the log position, in which case the source's are ignored.
     replaces_membership: bool,
-    /// The amount to add to the revision at the end (`--bump-revision`).
-    bump: i64,
+    /// The revision at which a restored backup continues.
+    restored_revision: Option<RestoredRevision>,
     /// The members of the new cluster, if a backup is being restored.
     new_members: Option<Vec<Member>>,
     /// The password that replaces root's, hashed as in a log entry.
@@ -230,8 +234,12 @@ impl EtcdDbImporter {
     }
 
     /// See [`PageFileBuilder::bootstrap_cluster`].
-    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), EtcdDbImportError> {
-        self.builder.bootstrap_cluster(members, bump)
+    pub fn bootstrap_cluster(
+        &mut self,
+        members: &[Member],
+        revision: RestoredRevision,
+    ) -> Result<(), EtcdDbImportError> {
+        self.builder.bootstrap_cluster(members, revision)
     }
 
     /// Gives root this password, hashed as in a log entry. Call it before the first step.
@@ -315,9 +323,12 @@ impl PageFileBuilder {
     }
 
     /// Makes this the store of a new cluster, like `etcdutl snapshot restore`. Call it before the first `put`.
-    /// `members` replace the old members, and their configuration changes are the first log entries. If `bump` is
-    /// positive, the revision is increased by it and everything before is marked compacted.
-    pub fn bootstrap_cluster(&mut self, members: &[Member], bump: i64) -> Result<(), EtcdDbImportError> {
+    /// `members` replace the old members, and their configuration changes are the first log entries.
+    pub fn bootstrap_cluster(
+        &mut self,
+        members: &[Member],
+        revision: RestoredRevision,
+    ) -> Result<(), EtcdDbImportError> {
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
         let conf_state = ConfState {
@@ -326,11 +337,9 @@ impl PageFileBuilder {
         };
         self.metadata.membership = membership(&conf_state).map_err(|reason| self.new_cluster_error(reason))?;
         (self.metadata.index, self.metadata.term) = (members.len() as u64, 1);
-        (self.metadata.replaces_membership, self.metadata.bump) = (true, bump);
+        self.metadata.replaces_membership = true;
+        self.metadata.restored_revision = Some(revision);
         self.metadata.new_members = Some(members.to_vec());
-        for member in members {
-            self.batch.put(TreeId::Members, &Row::Member(member.clone()));
-        }
         Ok(())
     }
 
@@ -399,10 +408,9 @@ impl PageFileBuilder {
 
     /// Applies `--bump-revision`, after all key-value pairs have been imported.
     fn bump_revision(&mut self) -> Result<(), EtcdDbImportError> {
-        let bump = self.metadata.bump;
-        if bump <= 0 {
+        let Some(RestoredRevision::BumpedBy(bump @ 1..)) = self.metadata.restored_revision else {
             return Ok(());
-        }
+        };
         // etcdutl counts from the last record, or from 0, and the members that it restores must get the same revision.
         // The last record can be far below the compact revision, though, and then etcdutl bumps nothing.
         let (last, compact_revision) = (self.metadata.decoder.last.main, self.fields().compact_revision);
@@ -426,12 +434,29 @@ impl PageFileBuilder {
         };
         let meta = self.batch.trees.entry(TreeId::Meta).or_default();
         meta.insert(names::QUOTAS.to_vec(), Some(quotas));
-        for member in self.metadata.new_members.take().unwrap_or_default() {
-            let quotas = Some(RecordedSupport::Unknown);
-            self.batch
-                .put(TreeId::Members, &Row::Member(Member { quotas, ..member }));
-        }
         true
+    }
+
+    /// Stores the recovery fence if the new cluster is to raise its revision itself. Returns whether it is.
+    fn fence_for_recovery(&mut self) -> Result<bool, EtcdDbImportError> {
+        if self.metadata.restored_revision != Some(RestoredRevision::AboveSeen) {
+            return Ok(false);
+        }
+        let revision = self.fields().revision;
+        if revision > STANDBY_NUMBER_MAX / 2 {
+            return Err(self.new_cluster_error("its revision is too large to be raised; use --keep-revisions"));
+        }
+        let state = StandbyState {
+            epoch: self.metadata.index,
+            fences: vec![Fence {
+                destination_id: StandbyTracker::RECOVERY_DESTINATION,
+                prefixes: Vec::new(),
+                revision,
+            }],
+            ..Default::default()
+        };
+        self.batch.insert(TreeId::Meta, names::STANDBY, &state.encode_to_vec());
+        Ok(true)
     }
 
     /// Adds a key-value pair of etcd's `bucket`. Pairs of the `key` bucket must come in revision order.
@@ -454,6 +479,15 @@ impl PageFileBuilder {
     pub fn finish(&mut self, disk: &mut dyn Disk) -> Result<EtcdDbImportSummary, EtcdDbImportError> {
         self.bump_revision()?;
         let has_quotas = self.keep_quotas();
+        let is_fenced = self.fence_for_recovery()?;
+        for member in self.metadata.new_members.iter().flatten() {
+            let member = Member {
+                quotas: has_quotas.then_some(RecordedSupport::Unknown),
+                standby_cluster: is_fenced.then_some(RecordedSupport::Unknown),
+                ..member.clone()
+            };
+            self.batch.put(TreeId::Members, &Row::Member(member));
+        }
         if let Some((state, _)) = self.metadata.kept_standby() {
             self.batch.insert(TreeId::Meta, names::STANDBY, state);
         }
@@ -671,7 +705,7 @@ impl ImportedStoreMetadata {
         }
     }
 
-    /// The state of a standby cluster or of fences, if the store keeps it. A restored backup is an open cluster.
+    /// The state of a standby cluster or of fences, if the store keeps it. A restored backup has neither.
     fn kept_standby(&self) -> Option<&(Bytes, i64)> {
         (self.standby.as_ref()).filter(|_| self.enforces_standby && self.new_members.is_none())
     }

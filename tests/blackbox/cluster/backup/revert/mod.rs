@@ -8,8 +8,10 @@ mod yaml;
 
 use super::harness::*;
 use ringd_client::proto::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest};
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 use support::cli::ringctl_path;
 use support::cluster::CommandOutput;
 use support::server::{Program, Server};
@@ -55,7 +57,6 @@ fn revert(server: &Server, flags: &[&str]) -> CommandOutput {
 #[test]
 fn revert_shows_its_plan_and_changes_only_the_prefix() {
     for program in [Program::Ringd, Program::Reference] {
-        // The server's low `--max-txn-ops` forces the revert to use smaller transactions.
         let server = Server::start(program, &["--max-txn-ops=3"]);
         grant(&server, 1, 1000);
         grant(&server, 2, 1000);
@@ -98,6 +99,43 @@ fn revert_shows_its_plan_and_changes_only_the_prefix() {
         assert_succeeds(revert(&server, &[&goal, "--yes", "--detach-expired"]));
         assert_eq!(contents(&server)[2], "/app/expired=1");
     }
+}
+
+#[test]
+fn each_key_gets_its_own_revision_at_a_limited_rate() {
+    for program in [Program::Ringd, Program::Reference] {
+        let server = Server::start(program, &[]);
+        let fill = |numbers: std::ops::Range<u32>, value: &str| {
+            let puts = numbers.map(|number| PutRequest::new(format!("/app/{number:03}"), value));
+            call(&server, puts.fold(TxnRequest::new(), |request, put| request.then(put))).revision()
+        };
+        let goal = format!("--to-revision={}", fill(0..80, "old"));
+        let expected = contents(&server);
+        // Each time, 40 keys are to be created, 40 updated and 40 deleted. The first ten are written at once.
+        for (flags, least_millis) in [(&[][..], 550), (&["--rate=55"], 2000)] {
+            delete(&server, "/app/");
+            let before = fill(40..120, "new");
+            let started = Instant::now();
+            assert_succeeds(revert(&server, &[&[&goal, "--yes"], flags].concat()));
+            let elapsed = started.elapsed();
+            assert_eq!(contents(&server), expected);
+            let revisions = BTreeSet::from_iter(listing(&server, 0).iter().map(|pair| pair.mod_revision));
+            assert_eq!((revisions.len(), revisions.last()), (80, Some(&(before + 120))));
+            assert!(elapsed >= Duration::from_millis(least_millis), "{elapsed:?}");
+        }
+    }
+}
+
+#[test]
+fn empty_prefix_of_a_script_does_not_revert_all_keys() {
+    let server = Server::subject(&[]);
+    put(&server, "plain", "1");
+    put(&server, "/app/a", "1");
+    let result = run(&server, "revert --prefix= --to-revision=1 --yes");
+    assert_fails(result, &["--prefix is empty"]);
+    assert_eq!(contents(&server).len(), 2);
+    printed(&server, "revert --prefix=* --to-revision=1 --yes");
+    assert_eq!(contents(&server).len(), 0);
 }
 
 #[test]
@@ -223,7 +261,7 @@ fn revert_that_a_compaction_interrupts_names_the_revision_for_the_next_attempt()
 }
 
 #[test]
-fn revert_from_the_backup_of_another_cluster_warns() {
+fn revert_from_the_backup_of_another_cluster_needs_more_than_yes() {
     let (server, other) = (
         Server::subject(&[]),
         Server::subject(&["--initial-cluster-token=other"]),
@@ -233,6 +271,13 @@ fn revert_from_the_backup_of_another_cluster_warns() {
     assert_eq!(assert_succeeds(revert(&server, &flags)).error, "");
     let warning = assert_succeeds(revert(&other, &flags)).error;
     assert!(warning.contains("the backup is of cluster"), "{warning}");
+
+    put(&other, "/app/a", "1");
+    let confirmed = [&flags[..], &["--yes"]].concat();
+    assert_fails(revert(&other, &confirmed), &["--allow-other-cluster"]);
+    assert_eq!(contents(&other), ["/app/a=1"]);
+    assert_succeeds(revert(&other, &[&confirmed[..], &["--allow-other-cluster"]].concat()));
+    assert_eq!(contents(&other).len(), 0);
 }
 
 #[test]

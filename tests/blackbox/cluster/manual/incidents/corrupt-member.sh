@@ -4,7 +4,9 @@ ID=$(member_id)
 put victim precious
 ETCDCTL_ENDPOINTS=$URL eventually has victim precious
 systemctl restart ringd
-corrupt precious m3/data/member/snap/db.ringd
+# A checkpoint may move the value's page from memory, and so leave a corrupt copy unused.
+rots() { corrupt precious m3/data/member/snap/db.ringd || true; ringctl alarm list | grep CORRUPT; }
+eventually rots
 check 'The CORRUPT alarm refuses writes' "$ID, started, $NAME"
 eventually prints 'corrupt cluster' ringctl put refused write
 step 1 >replace.log & replacing=$!

@@ -20,5 +20,7 @@ fails systemctl start ringd
 logged 'the WAL is missing'
 step 1 || test $? = 7
 grep ^entries losses.txt
+prints 'has no WAL' ringctl set-aside --data-dir m1/data
+ringctl set-aside --data-dir m1/data --without-wal
 step 2
 eventually has newer write

@@ -7,6 +7,7 @@ use crate::load::request;
 use crate::model::Op;
 use prost::Message;
 use ringd_engine::log_core::mailbox::messages::{Reply, Request};
+use ringd_flow::WriteCost;
 use ringd_proto::etcdserverpb::RequestHeader;
 use ringd_state_machine::state::backend::EtcdDbExporter;
 
@@ -22,7 +23,7 @@ fn put(token: u64) -> Request {
         id: token,
         payload: request.encode_to_vec().into(),
         delta: None,
-        quota_bytes: 0,
+        cost: WriteCost::default(),
         deadline: None,
         flow: None,
         based_on: None,

@@ -4,7 +4,7 @@ use super::host::{Host, seat};
 use crate::member::data_directory;
 use ringd_base::io::disk::{Disk, DiskError, OpenMode, Operation};
 use ringd_base::io::faulty::FaultyDisk;
-use ringd_config::assembly::InitialSnapshot;
+use ringd_config::assembly::{InitialSnapshot, RestoredRevision};
 use ringd_engine::assembly::volume::{RECOVERY_OFFERED, RECOVERY_REQUESTED};
 use ringd_engine::log_core::boot::backup::{self, BackupError};
 use ringd_state_machine::state::identity::member_id;
@@ -78,7 +78,7 @@ pub fn restore(host: &mut Host, number: usize, backup: &[u8], token: &str) -> Re
     move_away(disk)?;
     let snapshot = InitialSnapshot {
         path: format!("/{token}.db").into(),
-        bump_revision: 1_000_000_000,
+        revision: RestoredRevision::BumpedBy(1_000_000_000),
     };
     disk.open(&snapshot.path, OpenMode::CreateNew)?;
     disk.tamper(&snapshot.path, |contents| contents.write(0, backup));

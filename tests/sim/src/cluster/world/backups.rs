@@ -43,7 +43,7 @@ impl SimulatedCluster {
         let status = member.core.as_ref().expect("the member is up").raft_status();
         match status.leader() == 0 && member.now(self.now_us) >= Duration::from_secs(1) {
             true if self.canary == InjectedBug::BackupInAnyState => true,
-            true => status.states().allows(Operation::LeaderlessBackup),
+            true => status.states().allows(Operation::StaleBackup),
             false => status.states().allows(Operation::Backup),
         }
     }

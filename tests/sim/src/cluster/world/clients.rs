@@ -11,6 +11,7 @@ use prost::Message as _;
 use ringd_engine::log_core::core::LogCore;
 use ringd_engine::log_core::mailbox::leases::{LeaseAnswer, LeaseOperation};
 use ringd_engine::log_core::mailbox::messages::{Reply, Request, RequestDropReason};
+use ringd_flow::WriteCost;
 use ringd_proto::etcdserverpb::{RangeRequest, RequestHeader};
 use ringd_state_machine::mvcc::readers::CompactionGuard;
 use ringd_state_machine::mvcc::revision::Revision;
@@ -213,7 +214,9 @@ impl SimulatedCluster {
             id: token,
             delta,
             payload,
-            quota_bytes: quota::entry_bytes(&request) * usize::from(self.canary != InjectedBug::QuotaIgnored),
+            cost: WriteCost::storing(
+                quota::entry_bytes(&request) * usize::from(self.canary != InjectedBug::QuotaIgnored),
+            ),
             deadline,
             flow: None,
             based_on: None,

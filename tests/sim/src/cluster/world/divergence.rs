@@ -1,6 +1,6 @@
 //! Gives one member another value for a key, with valid checksums, and updates that key through it or through another
-//! member. No member may exit, raise an alarm or get the odd value, and a delta entry must raise the warning. Also
-//! plays the transport's part when members compare their values and hashes.
+//! member. No member may exit, raise an alarm or get the odd value, and a delta entry must raise the warning and take
+//! the odd member out of service. Also plays the transport's part when members compare their values and hashes.
 //!
 //! Seeded runs do this under load, but after the other faults: a member that needs a snapshot while the healthy ones
 //! are down rightly takes the odd one's.
@@ -13,11 +13,12 @@ use crate::model::{Op, Put, TxnCompareCondition};
 use crate::observe::{KeyVersionReader, published};
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use ringd_base::injected_bug::ServerBug;
 use ringd_base::io::medium::SeededRng;
 use ringd_engine::log_core::boot::{applied, read_state};
 use ringd_engine::log_core::mailbox::messages::Request;
 use ringd_engine::log_core::snapshots::receiver::{self, SnapshotReceiver};
-use ringd_engine::peer_protocol::hashes::MemberHashes;
+use ringd_engine::peer_protocol::hashes::{Difference, MemberHashes};
 use ringd_engine::peer_protocol::messages::{HashRequest, TransportEvent, VersionQuery, VersionReply};
 use ringd_state_machine::mvcc::compactions::KvHash;
 use ringd_state_machine::mvcc::record::KeyValueView;
@@ -116,8 +117,10 @@ fn respond(member: &mut Member, query: &VersionQuery, reports_difference: bool) 
     reply(view.applied_index, base, next)
 }
 
-fn hash_at(member: &Member, revision: i64) -> Option<(u64, KvHash)> {
-    let core = (member.core.as_ref()).filter(|core| core.states().allows(Operation::PeerHash))?;
+/// The hash that member `asking` gets. An outvoted member gives its peers none, but still computes its own.
+fn hash_at(member: &Member, revision: i64, asking: u64) -> Option<(u64, KvHash)> {
+    let is_own = asking == member.id && member.difference == Some(Difference::Outvoted);
+    let core = (member.core.as_ref()).filter(|core| is_own || core.states().allows(Operation::PeerHash))?;
     let (view, index) = (published(core), core.state().index());
     let readable = ReadableRevisions {
         revision: view.revision,
@@ -175,7 +178,15 @@ impl SimulatedCluster {
         let member = self.member(id);
         member
             .inbox
-            .extend(member.has_warning.then_some(TransportEvent::DifferenceRecorded));
+            .extend(member.difference.map(TransportEvent::DifferenceRecorded));
+    }
+
+    /// Whether a member has other data, and is out of service for that reason.
+    pub(super) fn is_outvoted(&self, id: u64) -> bool {
+        self.members.get(&id).is_some_and(|member| {
+            let is_out_of_service = member.core.as_ref().is_some_and(|core| !core.is_ready());
+            member.is_diverged && member.difference == Some(Difference::Outvoted) && is_out_of_service
+        })
     }
 
     pub(super) fn ask_peers(
@@ -202,13 +213,22 @@ impl SimulatedCluster {
             || (self.members.values()).filter(|other| if other.id == id { includes_own } else { is_peer(other) });
         let mut hashes = MemberHashes {
             voters,
-            hashes: asked().filter_map(|member| hash_at(member, 0)).collect(),
+            hashes: asked().filter_map(|member| hash_at(member, 0, id)).collect(),
         };
         for revision in hashes.common_revisions(id) {
             let missing = Vec::from_iter(asked().filter(|member| hashes.lacks(member.id, revision)));
-            hashes.add_earlier(missing.into_iter().filter_map(|member| hash_at(member, revision)));
+            hashes.add_earlier(missing.into_iter().filter_map(|member| hash_at(member, revision, id)));
         }
         let (took, now_us) = (Duration::ZERO, self.now_us);
+        // A member that ignores the hashes tells nobody either, so the odd member stays available as a source.
+        let tells = self.canary != InjectedBug::Server(ServerBug::IgnoresHashes);
+        let outvoted = asked()
+            .map(|member| member.id)
+            .filter(|peer| tells && *peer != id && hashes.outvote(*peer));
+        for peer in Vec::from_iter(outvoted) {
+            self.member(peer).requests.push(Request::DataDiffers);
+            self.member(peer).wake(now_us);
+        }
         self.member(id).requests.push(Request::Hashes { hashes, took });
         self.member(id).wake(now_us);
         Ok(())
@@ -234,8 +254,10 @@ impl SimulatedCluster {
     /// Checks that only member `id` has the wrong values, and ends its difference.
     pub(super) fn mend(&mut self, id: u64) -> Result<(), String> {
         self.await_calm()?;
-        let odd = hash_at(&self.members[&id], 0).ok_or("the odd member has no hash")?.1;
-        let hashes = self.members.values().filter_map(|member| hash_at(member, 0));
+        let odd = hash_at(&self.members[&id], 0, id)
+            .ok_or("the odd member has no hash")?
+            .1;
+        let hashes = self.members.values().filter_map(|member| hash_at(member, 0, id));
         if hashes.filter(|(_, hash)| *hash == odd).count() > 1 {
             return Err("the wrong value has spread".to_string());
         }
@@ -249,7 +271,7 @@ impl SimulatedCluster {
 
     fn await_agreement(&mut self, odd: u64) -> Result<(), String> {
         self.wait("the warnings have ended", |world| {
-            world.current().iter().all(|id| !world.members[id].has_warning)
+            world.current().iter().all(|id| world.members[id].difference.is_none())
         })?;
         let member = self.member(odd);
         (member.is_diverged, member.is_tainted) = (false, false);
@@ -347,18 +369,21 @@ impl SimulatedCluster {
         self.restart_with_value(odd, &value, &other, None)?;
         // A member that has already found the difference makes no delta entries.
         self.wait("deltas are in use again", |world| {
-            world.makes_deltas(via) || world.members[&via].has_warning
+            world.makes_deltas(via) || world.members[&via].difference.is_some()
         })?;
         // The client has read the value from the member that it writes to.
         let mut update = if via == odd { other.clone() } else { value.clone() };
         update[0] = b'+';
         if (self.update_odd_key(via, update)?).is_some_and(|token| self.ledger.was_delta(token)) {
             self.wait("the difference is reported", |world| {
-                world.members[&odd].has_warning
+                world.members[&odd].difference.is_some()
                     && world
                         .current()
                         .iter()
-                        .any(|id| *id != odd && world.members[id].has_warning)
+                        .any(|id| *id != odd && world.members[id].difference.is_some())
+            })?;
+            self.wait("the odd member is out of service", |world| {
+                world.is_outvoted(odd) || world.members[&odd].difference.is_none()
             })?;
             self.report.divergences += 1;
         }

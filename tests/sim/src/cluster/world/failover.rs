@@ -38,8 +38,8 @@ struct Episode {
     fault: Fault,
     leader: u64,
     began_us: u64,
-    /// The number of terms with a leader before the fault.
-    leaders: usize,
+    /// The highest term before the fault.
+    term: u64,
 }
 
 impl Episode {
@@ -64,7 +64,7 @@ impl SimulatedCluster {
             fault,
             leader: self.leader()?,
             began_us: self.now_us,
-            leaders: self.leaders.len(),
+            term: self.highest_term(),
         };
         self.begin_fault(&episode)?;
         let check = |world: &mut SimulatedCluster| world.check_episode(&episode);
@@ -121,6 +121,11 @@ impl SimulatedCluster {
         Ok(())
     }
 
+    fn highest_term(&mut self) -> u64 {
+        let cores = self.members.values_mut().filter_map(|member| member.core.as_mut());
+        cores.map(|core| core.node().term()).max().unwrap_or(0)
+    }
+
     fn check_episode(&mut self, episode: &Episode) -> Result<(), String> {
         let fault = episode.fault;
         for (member, since_us) in self.clients.iter().filter_map(|client| client.pending_operation()) {
@@ -131,7 +136,7 @@ impl SimulatedCluster {
                 ));
             }
         }
-        if matches!(fault, Fault::FalseReports | Fault::FollowerDiskStalled) && self.leaders.len() > episode.leaders {
+        if matches!(fault, Fault::FalseReports | Fault::FollowerDiskStalled) && self.highest_term() > episode.term {
             return Err(format!("{fault:?} caused an election"));
         }
         self.leading().into_iter().try_for_each(|id| self.check_commit(id))

@@ -124,9 +124,10 @@ impl SimulatedCluster {
         self.clients.iter().all(|client| client.is_idle())
             && self.transfers.is_empty()
             && self.current().iter().all(|id| {
+                let is_outvoted = self.is_outvoted(*id);
                 let core = self.members.get_mut(id).and_then(|member| member.core.as_mut());
                 core.is_some_and(|core| {
-                    core.is_ready()
+                    (core.is_ready() || is_outvoted)
                         && core.state().applied_index() == applied
                         && core.last_index() == applied
                         && core.pending() == 0

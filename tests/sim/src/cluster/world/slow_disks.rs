@@ -147,7 +147,7 @@ impl SimulatedCluster {
             let follows = |id: &u64| {
                 let core = world.members.get(id).and_then(|member| member.core.as_ref());
                 core.is_some_and(|core| {
-                    core.is_ready()
+                    (core.is_ready() || world.is_outvoted(*id))
                         && leading == [core.raft_status().leader()]
                         && core.state().applied_index() == applied
                 })

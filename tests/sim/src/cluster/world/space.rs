@@ -28,7 +28,7 @@ pub(super) struct KeyIndexSizeSample {
 impl KeyIndexSizeSample {
     pub(super) fn of(member: &Member) -> KeyIndexSizeSample {
         let core = member.core.as_ref().expect("the member is up");
-        let needs_space = |request: &Request| matches!(request, Request::Propose { quota_bytes: 1.., .. });
+        let needs_space = |request: &Request| matches!(request, Request::Propose { cost, .. } if cost.stored_bytes > 0);
         KeyIndexSizeSample {
             index_bytes: core.memory().index_charged,
             applied: core.state().applied_index(),

@@ -23,7 +23,7 @@ fn delta_proposal(token: u64, key: &str, revision: i64, base: &[u8]) -> (Request
         id: token,
         delta: Some(encode(&payload, Some(base)).unwrap()),
         payload,
-        quota_bytes: 1,
+        cost: ringd_flow::WriteCost::storing(1),
         deadline: None,
         flow: None,
         based_on: None,

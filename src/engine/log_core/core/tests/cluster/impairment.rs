@@ -21,7 +21,7 @@ impl Cluster {
     }
 
     /// Lets time pass, while the members poll each other as those of a server do.
-    fn poll_for(&mut self, seconds: usize) {
+    pub(super) fn poll_for(&mut self, seconds: usize) {
         let ids = Vec::from_iter(self.up.keys().copied());
         for _ in 0..2 * seconds {
             (0..5).for_each(|_| self.tick());

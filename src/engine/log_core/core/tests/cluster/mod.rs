@@ -8,6 +8,7 @@ mod impairment;
 mod large_writes;
 mod log_loss;
 mod membership;
+mod paused;
 mod read_index;
 mod replication;
 mod rewrite;

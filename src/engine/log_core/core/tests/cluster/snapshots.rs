@@ -169,7 +169,7 @@ fn entries_after_a_snapshot_are_retained_while_the_member_catches_up() {
 }
 
 /// Member 3 receives the leader's snapshot, up to the point where its log core must restart.
-fn install_snapshot(cluster: &mut Cluster, leader: u64) {
+pub(super) fn install_snapshot(cluster: &mut Cluster, leader: u64) {
     let (message, root) = snapshot_of(cluster);
     assert_eq!((message.to, message.from), (3, leader));
     let bytes = export(cluster.up.get_mut(&leader).unwrap(), root);
@@ -558,4 +558,15 @@ fn follower_checkpoints_an_applied_entry_that_a_snapshot_needs() {
     assert!(before < applied);
     assert_eq!(stored_index(applied), before, "a checkpoint would not have helped");
     assert_eq!(stored_index(applied), applied);
+}
+
+#[test]
+fn entries_that_were_retained_for_a_follower_are_released_without_further_writes() {
+    let (mut cluster, leader) = installed_late();
+    let harness = cluster.up.get_mut(&leader).unwrap();
+    let retained = harness.core.node().first_index();
+    let sent = TransportEvent::SnapshotSent { id: 3, received: true };
+    harness.core.handle_peer(sent, harness.now);
+    (0..SNAPSHOT_CATCHUP_TIME.as_secs() * 12).for_each(|_| cluster.tick());
+    assert!(cluster.member(leader).node().first_index() > retained);
 }

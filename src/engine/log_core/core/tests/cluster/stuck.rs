@@ -178,3 +178,30 @@ fn rule_20_time_without_a_quorum_does_not_count() {
     assert!(cluster.renews_short_lease(1));
     cluster.wait("the lease expires", |cluster| !cluster.has_short_lease());
 }
+
+/// Followers that respond only between slow syncs, and cores that are late or stuck again and again.
+#[test]
+fn rule_20_series_of_outages_ends_an_abandoned_lease_and_keeps_a_renewed_one() {
+    type Outage = fn(&mut Cluster);
+    let outages: [(&[u64], Outage); 3] = [
+        (&[1, 2, 3], |cluster| cluster.isolate(1)),
+        (&[1], |cluster| cluster.set_late(1, true)),
+        (&[1], |cluster| cluster.set_stuck(1)),
+    ];
+    for (members, begin_outage) in outages {
+        let mut cluster = Cluster::with_short_lease(members);
+        let outage = |cluster: &mut Cluster| {
+            begin_outage(cluster);
+            cluster.tick_for(7 * TICK);
+            cluster.cut.clear();
+            cluster.set_late(1, false);
+            cluster.tick_for(2 * TICK);
+        };
+        for _ in 0..10 {
+            (0..3).for_each(|_| outage(&mut cluster));
+            assert!(cluster.renews_short_lease(1));
+        }
+        (0..6).for_each(|_| outage(&mut cluster));
+        assert!(!cluster.has_short_lease());
+    }
+}

@@ -110,7 +110,8 @@ fn owners_precede_dependents_and_the_namespace_follows_them() {
         ];
         let revisions = order.map(|path| find(&server, path).unwrap().0);
         assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
-        assert_eq!(find(&server, "endpointslices/shop/web-a").unwrap().0, revisions[2]);
+        let slice = find(&server, "endpointslices/shop/web-a").unwrap().0;
+        assert_eq!(slice.abs_diff(revisions[2]), 1);
         assert_contains(&printed(&server, REVERT), &["Nothing to change"]);
     }
 }
@@ -188,7 +189,7 @@ fn existing_namespace_goes_back_only_to_an_explicit_moment() {
     assert_eq!(found("configmaps/shop/settings").1["data"], Value::Null);
     assert_eq!(found("endpointslices/shop/web-a").1["data"], "changed");
     let [deployment, replica_set, pod] = [1, 2, 3].map(|index| found(OBJECTS[index].0).0);
-    assert!(deployment == replica_set && replica_set < pod);
+    assert!(deployment.abs_diff(replica_set) == 1 && deployment.max(replica_set) < pod);
 
     remove(&server, OBJECTS[3].0);
     assert_contains(
@@ -353,7 +354,23 @@ fn second_run_after_an_interruption_writes_endpoint_slices_with_their_pods() {
     printed(&server, REVERT);
     assert_eq!(contents(&server), expected);
     let [pod, slice] = [3, 5].map(|index| find(&server, OBJECTS[index].0).unwrap().0);
-    assert_eq!(pod, slice);
+    assert_eq!(pod.abs_diff(slice), 1);
+}
+
+#[test]
+fn endpoint_slice_is_written_after_its_pods() {
+    let server = Server::subject(&[]);
+    create(&server);
+    let pods = Vec::from_iter((0..19).map(|number| format!("pods/shop/web-1-{number}")));
+    for path in &pods {
+        store(&server, path, &object("Pod", path, Some(OBJECTS[2].0)));
+    }
+    delete_namespace(&server);
+    pods.iter().for_each(|path| remove(&server, path));
+
+    printed(&server, REVERT);
+    let slice = find(&server, OBJECTS[5].0).unwrap().0;
+    assert!(pods.iter().all(|path| find(&server, path).unwrap().0 < slice));
 }
 
 #[test]

@@ -1,0 +1,55 @@
+//! The `saved-N-*` directories, which hold the files from before an import or an export.
+
+use super::directories::SnapAndWalDirs;
+use super::error::ConversionError;
+use crate::log_core::boot::database::has_files_of_ringd;
+use ringd_base::io::file_system::FileSystem;
+use std::path::{Path, PathBuf};
+
+const PREFIX: &str = "saved-";
+/// The ends of the names: the server whose files an import or an export has saved.
+pub(super) const OF_ETCD: &str = "etcd";
+pub(super) const OF_RINGD: &str = "ringd";
+
+/// The number and the server in a directory's name.
+fn parse(name: &str) -> Option<(u32, &str)> {
+    let (number, server) = name.strip_prefix(PREFIX)?.split_once('-')?;
+    Some((number.parse().ok()?, server))
+}
+
+/// The name of the directory for the old files of `server`, with N above that of every existing one.
+pub(super) fn next_name(directories: &SnapAndWalDirs, server: &str) -> Result<String, ConversionError> {
+    let mut highest = 0;
+    for directory in directories.both() {
+        let names = directories.files.names_in(directory)?;
+        let numbers = names.iter().filter_map(|name| Some(parse(name)?.0));
+        highest = numbers.fold(highest, u32::max);
+    }
+    Ok(format!("{PREFIX}{}-{server}", u64::from(highest) + 1))
+}
+
+/// The directories whose whole contents a conversion has carried over, in the order in which to delete them.
+///
+/// An import also saves ringd's own files if etcd's were copied over them. Those may have the only copy of the writes
+/// in between, so their directories are left out.
+pub fn superseded_directories(
+    system: impl FileSystem + 'static,
+    data_directory: &Path,
+    wal_directory: &Path,
+) -> Result<Vec<PathBuf>, ConversionError> {
+    let directories = SnapAndWalDirs::new(system, data_directory, wal_directory);
+    let mut superseded = Vec::new();
+    for name in directories.files.names_in(&directories.snap)? {
+        let saved = directories.below(&name);
+        let is_superseded = match parse(&name) {
+            Some((_, OF_ETCD)) => !has_files_of_ringd(&directories.files.names_in(&saved.snap)?),
+            Some((_, OF_RINGD)) => true,
+            _ => false,
+        };
+        if is_superseded {
+            // The directory in `member/snap` goes last, because it holds the proof for both.
+            superseded.extend([saved.wal, saved.snap]);
+        }
+    }
+    Ok(superseded)
+}
